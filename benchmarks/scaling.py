@@ -52,19 +52,36 @@ COMMANDS = {
 }
 """name -> MPI ranks, tasks and rounds"""
 STARTING = """
-import sys, time
-from dmtl import __main__
-from dmtl.runtime import mpi_run
+import importlib, sys, time, types
+began, name = time.process_time(), "dmtl.runtime.mpi_run"
 
-def stopped(*_, **__):
-    print(f"result: {time.process_time()}", flush=True)
-    return 0, True
+def run_rank(*opening, quiet):
+    del sys.modules[name]
+    module = importlib.import_module(name)
+    rounds = module.run
 
-mpi_run.run_rank = stopped
-sys.argv = ["dmtl", *sys.argv[1:]]
-__main__.main()
+    def first(*given):
+        sys.stdout.write(f"{time.process_time() - began}\\n")
+        module.run = rounds
+        return rounds(*given)
+
+    module.run = first
+    return module.run_rank(*opening, quiet=quiet)
+
+sys.modules[name] = types.SimpleNamespace(run_rank=run_rank)
+from dmtl.__main__ import main
+main()
 """
-"""a rank that prints its processor time where its rounds would begin, and ends"""
+"""a rank that prints its processor time until round 0; a stand-in lets it import all modules when the command does"""
+BARE = """
+import sys, time
+began = time.process_time()
+import numpy.random
+from mpi4py import MPI
+MPI.COMM_WORLD.Barrier()
+sys.stdout.write(f"{time.process_time() - began}\\n")
+"""
+"""the same for the least that a rank in Python needs"""
 
 
 def settings(tasks: int, rounds: int, folder: str) -> list[str]:
@@ -101,22 +118,26 @@ def commands(repeats: int) -> str:
     return table(["command", "seconds", "processor seconds", "MB", "files"], rows)
 
 
-def start(ranks: int) -> str:
-    """Return what a rank does until round 0, as a sentence."""
+def printed(command: list[str]) -> float:
+    """Return the median of the numbers that the ranks of a job print."""
+    job = subprocess.run(command, capture_output=True, text=True, timeout=300, check=True)
+    return median(map(float, job.stdout.split()))
+
+
+def start(ranks: int, repeats: int) -> str:
+    """Return what a rank does until round 0, beside one that only loads numpy and starts MPI."""
     with tempfile.TemporaryDirectory() as folder:
-        arguments = ["-c", STARTING, *settings(ranks, 1, folder), "--overwrite"]
-        command = harness.mpi_job(ranks, sys.executable, arguments)
-        times = [
-            float(text.removeprefix("result: "))
-            for _ in range(4)  # the first compiles the modules
-            for text in subprocess.run(command, capture_output=True, text=True, timeout=300).stdout.splitlines()
-        ][ranks:]
+        command = harness.mpi_job(ranks, sys.executable, ["-c", STARTING, *settings(ranks, 1, folder), "--overwrite"])
+        bare = harness.mpi_job(ranks, sys.executable, ["-c", BARE])
+        printed(command)  # Python compiles modules at their first import
+        ours, least = np.array([(printed(command), printed(bare)) for _ in range(repeats)]).T
+        times = f"{spread(ours.tolist())} s of processor time; numpy and MPI alone: {spread(least.tolist())} s."
         if not shutil.which("strace"):
-            return f"{median(times):.2f} s of processor time; strace would count the files."
+            return f"{times}\nstrace would count the files."
         traced = ["strace", "-f", "-qq", "-e", "trace=open,openat", "-o", f"{folder}/opened", *command]
         subprocess.run(traced, capture_output=True, timeout=300)
         opened = len(re.findall(r"\) += \d", Path(folder, "opened").read_text("utf-8")))
-        return f"{median(times):.2f} s of processor time, {opened / ranks:.0f} files opened (and a share of mpirun's)."
+        return f"{times}\n{opened / ranks:.0f} files opened in a run of one round (and a share of mpirun's)."
 
 
 class Rows(Smooth):
@@ -225,7 +246,7 @@ def main() -> None:
     flags.add_argument("--commands", action="store_true", help="measure whole commands")
     flags.add_argument("--start", action="store_true", help="measure 16 ranks until round 0")
     flags.add_argument("--weak", action="store_true", help="measure weak scaling up to a rank for each core")
-    flags.add_argument("--repeats", type=int, default=5, help="of --commands and --weak")
+    flags.add_argument("--repeats", type=int, default=5, help="of --commands, --start and --weak")
     flags.add_argument("--ranks", type=int, nargs="+", default=[2, 32, 64, 128])
     flags.add_argument("--numbers", type=int, nargs="+", default=[30, 100_000], help="parameters of a model")
     flags.add_argument("--seconds", type=float, default=1.0, help="for each measurement")
@@ -237,7 +258,7 @@ def main() -> None:
     elif given.commands:
         print(f"{computer(load())}\n\n{commands(given.repeats)}")
     elif given.start:
-        print(f"{computer(load())}\n\n{start(16)}")
+        print(f"{computer(load())}\n\n{start(16, given.repeats)}")
     elif given.weak:
         print(f"{computer(load())}\n\n{weak(given)}")
     else:

@@ -9,7 +9,7 @@ import pytest
 from dmtl.core.errors import CompatibilityError
 from dmtl.runtime.launch import _ready, start
 from dmtl.runtime.mpi.handshake import shape_mismatch
-from dmtl.runtime.mpi.world import launch, local_rank
+from dmtl.runtime.mpi.world import launch, local_rank, without_fabrics
 
 DATA = {"data": "synthetic:rows=20,features=3"}
 
@@ -40,6 +40,13 @@ def test_what_an_mpi_job_cannot_do_is_refused(settings, reason, tmp_path):
 def test_what_one_process_cannot_do_is_refused(settings, reason, tmp_path):
     with pytest.raises(CompatibilityError, match=reason):
         start(lambda: {**DATA, **settings, "ranks": 3, "out": str(tmp_path / "out")})
+
+
+def test_networks_are_left_out_only_on_one_machine_and_if_the_user_has_chosen_none():
+    together = {"OMPI_COMM_WORLD_SIZE": "4", "OMPI_COMM_WORLD_LOCAL_SIZE": "4"}
+    assert without_fabrics(together)["OMPI_MCA_btl"].startswith("^ofi")
+    for other in ({}, {**together, "OMPI_COMM_WORLD_SIZE": "8"}, {**together, "OMPI_MCA_btl": "self,ofi"}):
+        assert not without_fabrics(other)
 
 
 def test_messages_of_different_shapes_are_described_by_the_first_rank_that_differs():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import sys
 from typing import Any
 
 import click
@@ -53,9 +54,12 @@ def run(print_config: bool, quiet: bool, **flags: Any) -> int:
 
     Under mpirun each process is a rank, otherwise all ranks are in this process.
     """
+    first = "dmtl.runtime.launch" not in sys.modules
     gc.disable()  # modules make many objects, and all of them stay
     from dmtl.runtime.launch import start
 
+    if first:
+        gc.freeze()  # nor need later collections visit them, the one at exit included
     gc.enable()
     settings = reader(flags)
     if print_config:

@@ -15,7 +15,6 @@ What a *neighbour* sends is never an exception: it is refused, counted, and the 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from difflib import get_close_matches
 
 __all__ = [
     "CompatibilityError",
@@ -72,6 +71,8 @@ def unknown(what: str, got: str, allowed: Iterable[str]) -> ConfigError:
     """Make the error for an unknown name: what was got, the nearest right one, all that is allowed."""
     # Sorted, so that all ranks make the same text and one of them can print it for all.
     names = sorted(allowed)
+    from difflib import get_close_matches  # here, because every rank imports this module
+
     near = get_close_matches(got, names, n=1)
     hint = f" Did you mean {near[0]!r}?" if near else ""
     return ConfigError(f"unknown {what} {got!r}.{hint} Allowed: {', '.join(names) or 'none'}.")

@@ -122,7 +122,10 @@ def environment() -> dict[str, Any]:
         "host": socket.gethostname(),
         "pid": os.getpid(),
         "python": platform.python_version(),
-        "platform": platform.platform(),
+        # platform.platform() would start another process, from every rank.
+        "platform": "-".join(
+            filter(None, (platform.system(), platform.release(), platform.machine(), *platform.libc_ver()))
+        ),
         "versions": {name: installed_version(name) for name in names},
         "mpi": _mpi_library(),
         "job": job,

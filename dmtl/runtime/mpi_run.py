@@ -290,11 +290,12 @@ class _Rank:
             print(f"dmtl: warning: {_describe(new)}", file=sys.stderr, flush=True)
 
     def _connect(self, comm: MPI.Intracomm, job: Plan) -> Exchange:
-        from dmtl.runtime.mpi.asynchronous import connect_async
         from dmtl.runtime.mpi.sync import connect
 
         config, node, rank = job.config, self.node, comm.rank
         if config.asynchronous:
+            from dmtl.runtime.mpi.asynchronous import connect_async
+
             link, conditions = job.conditions.link, job.conditions
             late = bool(link.delay or link.jitter or link.drop)
             delay = (lambda source, count: conditions.delay(count, source, rank)) if late else None

@@ -19,7 +19,7 @@ from dmtl.runtime.mpi import watch
 if TYPE_CHECKING:
     from mpi4py import MPI
 
-__all__ = ["Launch", "find_mpirun", "guard", "launch", "local_rank", "mismatch", "started", "world"]
+__all__ = ["Launch", "find_mpirun", "guard", "launch", "local_rank", "mismatch", "started", "without_fabrics", "world"]
 
 _LAUNCHERS = (
     ("Open MPI", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE"),
@@ -66,6 +66,17 @@ def local_rank(environment: Mapping[str, str] = os.environ) -> int:
     return int(number) if number.isdecimal() else launch(environment).rank
 
 
+def without_fabrics(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Return the variable that keeps Open MPI from looking for fast networks, if all ranks are on one machine.
+
+    Such ranks use shared memory, and the search takes a second where it finds nothing. A choice of the user stays.
+    """
+    here, size = (environment.get(f"OMPI_COMM_WORLD_{name}") for name in ("LOCAL_SIZE", "SIZE"))
+    if not size or here != size or "OMPI_MCA_btl" in environment:
+        return {}
+    return {"OMPI_MCA_btl": "^ofi,openib,uct,usnic"}
+
+
 def started() -> bool:
     """Return whether this process is one of several that MPI has connected; imports nothing."""
     module = sys.modules.get("mpi4py.MPI")
@@ -106,6 +117,7 @@ def _load(finalize: bool) -> None:
     """Load MPI and start it, if that has not happened, while the other threads of this process run."""
     import mpi4py
 
+    os.environ.update(without_fabrics())
     # mpi4py would start MPI with Python's global lock held, and then nothing could bound the time that this takes.
     if "mpi4py.MPI" not in sys.modules and mpi4py.rc.initialize:
         mpi4py.rc.initialize, mpi4py.rc.finalize = False, finalize
