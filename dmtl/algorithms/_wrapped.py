@@ -50,6 +50,11 @@ class Wrapped(Algorithm[O]):
         return self.inner.steepest
 
     @property
+    def lowers_gain(self) -> bool:  # type: ignore[override]
+        """Whether the other method does."""
+        return self.inner.lowers_gain
+
+    @property
     def least_rounds(self) -> int:
         """Those of the other method."""
         return self.inner.least_rounds

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._normalisers import null_loss
+from dmtl.algorithms._normalisers import STEEPEST, null_loss
 from dmtl.algorithms._smoothness import local_constant, step
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
@@ -64,6 +64,8 @@ class FAMO(GraphMethod):
     1/T, the size of the z_i, and xi takes plain steps, where the published code has Adam with 0.025. The default mu is
     1 / sum_i w_i L_i, L_i the Lipschitz constants. On mini-batches the l_i are running means, which cost no second loss
     per step; the noise of single batches would drive all weight to one task.
+    A task of one row whose target is nearly 0 has a tiny l_i(0), and its weight would keep the model at 0. So with the
+    default mu a constant is added to such a loss, until L_i / l_i(0) is at most ten times the median of all ranks.
     There is no defence against Byzantine ranks; 'uncertainty-weighted' works with every screen.
 
     Message: the sums, d + 4 numbers, f = 1.
@@ -102,8 +104,21 @@ class ExactFAMO(Algorithm[State]):
     memory: float
     step_size: Schedule | None
     info: GraphInfo = field(repr=False)
+    limit: float = math.inf
+    """largest L_i / l_i(0), on which the ranks agree before round 0"""
 
     needs: ClassVar[Needs] = FAMO.needs
+    common_step: ClassVar[bool] = True
+    steepest: ClassVar[float] = STEEPEST
+    lowers_gain: ClassVar[bool] = True
+
+    def gain(self, task: Task) -> float:
+        """Return 1 / l_i(0), to which the first weight of the task is proportional."""
+        return 1 / null_loss(task)
+
+    def with_smoothness(self, smoothness: float) -> ExactFAMO:
+        """Return the method with that limit; 0, where most tasks have no curvature, is none."""
+        return replace(self, limit=smoothness or math.inf)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, d + 4), for a weighted gradient and four numbers."""
@@ -111,8 +126,9 @@ class ExactFAMO(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, which is the same on all ranks."""
-        constant, loss = local_constant(self.step_size, task, x0), (1 + _TINY) * null_loss(task)
-        state = State(x0, 0.0, loss, 0.0, _TINY * loss, constant, Averaging(x0), 1 / self.info.ranks, 0)
+        constant, loss = local_constant(self.step_size, task, x0), null_loss(task)
+        floor = max(_TINY * loss, constant / self.limit - loss)
+        state = State(x0, 0.0, loss + floor, 0.0, floor, constant, Averaging(x0), 1 / self.info.ranks, 0)
         return self._summing(state, task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:

@@ -314,6 +314,9 @@ class Algorithm(Method, Generic[S]):
     steepest: ClassVar[float] = inf
     """times the median of all ranks to which the Lipschitz constant of one rank can raise the common one"""
 
+    lowers_gain: ClassVar[bool] = False
+    """whether a rank with a larger constant than the common one lowers its gain, in place of taking smaller steps"""
+
     def gain(self, task: Task) -> float:
         """The largest factor by which it multiplies the task's gradient: default steps are that much smaller."""
         return 1.0

@@ -109,7 +109,8 @@ class Network:
         """Return the method with the default step size of all ranks, where it needs one."""
         if not (self.algorithm.common_step and bare(self.algorithm).step_size is None and isinstance(task, Smooth)):
             return self.algorithm
-        return self.algorithm.with_smoothness(max(self._smoothness, lipschitz(task, self.algorithm)))
+        own = 0.0 if self.algorithm.lowers_gain else lipschitz(task, self.algorithm)
+        return self.algorithm.with_smoothness(max(self._smoothness, own))
 
     @cached_property
     def _smoothness(self) -> float:
