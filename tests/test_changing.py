@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from dataclasses import dataclass
 
 import networkx as nx
@@ -39,6 +40,25 @@ class WithoutRank0(TimeVarying):
 
     def active(self, links, ranks, round, seed):
         return (links != 0).all(axis=1)
+
+
+@pytest.mark.parametrize("directed", [False, True])
+def test_messages_are_counted_on_active_links_whichever_round_is_asked_for_next(directed):
+    ways = ChangingGraph(nx.gnp_random_graph(7, 0.5, 1, directed), "uniform", Activation(0.4))
+    for rounds in (5, 9, 2, 0, 9):
+        used = sum((ways.matrix(round) * (1 - np.eye(7)) > 0 for round in range(rounds)), np.zeros((7, 7)))
+        assert [ways.messages(rank, rounds) for rank in range(7)] == used.sum(axis=0).tolist()
+
+
+def test_memory_does_not_grow_with_the_square_of_the_ranks():
+    ring = nx.cycle_graph(5000)
+    tracemalloc.start()
+    try:
+        ChangingGraph(ring, "metropolis", Activation(0.5))
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < 5000**2 / 4
 
 
 # weights

@@ -42,6 +42,13 @@ def test_a_run_writes_configuration_graph_events_and_final_states(tmp_path):
     assert len(last["trust"]) == len(last["age"]) == len(last["distance"]) == 2
 
 
+def test_bytes_are_those_of_the_links_that_were_active(tmp_path):
+    """Each rank has seven links, and sends on two of them in a round."""
+    assert dmtl(*SMALL, "--ranks", "8", "--topology", "epidemic:s=2", "--rounds", "30", "--out", "run")[0] == 0
+    for log in list_ranks(tmp_path / "run").values():
+        assert read_events(log)[0][-2]["bytes"] == 30 * 2 * 4 * 8
+
+
 def test_existing_results_are_kept_unless_the_user_overwrites_them(tmp_path):
     flags = ("--rounds", "3", "--out", "here", "--ranks")
     folder = tmp_path / "here"

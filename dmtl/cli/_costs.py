@@ -29,7 +29,7 @@ class Share(NamedTuple):
     message_bytes: int
     """of one message"""
     sent: int
-    """to all neighbours in one round"""
+    """to all neighbours in one round; on a time-varying graph the mean of the first 200"""
     mailbox: int
     state: int
     data: int
@@ -41,13 +41,14 @@ def measure(job: Plan, rank: int) -> Share:
     node, data = job.node(rank), job.dataset(rank)
     k_in, k_out = len(node.view.sources), len(node.view.targets)
     kept = checkpoint(node.start())._replace(received=())  # received messages count with the mailbox
+    rounds = max(1, min(job.config.rounds, 200))
     return Share(
         rows=len(job.rows[rank]),
         training=len(data.x),
         parameters=node.task.dim,
         message=node.message_shape,
         message_bytes=node.message_bytes,
-        sent=k_out * node.message_bytes,
+        sent=node.bytes_sent(rounds) // rounds,
         mailbox=(1 + k_in + k_out) * node.message_bytes,
         state=sum(array.nbytes for array in flatten(kept).values()),
         data=_bytes(data),
@@ -92,7 +93,7 @@ def host_lines(job: Plan, shares: Sequence[Share], hosts: int) -> list[Line]:
     for key, near in (("between_hosts_and_round", False), ("the_same_with_--place", True)):
         host = divided(costs, links, hosts, near)
         crossing = int((host[links.source] != host[links.target]).sum()) * shares[0].message_bytes
-        found.append(Line(key, crossing, format_bytes(crossing)))
+        found.append(Line(key, crossing, f"{'at most ' * bool(job.changing)}{format_bytes(crossing)}"))
     return found
 
 

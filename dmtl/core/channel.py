@@ -78,6 +78,10 @@ class LinkSchedule(ABC):
     def row(self, rank: int, round: int) -> Links:
         """The links of ``rank`` in ``round``."""
 
+    @abstractmethod
+    def messages(self, rank: int, rounds: int) -> int:
+        """How many messages ``rank`` sends in the first ``rounds``."""
+
 
 class Copies(NamedTuple):
     """What both ends of each edge know of the vectors sent on it; no rows where nothing is kept."""

@@ -117,6 +117,11 @@ class Node:
         (f, d), dtype = self.message_format
         return f * d * dtype.itemsize
 
+    def bytes_sent(self, rounds: int) -> int:
+        """Return the bytes of its messages in the first ``rounds``, on the links that are active in each."""
+        view, schedule = self.view, self.channel.schedule if self.channel else None
+        return self.message_bytes * (schedule.messages(view.rank, rounds) if schedule else len(view.targets) * rounds)
+
     def active(self, round: int) -> tuple[list[int], list[int]]:
         """Return the neighbours that send to this rank in a round, and those that it sends to."""
         view, schedule = self.view, self.channel.schedule if self.channel else None

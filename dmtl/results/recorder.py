@@ -38,8 +38,6 @@ class Recorder:
         self._line: dict[str, Any] = {}
         """the last evaluation"""
         self._growth = Growth(node.algorithm, plan.config.rounds)
-        self._bytes = len(node.view.targets) * node.message_bytes
-        """sent in one round"""
         again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0}  # see ``files.read_events``
         self._write("start", **self._introduction(plan), **again, identity=plan.data_identity, **environment())
 
@@ -74,7 +72,7 @@ class Recorder:
             "age": inbox.age,
             "rejected": valid.size - int(np.count_nonzero(valid)) if view.round else 0,
             "distance": self._distances(inbox) if view.round else [],
-            "bytes": self._bytes * view.round,
+            "bytes": self._node.bytes_sent(view.round),
             "seconds": perf_counter() - self._began,
             **algorithm.metrics(state.model, view),
             **self._bound(state),

@@ -95,7 +95,7 @@ def run_once(key: str, raw: Mapping[str, Any]) -> Done:
     seconds, rows = perf_counter() - began, []
     for node, state in zip(nodes, states, strict=True):
         rank, rounds = state.view.rank, state.view.round
-        sent = len(node.view.targets) * node.message_bytes * rounds
+        sent = node.bytes_sent(rounds)
         metrics = {"loss": node.task.loss(state.x), **node.algorithm.evaluate(state.model, node.task)}
         facts = {"rank": rank, "task": job.label(rank), "byzantine": rank in job.byzantine, "rounds": rounds}
         rows.append(json_value({**facts, **metrics, "bytes": sent, "seconds": seconds}))

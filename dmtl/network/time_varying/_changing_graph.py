@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 from dmtl.core.channel import Links, LinkSchedule
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Mask, TimeVarying, Vec
-from dmtl.network.weights import Graph, adjacency, links_of
+from dmtl.network.weights import Graph, links_of
 
 __all__ = ["ChangingGraph", "Coverage", "coverage"]
 
@@ -61,12 +61,14 @@ class ChangingGraph(LinkSchedule):
     """
 
     __slots__ = (
+        "_counted",
         "_incoming",
         "_largest",
         "_outgoing",
         "_recent",
         "_rule",
         "_sources",
+        "_uses",
         "directed",
         "links",
         "piece",
@@ -76,25 +78,24 @@ class ChangingGraph(LinkSchedule):
 
     def __init__(self, graph: Graph, weights: str, piece: TimeVarying, seed: int = 0) -> None:
         """``weights`` is a name. Raises ConfigError or CompatibilityError if round 0 shows that parts do not fit."""
-        links = adjacency(graph)
-        self.directed = links_of(graph).directed
+        links = links_of(graph)
+        self.directed = links.directed
         self._rule = _rule(weights, self.directed)
-        self.links: Indices = np.argwhere(links.T if self.directed else np.triu(links))
-        """(m, 2) each (source, target), in lexical order; once and with u < v where the graph is undirected"""
-        self.links.flags.writeable = False
         self.piece = piece
         self.seed = seed
-        self.size = len(links)
+        self.size = links.size
         """number of ranks"""
-        number = np.zeros(links.shape, np.int64)  # [target, source] -> which link
-        source, target = self.links.T
-        number[target, source] = np.arange(len(self.links))
-        if not self.directed:
-            number[source, target] = np.arange(len(self.links))
-        self._sources = [np.flatnonzero(row) for row in links]
-        self._incoming = [numbers[row] for numbers, row in zip(number, links, strict=True)]
-        self._outgoing = [numbers[row] for numbers, row in zip(number.T, links.T, strict=True)]
-        self._largest = int(links.sum(axis=1).max())
+        back = links.reversed()
+        known = np.sort(self._keys(*links.pairs.T))
+        self.links: Indices = np.stack(np.divmod(known, self.size), axis=1)
+        """(m, 2) each (source, target), in lexical order; once and with u < v where the graph is undirected"""
+        self.links.flags.writeable = False
+        self._sources = np.split(links.source, links.start[1:-1])
+        self._incoming = np.split(np.searchsorted(known, self._keys(links.source, links.target)), links.start[1:-1])
+        self._outgoing = np.split(np.searchsorted(known, self._keys(back.target, back.source)), back.start[1:-1])
+        self._largest = int(links.degree.max())
+        self._counted, self._uses = 0, np.zeros(len(known), np.int64)
+        """a number of rounds, and (m,) in how many of them each link was active"""
         self._recent = self._draw(0)
         if self._recent.weights is not None and weights != "metropolis":
             raise ConfigError(
@@ -114,6 +115,15 @@ class ChangingGraph(LinkSchedule):
         weights[0] = fsum([1.0, *(-weights[1:]).tolist()])  # rounded once: the exact sum of the row is nearest to 1
         return Links(weights, receives, active[self._outgoing[rank]])
 
+    def messages(self, rank: int, rounds: int) -> int:
+        """Return how many messages ``rank`` sends in the first ``rounds``; the count goes on from the last answer."""
+        for round in range(self._counted, rounds):
+            self._uses += self.piece.active(self.links, self.size, round, self.seed)
+        for round in range(rounds, self._counted):  # asynchronous ranks of one process are in different rounds
+            self._uses -= self.piece.active(self.links, self.size, round, self.seed)
+        self._counted = rounds
+        return int(self._uses[self._outgoing[rank]].sum())
+
     def active(self, round: int) -> Mask:
         """Return (m,) which of ``links`` are active in a round, read-only."""
         return self._at(round).active
@@ -124,6 +134,12 @@ class ChangingGraph(LinkSchedule):
         for rank, sources in enumerate(self._sources):
             matrix[rank, [rank, *sources]] = self.row(rank, round).weights
         return matrix
+
+    def _keys(self, source: Indices, target: Indices) -> Indices:
+        """Return a number for each link that rises in the order of ``links``."""
+        if not self.directed:
+            source, target = np.minimum(source, target), np.maximum(source, target)
+        return source * self.size + target
 
     def _at(self, round: int) -> _Round:
         """Return a round; the last one is cached, because in a simulator all ranks ask for the same one."""

@@ -197,7 +197,7 @@ def _consensus_error(run: Run) -> float | None:
 
 
 def _bytes_per_link(run: Run) -> float | None:
-    """Return the bytes of one message: all bytes of honest ranks by the number of their messages."""
+    """Return the mean bytes on a link of an honest rank in a round: those of one message if the graph is fixed."""
     messages = sum(len(rank.targets) * max(rank.round, 0) for rank in run.honest)
     return sum(rank.last("bytes") or 0.0 for rank in run.honest) / messages if messages else None
 

@@ -152,7 +152,7 @@ class Summary:
     bytes_per_rank: float | None
     """bytes that an honest rank sent in the whole run"""
     bytes_per_link: float | None
-    """bytes of one message"""
+    """mean bytes on a link in a round: those of one message if the graph is fixed"""
     seconds: float
     """wall time of the slowest rank"""
     outcomes: tuple[Outcome, ...]
