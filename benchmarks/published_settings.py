@@ -20,6 +20,7 @@ from typing import Any
 from harness import parser, say, table
 
 from dmtl.core.errors import DivergedError
+from dmtl.runtime.memory import keep_pages
 from dmtl.study.published import STUDIES
 
 SEED = 1000
@@ -49,7 +50,7 @@ def main() -> None:
         sys.exit(f"{given.study} has no settings to choose: its module has no CANDIDATES.")
     jobs = [(row, each) for row, every in module.CANDIDATES.items() for each in every]
     jobs = [(row, each) for row, each in jobs if not given.rows or row in given.rows]
-    with TemporaryDirectory() as folder, ProcessPoolExecutor(given.jobs) as pool:
+    with TemporaryDirectory() as folder, ProcessPoolExecutor(given.jobs, initializer=keep_pages) as pool:
         path = Path(folder) / "data.npz"
         if module.STUDY.data:
             module.STUDY.data.prepare(Path(given.data).expanduser(), path)

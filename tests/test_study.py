@@ -27,6 +27,7 @@ from dmtl.results.files import list_ranks, read_events
 from dmtl.study import leaderboard
 from dmtl.study.grid import parse_over, read_study
 from dmtl.study.published import STUDIES, _mnist, find, two_domains
+from dmtl.study.published.fashion import owners
 from dmtl.study.runs import Done, compute
 from dmtl.study.statistics import Cell, Table, places, summarise
 from dmtl.study.tables import draw, formatted
@@ -255,7 +256,7 @@ def _prepared(path: Path, name: str) -> None:
         ("har-people", {"QUICK_ROUNDS": 2, "DUAL_ROUNDS": 1}),
         ("har-dirichlet", {"QUICK_ROUNDS": 1, "BATCHES": 1}),
         ("one-label", {"QUICK_ROUNDS": 1, "IMAGES": 8}),
-        ("fashion", {"QUICK_ROUNDS": 1, "STEPS": 2, "RANKS": 4}),
+        ("fashion", {"QUICK_ROUNDS": 1, "RANKS": 4, "ALPHA": 1.0}),
         ("multi-mnist", {"QUICK_EPOCHS": 0.002}),
         ("transformer", {"QUICK_STEPS": 4, "EVERY": 2, "BLOCK": 8}),
     ],
@@ -275,6 +276,14 @@ def test_the_runs_of_a_published_table_give_all_its_numbers(name, short, tmp_pat
     numbers = [found[text][figure.metric] for figure in study.figures if (text := json.dumps(figure.settings)) in found]
     assert len(numbers) >= len(chosen)
     assert np.isfinite(numbers).all()
+
+
+def test_ranks_have_the_classes_that_the_generator_of_pfllib_gives_them():
+    """Against the counts in a config.json that it wrote for 50 clients and alpha = 0.3 (the repository of FIDSUS)."""
+    y = np.arange(70000) % 10
+    owner = owners(y, 50, 0.3)
+    assert np.bincount(y[owner == 0]).tolist() == [0, 55, 110, 139, 37, 1577]
+    assert np.bincount(y[owner == 49]).tolist() == [158, 36, 36, 1, 142, 13, 8, 7, 88, 45]
 
 
 def test_every_published_number_has_one_place():

@@ -5,7 +5,7 @@
 
 FOLDER holds mnist/mnist.npz: X (70000, 28, 28), y, is_test. Even ranks recognise the left digit, odd ranks the right
 one. Two ranks have the same 60000 pictures; with eight ranks each pair has a quarter of them. The network is that of
-the paper without dropout: two convolutions of 5 x 5 to 10 and 20 channels with pooling and a layer of 50 (22,340
+the paper without dropout: two convolutions of 5 x 5 to 10 and 20 channels with pooling and a layer of 50 (21,330
 parameters) that all ranks share, and a private head of 50 and 10. Mini-batches of 64, plain gradient steps whose size
 falls to a twentieth during the run, single precision, MPI, complete graph. 'single' is a rank without cooperation,
 'uniform' averages all trunks in each step ('diffusion'), and 'mgda-ub' weights tasks by the gradients of the trunk's

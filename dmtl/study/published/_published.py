@@ -16,7 +16,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat
 from dmtl.data._pool import Dataset
 
-__all__ = ["Figure", "Published", "Rows", "Source", "dataset", "extended", "reading"]
+__all__ = ["Figure", "Published", "Rows", "Source", "dataset", "extended", "falling", "reading"]
 
 Rows = tuple[Mat, NDArray[Any]]
 """(m, p) features and (m,) targets"""
@@ -86,3 +86,8 @@ def dataset(train: Rows, classes: int, held_out: Rows | None = None, test: Rows 
 def extended(piece: str, **settings: object) -> str:
     """Return the text of a piece, as on the command line, with further settings."""
     return f"{piece}{',' if ':' in piece else ':'}{','.join(f'{name}={value}' for name, value in settings.items())}"
+
+
+def falling(first: float, last: float, rounds: int) -> str:
+    """Return the schedule of step sizes that fall from ``first`` to the share ``last`` of it in so many rounds."""
+    return f"{first}*{last ** (1 / rounds)}^t"

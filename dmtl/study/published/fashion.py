@@ -3,78 +3,107 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import cache
 from pathlib import Path
 from typing import Any
 
+import networkx as nx
 import numpy as np
+from numpy.typing import NDArray
 
-from dmtl.data._pool import Pool
-from dmtl.data.partition import Dirichlet
 from dmtl.runtime.api import simulate
 from dmtl.study.published import _mnist
-from dmtl.study.published._published import Figure, Published, dataset, extended
+from dmtl.study.published._published import Figure, Published, dataset, extended, falling
 from dmtl.tasks.torch import Torch, TorchTask
 
-__all__ = ["STUDY"]
+__all__ = ["CANDIDATES", "STUDY", "owners"]
 
-RANKS, ROUNDS, QUICK_ROUNDS, STEPS, BATCH, SIZE = 20, 50, 10, 10, 16, 0.05
+RANKS, ALPHA, BATCH = 20, 0.1, 32
+ROUNDS, CHOOSING_ROUNDS, QUICK_ROUNDS = 15, 7, 2
+"""of an epoch each"""
+LAST = 0.2
+"""last step size relative to the first"""
 TEST, HELD_OUT = 0.25, 0.1
-"""shares of a rank's images"""
-METHODS: Mapping[str, tuple[str, str]] = {
-    "FedAvg": ("fedavg-gossip", "85.9"),
-    "Ditto": ("ditto", "97.5"),
-    "FedALA": ("fedala", "97.7"),
-    "APFL": ("apfl", ""),
-    "no exchange": ("local", ""),
+"""shares of a rank's images; none are held out once the settings are chosen"""
+PLAIN, ADAM = (0.1, 0.2, 0.35), (0.003, 0.01, 0.02)
+"""step sizes from which one is chosen"""
+METHODS: Mapping[str, tuple[dict[str, Any], str]] = {
+    "FedAvg": ({"method": "fedavg-gossip", "steps": 4, "step_size": 0.35}, "85.85"),
+    "gradient tracking with Adam": ({"method": "gt-adam", "steps": 4, "step_size": 0.01}, ""),
+    "Ditto": ({"method": "ditto:strength=0.01", "step_size": 0.2}, "97.47"),
+    "FedALA": ({"method": "fedala:strength=0,layers=2,weight_steps=20", "step_size": 0.2}, "97.66"),
+    "APFL": ({"method": "apfl:strength=0", "step_size": 0.35}, "97.25"),
+    "no exchange": ({"method": "local", "step_size": 0.35}, ""),
 }
-"""row -> method, and the published accuracy"""
+"""row -> the chosen settings, and the published accuracy; a round has so many ``steps``, or else an epoch"""
+CANDIDATES = {
+    row: [{**given, "step_size": size, "held_out": True} for size in (ADAM if given["method"] == "gt-adam" else PLAIN)]
+    for row, (given, _) in METHODS.items()
+}
+"""row -> the settings from which one is chosen"""
 
 
-@cache
-def _tasks(path: Path, seed: int) -> list[TorchTask]:
+def owners(y: NDArray[np.int64], ranks: int, alpha: float) -> NDArray[np.int64]:
+    """Return the rank (m,) of each image, with as many of each class ``y`` (m,) on each rank as PFLlib's seed gives.
+
+    Unlike the partition 'dirichlet', it gives no further class to a rank that has its equal share of all images.
+    """
+    rng = np.random.RandomState(1)
+    found, sizes = np.empty(len(y), np.int64), np.zeros(ranks, np.int64)
+    for label in np.unique(y):
+        images = rng.permutation(np.flatnonzero(y == label))
+        shares = np.where(sizes < len(y) / ranks, rng.dirichlet(np.full(ranks, alpha)), 0)
+        cuts = np.floor(np.cumsum(shares / shares.sum())[:-1] * len(images))
+        found[images] = np.searchsorted(cuts, np.arange(len(images)), side="right")
+        sizes += np.bincount(found[images], minlength=ranks)
+    return found
+
+
+def _tasks(path: Path, held_out: float) -> list[TorchTask]:
     """Return the tasks of the ranks, each with test rows like its own."""
     data = _mnist.read(path)
     x, y = np.concatenate([data.x, data.test_x]), np.concatenate([data.y, data.test_y])
-    every = np.arange(len(y))
-    pool = Pool(x, y.astype(np.float64), np.zeros(len(y), np.int64), every, classes=10)
-    rng, network, found = np.random.default_rng([20, seed]), Torch(f"{__package__}._networks:lenet", batch=BATCH), []
-    for rows in Dirichlet(alpha=0.1, least=50).assign(pool, RANKS, seed):
-        cuts = (np.array([TEST, TEST + HELD_OUT]) * len(rows)).astype(int)
-        test, held, own = ((x[part], y[part]) for part in np.split(rng.permutation(rows), cuts))
+    network = Torch(f"{__package__}._networks:four_layers", batch=BATCH)
+    # The test images are the same for all seeds, so that none of them has helped to choose a setting.
+    rng, owner, found = np.random.default_rng(0), owners(y, RANKS, ALPHA), []
+    for rank in range(RANKS):
+        rows = rng.permutation(np.flatnonzero(owner == rank))
+        cuts = (np.array([TEST, TEST + held_out]) * len(rows)).astype(int)
+        test, held, own = ((x[part], y[part]) for part in np.split(rows, cuts))
         found.append(network.build(dataset(own, 10, held, test)))
     return found
 
 
 def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
-    """Return the accuracy over the test images of all ranks."""
-    tasks, rounds = _tasks(path, seed), QUICK_ROUNDS if quick else ROUNDS
-    local = given["method"] == "local"  # its rounds are single steps
-    method = extended(given["method"], step_size=SIZE, **({} if local else {"steps": STEPS}))
-    models = simulate(
-        "complete", tasks, method, rounds=rounds * (STEPS if local else 1), curves=False, seed=seed, dtype="float32"
-    ).models
-    every = [task.evaluate(model) for task, model in zip(tasks, models, strict=True)]
-    rows = [task.training_rows for task in tasks]
-    return {"test": 100 * (1 - float(np.average([each["test_error"] for each in every], weights=rows)))}
+    """Return the accuracy over the test images of all ranks, or over held-out ones if they are to choose settings."""
+    part, share, rounds = ("held_out", HELD_OUT, CHOOSING_ROUNDS) if given.get("held_out") else ("test", 0.0, ROUNDS)
+    tasks, rounds = _tasks(path, share), QUICK_ROUNDS if quick else rounds
+    # The method 'local' knows no epochs. FedAvg without neighbours takes the same steps as the other rows.
+    local = given["method"] == "local"
+    graph, method = (nx.empty_graph(RANKS), "fedavg-gossip") if local else ("complete", given["method"])
+    if steps := given.get("steps"):  # as many images in all
+        method = extended(method, steps=steps)
+        rounds = rounds * sum(task.batches for task in tasks) // (RANKS * steps)
+    method = extended(method, step_size=falling(given["step_size"], LAST, rounds))
+    models = simulate(graph, tasks, method, rounds=rounds, curves=False, seed=seed, dtype="float32").models
+    errors = [task.evaluate(model)[f"{part}_error"] for task, model in zip(tasks, models, strict=True)]
+    return {part: 100 * (1 - float(np.average(errors, weights=[task.training_rows for task in tasks])))}
 
 
 STUDY = Published(
     "Fashion-MNIST, twenty ranks with unequal shares of the classes",
     "the table of PFLlib (Zhang, Liu, Hua, Wang, Song, Xue, Ma and Cao, JMLR 2025)",
     "accuracy in % on test images like a rank's own, over all images",
-    [
-        Figure("", row, "accuracy", published, {"method": method}, "test")
-        for row, (method, published) in METHODS.items()
-    ],
+    [Figure("", row, "accuracy", published, given, "test") for row, (given, published) in METHODS.items()],
     _run,
-    20.0,
+    40.0,
     lambda figure: True,
     (
         "Without a server: neighbours on a complete graph.",
-        f"LeNet, {ROUNDS} rounds of {STEPS} steps on {BATCH} images; published are a network of 582,026 parameters and "
-        "2,000 rounds of an epoch each.",
-        f"All have the step size {SIZE}.",
+        f"{ROUNDS} epochs, published: 2,000. The network has a quarter of the published width.",
+        "The first two rows learn one model and exchange every four steps, the others after each epoch.",
+        "The ranks have the shares of classes that PFLlib's generator draws. Seeds change first models and batches.",
+        "The step size of each method is chosen from three on held-out images.",
+        "The best published method is FedCP with 97.89, which dmtl does not have.",
     ),
     _mnist.FASHION,
 )

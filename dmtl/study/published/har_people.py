@@ -11,36 +11,36 @@ import numpy as np
 from dmtl.core.types import Mat, Vec
 from dmtl.runtime.api import simulate
 from dmtl.study.published._activities import ACTIVITIES, PEOPLE
-from dmtl.study.published._published import Figure, Published, Rows, dataset, extended
+from dmtl.study.published._published import Figure, Published, Rows, dataset
 from dmtl.tasks.logistic import Logistic
 from dmtl.tasks.softmax import Softmax
 
 __all__ = ["STUDY"]
 
-ROUNDS, QUICK_ROUNDS, DUAL_ROUNDS = 4000, 1000, 20
-BATCH, STEP = 20, 0.03
+ROUNDS, QUICK_ROUNDS, DUAL_ROUNDS = 1000, 300, 20
+BATCH = 20
 TEST, HELD_OUT = 0.25, 0.2
 """shares of a person's rows, and of the others"""
-STRENGTHS = (0.001, 0.01)
-METHODS = {
-    "FedU": ("laplacian", "99.10"),
-    "MOCHA": ("mocha", "98.79"),
-    "one model each": ("local", "98.29"),
-    "one model for all": ("diffusion", "93.79"),
+METHODS: Mapping[str, tuple[str, Sequence[float], str]] = {
+    "FedU": ("laplacian:step_size=0.03,strength", (0.01, 0.03, 0.1), "99.10"),
+    "MOCHA": ("mocha:strength", (0.0003, 0.001, 0.003), "98.79"),
+    "one model each": ("local:step_size", (0.01, 0.03, 0.1), "98.29"),
+    "one model for all": ("diffusion:step_size", (0.03, 0.1, 0.3), "93.79"),
 }
-"""row -> our method, and the published accuracy"""
+"""row -> our method with the setting that is chosen, its candidates, and the published accuracy"""
 
 
 def _divided(path: Path, seed: int) -> list[tuple[Rows, Rows]]:
-    """Return the training and the test rows of each person."""
+    """Return the training and the test rows of each person, standardised by the training rows of all."""
     with np.load(path) as file:
         x, y, person = file["x"].astype(np.float32), file["y"], file["task"]
-    rng, found = np.random.default_rng([31, seed]), []
-    for number in range(PEOPLE):
-        own = rng.permutation(np.flatnonzero(person == number))
-        test, train = np.split(own, [round(TEST * len(own))])
-        found.append(((x[train], y[train]), (x[test], y[test])))
-    return found
+    rng = np.random.default_rng([31, seed])
+    shuffled = [rng.permutation(np.flatnonzero(person == number)) for number in range(PEOPLE)]
+    parts = [np.split(own, [round(TEST * len(own))]) for own in shuffled]
+    known = x[np.concatenate([train for _, train in parts])]
+    deviation = known.std(axis=0)
+    x = (x - known.mean(axis=0)) / np.where(deviation > 0, deviation, 1)
+    return [((x[train], y[train]), (x[test], y[test])) for test, train in parts]
 
 
 def _scores(train: Sequence[Rows], asked: Sequence[Mat], method: str, rounds: int) -> list[Mat]:
@@ -48,7 +48,7 @@ def _scores(train: Sequence[Rows], asked: Sequence[Mat], method: str, rounds: in
     if not method.startswith("mocha"):
         task = Softmax(l2=0, batch=BATCH)
         tasks = [task.build(dataset(rows, 6)) for rows in train]
-        return _products(asked, tasks, extended(method, step_size=STEP), rounds)
+        return _products(asked, tasks, method, rounds)
     # Its local problems are solved on duals, which a loss of several classes does not have: each against the others.
     columns = []
     duals = Logistic(l2=1e-4)
@@ -72,15 +72,13 @@ def _accuracies(train: Sequence[Rows], asked: Sequence[Rows], method: str, round
 
 
 def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
-    """Return the accuracy over people, with the strength that is best on held-out rows."""
-    people, rounds, method = _divided(path, seed), QUICK_ROUNDS if quick else ROUNDS, given["method"]
+    """Return the accuracy over people, with the setting that is best on held-out rows."""
+    people, rounds = _divided(path, seed), QUICK_ROUNDS if quick else ROUNDS
     train, test = ([each[part] for each in people] for part in (0, 1))
-    if method in ("laplacian", "mocha"):
-        cuts = [round(HELD_OUT * len(y)) for _, y in train]
-        held = [(x[:cut], y[:cut]) for (x, y), cut in zip(train, cuts, strict=True)]
-        rest = [(x[cut:], y[cut:]) for (x, y), cut in zip(train, cuts, strict=True)]
-        candidates = [f"{method}:strength={strength}" for strength in STRENGTHS]
-        method = max(candidates, key=lambda each: _accuracies(rest, held, each, rounds).mean())
+    cuts = [round(HELD_OUT * len(y)) for _, y in train]
+    held = [(x[:cut], y[:cut]) for (x, y), cut in zip(train, cuts, strict=True)]
+    rest = [(x[cut:], y[cut:]) for (x, y), cut in zip(train, cuts, strict=True)]
+    method = max(given["candidates"], key=lambda each: _accuracies(rest, held, each, rounds).mean())
     found = _accuracies(train, test, method, rounds)
     return {"mean": float(found.mean()), "lowest": float(found.min())}
 
@@ -91,16 +89,24 @@ STUDY = Published(
     "regularization, IEEE TNNLS 2022",
     "test accuracy in %: mean over people, and the lowest",
     [
-        Figure("", row, column, published if column == "mean" else "", {"method": method}, column)
-        for row, (method, published) in METHODS.items()
+        Figure(
+            "",
+            row,
+            column,
+            published if column == "mean" else "",
+            {"candidates": [f"{setting}={value}" for value in values]},
+            column,
+        )
+        for row, (setting, values, published) in METHODS.items()
         for column in ("mean", "lowest")
     ],
     _run,
-    15.0,
+    6.0,
     lambda figure: True,
     (
         "Without a server: neighbours on a complete graph.",
-        "The strength of a coupling is chosen from four on held-out rows, for each seed.",
+        "Features are standardised by the training rows of all people.",
+        "Each method has three candidates, strengths or step sizes; held-out rows choose one for each seed.",
         "MOCHA solves six problems, each activity against the others: its duals need a loss of two classes.",
     ),
     ACTIVITIES,

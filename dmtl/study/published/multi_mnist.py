@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.study.published import _mnist
-from dmtl.study.published._published import Figure, Published, Source, extended
+from dmtl.study.published._published import Figure, Published, Source, extended, falling
 from dmtl.study.published._simulated import simulated
 
 __all__ = ["CANDIDATES", "STUDY", "settings"]
@@ -19,12 +19,12 @@ LAST = 0.05
 """last step size relative to the first"""
 SIDES = ("left", "right")
 METHODS: Mapping[str, tuple[str, float, tuple[str, str]]] = {
-    "single task": ("local", 0.2, ("97.23", "95.90")),
-    "uniform weights": ("diffusion", 0.2, ("96.46", "94.99")),
-    "MGDA-UB": ("mgda-ub:smooth=0.9", 0.3, ("97.26", "95.90")),
-    "FAMO": ("famo", 0.2, ("", "")),
-    "UPGrad": ("upgrad", 0.2, ("", "")),
-    "Nash-MTL": ("nash-mtl", 0.2, ("", "")),
+    "single task": ("local", 0.3, ("97.23", "95.90")),
+    "uniform weights": ("diffusion", 0.5, ("96.46", "94.99")),
+    "MGDA-UB": ("mgda-ub:smooth=0.9", 0.5, ("97.26", "95.90")),
+    "FAMO": ("famo", 0.3, ("", "")),
+    "UPGrad": ("upgrad", 0.3, ("", "")),
+    "Nash-MTL": ("nash-mtl", 0.3, ("", "")),
 }
 """row -> method, the chosen first step size, and the published accuracies of both digits"""
 TWO_ROUNDS = ("mgda-ub", "upgrad", "cagrad", "nash-mtl", "aligned-mtl")
@@ -36,7 +36,7 @@ def _settings(method: str, step_size: float) -> dict[str, Any]:
 
 
 CANDIDATES = {
-    row: [{**_settings(method, size), "held_out": True} for size in (0.1, 0.2, 0.3)]
+    row: [{**_settings(method, size), "held_out": True} for size in (0.1, 0.2, 0.3, 0.5)]
     for row, (method, *_) in METHODS.items()
 }
 
@@ -55,7 +55,7 @@ def settings(
         "dtype": "float32",
         "topology": "complete",
         "private": "head",
-        "algorithm": extended(method, step_size=f"{step_size}*{LAST ** (1 / rounds)}^t"),
+        "algorithm": extended(method, step_size=falling(step_size, LAST, rounds)),
         "rounds": rounds,
         "ranks": ranks,
         "seed": seed,
@@ -91,11 +91,12 @@ STUDY = Published(
         for side, published in zip(SIDES, numbers, strict=True)
     ],
     _run,
-    30.0,
+    15.0,
     lambda figure: True,
     (
         f"{EPOCHS} epochs, published: 100. No dropout.",
         "The ranks average the trunk, and each keeps its head.",
+        "The step size of each method is chosen from four on held-out pictures.",
     ),
     Source(_mnist.MNIST.where, _prepare),
 )

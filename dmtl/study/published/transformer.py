@@ -13,7 +13,7 @@ import numpy as np
 
 from dmtl.core.types import Mat, Vec
 from dmtl.runtime.api import simulate
-from dmtl.study.published._published import Figure, Published, Rows, dataset, extended
+from dmtl.study.published._published import Figure, Published, Rows, dataset, extended, falling
 from dmtl.tasks.torch import Torch, TorchTask
 
 __all__ = ["CANDIDATES", "LENGTH", "STUDY", "rows"]
@@ -55,6 +55,21 @@ METHODS: Mapping[str, tuple[str, dict[str, Any]]] = {
     ),
 }
 """row -> method and conditions"""
+LONG = {"steps": 1560, "step_size": 0.003, "last": LAST}
+"""2.6 times the steps of the pretraining"""
+RARE = {**LONG, "every": 52, "compressor": "quantise:bits=4"}
+"""a hundredth of the bytes of an all-reduce in each step"""
+LESS_MOMENTUM = f"{OWN_SQUARES},momentum=0.7,outer_step=1"
+LONGER: Mapping[str, tuple[str, dict[str, Any]]] = {
+    "synchronous": ("all-reduce", {**LONG, "epsilon": 1e-8}),
+    "every 52 steps, 4 bits": (LESS_MOMENTUM, RARE),
+    "... one rank dead after 520 steps, one Byzantine": (
+        LESS_MOMENTUM,
+        {**RARE, "screen": "cs-plus:b=2", "byzantine": {"2": "sleeper:t0=10,inner=silent", "5": "alie"}},
+    ),
+    "synchronous, without these two": ("all-reduce", {**LONG, "epsilon": 1e-8, "without": [2, 5]}),
+}
+"""the same for a longer training"""
 
 
 def _settings(method: str, conditions: Mapping[str, Any], step_size: float = STEP) -> dict[str, Any]:
@@ -68,8 +83,11 @@ CANDIDATES = {
         for epsilon in (1e-8, EPSILON)
     ]
     for row in ("synchronous, each step", "every 50 steps")
+} | {
+    row: [_settings(*LONGER[row]) | {"step_size": size} for size in (0.003, 0.006)]
+    for row in ("synchronous", "every 52 steps, 4 bits")
 }
-"""row -> the settings from which one is chosen; the others have those of the second"""
+"""row -> the settings from which one is chosen; other rows have those of their method in the same table"""
 
 
 def rows() -> Mat:
@@ -99,26 +117,31 @@ class Pretrained(TorchTask):
 def _pretrained(seed: int, steps: int) -> Vec:
     """Return the model (d,) after synchronous steps."""
     rule = extended(ALONE, steps=1, step_size=FIRST_STEP)
-    tasks = _tasks(1, RANKS * BATCH)[0]
+    tasks = _tasks(pooled=True)[0]
     found: Vec = simulate("complete", tasks, rule, rounds=steps, seed=seed, dtype="float32", curves=False).models[0]
     return found
 
 
 @cache
-def _tasks(ranks: int, batch: int) -> tuple[list[TorchTask], TorchTask]:
-    """Return the tasks of the ranks, and one with the held-out and the test rows."""
+def _tasks(pooled: bool, without: tuple[int, ...] = ()) -> tuple[list[TorchTask], TorchTask]:
+    """Return the tasks of the ranks, and one with the held-out and the test rows.
+
+    A rank has successive pages. ``pooled``: a single task has the rows and the batches of all ranks but those in
+    ``without``, and so the gradients of their all-reduce.
+    """
     x = rows()
     block = np.arange(len(x)) // BLOCK
     place = np.random.default_rng(0).permutation(block[-1] + 1)[block]
     held, test, own = x[place < 8], x[(place >= 8) & (place < 20)], x[place >= 20]
+    shares = [share for rank, share in enumerate(np.array_split(own, RANKS)) if rank not in without]
     module = f"{__package__}._transformer"
-    network = Torch(f"{module}:Transformer", loss=f"{module}:mean", batch=batch)
+    network = Torch(f"{module}:Transformer", loss=f"{module}:mean", batch=BATCH * (len(shares) if pooled else 1))
 
     def pair(part: Mat) -> Rows:
         return part, np.zeros(len(part))  # the targets are in the rows
 
-    judge = dataset(pair(own[:1]), 0, pair(held), pair(test))
-    return [network.build(dataset(pair(part), 0)) for part in np.array_split(own, ranks)], network.build(judge)
+    tasks = [network.build(dataset(pair(part), 0)) for part in ([np.concatenate(shares)] if pooled else shares)]
+    return tasks, network.build(dataset(pair(own[:1]), 0, pair(held), pair(test)))
 
 
 def _started(task: TorchTask, first: Vec) -> Pretrained:
@@ -128,25 +151,29 @@ def _started(task: TorchTask, first: Vec) -> Pretrained:
 
 def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
     """Return the perplexity of the honest ranks' models, and the bytes that a rank sends."""
-    method, steps, every = given["method"], QUICK_STEPS if quick else STEPS, given.get("every", EVERY)
+    method, steps, every = (
+        given["method"],
+        QUICK_STEPS if quick else given.get("steps", STEPS),
+        given.get("every", EVERY),
+    )
+    every = min(every, steps)
     first = _pretrained(seed, QUICK_STEPS if quick else FIRST)
     rounds = steps if method == "all-reduce" else steps // every
-    fall = f"*{given['last'] ** (1 / rounds)}^t" if "last" in given else ""
-    adam = {"step_size": f"{given['step_size']}{fall}", "epsilon": given["epsilon"]}
+    adam = {"step_size": falling(given["step_size"], given.get("last", 1), rounds), "epsilon": given["epsilon"]}
     run_quietly = partial(simulate, seed=seed, dtype="float32", curves=False)
-    if method == "all-reduce":  # one rank with the batches of all: the same gradients
-        tasks, judge = _tasks(1, RANKS * BATCH)
-        started = [_started(task, first) for task in tasks]
+    without = tuple(given.get("without", ()))
+    tasks, judge = _tasks(method == "all-reduce", without)
+    started = [_started(task, first) for task in tasks]
+    if method == "all-reduce":
         run = run_quietly("complete", started, extended(ALONE, steps=1, **adam), rounds=rounds)
-        sent = rounds * 2 * (RANKS - 1) / RANKS * run.models[0].nbytes
+        sent = rounds * 2 * (1 - 1 / (RANKS - len(without))) * run.models[0].nbytes
         models = run.models
     else:
-        tasks, judge = _tasks(RANKS, BATCH)
         byzantine = {int(rank): attack for rank, attack in given.get("byzantine", {}).items()}
         graph = given.get("graph", "complete")
         run = run_quietly(
             nx.empty_graph(RANKS) if graph == "none" else graph,
-            [_started(task, first) for task in tasks],
+            started,
             extended(method, steps=every, **adam),
             rounds=rounds,
             screen=given.get("screen", "average"),
@@ -167,12 +194,13 @@ STUDY = Published(
     "the tables are ours",
     "perplexity of a character on test rows, mean over honest ranks, and megabytes that a rank sends",
     [
-        Figure("", row, column, "", _settings(*found), column)
-        for row, found in METHODS.items()
+        Figure(table, row, column, "", _settings(*found), column)
+        for table, methods in ((f"{STEPS} steps", METHODS), (f"{LONG['steps']:,} falling steps", LONGER))
+        for row, found in methods.items()
         for column in ("perplexity", "megabytes")
     ],
     _run,
-    60.0,
+    90.0,
     lambda figure: figure.settings["method"] in ("all-reduce", "local-gossip") and len(figure.settings) == 3,
     (
         "All ranks are neighbours where nothing else is said. All rows use as many characters.",
