@@ -124,7 +124,7 @@ def sums() -> dict[str, tuple[Array, Array]]:
         graph = drawn(name, RANKS)
         values = np.random.default_rng(0).normal(size=(RANKS, 100))
         states = [Averaging(value) for value in values]
-        order = graph_info(graph).spectrum
+        order = graph_info(graph).roots
         errors = [values - values.mean(0)]
         for _ in order:
             sent = np.array([state.x for state in states])

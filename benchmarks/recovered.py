@@ -188,7 +188,7 @@ def network(made: Tasks, piece: Any, steps: int) -> Final:
     topology, info = metropolis(graph), graph_info(graph)
     algorithm = piece.on_graph(info)
     nodes = [Node(topology.view(rank), task, algorithm, Average()) for rank, task in enumerate(made.tasks)]
-    states = run_nodes(nodes, info.diameter + steps * len(info.spectrum))
+    states = run_nodes(nodes, info.diameter + steps * len(info.roots))
     reported = []
     for rank, state in enumerate(states):
         row = algorithm.metrics(state.model, state.view).get("relations", [])

@@ -84,7 +84,7 @@ def test_a_bound_needs_a_part_that_couples_no_tasks():
 @pytest.mark.parametrize("penalty", [LowRank(0.3), Robust(0.3, 0.3)], ids=str)
 def test_a_run_ends_with_the_first_models_whose_bound_is_small_enough(penalty):
     """The rounds, the bound and the models, from the terms of the method without the termination rule."""
-    gap, tasks, period = 1e-4, bowls(), len(INFO.spectrum)
+    gap, tasks, period = 1e-4, bowls(), len(INFO.roots)
     states = run_nodes(network(GRAPH, CertifiedStop(Replicated(penalty, INFO), INFO, gap), tasks), 4000)
     last = states[0].view.round
     plain, kept, terms = network(GRAPH, Replicated(penalty, INFO), tasks), dict[int, list](), dict[int, float]()
@@ -166,7 +166,7 @@ def test_all_ranks_decide_by_the_sum_of_any_terms(seed):
     if rng.random() < 0.2:
         terms[int(rng.integers(8))] = np.inf
     stop = CertifiedStop(Given(Local(), terms), INFO, 1.0)
-    states = run_nodes(network(GRAPH, stop, bowls()), 3 * len(INFO.spectrum) + INFO.diameter)
+    states = run_nodes(network(GRAPH, stop, bowls()), 3 * len(INFO.roots) + INFO.diameter)
     total = sum(terms.values())
     if abs(total - 1.0) > 1e-9 * max(map(abs, terms.values())):
         assert {state.model.over for state in states} == {total <= 1.0}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import tomllib
+import tracemalloc
 
 import numpy as np
 import pytest
@@ -11,7 +12,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment import plan as build
 from dmtl.experiment.config import combine, digest, identity, load, read_file, to_toml
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import find, kinds, names
@@ -173,12 +173,19 @@ def test_data_with_one_task_are_divided_evenly_and_others_by_task(tmp_path):
     assert job().config.partition == {"name": "natural"}
 
 
-@pytest.mark.parametrize(("algorithm", "times"), [("joint-sparse", 1), ("diffusion", 0)])
-def test_the_spectrum_of_the_graph_is_computed_only_if_it_is_used(algorithm, times, monkeypatch):
-    calls, graph_info = [], build.graph_info
-    monkeypatch.setattr(build, "graph_info", lambda *given: calls.append(given) or graph_info(*given))
-    job(algorithm=algorithm, stop="gap=1e-3" if times else "")
-    assert len(calls) == times
+@pytest.mark.parametrize("algorithm", ["diffusion", "gradient-tracking", "nids"])
+def test_a_method_without_exact_averages_starts_without_a_matrix_of_all_ranks(algorithm):
+    def start(ranks):
+        job(algorithm=algorithm, ranks=ranks, data="synthetic:rows=4,features=1", rounds=1).node(0).start()
+
+    start(400)  # imports
+    tracemalloc.start()
+    try:
+        start(2000)
+        peak = tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert peak < 8 * 2000**2 / 2
 
 
 def test_a_penalty_that_needs_the_graph_is_described_by_its_name():

@@ -10,10 +10,12 @@ from hypothesis import strategies as st
 
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.extrema import Largest, Least
-from dmtl.algorithms.consensus.graph_info import graph_info
+from dmtl.algorithms.consensus.graph_info import GraphInfo, graph_info, laplacian
+from dmtl.algorithms.consensus.roots import averaging_roots
 from dmtl.algorithms.consensus.tracking import Tracking
+from dmtl.core.errors import CompatibilityError
 from dmtl.network.topology import Topology
-from dmtl.network.weights import metropolis
+from dmtl.network.weights import metropolis, uniform
 
 seeds = st.integers(0, 2**32 - 1)
 
@@ -45,13 +47,54 @@ def exchanged(graph: nx.Graph, states: list, *arguments, field: str = "x", each=
 )
 def test_the_average_is_exact_after_as_many_rounds_as_the_laplacian_has_nonzero_eigenvalues(graph, rounds):
     graph = nx.convert_node_labels_to_integers(graph)
-    values, spectrum = np.random.default_rng(0).normal(3, 2, (len(graph), 2)), graph_info(graph).spectrum
+    values, roots = np.random.default_rng(0).normal(3, 2, (len(graph), 2)), graph_info(graph).roots
     states = [Averaging(value) for value in values]
     for _ in range(rounds):
-        assert not states[0].complete(spectrum)
-        states = exchanged(graph, states, spectrum)
-    assert states[0].complete(spectrum)
+        assert not states[0].complete(roots)
+        states = exchanged(graph, states, roots)
+    assert states[0].complete(roots)
     assert np.allclose([state.x for state in states], values.mean(axis=0), rtol=0, atol=1e-12)
+
+
+@pytest.mark.parametrize(("dtype", "error"), [("float64", 1e-12), ("float32", 1e-5)])
+@pytest.mark.parametrize(
+    "graph", [nx.wheel_graph(64), nx.barabasi_albert_graph(40, 2, seed=1), nx.grid_2d_graph(12, 13)], ids=str
+)
+def test_rounding_does_not_spoil_the_average_on_graphs_with_hubs_and_on_grids(graph, dtype, error):
+    graph = nx.convert_node_labels_to_integers(graph)
+    roots = GraphInfo(Topology(graph, metropolis(graph)), dtype=dtype).roots
+    values = np.random.default_rng(0).normal(3, 2, (len(graph), 2)).astype(dtype)
+    states = [Averaging(value) for value in values]
+    for _ in roots:
+        states = exchanged(graph, states, roots)
+    assert np.allclose([state.x for state in states], values.mean(axis=0), rtol=0, atol=error)
+
+
+def test_an_average_on_an_expander_takes_far_fewer_rounds_than_it_has_eigenvalues():
+    assert len(graph_info(nx.random_regular_graph(4, 500, seed=0)).roots) < 80
+
+
+@pytest.mark.parametrize(("bridge", "reason"), [(0.0, "not connected"), (1e-9, "would take")])
+def test_no_average_is_tried_across_a_missing_or_a_tiny_bridge(bridge, reason):
+    path = laplacian(4, np.array([[0, 1], [1, 2], [2, 3]]), np.array([1, bridge, 2]))
+    with pytest.raises(CompatibilityError, match=reason):
+        averaging_roots(path, "float64")
+
+
+@pytest.mark.parametrize(
+    "graph", [nx.cycle_graph(400), nx.complete_graph(310), nx.star_graph(400), connected(400, 0)], ids=str
+)
+def test_the_bounds_for_a_large_graph_are_safe_and_near(graph):
+    info, lowest = graph_info(graph), np.linalg.eigvalsh(metropolis(graph))[0]
+    assert lowest - 0.02 <= info.lowest <= lowest + 1e-12
+    assert 1 <= info.diameter / nx.diameter(graph) <= 2
+
+
+def test_the_mixing_weight_of_a_link_is_the_mean_of_both_directions():
+    graph = connected(12, 0)
+    weights = uniform(graph)
+    info = graph_info(graph, weights)
+    assert np.array_equal(info.mixing, (weights + weights.T)[tuple(info.edges.T)] / 2)
 
 
 def test_a_missing_message_counts_as_the_local_vector_in_an_average():

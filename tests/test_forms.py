@@ -72,7 +72,7 @@ def test_every_rank_reports_the_covariance_of_its_task_with_its_neighbours(featu
     graph, tasks = GRAPHS["random"], quadratics(8, features)
     info, method = graph_info(graph), Relationship(0.2)
     nodes = network(graph, method, tasks)
-    states = run_nodes(nodes, 80 * len(info.spectrum) + info.diameter)
+    states = run_nodes(nodes, 80 * len(info.roots) + info.diameter)
     w = np.stack([state.x for state in states], axis=1)
     values, vectors = np.linalg.eigh(w.T @ w)
     root = (vectors * np.sqrt(np.maximum(values, 0))) @ vectors.T

@@ -125,7 +125,7 @@ def test_the_models_are_the_local_estimates_on_the_support_of_a_server(shape, cl
         nodes = network(graph, DSML(**settings), tasks)
         starts = [node.start() for node in nodes]
         alone = np.array([start.model.u for start in starts])
-        states = run_nodes(nodes, len(graph_info(graph).spectrum) + 3, states=starts)
+        states = run_nodes(nodes, len(graph_info(graph).roots) + 3, states=starts)
         if settings:
             kept = np.linalg.norm(alone, axis=0) > 0.7
         else:
@@ -194,7 +194,7 @@ def dense(tasks, strength: float, share: float) -> np.ndarray:
 def test_one_average_gives_the_solution_of_the_kernel_equations(shape, share, steps):
     graph, tasks = SHAPES[shape], rows(len(SHAPES[shape]))
     method = Dinuzzo(0.2, share, steps)
-    states = run_nodes(network(graph, method, tasks), steps * len(graph_info(graph).spectrum) + steps)
+    states = run_nodes(network(graph, method, tasks), steps * len(graph_info(graph).roots) + steps)
     np.testing.assert_allclose([state.x for state in states], dense(tasks, 0.2, share), rtol=0, atol=1e-10)
 
 

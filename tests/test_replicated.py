@@ -32,7 +32,7 @@ def test_every_iterate_is_that_of_the_central_method(name, shape):
     piece, graph, tasks = find("penalty", name), GRAPHS[shape], quadratics(8)
     penalty, info = piece(**piece.example), graph_info(graph)
     for central, fast in ((CentralFISTA, True), (CentralISTA, False)):
-        every = models(graph, replicated("smtl", penalty, info, fast), tasks, info.diameter, len(info.spectrum), 12)
+        every = models(graph, replicated("smtl", penalty, info, fast), tasks, info.diameter, len(info.roots), 12)
         assert np.allclose(every, models(graph, central(penalty), tasks, 0, 1, 12), rtol=0, atol=1e-12)
 
 
@@ -42,7 +42,7 @@ def test_few_tasks_with_many_features_send_columns_and_have_the_same_iterates(na
     penalty, info = piece(**piece.example), graph_info(graph)
     method = replicated("smtl", penalty, info)
     assert method.message_shape(tasks[0]) == (1, 8 * penalty.copies * 150 + 1)
-    every = models(graph, method, tasks, info.diameter, len(info.spectrum), 12)
+    every = models(graph, method, tasks, info.diameter, len(info.roots), 12)
     assert np.allclose(every, models(graph, CentralFISTA(penalty), tasks, 0, 1, 12), rtol=0, atol=1e-12)
 
 

@@ -76,7 +76,7 @@ def test_history_has_a_row_per_evaluation_and_a_column_per_rank():
 
 def test_methods_for_one_graph_and_central_ones_work_as_well():
     tasks, graph = quadratics(5), nx.path_graph(5)
-    rounds = 300 * len(graph_info(graph).spectrum)
+    rounds = 300 * len(graph_info(graph).roots)
     ours = dmtl.simulate(graph, tasks, "trace-norm:strength=0.1", rounds=rounds)
     theirs = dmtl.simulate(graph, tasks, "central-fista:penalty=(nuclear:strength=0.1)", rounds=300)
     assert np.allclose(ours.models, theirs.models, rtol=0, atol=1e-6)

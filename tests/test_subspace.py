@@ -40,7 +40,7 @@ def central(tasks, damping: float | None):
 def test_the_subspace_is_that_of_a_server_that_sees_all_gradients(kind, damping):
     tasks, steps, graph = quadratics(6, D), 150, nx.star_graph(5)
     basis, w, norm = central(tasks, damping)
-    rounds = len(graph_info(graph).spectrum) * steps * (RANK + 1)
+    rounds = len(graph_info(graph).roots) * steps * (RANK + 1)
     nodes = network(graph, kind(RANK, steps), tasks)
     states = run_nodes(nodes, rounds)
     for t, state in enumerate(states):
@@ -72,7 +72,7 @@ def test_a_refit_is_stationary_on_the_subspace_even_with_columns_of_zero(ridge):
 def test_frank_wolfe_has_the_iterates_and_the_bound_of_the_central_method():
     """With the same power steps; the bound is the Frank-Wolfe gap with the power iteration's norm."""
     tasks, radius, graph, kept = quadratics(6, D), 4.0, nx.star_graph(5), dict[int, list]()
-    method, every = FrankWolfe(radius, 4), 4 * len(graph_info(graph).spectrum)
+    method, every = FrankWolfe(radius, 4), 4 * len(graph_info(graph).roots)
     nodes = network(graph, method, tasks)
     run_nodes(nodes, 10 * every, lambda rank, state: kept.setdefault(state.view.round, []).append(state.model))
     w, warm = np.zeros((D, 6)), common_direction(np.zeros(D), nodes[0].view, 0)

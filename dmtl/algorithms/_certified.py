@@ -166,12 +166,12 @@ class CertifiedStop(Algorithm[State]):
             return state._replace(x=state.held, bound=float(ended[0]), over=True)
         inner = self.inner.step(state.inner, _shortened(inbox, *self.inner.message_shape(task)), mix, task, view)
         mean, most = state.mean, state.most.updated(received[:, 1:], valid)
-        if not mean.complete(self.info.spectrum):
-            mean = mean.updated(received[:, :1], valid, self.info.spectrum)
+        if not mean.complete(self.info.roots):
+            mean = mean.updated(received[:, :1], valid, self.info.roots)
         state = state._replace(x=inner.x, inner=inner, mean=mean, most=most)
         if state.whole and most.complete(self.info.diameter):
             state = self._decided(state)
-        if state.over or not (state.whole and mean.complete(self.info.spectrum)):
+        if state.over or not (state.whole and mean.complete(self.info.roots)):
             return state
         return state._replace(
             mean=self._next_bound(inner, task, view),

@@ -72,10 +72,10 @@ class Exact(WithSums):
         if state.idle:
             return state
         mean = state.mean
-        if not mean.complete(self.info.spectrum):
-            mean = mean.updated(inbox.messages[:, 0], inbox.valid, self.info.spectrum)
+        if not mean.complete(self.info.roots):
+            mean = mean.updated(inbox.messages[:, 0], inbox.valid, self.info.roots)
         state = state._replace(mean=mean)
-        return self._power_step(state, mean.x * self.info.ranks) if mean.complete(self.info.spectrum) else state
+        return self._power_step(state, mean.x * self.info.ranks) if mean.complete(self.info.roots) else state
 
     def contribute(self, state: State, view: View) -> State:
         """Start the next sum if it is due."""

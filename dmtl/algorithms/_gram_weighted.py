@@ -134,7 +134,7 @@ class GramWeighted(Algorithm[State]):
         state = self._exchanged(state, inbox, task)
         if state.stage == FLOOD and state.done >= self.info.diameter:
             state = self._weighed(state, task, view)
-        if state.stage == AVERAGE and state.done >= len(self.info.spectrum):
+        if state.stage == AVERAGE and state.done >= len(self.info.roots):
             state = self._directed(state)
             if not self.vote:
                 return self._moved(state, task, view)
@@ -170,8 +170,8 @@ class GramWeighted(Algorithm[State]):
         """Return the state after one round of messages."""
         messages, valid = inbox.messages[:, 0], inbox.valid
         constant, message, received = largest(state.constant, messages[:, -1], valid), state.message, messages[:, :-1]
-        if state.stage == AVERAGE and state.done < len(self.info.spectrum):
-            message = Averaging(message, state.done).updated(received, valid, self.info.spectrum).x
+        if state.stage == AVERAGE and state.done < len(self.info.roots):
+            message = Averaging(message, state.done).updated(received, valid, self.info.roots).x
         elif state.stage == FLOOD:
             size = self.info.ranks * (2 + self._width(task))
             rows = message[:size].reshape(self.info.ranks, -1)

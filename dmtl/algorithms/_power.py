@@ -41,9 +41,9 @@ class Power(NamedTuple):
 
     def updated(self, inbox: Inbox, info: GraphInfo) -> Power:
         """Return the state after one round of the average."""
-        if self.mean.complete(info.spectrum):
+        if self.mean.complete(info.roots):
             return self
-        return self._replace(mean=self.mean.updated(inbox.messages[:, 0], inbox.valid, info.spectrum))
+        return self._replace(mean=self.mean.updated(inbox.messages[:, 0], inbox.valid, info.roots))
 
     def next(self, g: Vec, extra: float = 0.0) -> Power:
         """Start the next step, once the average is complete."""

@@ -88,9 +88,9 @@ class Replicated(Certified[State]):
             state = state._replace(smoothness=state.smoothness.updated(inbox.messages[:, 0], inbox.valid))
             return self._next_sum(state, 0.0, task, view) if self._ready(state) else state
         mean = state.mean
-        if not mean.complete(self.info.spectrum):
-            mean = mean.updated(inbox.messages[:, 0], inbox.valid, self.info.spectrum)
-        if not mean.complete(self.info.spectrum):
+        if not mean.complete(self.info.roots):
+            mean = mean.updated(inbox.messages[:, 0], inbox.valid, self.info.roots)
+        if not mean.complete(self.info.roots):
             return state._replace(mean=mean)
         return self._proximal_step(state, mean.x * self.info.ranks, task, view)
 

@@ -112,8 +112,8 @@ class MixedEffect(Algorithm[State]):
         """Continue the average, and if it is complete take one step."""
         if not state.left:
             return state
-        if not state.mean.complete(self.info.spectrum):
-            mean = state.mean.updated(inbox.messages[:, 0], inbox.valid, self.info.spectrum)
+        if not state.mean.complete(self.info.roots):
+            mean = state.mean.updated(inbox.messages[:, 0], inbox.valid, self.info.roots)
             state = state._replace(mean=mean)
         return self._solved(state, task)
 
@@ -133,7 +133,7 @@ class MixedEffect(Algorithm[State]):
 
     def _solved(self, state: State, task: Task) -> State:
         """Solve for the common part and for that of the task, if the average is complete."""
-        if not state.mean.complete(self.info.spectrum):
+        if not state.mean.complete(self.info.roots):
             return state
         d, a = task.dim, self.settings.share
         total = state.mean.x.astype(np.float64) * self.info.ranks

@@ -138,9 +138,9 @@ class OneShot(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Continue the average until it is complete."""
-        if state.mean.complete(self.info.spectrum):
+        if state.mean.complete(self.info.roots):
             return state
-        mean = state.mean.updated(inbox.messages[:, 0], inbox.valid, self.info.spectrum)
+        mean = state.mean.updated(inbox.messages[:, 0], inbox.valid, self.info.roots)
         return self._selected(state._replace(mean=mean), task)
 
     def ending(self, state: State) -> str:
@@ -149,7 +149,7 @@ class OneShot(Algorithm[State]):
 
     def _selected(self, state: State, task: Task) -> State:
         """Set rows below the threshold to 0, if the average is complete."""
-        if not state.mean.complete(self.info.spectrum):
+        if not state.mean.complete(self.info.roots):
             return state
         kept = self.info.ranks * state.mean.x > self._least(len(state.u))
         features = int(np.count_nonzero(kept[: task.dim - task.intercepts]))

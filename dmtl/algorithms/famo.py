@@ -137,10 +137,10 @@ class ExactFAMO(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take one round of the average, and move once it is complete."""
-        sums, spectrum = state.sums, self.info.spectrum
-        if not sums.complete(spectrum):
-            sums = sums.updated(inbox.messages[:, 0], inbox.valid, spectrum)
-        if not sums.complete(spectrum):
+        sums, roots = state.sums, self.info.roots
+        if not sums.complete(roots):
+            sums = sums.updated(inbox.messages[:, 0], inbox.valid, roots)
+        if not sums.complete(roots):
             return state._replace(sums=sums)
         return self._moved(state, sums.x, task, view)
 

@@ -88,7 +88,7 @@ class OnGraph(Algorithm[State]):
     @property
     def least_rounds(self) -> int:
         """The rounds of four steps."""
-        return 4 * self.settings.power_steps * len(self.info.spectrum)
+        return 4 * self.settings.power_steps * len(self.info.roots)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """(1, d + 2): a vector and two numbers."""
@@ -105,7 +105,7 @@ class OnGraph(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Continue the average; if it is complete make a power step, and after the last of these a Frank-Wolfe step."""
         power, ranks = state.power.updated(inbox, self.info), self.info.ranks
-        if not power.mean.complete(self.info.spectrum):
+        if not power.mean.complete(self.info.roots):
             return state._replace(power=power)
         if power.left > 1:
             return state._replace(power=power.next(state.g, float(state.g @ state.x)))

@@ -9,7 +9,8 @@ from typing import Any, ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms._precision import Precision, check_precision
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod, spectrum
+from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod, laplacian
+from dmtl.algorithms.consensus.roots import averaging_roots
 from dmtl.algorithms.penalties._momentum import momentum
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Dual
@@ -65,8 +66,8 @@ class PMTL(GraphMethod):
     It is slow where g is small, as with a weak l2. 'dmtrl' has no inner solve and needs no g, and is the better method
     on large graphs. This one is the published algorithm, step by step, and suits graphs with few distinct eigenvalues.
 
-    Differences from the paper: its server collects B and computes W = B Q^-1. (Chebyshev's method would need
-    sqrt(cond Q) log(1 / eps) rounds for an error eps.) The step sizes per task, the restart (one step late) and l2,
+    Differences from the paper: its server collects B and computes W = B Q^-1. (Where rounding would spoil the solve,
+    the theta_i are Chebyshev's, in more rounds.) The step sizes per task, the restart (one step late) and l2,
     which has to be the same for all tasks. 'dmtrl:relations=learned' learns the relations.
     A lost message makes the solution inexact. There is no defence against Byzantine ranks.
 
@@ -90,7 +91,7 @@ class PMTL(GraphMethod):
         """Return the algorithm for that graph."""
         if not (info.couplings > 0).all():
             raise ConfigError("'pmtl' needs edge weights above 0. Leave such edges out of the graph.")
-        values = spectrum(info.ranks, info.edges, info.couplings)
+        values = averaging_roots(laplacian(info.ranks, info.edges, info.couplings), info.dtype)
         return Solving(Precision(self.strength, self.delta), info.ranks, values)
 
 
@@ -101,7 +102,7 @@ class Solving(Algorithm[State]):
     precision: Precision
     ranks: int
     values: tuple[float, ...] = field(repr=False)
-    """distinct nonzero eigenvalues of L_a, in Leja order"""
+    """the roots of an exact average with L_a"""
 
     needs: ClassVar[Needs] = _NEEDS
 

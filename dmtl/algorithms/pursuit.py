@@ -120,7 +120,7 @@ class Pursuit(Algorithm[State]):
     @property
     def least_rounds(self) -> int:
         """All rounds: a column is found in a power iteration of exact averages."""
-        return (self.rank + 1) * self.power_steps * len(self.info.spectrum)
+        return (self.rank + 1) * self.power_steps * len(self.info.roots)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, d + 2), for a vector and two numbers."""
@@ -140,7 +140,7 @@ class Pursuit(Algorithm[State]):
         if not state.power.left:
             return state
         power = state.power.updated(inbox, self.info)
-        if not power.mean.complete(self.info.spectrum):
+        if not power.mean.complete(self.info.roots):
             return state._replace(power=power)
         if power.left > 1:
             return state._replace(power=power.next(state.g))

@@ -139,8 +139,8 @@ class Related(Certified[State]):
     def _root(self, state: State, inbox: Inbox, after: Inner) -> Mat:
         """Return a root of W W' from V V': the same eigenvectors, with the shrunk singular values; or W from V."""
         info, mean = self.method.info, state.inner.mean
-        if not mean.complete(info.spectrum):
-            mean = mean.updated(inbox.messages[:, 0, : len(mean.x)], inbox.valid, info.spectrum)
+        if not mean.complete(info.roots):
+            mean = mean.updated(inbox.messages[:, 0, : len(mean.x)], inbox.valid, info.roots)
         total, step = mean.x[:-1] * info.ranks, self.method.rate(after)
         size, columns = state.root.shape
         if columns < size:

@@ -147,7 +147,7 @@ class OnGraph(Algorithm[State]):
         weights = (view.weights[1:] * view.couplings)[valid]
         moved = self._moved(state, models[valid], weights, places, task, view)
         state = self._averaged(state, messages[:, task.dim :], valid)
-        if state.age >= max(self.settings.period, self._pieces * len(self.info.spectrum)):
+        if state.age >= max(self.settings.period, self._pieces * len(self.info.roots)):
             state = self._learnt(state, places)
             local = self._moments(state, models[valid], weights, places)
             moments = np.zeros_like(state.moments)
@@ -158,7 +158,7 @@ class OnGraph(Algorithm[State]):
     @property
     def _pieces(self) -> int:
         """Number of pieces of the moments that are averaged in a period, one after the other."""
-        return max(1, self.settings.period // max(1, len(self.info.spectrum)))
+        return max(1, self.settings.period // max(1, len(self.info.roots)))
 
     def _piece(self, task: Task) -> int:
         sizes = (max(place.rows, place.columns) for place in _places(task))
@@ -177,12 +177,12 @@ class OnGraph(Algorithm[State]):
 
     def _averaged(self, state: State, pieces: Mat, valid: np.ndarray) -> State:
         """Take one round of the current average; once complete, keep it and start the next piece."""
-        rounds, size = len(self.info.spectrum), len(state.mean)
+        rounds, size = len(self.info.roots), len(state.mean)
         number, done = divmod(state.age, rounds) if rounds else (self._pieces, 0)
         if number >= self._pieces:
             return state._replace(age=state.age + 1)
-        mean = Averaging(state.mean, done).updated(pieces, valid, self.info.spectrum)
-        if not mean.complete(self.info.spectrum):
+        mean = Averaging(state.mean, done).updated(pieces, valid, self.info.roots)
+        if not mean.complete(self.info.roots):
             return state._replace(mean=mean.x, age=state.age + 1)
         moments = state.moments.copy()
         moments[number * size : (number + 1) * size] = mean.x

@@ -8,10 +8,8 @@ from functools import cached_property
 from math import inf
 from typing import Any
 
-import numpy as np
-
 from dmtl.algorithms._until import FIRST, SETTLED, Until
-from dmtl.algorithms.consensus.graph_info import CentralMethod, graph_info, spectrum
+from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
 from dmtl.algorithms.consensus.question import Reach
 from dmtl.attacks._omniscient import Knowledge, informed
 from dmtl.core.channel import Channel
@@ -25,13 +23,10 @@ from dmtl.experiment.wrappers import bare
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying._changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
-from dmtl.network.weights import eccentricity
 from dmtl.screens.average import Average
 
 __all__ = ["Network", "common_smoothness", "lipschitz"]
 
-_LARGE = 300
-"""ranks up to which the diameter is computed exactly"""
 _TYPICAL = 100
 """times the median to which one rank can raise the common Lipschitz constant"""
 
@@ -42,6 +37,7 @@ class Network:
 
     config: Config
     topology: Topology
+    info: GraphInfo
     algorithm: Algorithm[Any]
     screen: Screen
     byzantine: Mapping[int, Attack | None]
@@ -82,28 +78,16 @@ class Network:
         if not shape[0]:
             central = isinstance(self.algorithm, CentralMethod)
             return Until(method, goal, shape, noisy=noisy, frozen=not central)
+        info = self.info
         # The longest that a step of a method with exact averages can take, and a few of them.
-        first = 4 * (self._diameter + len(self._spectrum)) if Needs.STATIC in method.needs else 2 * self._diameter
-        spectrum = () if goal.figure == SETTLED and not noisy else self._spectrum
-        reach = Reach(self._diameter, spectrum)
+        first = 4 * (info.diameter + len(info.roots)) if Needs.STATIC in method.needs else 2 * info.diameter
+        reach = Reach(info.diameter, () if goal.figure == SETTLED and not noisy else info.roots)
         return Until(method, goal, shape, reach, max(FIRST, first, method.least_rounds), noisy)
 
     @property
     def reach(self) -> Reach:
         """How all ranks answer a question."""
-        return Reach(self._diameter, self._spectrum)
-
-    @cached_property
-    def _diameter(self) -> int:
-        """Rounds in which a message reaches every rank, or a few more on a large graph."""
-        links = self.topology.mixing.links
-        return eccentricity(links, range(links.size)) if links.size <= _LARGE else 2 * eccentricity(links, [0])
-
-    @cached_property
-    def _spectrum(self) -> tuple[float, ...]:
-        """The distinct nonzero eigenvalues of the Laplacian."""
-        edges = self.topology.mixing.links.pairs
-        return spectrum(self.topology.size, edges, np.ones(len(edges)))
+        return Reach(self.info.diameter, self.info.roots)
 
     def _with_common_step(self, task: Task) -> Algorithm[Any]:
         """Return the method with the default step size of all ranks, where it needs one."""
@@ -144,7 +128,7 @@ class Network:
         """The algorithms of all ranks, for a central method."""
         assert isinstance(self.algorithm, CentralMethod)
         tasks = [self.task(rank) for rank in range(self.topology.size)]
-        return self.algorithm.with_tasks(tasks, graph_info(self.topology.given, self.topology.matrix))
+        return self.algorithm.with_tasks(tasks, self.info)
 
     def _knowledge(self, rank: int) -> Knowledge:
         """Return what an omniscient attack on ``rank`` knows."""

@@ -21,7 +21,7 @@ from numpy.typing import NDArray
 from dmtl.algorithms._slopes import in_numbers
 from dmtl.algorithms._tuned import Choice, Tuned
 from dmtl.algorithms._until import Until
-from dmtl.algorithms.consensus.graph_info import GraphMethod, graph_info
+from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.consensus.question import Reach
 from dmtl.algorithms.local import Local
 from dmtl.attacks._omniscient import Omniscient, parts
@@ -77,6 +77,7 @@ class Plan:
     config: Config
     """with every setting explicit and every Byzantine rank placed"""
     topology: Topology
+    info: GraphInfo
     method: Method
     """the method as it is configured; its strengths may be relative to the data of all ranks"""
     algorithm: Algorithm[Any]
@@ -310,10 +311,8 @@ class Plan:
 
     def _placed(self, method: Any) -> Algorithm[Any]:
         """Return a method on this graph."""
-        changes = self.changing is not None or self.conditions.incomplete
-        info = cache(lambda: graph_info(self.topology.given, self.topology.matrix, changes))
-        placed = method.on_graph(info()) if isinstance(method, GraphMethod) else method
-        algorithm: Algorithm[Any] = wrapped(placed, self.config, info)
+        placed = method.on_graph(self.info) if isinstance(method, GraphMethod) else method
+        algorithm: Algorithm[Any] = wrapped(placed, self.config, self.info)
         return algorithm
 
     @cached_property
@@ -321,6 +320,7 @@ class Plan:
         return Network(
             self.config,
             self.topology,
+            self.info,
             self._absolute_algorithm,
             self.screen,
             {rank: pieces.attack for rank, pieces in self.byzantine.items()},
@@ -418,9 +418,9 @@ def plan(config: Config, ranks: int = 0, seat: Seat | None = None) -> Plan:
     screen = make_screen(config.screen)
     conditions = _conditions(config, ranks)
     method, changes = made["algorithm"], changing is not None or conditions.incomplete
-    info = cache(lambda: graph_info(graph, topology.matrix, changes))
+    info = GraphInfo(topology, changes, config.dtype)
     if isinstance(method, GraphMethod) and not topology.directed:  # check_run refuses a directed graph
-        method = method.on_graph(info())
+        method = method.on_graph(info)
 
     compressor = made.get("compressor")
     longest = max(seat.ask("number of rows", lambda: len(pool.y), int) if seat else map(len, rows))
@@ -440,6 +440,7 @@ def plan(config: Config, ranks: int = 0, seat: Seat | None = None) -> Plan:
     return Plan(
         config=explicit,
         topology=topology,
+        info=info,
         method=made["algorithm"],
         algorithm=wrapped(method, config, info),
         screen=screen,

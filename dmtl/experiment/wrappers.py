@@ -5,7 +5,6 @@ Each is an algorithm whose state contains that of the inner one, so neither the 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Any
 
 from dmtl.algorithms._certified import CertifiedStop
@@ -20,14 +19,14 @@ from dmtl.experiment.termination import GAP, parse_stop
 __all__ = ["as_shared", "bare", "private_layers", "wrapped"]
 
 
-def wrapped(method: Any, config: Config, info: Callable[[], GraphInfo]) -> Any:
+def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
     """Return the method with the wrappers of the configuration; from the inside out: private layers, stream, stop."""
     if config.private:
         method = Personal(method, private_layers(config))
     if config.stream:
         method = Streamed(method, config.stream)
     if config.stop and (goal := parse_stop(config.stop)).figure == GAP:
-        method = CertifiedStop(method, info(), goal.limit)
+        method = CertifiedStop(method, info, goal.limit)
     return method
 
 

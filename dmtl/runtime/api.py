@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from functools import cache
 from typing import Any, Literal
 
 import networkx as nx
@@ -14,7 +13,7 @@ from numpy.typing import NDArray
 from dmtl.algorithms._slopes import in_numbers
 from dmtl.algorithms._until import State as Ending
 from dmtl.algorithms._until import Until
-from dmtl.algorithms.consensus.graph_info import GraphMethod, graph_info
+from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.core.errors import ConfigError
 from dmtl.core.growth import Growth
 from dmtl.core.node import Node, NodeState
@@ -117,12 +116,12 @@ def simulate(
     )
     config = with_rounds(config, method, topology, conditions, attacks, 0)
     method = in_numbers(method, lambda function: list(map(function, found)))
-    info = cache(lambda: graph_info(graph, topology.matrix, changing is not None or conditions.incomplete))
+    info = GraphInfo(topology, changing is not None or conditions.incomplete, config.dtype)
     if isinstance(method, GraphMethod) and not graph.is_directed():
-        method = method.on_graph(info())
+        method = method.on_graph(info)
     warnings = check_run(method, rule, topology, conditions, changing, packer, attacks, config)
     network = Network(
-        *(config, topology, method, rule, attacks, conditions, changing, packer),
+        *(config, topology, info, method, rule, attacks, conditions, changing, packer),
         task=found.__getitem__,
         constants=lambda: [lipschitz(task, method) for task in found],
     )

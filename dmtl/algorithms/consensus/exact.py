@@ -17,7 +17,8 @@ class Averaging(NamedTuple):
     Round i: x <- x - sum_j (x - x_j) / lambda_i, lambda_i the i-th of the distinct nonzero eigenvalues of the
     Laplacian. After all of them the product of the factors I - L / lambda_i is 11'/n, so x is the average, up to
     rounding: 1e-14 on a ring of 100 in Leja order. Ring of n: n // 2 rounds; complete graph: 1; star: 2; hypercube:
-    log2 n. Every round keeps the sum over all ranks. A missing message counts as the local vector: the average is then
+    log2 n. Where rounding would spoil the product, or others are far fewer, ``averaging_roots`` replaces the lambda_i.
+    Every round keeps the sum over all ranks. A missing message counts as the local vector: the average is then
     inexact, and if it is missing at only one end of a link, the sum changes too.
 
     Kibangou, "Finite-time average consensus based protocol for distributed estimation over AWGN channels", CDC 2011;
@@ -30,13 +31,13 @@ class Averaging(NamedTuple):
     done: int = 0
     """rounds completed"""
 
-    def updated(self, messages: Mat, valid: Mask, spectrum: tuple[float, ...]) -> Averaging:
+    def updated(self, messages: Mat, valid: Mask, roots: tuple[float, ...]) -> Averaging:
         """Return the state after a round with the neighbours' vectors (k, q)."""
-        return Averaging(self.x - laplacian_row(self.x, messages, valid) / spectrum[self.done], self.done + 1)
+        return Averaging(self.x - laplacian_row(self.x, messages, valid) / roots[self.done], self.done + 1)
 
-    def complete(self, spectrum: tuple[float, ...]) -> bool:
+    def complete(self, roots: tuple[float, ...]) -> bool:
         """Return whether ``x`` is the average; true at the start for a single rank."""
-        return self.done >= len(spectrum)
+        return self.done >= len(roots)
 
 
 def laplacian_row(x: Vec, messages: Mat, valid: Mask) -> Vec:

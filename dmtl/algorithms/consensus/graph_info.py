@@ -4,40 +4,84 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Sequence
-from typing import Any, NamedTuple
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.algorithms.consensus.roots import averaging_roots
 from dmtl.core.types import Algorithm, Mat, Method, Task, Vec
-from dmtl.network.weights import Graph, couplings_of, eccentricity, links_of, metropolis
+from dmtl.network.topology import Topology
+from dmtl.network.weights import Graph, couplings_of, eccentricity, metropolis
 
-__all__ = ["CentralMethod", "GraphInfo", "GraphMethod", "graph_info", "laplacian", "spectrum"]
+__all__ = ["CentralMethod", "GraphInfo", "GraphMethod", "graph_info", "laplacian"]
 
-_SAME = 1e-9
-"""eigenvalues that differ by less, relative to the largest, are one"""
-_DIGITS = 9
-"""decimals that decide the order of eigenvalues: their last bits differ between machines, and the order must not"""
+_LARGE = 300
+"""ranks above which bounds replace the diameter and the lowest eigenvalue"""
 
 
-class GraphInfo(NamedTuple):
-    """Numbers of a connected, undirected graph."""
+@dataclass(frozen=True, eq=False)
+class GraphInfo:
+    """Numbers of a connected, undirected graph, each computed when a method first asks for it."""
 
-    ranks: int
-    diameter: int
-    """rounds in which a message reaches every rank"""
-    spectrum: tuple[float, ...]
-    """distinct nonzero eigenvalues of the Laplacian with unit weights, in Leja order"""
-    edges: NDArray[np.int64]
-    """(m, 2) links (s, t), s < t"""
-    couplings: Vec
-    """(m,) the graph's own edge weights, 1 where it has none"""
-    mixing: Vec
-    """(m,) the mixing weight of each link, the mean of its two directions"""
-    lowest: float = 0.0
-    """smallest eigenvalue of the mixing weights, if these are symmetric; 0 where they are not known"""
+    topology: Topology
     changes: bool = False
     """whether a link may be inactive in some round, or a rank join later"""
+    dtype: str = "float64"
+    """of the messages"""
+
+    @cached_property
+    def ranks(self) -> int:
+        """Number of ranks."""
+        return self.topology.size
+
+    @cached_property
+    def diameter(self) -> int:
+        """Rounds in which a message reaches every rank; up to twice as many on a large graph."""
+        links = self.topology.mixing.links
+        return eccentricity(links, range(self.ranks)) if self.ranks <= _LARGE else 2 * eccentricity(links, [0])
+
+    @cached_property
+    def roots(self) -> tuple[float, ...]:
+        """One for each round of an exact average. Only they need a matrix (n, n) on a large graph."""
+        return averaging_roots(laplacian(self.ranks, self.edges, np.ones(len(self.edges))), self.dtype)
+
+    @cached_property
+    def edges(self) -> NDArray[np.int64]:
+        """(m, 2) links (s, t), s < t."""
+        return self.topology.mixing.links.pairs
+
+    @cached_property
+    def couplings(self) -> Vec:
+        """(m,) the graph's own edge weights, 1 where it has none."""
+        return np.array(couplings_of(self.topology.given, self.edges.tolist()), np.float64)
+
+    @cached_property
+    def mixing(self) -> Vec:
+        """(m,) the mixing weight of each link, the mean of its two directions."""
+        links, values, _ = self.topology.mixing
+        back = values[np.lexsort((links.target, links.source))]
+        return ((values + back) / 2)[links.target < links.source]
+
+    @cached_property
+    def lowest(self) -> float:
+        """Smallest eigenvalue of the mixing weights, if these are symmetric; up to 0.02 less on a large graph."""
+        # Rounded, because eigenvalues differ in their last bits between machines.
+        if self.ranks <= _LARGE:
+            return round(float(np.linalg.eigvalsh(self.topology.matrix)[0]), 9)
+        from scipy.sparse import csr_array, diags_array
+        from scipy.sparse.linalg import eigsh
+
+        links, values, own = self.topology.mixing
+        if not values.any():
+            return 1.0
+        rest = diags_array(1 - own) - csr_array((values, links.source, links.start), (self.ranks, self.ranks))
+        start = np.random.default_rng(0).standard_normal(self.ranks)
+        largest = float(eigsh(rest, 1, which="LA", v0=start, tol=1e-3)[0][0])
+        gershgorin = 2 * float(own.min()) - 1
+        return max(gershgorin, round(round(1 - largest, 9) - 0.01, 2))
 
 
 class GraphMethod(Method):
@@ -67,25 +111,12 @@ class CentralMethod(Method):
         )
 
 
-def graph_info(graph: Graph, mixing: Mat | None = None, changes: bool = False) -> GraphInfo:
+def graph_info(graph: Graph, mixing: NDArray[np.float64] | None = None, changes: bool = False) -> GraphInfo:
     """Return the numbers of a connected, undirected graph with the nodes 0 .. n-1.
 
     ``mixing`` (n, n) are its mixing weights, by default 'metropolis'.
     """
-    links = links_of(graph)
-    n, edges = links.size, links.pairs
-    couplings = np.array(couplings_of(graph, edges.tolist()), np.float64)
-    values = spectrum(n, edges, np.ones(len(edges)))
-    w = metropolis(graph) if mixing is None else mixing
-    shares = (w + w.T)[edges[:, 0], edges[:, 1]] / 2
-    # Rounded, because eigenvalues differ in their last bits between machines.
-    lowest = round(float(np.linalg.eigvalsh(w)[0]), _DIGITS)
-    return GraphInfo(n, eccentricity(links, range(n)), values, edges, couplings, shares, lowest, changes)
-
-
-def spectrum(ranks: int, edges: NDArray[np.int64], weights: Vec) -> tuple[float, ...]:
-    """Return the distinct nonzero eigenvalues of a connected graph's Laplacian with ``weights`` (m,), in Leja order."""
-    return _leja(_distinct(np.linalg.eigvalsh(laplacian(ranks, edges, weights))[1:]))
+    return GraphInfo(Topology(graph, metropolis.on(graph) if mixing is None else mixing), changes)
 
 
 def laplacian(ranks: int, edges: NDArray[np.int64], weights: Vec) -> Mat:
@@ -95,27 +126,3 @@ def laplacian(ranks: int, edges: NDArray[np.int64], weights: Vec) -> Mat:
         matrix[[s, t], [s, t]] += a
         matrix[[s, t], [t, s]] -= a
     return matrix
-
-
-def _distinct(values: Vec) -> list[float]:
-    """Return the mean of each group of ``values`` (m,), ascending, that differ by rounding only."""
-    if not len(values):
-        return []
-    cuts = np.flatnonzero(np.diff(values) > _SAME * values[-1]) + 1
-    return [float(group.mean()) for group in np.split(values, cuts)]
-
-
-def _leja(values: list[float]) -> tuple[float, ...]:
-    """Return the values in Leja order: each has the largest product of distances to all before it.
-
-    The order keeps rounding errors small. Reichel, "Newton interpolation at Leja points", BIT 30, 1990.
-    """
-    rest, order = np.sort(np.array(values, np.float64)), list[float]()
-    far = np.zeros(len(rest))
-    """logarithm of the product of the distances to all in ``order``"""
-    while len(rest):
-        place = int(np.argmax(np.round(far if order else rest, _DIGITS)))
-        order.append(float(rest[place]))
-        rest, far = np.delete(rest, place), np.delete(far, place)
-        far += np.log(np.abs(rest - order[-1]))
-    return tuple(order)

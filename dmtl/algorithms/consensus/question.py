@@ -24,8 +24,8 @@ class Reach(NamedTuple):
 
     diameter: int = 0
     """rounds in which a message reaches every rank"""
-    spectrum: tuple[float, ...] = ()
-    """distinct nonzero eigenvalues of the Laplacian, for a mean; empty if the largest number is the answer"""
+    roots: tuple[float, ...] = ()
+    """those of an exact average, for a mean; empty if the largest number is the answer"""
 
 
 class Question(NamedTuple):
@@ -52,20 +52,20 @@ class Question(NamedTuple):
     def number(self, reach: Reach) -> float:
         """Return what this rank sends."""
         parts = (self.sum, self.known)
-        return float(next((part.x for part in parts if not part.complete(reach.spectrum)), self.most.x)[0])
+        return float(next((part.x for part in parts if not part.complete(reach.roots)), self.most.x)[0])
 
     def updated(self, inbox: Inbox, reach: Reach) -> Question:
         """Return the question after a round."""
-        received, valid, spectrum = inbox.messages[:, 0, :1], inbox.valid, reach.spectrum
-        if not self.sum.complete(spectrum):
-            return self._replace(sum=self.sum.updated(received, valid, spectrum))
-        if self.known.complete(spectrum):
+        received, valid, roots = inbox.messages[:, 0, :1], inbox.valid, reach.roots
+        if not self.sum.complete(roots):
+            return self._replace(sum=self.sum.updated(received, valid, roots))
+        if self.known.complete(roots):
             return self._replace(most=self.most.updated(received, valid))
-        known = self.known.updated(received, valid, spectrum)
-        mean = self.sum.x / np.maximum(known.x, _FEW) if known.complete(spectrum) else self.most.x
+        known = self.known.updated(received, valid, roots)
+        mean = self.sum.x / np.maximum(known.x, _FEW) if known.complete(roots) else self.most.x
         return self._replace(known=known, most=Largest(np.minimum(mean, _MOST).astype(mean.dtype)))
 
     def answer(self, reach: Reach) -> float | None:
         """Return the answer; None: not yet."""
-        averaged = self.sum.complete(reach.spectrum) and self.known.complete(reach.spectrum)
+        averaged = self.sum.complete(reach.roots) and self.known.complete(reach.roots)
         return float(self.most.x[0]) if averaged and self.most.complete(reach.diameter) else None
