@@ -53,7 +53,7 @@ class FedALA(Algorithm[State]):
     layers: int = 1
     """number of the last layers that have weights, at least 1; the layers before them take the average as it is"""
     weight_steps: int = 1
-    """gradient steps on the weights in a round, at least 1"""
+    """gradient steps on the weights in a round, at least 1; neural networks gain from more, such as 20"""
     epochs: int = 1
     """passes over the local rows in a round, at least 1"""
     steps: int | None = None
