@@ -31,7 +31,7 @@ METHODS: Mapping[str, tuple[dict[str, Any], str]] = {
     "gradient tracking with Adam": ({"method": "gt-adam", "steps": 4, "step_size": 0.01}, ""),
     "Ditto": ({"method": "ditto:strength=0.01", "step_size": 0.2}, "97.47"),
     "FedALA": ({"method": "fedala:strength=0,layers=2,weight_steps=20", "step_size": 0.2}, "97.66"),
-    "APFL": ({"method": "apfl:strength=0", "step_size": 0.35}, "97.25"),
+    "APFL": ({"method": "apfl:strength=0", "step_size": 0.2}, "97.25"),
     "no exchange": ({"method": "local", "step_size": 0.35}, ""),
 }
 """row -> the chosen settings, and the published accuracy; a round has so many ``steps``, or else an epoch"""
@@ -95,7 +95,7 @@ STUDY = Published(
     "accuracy in % on test images like a rank's own, over all images",
     [Figure("", row, "accuracy", published, given, "test") for row, (given, published) in METHODS.items()],
     _run,
-    40.0,
+    60.0,
     lambda figure: True,
     (
         "Without a server: neighbours on a complete graph.",
@@ -103,6 +103,7 @@ STUDY = Published(
         "The first two rows learn one model and exchange every four steps, the others after each epoch.",
         "The ranks have the shares of classes that PFLlib's generator draws. Seeds change first models and batches.",
         "The step size of each method is chosen from three on held-out images.",
+        "APFL has the next smaller one, because it diverged with 0.35 in one seed.",
         "The best published method is FedCP with 97.89, which dmtl does not have.",
     ),
     _mnist.FASHION,
