@@ -32,7 +32,7 @@ METHODS: Mapping[str, tuple[dict[str, Any], str]] = {
     "Ditto": ({"method": "ditto:strength=0.01", "step_size": 0.2}, "97.47"),
     "FedALA": ({"method": "fedala:strength=0,layers=2,weight_steps=20", "step_size": 0.2}, "97.66"),
     "APFL": ({"method": "apfl:strength=0", "step_size": 0.2}, "97.25"),
-    "no exchange": ({"method": "local", "step_size": 0.35}, ""),
+    "no exchange": ({"method": "local", "step_size": 0.2}, ""),
 }
 """row -> the chosen settings, and the published accuracy; a round has so many ``steps``, or else an epoch"""
 CANDIDATES = {
@@ -103,7 +103,7 @@ STUDY = Published(
         "The first two rows learn one model and exchange every four steps, the others after each epoch.",
         "The ranks have the shares of classes that PFLlib's generator draws. Seeds change first models and batches.",
         "The step size of each method is chosen from three on held-out images.",
-        "APFL has the next smaller one, because it diverged with 0.35 in one seed.",
+        "The last two rows have the next smaller one, because they diverged with 0.35 in some seeds.",
         "The best published method is FedCP with 97.89, which dmtl does not have.",
     ),
     _mnist.FASHION,
