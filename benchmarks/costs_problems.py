@@ -23,7 +23,6 @@ from exactness import (
 
 import dmtl
 from dmtl.algorithms.central import Problem, problem
-from dmtl.algorithms.consensus.graph_info import graph_info
 from dmtl.algorithms.penalties._penalty import Gauge
 from dmtl.algorithms.penalties.network import Fused
 from dmtl.algorithms.penalties.norms import Columns, Entries, Peaks, Rows
@@ -231,7 +230,7 @@ def central(builder: Any, job: dmtl.Plan, tasks: Sequence[Task]) -> Problem:
         return Problem([Sum(tasks)], Entries(0.0))
     (form,) = builder.args
     if builder.func is penalised:
-        return problem(tasks, form, graph_info(job.topology.graph, job.topology.matrix))
+        return problem(tasks, form, job.info)
     factors, coupling = form(job.topology)
     scaled = [Scaled(task, float(c)) for task, c in zip(tasks, np.broadcast_to(factors, len(tasks)), strict=True)]
     return Problem(scaled, OnGraph(1.0, *np.linalg.eigh(coupling)))

@@ -26,7 +26,6 @@ from dmtl.algorithms._lifted import Lifted
 from dmtl.algorithms._replicated import Replicated
 from dmtl.algorithms.central import problem
 from dmtl.algorithms.central_pnopt import CentralPNOPT
-from dmtl.algorithms.consensus.graph_info import graph_info
 from dmtl.algorithms.penalties.network import Fused
 from dmtl.algorithms.penalties.norms import Peaks, Rows
 from dmtl.algorithms.penalties.quadratic import Mean
@@ -98,7 +97,7 @@ class Coupled(NamedTuple):
 
 def penalised(penalty: Any, job: dmtl.Plan, nodes: Sequence[Node]) -> tuple[Objective, float]:
     """Return objective and minimum with a penalty on the matrix of all models, or of their parts."""
-    central = problem([node.task for node in nodes], penalty, graph_info(job.topology.graph, job.topology.matrix))
+    central = problem([node.task for node in nodes], penalty, job.info)
     solver = CentralPNOPT(central.penalty)
     state = solver.begin(central, np.zeros((central.penalty.copies * nodes[0].task.dim, len(nodes))))
     values = [np.inf]

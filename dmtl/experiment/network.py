@@ -22,7 +22,6 @@ from dmtl.experiment.termination import GAP, parse_stop
 from dmtl.experiment.wrappers import bare
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying._changing_graph import ChangingGraph
-from dmtl.network.topology import Topology
 from dmtl.screens.average import Average
 
 __all__ = ["Network", "common_smoothness", "lipschitz"]
@@ -36,7 +35,6 @@ class Network:
     """Graph, method, screen, attacks and links, the same on all ranks."""
 
     config: Config
-    topology: Topology
     info: GraphInfo
     algorithm: Algorithm[Any]
     screen: Screen
@@ -58,7 +56,7 @@ class Network:
         """
         knows_byzantine = rank in self.byzantine or self.screen.needs_byzantine
         colluders = tuple(sorted(self.byzantine)) if knows_byzantine else ()
-        view = self.topology.view(rank, self.config.seed, stochastic, colluders)
+        view = self.info.topology.view(rank, self.config.seed, stochastic, colluders)
         on_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
         method = self._central[rank] if isinstance(self.algorithm, CentralMethod) else self._with_common_step(task)
         shape = method.message_shape(task)
@@ -127,7 +125,7 @@ class Network:
     def _central(self) -> Sequence[Algorithm[Any]]:
         """The algorithms of all ranks, for a central method."""
         assert isinstance(self.algorithm, CentralMethod)
-        tasks = [self.task(rank) for rank in range(self.topology.size)]
+        tasks = [self.task(rank) for rank in range(self.info.ranks)]
         return self.algorithm.with_tasks(tasks, self.info)
 
     def _knowledge(self, rank: int) -> Knowledge:
@@ -135,7 +133,7 @@ class Network:
         byzantine = tuple(sorted(self.byzantine))
         asked = Needs.UNSCREENED not in self.algorithm.needs
         screen = self.screen if asked else Average()  # what is never asked need not fit to the messages
-        return Knowledge(rank, self.topology, self.algorithm, screen, byzantine, self.task)
+        return Knowledge(rank, self.info.topology, self.algorithm, screen, byzantine, self.task)
 
 
 def lipschitz(task: Task, method: Method) -> float:

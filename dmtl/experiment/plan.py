@@ -319,7 +319,6 @@ class Plan:
     def _network(self) -> Network:
         return Network(
             self.config,
-            self.topology,
             self.info,
             self._absolute_algorithm,
             self.screen,

@@ -121,7 +121,7 @@ def simulate(
         method = method.on_graph(info)
     warnings = check_run(method, rule, topology, conditions, changing, packer, attacks, config)
     network = Network(
-        *(config, topology, info, method, rule, attacks, conditions, changing, packer),
+        *(config, info, method, rule, attacks, conditions, changing, packer),
         task=found.__getitem__,
         constants=lambda: [lipschitz(task, method) for task in found],
     )
