@@ -90,6 +90,7 @@ def test_words_names_and_code_in_a_docstring_are_told_from_formulas(script):
     ]
 
 
+@pytest.mark.slow
 def test_the_site_builds_without_a_warning_and_loads_nothing_from_a_network(tmp_path):
     pytest.importorskip("furo", reason="Sphinx is not installed: pip install 'dmtl[docs]'")
     pytest.importorskip("myst_parser")

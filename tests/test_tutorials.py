@@ -8,14 +8,15 @@ import pytest
 
 from tests.pages import CHINESE, ROOT, TUTORIALS, blocks, differences, follow, pictures
 
+LONG = ("byzantine-ranks", "cluster", "comparison", "own-screen")
+"""tutorials that together take four minutes on a slow core"""
 
-@pytest.mark.parametrize(
-    "path",
-    [
-        pytest.param(path, id=path.stem, marks=[pytest.mark.mpi] * ("\nmpirun " in path.read_text("utf-8")))
-        for path in TUTORIALS
-    ],
-)
+
+def marks(path):
+    return [pytest.mark.mpi] * ("\nmpirun " in path.read_text("utf-8")) + [pytest.mark.slow] * (path.stem in LONG)
+
+
+@pytest.mark.parametrize("path", [pytest.param(path, id=path.stem, marks=marks(path)) for path in TUTORIALS])
 def test_a_tutorial_prints_and_draws_what_it_shows(path, tmp_path):
     page = path.read_text("utf-8")
     if "import torch" in page:
