@@ -153,7 +153,7 @@ def _explanations(summaries: Sequence[Summary]) -> list[str]:
         f"attack: number of Byzantine ranks and what they do. error: {metrics}, lower is better; mean and worst over "
         f"honest ranks. disagree: rms distance between the "
         f"messages of honest neighbours. trust: share used of the messages of honest and of Byzantine neighbours. "
-        f"kB/msg: size of a message. s: wall time in seconds."
+        f"kB/msg: per link and round. s: wall time in seconds."
     ]
     if any(summary.online for summary in summaries):
         found.append(
