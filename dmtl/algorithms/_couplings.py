@@ -8,10 +8,13 @@ from dmtl.core.types import Inbox, Mix, View
 
 __all__ = ["largest", "use_couplings"]
 
+_NONE = (1.0,)
+"""the edge weights of a rank without neighbours; ``max`` takes twice as long with a default"""
+
 
 def largest(view: View) -> float:
     """Return c, the largest edge weight of this rank, 1 if it has no neighbours."""
-    return max(view.couplings.tolist(), default=1.0)
+    return max(view.couplings.tolist() or _NONE)
 
 
 def use_couplings(mix: Mix, inbox: Inbox, view: View) -> float:
@@ -20,7 +23,7 @@ def use_couplings(mix: Mix, inbox: Inbox, view: View) -> float:
     The weights are w a / c. None is larger than before, so ``mix`` stays an average that every screen can take.
     """
     c = largest(view)
-    if min(view.couplings.tolist(), default=1.0) < c:  # equal ones leave the average as it is
+    if min(view.couplings.tolist() or _NONE) < c:  # equal ones leave the average as it is
         others = view.weights[1:] * (view.couplings / c)
         mix.use(inbox.messages, inbox.valid, np.concatenate(([1 - others.sum()], others)))
     return c

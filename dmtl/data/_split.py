@@ -9,7 +9,6 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.arrays import distinct
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Mask, Vec
@@ -19,6 +18,8 @@ from dmtl.data._sparse import entries, filled_with, known_means
 __all__ = [
     "choose_tasks",
     "chosen",
+    "divided",
+    "division",
     "filled",
     "filling",
     "in_precision",
@@ -33,16 +34,16 @@ Rows = NDArray[np.int64]
 
 def _turns(labels: Vec, rng: np.random.Generator) -> tuple[Rows, Rows]:
     """Shuffle; return the position 0, 1 .. of each item among those of its label, and their number."""
-    _, code, counts = np.unique(labels, return_inverse=True, return_counts=True)
-    shuffled = rng.permutation(len(labels))
-    by_label = shuffled[np.argsort(code[shuffled], kind="stable")]
-    turn = np.empty(len(labels), dtype=np.int64)
-    turn[by_label] = np.arange(len(labels)) - np.repeat(np.cumsum(counts) - counts, counts)
+    code = labels.astype(np.int64)
+    counts, shuffled = np.bincount(code), rng.permutation(len(code))
+    by_label = shuffled[code[shuffled].argsort(kind="stable")]
+    turn = np.empty(len(code), dtype=np.int64)
+    turn[by_label] = np.arange(len(code)) - (counts.cumsum() - counts).repeat(counts)
     return turn, counts[code]
 
 
 def spread_out(labels: Vec, rng: np.random.Generator, reserve: bool = False) -> Rows:
-    """Return a random order in which every stretch has the labels in about the same proportions.
+    """Return a random order in which every stretch has the labels, 0, 1 .., in about the same proportions.
 
     With ``reserve`` one item of each label comes after all others.
     """
@@ -52,7 +53,12 @@ def spread_out(labels: Vec, rng: np.random.Generator, reserve: bool = False) -> 
 
 
 def share(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank: int) -> Dataset:
-    """Divide one rank's ``rows`` by groups, at random and with the classes in proportion.
+    """Return the data of one rank, with its ``rows`` divided as ``division`` does."""
+    return divided(pool, rows, division(pool, rows, test, held_out, seed, rank))
+
+
+def division(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank: int) -> Rows:
+    """Divide one rank's ``rows`` (m,) by groups, at random and with the classes in proportion; return (m,) their parts.
 
     ``test`` is the share of all groups used for testing, unless the source fixes the test rows; 0: none are, and rows
     that the source fixes are learnt too. ``held_out`` is the share of the others that is kept out of training. One
@@ -61,22 +67,32 @@ def share(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank:
     """
     if not (0 <= test < 1 and 0 <= held_out < 1):
         raise ConfigError(f"test={test} and held_out={held_out} are shares of the rows, at least 0 and below 1.")
-    tasks, count = distinct(pool.task[rows]), pool.task_count
-    label = pool.labels[tasks[0]] if len(tasks) == 1 and pool.labels else ""
-    rng = stream(seed, Purpose.PARTITION, rank)
     fixed = None if pool.test is None or not test else pool.test[rows]
-    part = _parts(pool, rows, (test, held_out), fixed, rng)
-    learn = part % 3 == 0
+    part = _parts(pool, rows, (test, held_out), fixed, stream(seed, Purpose.PARTITION, rank))
+    task = _single_task(pool, rows)
+    label = f" ({pool.labels[task]!r})" if task is not None and pool.labels else ""
+    _check_parts(rows[part % 3 == 0], rows[part == 2], f"rank {rank}{label}", test)
+    return part
+
+
+def divided(pool: Pool, rows: Rows, part: Rows) -> Dataset:
+    """Return the data of one rank from its ``rows`` (m,) and their ``division`` (m,)."""
+    task, count, learn = _single_task(pool, rows), pool.task_count, part % 3 == 0
     train, held, tested = rows[learn], rows[part == 1], rows[part == 2]
-    _check_parts(train, tested, f"rank {rank} ({label!r})" if label else f"rank {rank}", test)
     return Dataset(
         *(pool.x[train], pool.y[train], pool.x[held], pool.y[held], pool.x[tested], pool.y[tested]),
         classes=pool.classes,
-        label=label,
-        truth=pool.truth[tasks[0]].copy() if len(tasks) == 1 and pool.truth is not None else None,
+        label=pool.labels[task] if task is not None and pool.labels else "",
+        truth=pool.truth[task].copy() if task is not None and pool.truth is not None else None,
         half=part[learn] == 3,
         origin=Origin(pool.task[train], pool.task[held], pool.task[tested], count) if count > 1 else None,
     )
+
+
+def _single_task(pool: Pool, rows: Rows) -> int | None:
+    """Return the natural task of all these rows; None if they have several, or there are none."""
+    tasks = pool.task[rows]
+    return int(tasks[0]) if len(tasks) and (tasks == tasks[0]).all() else None
 
 
 def filling(data: Dataset) -> Vec | None:
@@ -114,7 +130,7 @@ def _parts(
     free = np.flatnonzero(part == 0)
     label = pool.y[rows[first[free]]] if pool.classes else np.zeros(len(free))
     order = free[spread_out(label, rng, reserve=True)]
-    spare = len(free) - len(distinct(label))
+    spare = len(free) - int(np.count_nonzero(np.bincount(label.astype(np.int64))))
     tested = 0 if fixed is not None or not fractions[0] else max(1, min(_whole(fractions[0], len(free)), spare))
     tested = max(0, min(tested, len(free) - 1))
     held = max(0, min(_whole(fractions[1], len(free) - tested), spare - tested))
@@ -207,6 +223,6 @@ def in_precision(data: Dataset, dtype: str) -> Dataset:
     floats: dict[str, Any] = {}
     for field in fields(data):
         value = getattr(data, field.name)
-        if getattr(getattr(value, "dtype", None), "kind", "") == "f":
-            floats[field.name] = value.astype(dtype, copy=False)
-    return replace(data, **floats)
+        if getattr(getattr(value, "dtype", None), "kind", "") == "f" and value.dtype != dtype:
+            floats[field.name] = value.astype(dtype)
+    return replace(data, **floats) if floats else data

@@ -23,7 +23,6 @@ the same way, and ``dmtl unpack`` makes them.
 
 from __future__ import annotations
 
-import json
 import os
 import re
 import socket
@@ -36,6 +35,8 @@ from pathlib import Path
 from time import time
 from typing import Any, NamedTuple
 
+import msgspec
+
 from dmtl.core.errors import ResultsError
 from dmtl.core.files import open_regular
 
@@ -46,6 +47,7 @@ _BLOCK = 512
 _MAGIC, _MAGIC_AT = b"ustar", 257
 LARGEST = 2**40
 """bytes of an archive"""
+_ENCODER = msgspec.json.Encoder(enc_hook=lambda array: array.tolist())
 _NAME = re.compile(r"(?P<host>[^.]+)\.(?P<run>\d{1,9})(?P<round>\.\d{6,12})?\.(?P<kind>jsonl|tar)")
 
 
@@ -91,9 +93,9 @@ class HostFiles:
         self._open: dict[str, int] = {}
 
     def log(self, rank: int, event: Mapping[str, Any]) -> None:
-        """Append an event of a rank."""
-        line = json.dumps({"rank": rank, **event, "time": round(time(), 3)})
-        self._append(f"{host()}.{self.run}.jsonl", [f"\n{line}\n".encode()])
+        """Append an event of a rank; arrays become lists, NaN and infinity null."""
+        line = _ENCODER.encode({"rank": rank, **event, "time": round(time(), 3)})
+        self._append(f"{host()}.{self.run}.jsonl", [b"\n%b\n" % msgspec.json.format(line, indent=0)])
 
     def add(self, name: str, content: bytes, round: int | None = None) -> None:
         """Append a member to the archive of final states, or to that of the checkpoints of a ``round``."""

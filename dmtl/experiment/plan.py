@@ -34,11 +34,21 @@ from dmtl.data._pool import Data, Dataset, Poison, Pool, Shift
 from dmtl.data._scale import Scale, Statistics, common_scale, own_scale, standardise, statistics
 from dmtl.data._seat import Seat
 from dmtl.data._sparse import arrays, dense, entries, is_sparse
-from dmtl.data._split import choose_tasks, chosen, filled, filling, in_precision, reordered, share, with_training_rows
+from dmtl.data._split import (
+    choose_tasks,
+    chosen,
+    divided,
+    division,
+    filled,
+    filling,
+    in_precision,
+    reordered,
+    with_training_rows,
+)
 from dmtl.data.features import mapped
 from dmtl.data.partition import check_count
 from dmtl.experiment.checks import check_run, check_task
-from dmtl.experiment.config import ByzantineGroup, Config
+from dmtl.experiment.config import ByzantineGroup, Config, identity
 from dmtl.experiment.network import Network, lipschitz
 from dmtl.experiment.saved_models import Model, read_models
 from dmtl.experiment.specs import Spec, describe, describe_screen, make, make_screen, weighted
@@ -152,6 +162,12 @@ class Plan:
             found.update(Path(file).read_bytes())
         return found.hexdigest()
 
+    @cached_property
+    def run_identity(self) -> str:
+        """Hash of what a run has in common with those that resume it: all that changes a state."""
+        settings = {**identity(self.config), "rounds": 0, "eval_every": 0, "ranks": self.topology.size}
+        return hashlib.sha256(msgspec.json.encode((settings, self.data_identity), order="deterministic")).hexdigest()
+
     def _digest(self, rank: int) -> str:
         """Return a hash of a rank's rows."""
         pool, rows = self.pool, self.rows[rank]
@@ -208,8 +224,14 @@ class Plan:
                 f"the rows of rank {rank} are on that rank alone, and the method or an attack needs them here. "
                 f"Start it without mpirun."
             )
-        data = share(self.pool, self.rows[rank], self.config.test, self.config.held_out, self.config.seed, rank)
+        data = divided(self.pool, self.rows[rank], self._division(rank))
         return data, None if self._complete else filling(data)
+
+    @cached_property
+    def _division(self) -> Callable[[int], NDArray[np.int64]]:
+        """From a rank to the part of each of its rows, drawn once: the common scale and the task both need it."""
+        config = self.config
+        return cache(lambda rank: division(self.pool, self.rows[rank], config.test, config.held_out, config.seed, rank))
 
     @cached_property
     def _complete(self) -> bool:

@@ -15,7 +15,6 @@ evaluated, the loss of the model must be the one in the rank's events. What is i
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
@@ -25,7 +24,6 @@ from math import isclose, isfinite, nan
 from pathlib import Path
 from typing import Any, NamedTuple
 
-import msgspec
 import numpy as np
 
 from dmtl.core.errors import ResultsError
@@ -51,7 +49,6 @@ __all__ = [
     "packed",
     "ranks_behind",
     "resume_round",
-    "run_identity",
     "saved_settings",
     "unflatten",
 ]
@@ -86,14 +83,8 @@ class Origin(NamedTuple):
     """The run and the rank that a checkpoint is of."""
 
     run: str
-    """``run_identity``"""
+    """``Plan.run_identity``"""
     rank: int
-
-
-def run_identity(job: Plan) -> str:
-    """Return a digest of what a run has in common with those that resume it: all that changes a state."""
-    settings = {**identity(job.config), "rounds": 0, "eval_every": 0, "ranks": job.topology.size}
-    return hashlib.sha256(msgspec.json.encode((settings, job.data_identity), order="deterministic")).hexdigest()
 
 
 def checkpoint(state: NodeState) -> Checkpoint:
@@ -152,7 +143,7 @@ class Checkpointer:
     """Writes the checkpoints of the ranks of one process and deletes those that no resume can need."""
 
     def __init__(self, files: HostFiles, guaranteed: GuaranteedRound, run: str = "") -> None:
-        """``run``: its ``run_identity``; empty: the checkpoints do not say which run they are of."""
+        """``run``: its ``Plan.run_identity``; empty: the checkpoints do not say which run they are of."""
         self._files, self._run = files, run
         self._guaranteed = guaranteed
         self._saved = -1
@@ -237,7 +228,7 @@ class Saved:
     def load(self, node: Node, round: int, run: str = "") -> NodeState:
         """Return the state before ``round``; on a rank that lacks it, its last state before that, or its start.
 
-        ``run`` is the ``run_identity``. Raises ResultsError for the state of another run, rank, method, size or
+        ``run`` is the ``Plan.run_identity``. Raises ResultsError for the state of another run, rank, method, size or
         precision.
         """
         start, folder = node.start(), self._folder

@@ -115,22 +115,20 @@ def is_first(folder: Path, name: str) -> bool:
 
 def environment() -> dict[str, Any]:
     """Return what results may depend on beside the configuration: versions, host, MPI library, threads."""
-    names = ("dmtl", "numpy", "scipy", "networkx", "mpi4py", "scikit-learn")
     job = {key: os.environ[key] for key in ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID") if key in os.environ}
     threads = {key: os.environ.get(key, "") for key in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS")}
-    return {
-        "host": socket.gethostname(),
-        "pid": os.getpid(),
-        "python": platform.python_version(),
-        # platform.platform() would start another process, from every rank.
-        "platform": "-".join(
-            filter(None, (platform.system(), platform.release(), platform.machine(), *platform.libc_ver()))
-        ),
-        "versions": {name: installed_version(name) for name in names},
-        "mpi": _mpi_library(),
-        "job": job,
-        "threads": threads,
-    }
+    place = {"host": socket.gethostname(), "pid": os.getpid()}
+    return {**place, **_software(), "mpi": _mpi_library(), "job": job, "threads": threads}
+
+
+@cache
+def _software() -> dict[str, Any]:
+    """Return the versions of Python, the system and the packages."""
+    # platform.platform() would start another process, from every rank.
+    system = (platform.system(), platform.release(), platform.machine(), *platform.libc_ver())
+    names = ("dmtl", "numpy", "scipy", "networkx", "mpi4py", "scikit-learn")
+    versions = {name: installed_version(name) for name in names}
+    return {"python": platform.python_version(), "platform": "-".join(filter(None, system)), "versions": versions}
 
 
 class EventLog:

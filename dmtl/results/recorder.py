@@ -15,9 +15,9 @@ from dmtl.core.types import Inbox, Needs
 from dmtl.experiment.host_files import HostFiles
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import describe as describe_piece
-from dmtl.results.checkpoints import Origin, checkpoint, packed, run_identity
+from dmtl.results.checkpoints import Origin, checkpoint, packed
 from dmtl.results.claim import check_successor
-from dmtl.results.folder import environment, json_value, writing
+from dmtl.results.folder import environment, writing
 from dmtl.results.model_file import packed_model
 
 __all__ = ["Recorder"]
@@ -30,7 +30,7 @@ class Recorder:
         """``number`` is that of this start (``claim``); ``resumed`` the round of a resumed run, None for a new one."""
         self.files = files
         self._number = number
-        self._origin = Origin(run_identity(plan), node.view.rank)
+        self._origin = Origin(plan.run_identity, node.view.rank)
         self._plan, self._node = plan, node
         self._view = node.view
         self._began = perf_counter()
@@ -44,14 +44,15 @@ class Recorder:
     def _write(self, event: str, **values: Any) -> None:
         """Append one event; NaN and infinity become null."""
         with writing(self.files.folder):
-            self.files.log(self._view.rank, {"event": event, **json_value(values)})
+            self.files.log(self._view.rank, {"event": event, **values})
 
     def __enter__(self) -> Recorder:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, _: object) -> None:
         if error is not None:
-            self._write("failed", error=f"{type(error).__name__}: {error}")
+            # The name of a file in it need not be Unicode.
+            self._write("failed", error=f"{type(error).__name__}: {error}".encode(errors="replace").decode())
 
     def __call__(self, state: NodeState, **more: float) -> dict[str, Any]:
         """Write an evaluation of the model, with the numbers in ``more``, and return it.

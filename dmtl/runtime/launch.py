@@ -34,7 +34,6 @@ from dmtl.results.checkpoints import (
     check_same,
     ranks_behind,
     resume_round,
-    run_identity,
 )
 from dmtl.results.claim import check_claim, claim, last_start
 from dmtl.results.folder import check_free, prepare, run_folder
@@ -353,7 +352,7 @@ def _check_folder(job: Plan, resume: Path | None) -> int:
 
 def _loaded(job: Plan, saved: Saved, round: int, node: Node) -> NodeState:
     """Return the state before ``round``."""
-    return saved.load(node, round, run_identity(job))
+    return saved.load(node, round, job.run_identity)
 
 
 def _state(job: Plan, node: Node | Group, saved: Saved | None, round: int) -> Any:

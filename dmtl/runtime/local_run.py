@@ -13,7 +13,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.experiment.host_files import HostFiles
 from dmtl.experiment.plan import Plan
 from dmtl.network.conditions import Conditions
-from dmtl.results.checkpoints import Checkpointer, run_identity
+from dmtl.results.checkpoints import Checkpointer
 from dmtl.results.folder import run_folder
 from dmtl.results.recorder import Recorder
 from dmtl.runtime.groups import Group, GroupState, Recorders, places_of
@@ -88,7 +88,7 @@ def run_divided(
     def work(process: int) -> tuple[Group, GroupState]:
         group = Group([job.node(rank) for rank in places.ranks(process)], places, process)
         recorders = Recorders(open_files([*group.nodes.values()]))
-        checkpoints = Checkpointer(recorders.files, lambda round: round - processes, run_identity(job))
+        checkpoints = Checkpointer(recorders.files, lambda round: round - processes, job.run_identity)
         state = group.state([*map(resumed, group.nodes.values())]) if resumed else None
         with ExitStack() as stack:
             exchange = SharedExchange(shared, group)
@@ -141,7 +141,7 @@ def _run_synchronous(
     config = job.config
     rounds, every = config.rounds, config.checkpoint_every
     # One process saves all ranks of a round, so every saved round can be resumed.
-    checkpoints = Checkpointer(files, lambda round: round, run_identity(job))
+    checkpoints = Checkpointer(files, lambda round: round, job.run_identity)
 
     def run_to(states: Sequence[NodeState] | None, end: int) -> list[NodeState]:
         signals.set_stop(end)

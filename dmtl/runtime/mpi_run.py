@@ -43,7 +43,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange, Inbox, LostEdge, Vec
 from dmtl.experiment.host_files import members
 from dmtl.experiment.plan import Plan
-from dmtl.results.checkpoints import Checkpointer, guaranteed_round, run_identity
+from dmtl.results.checkpoints import Checkpointer, guaranteed_round
 from dmtl.results.folder import EventLog, is_first, run_folder
 from dmtl.runtime.groups import Group, Recorders
 from dmtl.runtime.mpi.failures import DIED, FLOODS, fault_tolerant
@@ -180,7 +180,7 @@ class _Rank:
         self.node, self.recorder, self.bar, self.state = node, recorder, bar, start
         self.ranks, self.place = comm.size, run_folder(config)
         self._reached_by_all = guaranteed_round(job, _first(node, None)[0])
-        self.checkpoints = Checkpointer(recorder.files, self._reached_by_all, run_identity(job))
+        self.checkpoints = Checkpointer(recorder.files, self._reached_by_all, job.run_identity)
         self.stop = Stop(config.rounds)
         with collective_setup(comm):
             self.notices = Notices(comm)  # before the exchange, which calls ``_poll``
@@ -320,7 +320,7 @@ class _Rank:
         listener, contact = listen()
         write_contact(self.place, rank, contact)
         self._stack.callback(write_contact, self.place, rank, None)
-        return Arrivals(listener, contact, rank, run_identity(job))
+        return Arrivals(listener, contact, rank, job.run_identity)
 
     def _save(self, state: Any) -> None:
         """Write the state of each rank of this process."""

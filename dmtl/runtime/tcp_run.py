@@ -32,7 +32,7 @@ from dmtl.core.types import Exchange, LostEdge, Vec
 from dmtl.experiment.config import load
 from dmtl.experiment.host_files import HostFiles, last_run
 from dmtl.experiment.plan import Plan, plan
-from dmtl.results.checkpoints import Checkpointer, Saved, guaranteed_round, run_identity
+from dmtl.results.checkpoints import Checkpointer, Saved, guaranteed_round
 from dmtl.results.claim import last_start
 from dmtl.results.folder import is_first, prepare, run_folder
 from dmtl.results.recorder import Recorder
@@ -64,9 +64,9 @@ def join(settings: Mapping[str, Any], rank: int, quiet: bool) -> int:
             "a compressor with feedback needs the same copies on both ends of a link, and a rank that joins has none. "
             "Resume the run as a whole."
         )
-    neighbours = find_running(folder, node, run_identity(job), job.config.patience)
+    neighbours = find_running(folder, node, job.run_identity, job.config.patience)
     begin = min(edge.first for edge in neighbours.values())
-    state = _state(folder, node, begin, [edge.link for edge in neighbours.values()], run_identity(job))
+    state = _state(folder, node, begin, [edge.link for edge in neighbours.values()], job.run_identity)
     if not quiet:
         print(f"dmtl: rank {rank} takes part from round {begin} on", file=sys.stderr, flush=True)
     files = HostFiles(folder, last_run(folder) or last_start(folder))
@@ -76,7 +76,7 @@ def join(settings: Mapping[str, Any], rank: int, quiet: bool) -> int:
         for neighbour, edge in sorted(neighbours.items()):
             recorder.note("returned", neighbour=neighbour, round=edge.first)
         listener, contact = listen()
-        arrivals = Arrivals(listener, contact, rank, run_identity(job))
+        arrivals = Arrivals(listener, contact, rank, job.run_identity)
         return _run(job, node, recorder, arrivals, neighbours, state, quiet)
 
 
@@ -85,12 +85,12 @@ def start(seat: Seat, settings: Mapping[str, Any], quiet: bool) -> int:
     job = plan(load(settings), seat.size)
     node = _node(job, seat.rank, seat.place)
     folder, resumed = run_folder(job.config), seat.first or None
-    state = Saved(folder).load(node, seat.first, run_identity(job)) if resumed else None
+    state = Saved(folder).load(node, seat.first, job.run_identity) if resumed else None
     run = (last_run(folder) if resumed else 0) or seat.start
     prepare(job, 0 if resumed else run)  # each rank, because hosts may have folders of their own
     with Recorder(HostFiles(folder, run), job, node, seat.start, resumed) as recorder:
-        arrivals = Arrivals(socket(fileno=seat.listener), seat.contact, seat.rank, run_identity(job))
-        neighbours = meet(seat, node, arrivals, run_identity(job))
+        arrivals = Arrivals(socket(fileno=seat.listener), seat.contact, seat.rank, job.run_identity)
+        neighbours = meet(seat, node, arrivals, job.run_identity)
         return _run(job, node, recorder, arrivals, neighbours, state, quiet or seat.rank > 0)
 
 
@@ -136,7 +136,7 @@ def _run(
             edges.add(neighbour, *neighbours[neighbour])
         else:
             on_loss(neighbour, LostEdge(begin, "does not answer"))
-    checkpoints = Checkpointer(recorder.files, guaranteed_round(job, node), run_identity(job))
+    checkpoints = Checkpointer(recorder.files, guaranteed_round(job, node), job.run_identity)
     stop = Stop(rounds)
     exchange: Exchange = TcpExchange(node, mailbox, edges, begin)
     if job.conditions.timed:

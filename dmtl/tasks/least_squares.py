@@ -138,7 +138,7 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted):
         loss = self._mean_loss(part, w)
         if self.classes:
             return {"error": sign_error(part.x @ w, part.y), "loss": loss}
-        centred = part.y - part.y.mean()
+        centred = part.y - np.add.reduce(part.y) / len(part.y)  # the bits of ``mean`` in a third of its time
         variance = float(centred.dot(centred)) / len(centred)
         return {"rmse": (2 * loss) ** 0.5, **({"r2": 1 - 2 * loss / variance} if variance > 0 else {})}
 
