@@ -1,4 +1,4 @@
-"""What ranks tell each other before round 0, where each has only its own rows.
+"""What ranks tell each other before round 0: each knows its own task, and may have no other rows.
 
 A rank that plans a run needs a few facts about the data of the others: the names of the columns, the classes, the scale
 of the features, one Lipschitz constant. It asks for them by topic. All ranks ask the same questions in the same order;

@@ -108,7 +108,9 @@ class Plan:
     shift: Shift | None
     compressor: Compressor | None
     seat: Seat | None = None
-    """to ask the other ranks, where this one has only its own rows; None: it has those of all"""
+    """to ask the other ranks about their data; None: this process works that out for all of them"""
+    apart: bool = False
+    """whether the pool has the rows of the seat's rank only"""
 
     def agree(self) -> None:
         """Ask the other ranks for all that this one needs to know of their data; all ranks call it together."""
@@ -152,9 +154,9 @@ class Plan:
         found = hashlib.sha256(self.topology.text.encode())
         ranks = range(self.topology.size)
         digests = (
-            [self._digest(rank) for rank in ranks]
-            if self.seat is None
-            else self.seat.ask("rows", lambda: self._digest(cast(Seat, self.seat).rank), str)
+            self.seat.ask("rows", lambda: self._digest(cast(Seat, self.seat).rank), str)
+            if self.seat and self.apart
+            else [self._digest(rank) for rank in ranks]  # not asked: ranks that share data must have the same
         )
         found.update("".join(digests).encode())
         schedule = (self.config.time_varying or {}).get("path")
@@ -219,7 +221,7 @@ class Plan:
 
     def _shared_out(self, rank: int) -> tuple[Dataset, Vec | None]:
         """Return a rank's rows as they are, and what replaces missing features."""
-        if self.seat and rank != self.seat.rank:
+        if self.seat and self.apart and rank != self.seat.rank:
             raise CompatibilityError(
                 f"the rows of rank {rank} are on that rank alone, and the method or an attack needs them here. "
                 f"Start it without mpirun."
@@ -384,14 +386,16 @@ class Plan:
 def plan(config: Config, ranks: int = 0, seat: Seat | None = None) -> Plan:
     """Make and check all pieces of a run; ``ranks`` is the number of ranks, 0: derived from topology and data.
 
-    With a ``seat`` this rank reads only its own rows of the user's data, if each task is on one rank.
+    With a ``seat`` this rank reads only its own rows of the user's data, if each task is on one rank. Of other data
+    it still makes its own task alone, and asks for what it must know of the others.
 
     Raises ConfigError for wrong input and CompatibilityError for incompatible pieces.
     """
     made = {kind: make(kind, getattr(config, kind)) for kind in ("topology", "data", "algorithm")}
     ranks = ranks or config.ranks or _own_size(made["topology"], config.seed)
     links = _told(made["topology"], ranks, config, seat) if seat else None
-    seat = seat if seat and seat.size == ranks and not config.place and _splits(made["data"], config) else None
+    asking = seat if seat and seat.size == ranks and not config.place else None
+    seat = asking if asking and _splits(made["data"], config) else None
     if seat:
         pool = _own_pool(made["data"], made["topology"], config, seat, links)
     else:
@@ -475,7 +479,8 @@ def plan(config: Config, ranks: int = 0, seat: Seat | None = None) -> Plan:
         features=features,
         shift=made.get("shift"),
         compressor=compressor,
-        seat=seat,
+        seat=asking,
+        apart=seat is not None,
     )
 
 
