@@ -10,7 +10,7 @@ import pytest
 
 from dmtl.cli._conditions import condition_lines
 from dmtl.cli._console import json_of
-from dmtl.cli._costs import measure
+from dmtl.cli._costs import measure, start_lines
 from dmtl.cli._resilience import capacity_anywhere, stands, verdict
 from dmtl.cli._rules import consensus_words, ground_of
 from dmtl.cli.check import examine
@@ -290,7 +290,7 @@ def test_the_table_has_all_sections():
     text = output("check", *OPTIONS, "--screen", "median", "--byzantine", "1", "--attack", "nan")
     titles = [line for line in text.splitlines() if line and not line.startswith(" ")]
     assert titles == list(report("--screen", "median", "--byzantine", "1", "--attack", "nan"))
-    assert len(titles) == 9
+    assert len(titles) == 10
 
 
 def test_under_mpi_rank_0_reports_on_as_many_ranks_as_were_started(monkeypatch):
@@ -299,3 +299,10 @@ def test_under_mpi_rank_0_reports_on_as_many_ranks_as_were_started(monkeypatch):
     assert report()["run"]["ranks"] == 5
     monkeypatch.setenv("OMPI_COMM_WORLD_RANK", "3")
     assert output("check", *OPTIONS) == ""
+
+
+def test_ranks_that_share_cores_start_one_after_the_other():
+    alone, crowded = (json_of(start_lines(0.2, 0.1, ranks, 4)) for ranks in (2, 64))
+    assert alone["until_round_0"] == alone["of_a_rank"] > 0.3
+    assert crowded["until_round_0"] == pytest.approx(16 * alone["of_a_rank"])
+    assert report()["start-up (estimate for machines like this one)"]["of_a_rank"] > 0

@@ -1,4 +1,4 @@
-"""Traffic and memory of each rank, measured on its node before the run."""
+"""Traffic, memory and start-up of each rank, measured on its node before the run."""
 
 from __future__ import annotations
 
@@ -8,14 +8,17 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.cli._console import Line, format_bytes, format_range
+from dmtl.cli._console import Line, format_bytes, format_range, plural
 from dmtl.core.errors import ConfigError
 from dmtl.data._pool import Dataset, Pool
 from dmtl.experiment.plan import Plan
 from dmtl.results.checkpoints import checkpoint, flatten
 from dmtl.runtime.groups import divided
 
-__all__ = ["Share", "host_lines", "measure", "memory_lines", "share_lines", "traffic_lines"]
+__all__ = ["Share", "host_lines", "measure", "memory_lines", "share_lines", "start_lines", "traffic_lines"]
+
+WITH_MPI = 1.3
+"""processor time of a rank's start with MPI over that without: ``benchmarks/scaling.py --start`` compares both"""
 
 
 class Share(NamedTuple):
@@ -106,6 +109,20 @@ def memory_lines(pool: Pool, shares: Sequence[Share]) -> list[Line]:
         _sizes("local_data", [share.data for share in shares]),
         Line("whole_data_set", pool_bytes, format_bytes(pool_bytes)),
         _sizes("total", [share.mailbox + share.state + share.data + pool_bytes for share in shares]),
+    ]
+
+
+def start_lines(loading: float, planning: float, ranks: int, cores: int) -> list[Line]:
+    """Return the section of ``dmtl check`` about the time until round 0, from processor seconds of this process.
+
+    ``ranks`` and ``cores`` are those of a host.
+    """
+    one = WITH_MPI * loading + planning
+    host = one * max(1.0, ranks / cores)
+    fewer = "; with fewer processes each has several tasks, and they start sooner" * (ranks > cores)
+    return [
+        Line("of_a_rank", one, f"{one:.2f} s of processor time, {planning:.2f} s of them for data and graph"),
+        Line("until_round_0", host, f"{host:.1f} s with {plural(ranks, 'rank')} on {plural(cores, 'core')}{fewer}"),
     ]
 
 

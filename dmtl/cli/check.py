@@ -1,4 +1,4 @@
-"""``dmtl check``: what is known of an experiment before it runs, from its graph to its traffic and memory.
+"""``dmtl check``: what is known of an experiment before it runs, from its graph to its traffic, memory and start-up.
 
 What ``dmtl run`` refuses without --force is reported as a warning; what cannot run at all is an error here as well.
 """
@@ -9,6 +9,7 @@ import os
 import shutil
 from collections.abc import Mapping, Sequence
 from importlib.util import find_spec
+from time import process_time
 from typing import Any
 
 import networkx as nx
@@ -16,7 +17,7 @@ import numpy as np
 
 from dmtl.cli._conditions import condition_lines
 from dmtl.cli._console import Line, json_of, print_json, print_sections
-from dmtl.cli._costs import Share, host_lines, measure, memory_lines, share_lines, traffic_lines
+from dmtl.cli._costs import Share, host_lines, measure, memory_lines, share_lines, start_lines, traffic_lines
 from dmtl.cli._diagnosis import fault_check
 from dmtl.cli._programs import ompi_info, output
 from dmtl.cli._resilience import components, screen_lines
@@ -34,17 +35,21 @@ MOST_NAMES = 12
 """tasks, features or classes that are listed"""
 
 
-def print_check(raw: Mapping[str, Any], as_json: bool, b: int | None = None, hosts: int = 1) -> None:
+def print_check(
+    raw: Mapping[str, Any], as_json: bool, b: int | None = None, hosts: int = 1, loading: float = 0.0
+) -> None:
     """Print the report on raw settings, under MPI on rank 0 only; raise ConfigError if they cannot run.
 
     ``b`` is the number of Byzantine ranks next to each honest one, None: those of the settings; ``hosts`` that of the
-    machines.
+    machines. ``loading`` are the processor seconds in which this process has loaded the modules of a rank.
     """
-    launched = launch()
+    launched, began = launch(), process_time()
     job = plan(load({**raw, "force": True}), launched.size if launched.size > 1 else 0)
     if launched.rank:
         return
-    sections = examine(job, b, hosts)
+    job.data_identity  # noqa: B018  # each rank reads and compares all data, and then makes its own task alone
+    start = start_lines(loading, process_time() - began, -(-job.topology.size // hosts), cores())
+    sections = {**examine(job, b, hosts), "start-up (estimate for machines like this one)": start}
     if as_json:
         print_json({title: json_of(lines) for title, lines in sections.items()})
     else:

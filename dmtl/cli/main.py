@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gc
 import sys
+from importlib import import_module
+from time import process_time
 from typing import Any
 
 import click
@@ -143,16 +145,18 @@ def show(name: str, kind: str | None) -> None:
     type=click.IntRange(min=0),
     help="Byzantine neighbours per honest rank for the guarantees. Default: those of --byzantine, or 1.",
 )
-@click.option("--hosts", type=click.IntRange(min=1), default=1, help="Machines: what would travel between them?")
+@click.option("--hosts", type=click.IntRange(min=1), default=1, help="Machines, for traffic and start-up.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def check(as_json: bool, b: int | None, hosts: int, **flags: Any) -> None:
     """Check an experiment before it runs.
 
-    Shows how the data are understood, the graph, the guarantees of the screen, traffic and memory.
+    Shows how the data are understood, the graph, the guarantees of the screen, traffic, memory and start-up.
     """
+    import_module("dmtl.runtime.launch")  # as each rank does, and before what only this command needs
+    loading = process_time()
     from dmtl.cli.check import print_check
 
-    print_check(reader(flags)(), as_json, b, hosts)
+    print_check(reader(flags)(), as_json, b, hosts, loading)
 
 
 @cli.command()
