@@ -10,10 +10,11 @@ from hypothesis import strategies as st
 
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.extrema import Largest, Least
-from dmtl.algorithms.consensus.graph_info import GraphInfo, graph_info, laplacian
+from dmtl.algorithms.consensus.graph_info import GraphInfo, graph_info
 from dmtl.algorithms.consensus.roots import averaging_roots
 from dmtl.algorithms.consensus.tracking import Tracking
 from dmtl.core.errors import CompatibilityError
+from dmtl.network.spectrum import Laplacian
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis, uniform
 
@@ -76,7 +77,7 @@ def test_an_average_on_an_expander_takes_far_fewer_rounds_than_it_has_eigenvalue
 
 @pytest.mark.parametrize(("bridge", "reason"), [(0.0, "not connected"), (1e-9, "would take")])
 def test_no_average_is_tried_across_a_missing_or_a_tiny_bridge(bridge, reason):
-    path = laplacian(4, np.array([[0, 1], [1, 2], [2, 3]]), np.array([1, bridge, 2]))
+    path = Laplacian(4, np.array([[0, 1], [1, 2], [2, 3]]), np.array([1, bridge, 2]))
     with pytest.raises(CompatibilityError, match=reason):
         averaging_roots(path, "float64")
 

@@ -9,7 +9,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms._precision import Precision, check_precision
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod, laplacian
+from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.consensus.roots import averaging_roots
 from dmtl.algorithms.penalties._momentum import momentum
 from dmtl.core.errors import ConfigError
@@ -91,7 +91,8 @@ class PMTL(GraphMethod):
         """Return the algorithm for that graph."""
         if not (info.couplings > 0).all():
             raise ConfigError("'pmtl' needs edge weights above 0. Leave such edges out of the graph.")
-        values = averaging_roots(laplacian(info.ranks, info.edges, info.couplings), info.dtype)
+        plain = (info.couplings == 1).all()
+        values = info.roots if plain else averaging_roots(info.laplacian(info.couplings), info.dtype)
         return Solving(Precision(self.strength, self.delta), info.ranks, values)
 
 

@@ -79,7 +79,7 @@ class Observation(NamedTuple):
         """
         if self.known is not None:
             sources = self.known.topology.sources(rank)
-            weights = self.known.topology.matrix[rank, [rank, *sources]]
+            weights = self.known.topology.mixing.row(rank)
         else:
             sources = tuple(sorted({self.view.rank, *self.view.sources} - {rank}))
             weights = np.full(1 + len(sources), 1 / (1 + len(sources)))

@@ -7,14 +7,13 @@ from dataclasses import dataclass
 from typing import Any, ClassVar
 
 import numpy as np
-from numpy.typing import NDArray
 
 from dmtl.attacks._received import Rushing, honest_messages, honest_ranks, honest_targets
-from dmtl.core.types import Block, Inbox, Task, View
+from dmtl.core.types import Block, Inbox, Task, Vec, View
 
 __all__ = ["Coefficients", "WeightedDifferences"]
 
-Coefficients = Callable[[int, tuple[int, ...]], NDArray[np.float64]]
+Coefficients = Callable[[int, tuple[int, ...]], Vec]
 """(target i, honest ranks j whose messages were received) -> a_ij, one for each j"""
 
 

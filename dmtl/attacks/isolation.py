@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from functools import partial
 
 import numpy as np
-from numpy.typing import NDArray
 
 from dmtl.attacks._omniscient import Knowledge, Omniscient
 from dmtl.attacks._weighted_differences import WeightedDifferences
-from dmtl.core.types import Attack
+from dmtl.core.types import Attack, Vec
+from dmtl.network.weights import Mixing
 
 __all__ = ["Isolation"]
 
@@ -32,12 +32,10 @@ class Isolation(Omniscient):
     """
 
     def informed(self, known: Knowledge) -> Attack:
-        return WeightedDifferences(partial(_coefficients, known.topology.matrix, list(known.byzantine)))
+        return WeightedDifferences(partial(_coefficients, known.topology.mixing, known.byzantine))
 
 
-def _coefficients(
-    matrix: NDArray[np.float64], byzantine: list[int], target: int, honest: tuple[int, ...]
-) -> NDArray[np.float64]:
+def _coefficients(mixing: Mixing, byzantine: tuple[int, ...], target: int, honest: tuple[int, ...]) -> Vec:
     """Return -w_ij over the weight of the target's Byzantine neighbours, for each honest j."""
-    total = matrix[target, byzantine].sum()
-    return -matrix[target, list(honest)] / total if total > 0 else np.zeros(len(honest))
+    total = mixing.given(target, byzantine).sum()
+    return -mixing.given(target, honest) / total if total > 0 else np.zeros(len(honest))

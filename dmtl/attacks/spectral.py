@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import NamedTuple
+from functools import lru_cache
 
 import numpy as np
-from numpy.typing import NDArray
 
 from dmtl.attacks._checks import check_factor
 from dmtl.attacks._omniscient import Knowledge, Omniscient
 from dmtl.attacks._weighted_differences import WeightedDifferences
-from dmtl.core.types import Attack
+from dmtl.core.types import Attack, Vec
+from dmtl.network.spectrum import Mode
 from dmtl.network.topology import Topology
 
-__all__ = ["Mode", "Spectral", "slowest_mode"]
+__all__ = ["Spectral", "slowest_mode"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,40 +43,20 @@ class Spectral(Omniscient):
 
     def informed(self, known: Knowledge) -> Attack:
         mode = slowest_mode(known.topology, known.byzantine)
-        strength = np.zeros(known.topology.size)
-        weights = known.topology.matrix[:, list(known.byzantine)].sum(axis=1)
-        np.divide(self.eps * mode.value * mode.vector, weights, out=strength, where=weights > 0)
 
-        def coefficients(target: int, honest: tuple[int, ...]) -> NDArray[np.float64]:
-            v = mode.vector[list(honest)]
-            return np.asarray(strength[target] * (v - v.mean()))
+        def coefficients(target: int, honest: tuple[int, ...]) -> Vec:
+            v, weight = mode.vector[list(honest)], known.topology.mixing.given(target, known.byzantine).sum()
+            strength = self.eps * mode.value * mode.vector[target] / weight if weight > 0 else 0.0
+            return np.asarray(strength * (v - v.mean()))
 
         return WeightedDifferences(coefficients)
 
 
-class Mode(NamedTuple):
-    """An eigenvector of the honest ranks' Laplacian."""
-
-    value: float
-    """mu_2, 0 if the honest ranks are not connected"""
-    vector: NDArray[np.float64]
-    """(n,) a unit vector that sums to 0; 0 on Byzantine ranks"""
-
-
+@lru_cache(maxsize=1)  # all Byzantine ranks of a process ask for the same
 def slowest_mode(topology: Topology, byzantine: tuple[int, ...]) -> Mode:
-    """Return the Fiedler vector of the honest ranks; of asymmetric weights it takes the mean of both directions."""
-    vector = np.zeros(topology.size)
-    honest = [rank for rank in range(topology.size) if rank not in byzantine]
-    if len(honest) < 2:
+    """Return the slowest mode of the honest ranks; its vector (n,) is 0 on Byzantine ranks."""
+    vector, honest = np.zeros(topology.size), ~np.isin(np.arange(topology.size), byzantine)
+    if honest.sum() < 2:
         return Mode(0.0, vector)
-    weights = topology.matrix[np.ix_(honest, honest)]
-    links = (weights + weights.T) / 2
-    np.fill_diagonal(links, 0.0)
-    laplacian = np.diag(links.sum(axis=1)) - links
-    top = 1.0 + 2.0 * np.trace(laplacian)  # above all eigenvalues: it moves the constant vector from first to last
-    values, vectors = np.linalg.eigh(laplacian + top / len(honest))
-    same = vectors[:, values <= values[0] + 1e-9]
-    projector = same @ same.T  # the same for any basis of the eigenspace
-    column = projector[:, np.argmax(np.round(projector.diagonal(), 9))]
-    vector[honest] = column / np.linalg.norm(column)
-    return Mode(max(float(values[0]), 0.0), vector)
+    value, vector[honest] = topology.mixing.laplacian(honest).slowest
+    return Mode(value, vector)

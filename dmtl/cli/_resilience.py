@@ -48,7 +48,7 @@ def stands(topology: Topology, screen: Screen, byzantine: Collection[int]) -> li
     for rank in range(topology.size):
         if rank not in byzantine:
             near = topology.sources(rank)
-            found.append(Stand(rank, len(near), len(set(near) & set(byzantine)), screen.capacity(len(near))))
+            found.append(Stand(rank, len(near), sum(one in byzantine for one in near), screen.capacity(len(near))))
     return found
 
 
@@ -102,7 +102,7 @@ def screen_lines(job: Plan) -> list[Line]:
     names = [spec["name"] for spec in job.config.screen]
     lines.append(Line("screen", names, " + ".join(names)))
     if byzantine:
-        lines += _against(stands(job.topology, job.screen, byzantine), job)
+        lines += _against(stands(job.topology, job.screen, job.byzantine), job)
     anywhere = capacity_anywhere(job.topology, job.screen)
     return [*lines, Line("capacity", anywhere, _capacity_words(anywhere))]
 

@@ -20,6 +20,7 @@ from dmtl.experiment.registry import names
 from dmtl.experiment.specs import Spec, make, settings
 from dmtl.network.guarantees import HonestGraph
 from dmtl.network.robustness import connectivity, joint_robustness
+from dmtl.network.spectrum import DENSE
 from dmtl.network.time_varying._changing_graph import ChangingGraph
 from dmtl.network.weights import adjacency
 
@@ -45,6 +46,9 @@ class Judged(NamedTuple):
 
 def agreement_sections(job: Plan, b: int | None = None) -> dict[str, list[Line]]:
     """Return the sections of ``dmtl check`` about agreement; ``b`` None: as many as --byzantine puts next to a rank."""
+    if job.topology.size > DENSE:
+        unexamined = Line("b", None, f"not examined above {DENSE:,} ranks; check a smaller graph of this kind")
+        return {"agreement of honest ranks": [_aim_line(job), unexamined], "agreement, screen by screen": []}
     graph = ground_of(job, b)
     known = [Line("b", None, "no rank is honest")] if graph is None else [_aim_line(job), *_graph_lines(job, graph)]
     return {

@@ -8,7 +8,8 @@ from pathlib import Path
 from dmtl.cli._console import Line, format_range, format_ranks, json_of, print_json, print_sections
 from dmtl.cli._resilience import components
 from dmtl.experiment.specs import make, parse, weighted
-from dmtl.network.topology import Topology, facts
+from dmtl.network.spectrum import DENSE
+from dmtl.network.topology import Facts, Topology, facts
 from dmtl.network.weights import suited
 
 __all__ = ["describe_components", "graph_lines", "print_topology"]
@@ -52,7 +53,8 @@ def graph_lines(topology: Topology) -> list[Line]:
     degrees = {"least": known.least_degree, "mean": known.mean_degree, "greatest": known.greatest_degree}
     span = format_range(str(known.least_degree), str(known.greatest_degree))
     bipartite, stochastic = known.bipartite_without_self_weight, known.doubly_stochastic
-    cut, mu, rounds = known.vertex_connectivity, known.algebraic_connectivity, known.rounds_to_1e6
+    cut, mu = known.vertex_connectivity, known.algebraic_connectivity
+    diameter = f"{'at least ' * (known.ranks > DENSE)}{known.diameter}"
     return [
         Line("ranks", known.ranks, str(known.ranks)),
         Line("edges", known.edges, str(known.edges)),
@@ -65,7 +67,7 @@ def graph_lines(topology: Topology) -> list[Line]:
         Line("directed", known.directed, "yes" if known.directed else "no"),
         *_edge_weights(topology),
         Line("degrees", degrees, f"{span}, mean {known.mean_degree:.3g}"),
-        Line("diameter", known.diameter, "infinite" if known.diameter is None else str(known.diameter)),
+        Line("diameter", known.diameter, "infinite" if known.diameter is None else diameter),
         Line(
             "bipartite_without_self_weight",
             bipartite,
@@ -76,19 +78,26 @@ def graph_lines(topology: Topology) -> list[Line]:
             stochastic,
             "yes" if stochastic else "no: the limit of averaging weights the ranks unequally",
         ),
-        Line("second_eigenvalue", known.second_eigenvalue, _number(known.second_eigenvalue)),
-        Line("spectral_gap", known.spectral_gap, _number(known.spectral_gap)),
-        Line(
-            "rounds_to_1e6",
-            rounds,
-            "never" if rounds is None else f"{rounds} rounds reduce disagreement by a factor of 1e6",
-        ),
+        *_mixing_lines(known),
         Line("algebraic_connectivity", mu, _number(mu)),
         Line(
             "vertex_connectivity",
             cut,
             "not computed above 200 ranks" if cut is None else f"{cut}: losing fewer ranks leaves the rest connected",
         ),
+    ]
+
+
+def _mixing_lines(known: Facts) -> list[Line]:
+    """Return how fast averaging reduces disagreement."""
+    second, gap, rounds = known.second_eigenvalue, known.spectral_gap, known.rounds_to_1e6
+    if second is None or gap is None:
+        return [Line("second_eigenvalue", None, f"not computed above {DENSE:,} ranks unless weights are symmetric")]
+    shrinks = "never" if rounds is None else f"{rounds} rounds reduce disagreement by a factor of 1e6"
+    return [
+        Line("second_eigenvalue", second, _number(second)),
+        Line("spectral_gap", gap, _number(gap)),
+        Line("rounds_to_1e6", rounds, shrinks),
     ]
 
 

@@ -55,7 +55,7 @@ class Network:
         Raises ConfigError or CompatibilityError where its data or task do not fit.
         """
         knows_byzantine = rank in self.byzantine or self.screen.needs_byzantine
-        colluders = tuple(sorted(self.byzantine)) if knows_byzantine else ()
+        colluders = self._colluders if knows_byzantine else ()
         view = self.info.topology.view(rank, self.config.seed, stochastic, colluders)
         on_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
         method = self._central[rank] if isinstance(self.algorithm, CentralMethod) else self._with_common_step(task)
@@ -79,7 +79,9 @@ class Network:
         info = self.info
         # The longest that a step of a method with exact averages can take, and a few of them.
         first = 4 * (info.diameter + len(info.roots)) if Needs.STATIC in method.needs else 2 * info.diameter
-        reach = Reach(info.diameter, () if goal.figure == SETTLED and not noisy else info.roots)
+        # The largest change needs no average, and neither does a run that ends before any answer can arrive.
+        averages = goal.figure != SETTLED or (noisy and info.diameter < self.config.rounds)
+        reach = Reach(info.diameter, info.roots if averages else ())
         return Until(method, goal, shape, reach, max(FIRST, first, method.least_rounds), noisy)
 
     @property
@@ -104,7 +106,7 @@ class Network:
         conditions, age = self.conditions, None
         if conditions.unreliable and not self.config.asynchronous:  # asynchronous transports lose messages themselves
             age = conditions.age
-        rushing = [rank for rank, attack in self.byzantine.items() if attack and attack.rushing and shape[0]]
+        rushing = self._rushing if shape[0] else frozenset()
         joins = conditions.joins.get(view.rank, 0)
         if not (age or joins or self.changing or self.compressor or view.rank in rushing):
             return None
@@ -122,6 +124,16 @@ class Network:
         )
 
     @cached_property
+    def _colluders(self) -> tuple[int, ...]:
+        """The Byzantine ranks, ascending."""
+        return tuple(sorted(self.byzantine))
+
+    @cached_property
+    def _rushing(self) -> frozenset[int]:
+        """The ranks that receive before they send."""
+        return frozenset(rank for rank, attack in self.byzantine.items() if attack and attack.rushing)
+
+    @cached_property
     def _central(self) -> Sequence[Algorithm[Any]]:
         """The algorithms of all ranks, for a central method."""
         assert isinstance(self.algorithm, CentralMethod)
@@ -130,10 +142,9 @@ class Network:
 
     def _knowledge(self, rank: int) -> Knowledge:
         """Return what an omniscient attack on ``rank`` knows."""
-        byzantine = tuple(sorted(self.byzantine))
         asked = Needs.UNSCREENED not in self.algorithm.needs
         screen = self.screen if asked else Average()  # what is never asked need not fit to the messages
-        return Knowledge(rank, self.info.topology, self.algorithm, screen, byzantine, self.task)
+        return Knowledge(rank, self.info.topology, self.algorithm, screen, self._colluders, self.task)
 
 
 def lipschitz(task: Task, method: Method) -> float:

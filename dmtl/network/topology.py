@@ -16,7 +16,8 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec, View
 from dmtl.network.generators._common import from_edges
-from dmtl.network.weights import Graph, Links, Mixing, adjacency, as_text, couplings_of, links_of
+from dmtl.network.spectrum import DENSE, Laplacian
+from dmtl.network.weights import Graph, Links, Mixing, as_text, couplings_of, linked, links_of
 
 if TYPE_CHECKING:
     import networkx as nx
@@ -145,7 +146,11 @@ def _frozen(values: Any) -> Matrix:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """Properties of a topology. Degrees are in-degrees, and self-loops are left out."""
+    """Properties of a topology. Degrees are in-degrees, and self-loops are left out.
+
+    Above ``spectrum.DENSE`` ranks the diameter is a lower bound, at least half of it if links go both ways. The three
+    numbers from the second eigenvalue are None there unless the weights are symmetric.
+    """
 
     ranks: int
     edges: int
@@ -160,9 +165,9 @@ class Facts:
     """bipartite and all self weights 0: plain averaging oscillates and does not converge"""
     doubly_stochastic: bool
     """rows and columns of the weights sum to one"""
-    second_eigenvalue: float
+    second_eigenvalue: float | None
     """second largest absolute eigenvalue of the weights: the factor by which disagreement shrinks in a round"""
-    spectral_gap: float
+    spectral_gap: float | None
     """1 - second_eigenvalue"""
     rounds_to_1e6: int | None
     """rounds until disagreement has shrunk by a factor of 1e6; None: never"""
@@ -173,54 +178,58 @@ class Facts:
 
 
 def facts(topology: Topology) -> Facts:
-    """Return the properties of a topology; the eigenvalues take time cubic in the number of ranks."""
+    """Return the properties of a topology."""
     import networkx as nx  # here, because only the facts need it
 
-    links = adjacency(topology.graph)
-    degree = links.sum(axis=1)
-    directed = topology.directed
-    plain = nx.from_numpy_array(links.T, create_using=nx.DiGraph if directed else nx.Graph)
+    (links, values, own), n = topology.mixing, topology.size
+    plain = as_networkx(links)
+    columns = own + np.bincount(links.source, values, n)
+    either = linked(links.pairs, n, directed=False).pairs
     second = _second_eigenvalue(topology)
     return Facts(
-        ranks=topology.size,
-        edges=int(links.sum()) // (1 if directed else 2),
-        least_degree=int(degree.min()),
-        greatest_degree=int(degree.max()),
-        mean_degree=float(degree.mean()),
+        ranks=n,
+        edges=len(links.pairs),
+        least_degree=int(links.degree.min()),
+        greatest_degree=int(links.degree.max()),
+        mean_degree=float(links.degree.mean()),
         diameter=_diameter(links),
-        directed=directed,
-        bipartite_without_self_weight=not topology.matrix.diagonal().any() and bool(nx.is_bipartite(plain)),
-        doubly_stochastic=bool(np.allclose(topology.matrix.sum(axis=0), 1.0, rtol=0.0, atol=1e-12)),
+        directed=links.directed,
+        bipartite_without_self_weight=not own.any() and bool(nx.is_bipartite(plain)),
+        doubly_stochastic=bool(np.allclose(columns, 1.0, rtol=0.0, atol=1e-12)),
         second_eigenvalue=second,
-        spectral_gap=1.0 - second,
-        rounds_to_1e6=_rounds(second),
-        algebraic_connectivity=_algebraic_connectivity(links),
-        vertex_connectivity=int(nx.node_connectivity(plain)) if len(plain) <= 200 else None,
+        spectral_gap=None if second is None else 1.0 - second,
+        rounds_to_1e6=None if second is None else _rounds(second),
+        algebraic_connectivity=Laplacian(n, either, np.ones(len(either))).ends[0],
+        vertex_connectivity=int(nx.node_connectivity(plain)) if n <= 200 else None,
     )
 
 
-def _diameter(links: NDArray[np.bool_]) -> int | None:
+def _diameter(links: Links) -> int | None:
+    """Return the longest shortest path; on a large graph the longest to the rank that is farthest from rank 0."""
     from scipy.sparse import csr_array  # here, because only the facts need it
     from scipy.sparse.csgraph import shortest_path
 
-    longest = shortest_path(csr_array(links.astype(np.float64)), method="D", unweighted=True).max()
+    graph = csr_array((np.ones(len(links.source)), links.source, links.start), (links.size, links.size))
+    if links.size <= DENSE:
+        longest = shortest_path(graph, "D", unweighted=True).max()
+    else:
+        first = shortest_path(graph.T, "D", unweighted=True, indices=0)
+        back = shortest_path(graph, "D", unweighted=True, indices=[0, int(first.argmax())])
+        longest = max(first.max(), back.max())
     return int(longest) if np.isfinite(longest) else None
 
 
-def _second_eigenvalue(topology: Topology) -> float:
-    matrix = topology.matrix
-    symmetric = np.array_equal(matrix, matrix.T)
-    values = np.linalg.eigvalsh(matrix) if symmetric else np.linalg.eigvals(matrix)
-    return float(np.sort(np.abs(values))[-2]) if topology.size > 1 else 0.0
+def _second_eigenvalue(topology: Topology) -> float | None:
+    mixing = topology.mixing
+    if topology.size <= DENSE:
+        values = np.linalg.eigvalsh(topology.matrix) if mixing.symmetric else np.linalg.eigvals(topology.matrix)
+        return float(np.sort(np.abs(values))[-2]) if topology.size > 1 else 0.0
+    if not mixing.symmetric:
+        return None
+    return max(abs(1.0 - end) for end in mixing.laplacian(np.ones(topology.size, np.bool_)).ends)
 
 
 def _rounds(second: float) -> int | None:
     if second < 1e-12:
         return 1
     return ceil(log(1e-6) / log(second)) if second < 1.0 - 1e-12 else None
-
-
-def _algebraic_connectivity(links: NDArray[np.bool_]) -> float:
-    either = (links | links.T).astype(np.float64)
-    mu = np.linalg.eigvalsh(np.diag(either.sum(axis=1)) - either)
-    return float(mu[1]) if len(mu) > 1 else 0.0

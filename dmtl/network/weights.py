@@ -21,7 +21,8 @@ from numpy.typing import NDArray
 
 from dmtl.core.arrays import distinct
 from dmtl.core.errors import ConfigError
-from dmtl.core.types import Vec
+from dmtl.core.types import Mask, Vec
+from dmtl.network.spectrum import Laplacian
 
 if TYPE_CHECKING:
     import networkx as nx
@@ -96,6 +97,13 @@ class Mixing(NamedTuple):
     own: Vec
     """(n,) self weight of each rank"""
 
+    @property
+    def symmetric(self) -> bool:
+        """Whether the two ends of every link give each other the same weight."""
+        links, back = self.links, np.lexsort((self.links.target, self.links.source))
+        pairs = (links.source, links.target[back]), (links.target, links.source[back]), (self.values, self.values[back])
+        return all(np.array_equal(*pair) for pair in pairs)
+
     def row(self, rank: int) -> Vec:
         """Return (1 + k,) the weights that a rank gives, to itself first and then to its sources."""
         start, end = self.links.start[rank : rank + 2]
@@ -109,6 +117,18 @@ class Mixing(NamedTuple):
             start, end = self.links.start[target : target + 2]
             found.append(float(self.values[start + np.searchsorted(self.links.source[start:end], rank)]))
         return np.array(found)
+
+    def given(self, rank: int, others: Sequence[int]) -> Vec:
+        """Return (m,) the weights that a rank gives to m ``others``; 0 where it has no link."""
+        start, end = self.links.start[rank : rank + 2]
+        weights = dict(zip([rank, *self.links.source[start:end].tolist()], self.row(rank).tolist(), strict=True))
+        return np.array([weights.get(other, 0.0) for other in others])
+
+    def laplacian(self, among: Mask) -> Laplacian:
+        """Return the Laplacian of the ranks ``among`` (n,), numbered anew, with the mean weight of both directions."""
+        ends = np.stack((self.links.source, self.links.target), axis=1)
+        kept = among[ends].all(axis=1)
+        return Laplacian(int(among.sum()), (np.cumsum(among) - 1)[ends[kept]], self.values[kept] / 2)
 
     def dense(self) -> Matrix:
         """Return (n, n) the whole matrix."""
@@ -243,7 +263,7 @@ def laplacian(links: Links) -> Vec:
     """Best constant weights: W = I - eps L with eps = 2 / (mu_2 + mu_n), L the Laplacian.
 
     mu_2 and mu_n are its smallest non-zero and its largest eigenvalue. Doubly stochastic; of all W = I - eps L this one
-    reaches consensus fastest. Undirected graphs only. The eigenvalues take time cubic in the number of ranks.
+    reaches consensus fastest. Undirected graphs only. Of thousands of ranks bounds replace both eigenvalues.
     Differences from the paper: eps is at most (1 - 1/n) / D, D being the largest degree, so that every self weight is
     at least 1/n. Without this cap a star has a negative self weight and an even ring has zeros. Complete graphs are not
     affected.
@@ -252,11 +272,9 @@ def laplacian(links: Links) -> Vec:
     n, degree = links.size, _undirected(links, "laplacian").degree
     if not degree.any():
         return np.zeros(0)
-    matrix = np.diag(degree.astype(np.float64))
-    matrix[links.target, links.source] = -1.0
-    mu = np.linalg.eigvalsh(matrix)
+    spectrum = Laplacian(n, links.pairs, np.ones(len(links.source) // 2))
     # Rounded, because eigenvalues differ in their last bits from machine to machine and ranks must agree.
-    best = round(2.0 / float(mu[1] + mu[-1]), 12)
+    best = round(2.0 / sum(spectrum.bounds if spectrum.values is None else spectrum.ends), 12)
     return np.full(len(links.source), min(best, (1.0 - 1.0 / n) / float(degree.max())))
 
 

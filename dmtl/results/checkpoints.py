@@ -32,6 +32,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.experiment.config import identity, load
 from dmtl.experiment.host_files import HostFiles, Place, members
 from dmtl.experiment.plan import Plan
+from dmtl.network.weights import eccentricity
 from dmtl.results.files import first_start, list_ranks, read_arrays, read_config, read_events
 from dmtl.results.folder import run_folder, writing
 
@@ -172,7 +173,11 @@ def guaranteed_round(job: Plan, node: Node) -> GuaranteedRound:
         return lambda round: 0  # without messages no rank waits for another
     if job.changing:
         return lambda round: _reached_by_all(job, node.view.rank, round)
-    lag = _NEVER - _reached_by_all(job, node.view.rank, _NEVER)  # the same in every round of a static graph
+    # On a static graph the lag is the same in every round.
+    if any(kind.attack and kind.attack.rushing for kind in job.byzantine.values()):
+        lag = _NEVER - _reached_by_all(job, node.view.rank, _NEVER)
+    else:  # each link is visited once, and not once for each round of the lag
+        lag = eccentricity(job.topology.mixing.links, [node.view.rank])
     return lambda round: max(0, round - lag)
 
 

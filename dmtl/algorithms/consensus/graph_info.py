@@ -12,11 +12,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms.consensus.roots import averaging_roots
-from dmtl.core.types import Algorithm, Mat, Method, Task, Vec
+from dmtl.core.types import Algorithm, Method, Task, Vec
+from dmtl.network.spectrum import Laplacian
 from dmtl.network.topology import Topology
 from dmtl.network.weights import Graph, couplings_of, eccentricity, metropolis
 
-__all__ = ["CentralMethod", "GraphInfo", "GraphMethod", "graph_info", "laplacian"]
+__all__ = ["CentralMethod", "GraphInfo", "GraphMethod", "graph_info"]
 
 _LARGE = 300
 """ranks above which bounds replace the diameter and the lowest eigenvalue"""
@@ -45,8 +46,12 @@ class GraphInfo:
 
     @cached_property
     def roots(self) -> tuple[float, ...]:
-        """One for each round of an exact average. Only they need a matrix (n, n) on a large graph."""
-        return averaging_roots(laplacian(self.ranks, self.edges, np.ones(len(self.edges))), self.dtype)
+        """One for each round of an exact average."""
+        return averaging_roots(self.laplacian(np.ones(len(self.edges))), self.dtype)
+
+    def laplacian(self, weights: Vec) -> Laplacian:
+        """Return the Laplacian with these ``weights`` (m,) of the ``edges``."""
+        return Laplacian(self.ranks, self.edges, weights)
 
     @cached_property
     def edges(self) -> NDArray[np.int64]:
@@ -117,12 +122,3 @@ def graph_info(graph: Graph, mixing: NDArray[np.float64] | None = None, changes:
     ``mixing`` (n, n) are its mixing weights, by default 'metropolis'.
     """
     return GraphInfo(Topology(graph, metropolis.on(graph) if mixing is None else mixing), changes)
-
-
-def laplacian(ranks: int, edges: NDArray[np.int64], weights: Vec) -> Mat:
-    """Return the matrix (ranks, ranks) of sum_{edges st} a_st (x_s - x_t)^2, a the ``weights`` (m,) of ``edges``."""
-    matrix = np.zeros((ranks, ranks))
-    for (s, t), a in zip(edges, weights, strict=True):
-        matrix[[s, t], [s, t]] += a
-        matrix[[s, t], [t, s]] -= a
-    return matrix

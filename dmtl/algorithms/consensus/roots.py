@@ -7,7 +7,8 @@ The eigenvalues are the obvious roots. But p is very steep at one that lies far 
 hub does, and its last bit then decides the result: on a wheel of 64 ranks the error is 1e22. On such a graph the roots
 are those of a Chebyshev polynomial. It is as small as a rounding error eps on the whole interval from lambda_2 to
 lambda_n, after about sqrt(lambda_n / lambda_2) log(2 / eps) / 2 rounds (Saad, Iterative methods for sparse linear
-systems, SIAM 2003). Large random graphs take it too, because they have far more eigenvalues than that.
+systems, SIAM 2003). Large random graphs take it too, because they have far more eigenvalues than that. So do
+graphs of thousands of ranks, of which only the ends of the spectrum are known, unless it has few values.
 
 All ranks must make the same choices, while eigenvalues differ in their last bits between machines. So no choice depends
 on a measured rounding error.
@@ -20,7 +21,8 @@ from math import acosh, ceil, log
 import numpy as np
 
 from dmtl.core.errors import CompatibilityError
-from dmtl.core.types import Mat, Vec
+from dmtl.core.types import Vec
+from dmtl.network.spectrum import Laplacian
 
 __all__ = ["averaging_roots"]
 
@@ -34,38 +36,53 @@ _ZERO = 1e-12
 """an eigenvalue below this share of the largest is 0"""
 _MOST = 100_000
 """rounds that an average by Chebyshev's roots may take"""
+_ORDERED = 2**14
+"""most roots of Chebyshev that are put into Leja's order, which is the more exact one and takes seconds for so many"""
 
 
-def averaging_roots(laplacian: Mat, dtype: str) -> tuple[float, ...]:
-    """Return a root for each round of an average in ``dtype``, from the Laplacian (n, n) of a graph.
+def averaging_roots(laplacian: Laplacian, dtype: str) -> tuple[float, ...]:
+    """Return a root for each round of an average in ``dtype``.
 
     Raises CompatibilityError if the graph is not connected, or hardly.
     """
-    values, eps = _distinct(np.linalg.eigvalsh(laplacian)[1:]), float(np.finfo(dtype).eps)
-    if len(values) and values[0] <= _ZERO * values[-1]:
+    if laplacian.size < 2:
+        return ()
+    values = None if laplacian.values is None else _distinct(laplacian.values)
+    (low, high), eps = laplacian.bounds if values is None else values[[0, -1]], float(np.finfo(dtype).eps)
+    if low <= _ZERO * high:
         raise CompatibilityError(
             "the graph is not connected, and the method or its stop needs an average of all ranks. "
             "Connect the parts, or run each of them alone."
         )
-    if len(values) < 2:
-        return _leja(values)
-    middle, half = (values[-1] + values[0]) / 2, (values[-1] - values[0]) / 2
+    if low == high:
+        return (float(low),)
+    middle, half = (high + low) / 2, (high - low) / 2
     count = ceil(acosh(1 / eps) / acosh(middle / half))
     # Where both take about as many rounds, the eigenvalues are preferred: theirs is the published protocol.
-    if len(values) <= 2 * count and _log_slope(values) <= -_LOST * log(eps):
+    if values is not None and len(values) <= 2 * count and _log_slope(values) <= -_LOST * log(eps):
         return _leja(values)
     if count > _MOST:
         raise CompatibilityError(
             f"an average of all ranks would take {count:,} rounds on this graph; {_MOST:,} are allowed. "
             f"Add links between its distant parts, or raise its smallest edge weights."
         )
-    return _leja(middle + half * np.cos(np.pi * (np.arange(count) + 0.5) / count))
+    return _chebyshev(middle, half, count)
+
+
+def _chebyshev(middle: float, half: float, count: int) -> tuple[float, ...]:
+    """Return at least ``count`` roots of a Chebyshev polynomial on ``middle`` +- ``half``, in a stable order.
+
+    Leja's order takes a time quadratic in their number. So many roots follow from half as many, by T_2m = T_m(T_2):
+    Lebedev and Finogenov, USSR Computational Mathematics and Mathematical Physics 11, 1971.
+    """
+    if count <= _ORDERED:
+        return _leja(middle + half * np.cos(np.pi * (np.arange(count) + 0.5) / count))
+    apart = half * np.sqrt(1 - np.array(_chebyshev(0.5, 0.5, ceil(count / 2))))
+    return tuple(np.column_stack((middle + apart, middle - apart)).ravel().tolist())
 
 
 def _distinct(values: Vec) -> Vec:
     """Return the mean of each group of ``values`` (m,), ascending, that differ by rounding only."""
-    if not len(values):
-        return values
     cuts = np.flatnonzero(np.diff(values) > _SAME * values[-1]) + 1
     return np.array([group.mean() for group in np.split(values, cuts)])
 

@@ -7,7 +7,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from dmtl.algorithms.consensus.graph_info import GraphInfo, laplacian
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.penalties._checks import check_weight
 from dmtl.algorithms.penalties._penalty import Linked, Penalty, Summed
 from dmtl.core.types import Mat, Vec
@@ -69,7 +69,7 @@ class Laplacian(Linked):
 
     def linked(self, info: GraphInfo) -> Penalty:
         """Return the penalty on that graph."""
-        matrix = laplacian(info.ranks, info.edges, info.mixing * info.couplings)
+        matrix = info.laplacian(info.mixing * info.couplings).dense()
         return OnGraph(self.strength, *np.linalg.eigh(matrix))
 
 

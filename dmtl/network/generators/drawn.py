@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, stream
 from dmtl.network.generators._common import GraphGenerator, check_connected, from_edges, size
+from dmtl.network.spectrum import DENSE
 
 if TYPE_CHECKING:
     import networkx as nx
@@ -68,10 +69,11 @@ class ErdosRenyi(GraphGenerator):
         _check_seed("erdos-renyi", self.seed)
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph:
-        from networkx import gnp_random_graph
+        from networkx import fast_gnp_random_graph, gnp_random_graph
 
         n = size("erdos-renyi", ranks)
-        drawn = gnp_random_graph(n, self.p, seed=_draw_seed(self.seed, seed))
+        draw = gnp_random_graph if n <= DENSE else fast_gnp_random_graph  # the first one tries each pair
+        drawn = draw(n, self.p, seed=_draw_seed(self.seed, seed))
         graph = from_edges(n, drawn.edges)
         fix = f"Raise p well above log(n)/n = {log(n) / n:.3g}, or give another seed."
         check_connected(graph, f"'erdos-renyi' with p={self.p} and {n} ranks", fix)

@@ -55,10 +55,13 @@ class Near(GraphGenerator):
             raise ConfigError(f"'near' has most={self.most}. most is a number of links, at least 1, or 0 for all.")
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph | nx.DiGraph:
+        from scipy.spatial import KDTree  # here, because the data that use ``place`` need none of it
+
         n = size("near", ranks)
         places = np.array([place(rank, self.side, seed) for rank in range(n)])
-        distance = np.linalg.norm(places[:, None] - places, axis=2)
-        chosen = [self._sources(rank, np.flatnonzero(row <= self.radius), seed) for rank, row in enumerate(distance)]
+        tree = KDTree(places)
+        near = (tree.query_ball_point(where, self.radius, return_sorted=True) for where in places)
+        chosen = (self._sources(rank, np.array(ranks), seed) for rank, ranks in enumerate(near))
         links = ((int(source), rank) for rank, sources in enumerate(chosen) for source in sources)
         graph = from_edges(n, links, directed=self.most > 0)
         fix = "Raise the radius or most, or give another seed."
