@@ -83,6 +83,13 @@ class Outer(ABC, Generic[M]):
         """Return what is added to each gradient of the next inner steps (d,); None: nothing."""
         return None
 
+    def offset(self, memory: M) -> Vec | None:
+        """Return what is added to the model (d,) after the first of the next inner steps; None: nothing.
+
+        Not before it, so that a user's own loop has the common model after each exchange.
+        """
+        return None
+
     def squares(self, memory: M) -> Vec:
         """Return the mean squares (d,) with which Adam goes on; asked if ``adapts``."""
         raise NotImplementedError
@@ -206,12 +213,17 @@ class InnerOuter(Algorithm[State]):
             return found + decay * w if decay else found
 
         mu = step_size(steps.step_size, view.round + ahead, task, decay)
-        if steps.rule == "adam":
-            end, moments = adam(gradient, x, rng, mu, steps.number, steps.weight_decay, moments, steps.epsilon)
-        elif steps.rule == "steady-adam":
-            end, moments = steady_adam(gradient, x, rng, mu, steps.number, moments)
-        else:
-            end = descent(gradient, x, rng, mu, steps.number)
+
+        def train(w: Vec, number: int, known: Moments) -> tuple[Vec, Moments]:
+            if steps.rule == "adam":
+                return adam(gradient, w, rng, mu, number, steps.weight_decay, known, steps.epsilon)
+            if steps.rule == "steady-adam":
+                return steady_adam(gradient, w, rng, mu, number, known)
+            return descent(gradient, w, rng, mu, number), known
+
+        end, moments = train(x, 1, moments)
+        offset = outer.offset(memory)
+        end, moments = train(end if offset is None else end + offset, steps.number - 1, moments)
         squares = moments.square if outer.adapts else x[:0]
         return Inner(x, end, total / steps.number, steps.number, view.round + ahead, squares), moments
 

@@ -28,6 +28,8 @@ class Velocity(NamedTuple):
     """(d,) the average of the mean squares of Adam; (0,) where ranks keep their own"""
     common: Vec
     """(d,) each parameter after its last outer step; (0,) where that is where the inner steps start"""
+    drift: Vec
+    """(d,) the last trained model less the average; (0,) without relaxation"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,7 @@ class Nesterov(Outer[Velocity]):
     adapts: bool = False
     parts: int = 1
     overlaps: bool = False
+    relaxation: float = 0.0
 
     renormalises: ClassVar[bool] = True
 
@@ -59,7 +62,12 @@ class Nesterov(Outer[Velocity]):
     def start(self, x: Vec, steps: int) -> Velocity:
         """Start at rest."""
         known = self.parts > 1 or self.overlaps
-        return Velocity(np.zeros_like(x), np.zeros_like(x if self.adapts else x[:0]), x if known else x[:0])
+        squares, drift = (np.zeros_like(x if kept else x[:0]) for kept in (self.adapts, self.relaxation))
+        return Velocity(np.zeros_like(x), squares, x if known else x[:0], drift)
+
+    def offset(self, memory: Velocity) -> Vec | None:
+        """Return a step against the last drift."""
+        return -self.relaxation * memory.drift if self.relaxation else None
 
     def squares(self, memory: Velocity) -> Vec:
         """Return the average of the mean squares."""
@@ -80,13 +88,14 @@ class Nesterov(Outer[Velocity]):
         if self.parts == 1:
             x, v = self._moved(before, memory.v, mean[0])
             squares = np.maximum(mean[1], LEAST * inner.squares) if self.adapts else squares
-            return x, Velocity(v, squares, x if len(memory.common) else memory.common)
+            drift = inner.end - mean[0] if self.relaxation else memory.drift
+            return x, Velocity(v, squares, x if len(memory.common) else memory.common, drift)
         here = self._part(inner)
         found = [vector[: here.stop - here.start] for vector in mean]
         moved, v = self._moved(before[here], memory.v[here], found[0])
         if self.adapts:
             squares = _replaced(inner.squares, here, np.maximum(found[1], LEAST * inner.squares[here]))
-        after = Velocity(_replaced(memory.v, here, v), squares, _replaced(before, here, moved))
+        after = Velocity(_replaced(memory.v, here, v), squares, _replaced(before, here, moved), memory.drift)
         return _replaced(inner.end, here, moved), after
 
     def _moved(self, x: Vec, v: Vec, mean: Vec) -> tuple[Vec, Vec]:
@@ -133,6 +142,12 @@ class LocalGossip(InnerOuter):
     with the factor q of all inner steps moves as under Nesterov's method with the curvature 1 - w q < 2. So every eta
     below (1 + beta) / (1 + 2 beta) is stable on every graph, 0.67 for beta = 0.9.
 
+    relaxation=rho reduces drift without further bytes. A rank that has drifted by d_k = psi_k - sum_l a_lk psi_l will
+    do so again, so it takes the next inner steps from -rho d_k beside the common model and passes it on the way. The
+    offsets sum to 0, and a round forgets them, so screens and deaths leave no lasting error. Every rho below 1 is
+    stable where the weights have no negative eigenvalue, as on a complete graph; 0.7 suits a transformer there. On a
+    ring rho must be 0.5 or less, with the default eta and beta. It cannot be combined with parts or overlap.
+
     Where a neighbour is silent, all other weights grow in proportion, so that the survivors of a death still reach the
     same average. If each kept the weight of the dead for itself, as the sums of other methods require, their models
     would differ by what they have learnt in a round.
@@ -150,7 +165,8 @@ class LocalGossip(InnerOuter):
     Differences from the papers: neighbours average in place of a server. NoLoCo and GASLoC average with random partners
     and have the momentum of each rank's own changes, NoLoCo with a term against disagreement; here the momentum is that
     of the average itself, which needs no such term. None of the three averages the mean squares; Chen, Li and Li do,
-    "Toward communication efficient adaptive gradient method", FODS 2020.
+    "Toward communication efficient adaptive gradient method", FODS 2020. The relaxation is that of FedInit, which
+    measures d_k from the server's new model and adds it before the first step; here it is added after that step.
 
     Message: (psi, mean squares) in one, f = 2; psi, f = 1, with share_squares=false or inner steps of sgd. In a user's
     own loop: ``dmtl.join(method="local-gossip")``.
@@ -158,7 +174,8 @@ class LocalGossip(InnerOuter):
     Donaghy, Ersoy and Nies, "NoLoCo: no-all-reduce low communication training method for large models", 2025; Cagnasso,
     Belilovsky and Oyallon, "Unifying local communications and local updates for LLM pretraining", 2026. Parts and
     overlap: Douillard et al., "Streaming DiLoCo with overlapping communication: towards a distributed free lunch",
-    2025.
+    2025. Relaxation: Sun, Shen and Tao, "Understanding how consistency works in federated learning via stage-wise
+    relaxed initialization", NeurIPS 2023.
     """
 
     steps: int = 10
@@ -181,6 +198,8 @@ class LocalGossip(InnerOuter):
     """whether ranks train on while messages travel"""
     epsilon: float = EPSILON
     """that of AdamW, above 0: what is added to the root of the mean squares"""
+    relaxation: float = 0.0
+    """rho in [0, 1), the share of its last drift against which a rank moves at the start of a round"""
 
     consensus: ClassVar[bool] = True
     common_step: ClassVar[bool] = True
@@ -195,6 +214,13 @@ class LocalGossip(InnerOuter):
             raise ConfigError(f"'local-gossip' has epsilon={self.epsilon}. It must be a number above 0.")
         if self.parts < 1:
             raise ConfigError(f"'local-gossip' has parts={self.parts}. It must be at least 1; 1 sends the whole model.")
+        if not 0 <= self.relaxation < 1:
+            raise ConfigError(f"'local-gossip' has relaxation={self.relaxation}. It must be at least 0 and below 1.")
+        if self.relaxation and (self.parts > 1 or self.overlap):
+            raise ConfigError(
+                "'local-gossip' has a relaxation, which needs the average of the whole model before the next steps. "
+                "Leave it out, or parts and overlap."
+            )
         if self.optimizer not in get_args(Optimizer):
             raise ConfigError(f"'local-gossip' has optimizer={self.optimizer!r}. It is auto, adamw or sgd.")
 
@@ -206,7 +232,7 @@ class LocalGossip(InnerOuter):
     def outer(self, task: Task | None = None) -> Nesterov:
         """Return the step towards the average."""
         shares = self.share_squares and self._rule(task) == "adam"
-        return Nesterov(self.outer_step, self.momentum, shares, self.parts, self.overlap)
+        return Nesterov(self.outer_step, self.momentum, shares, self.parts, self.overlap, self.relaxation)
 
     def with_smoothness(self, smoothness: float) -> LocalGossip:
         """Return the method with the default step size for that Lipschitz constant; AdamW does not use it."""

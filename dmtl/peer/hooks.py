@@ -88,6 +88,8 @@ class Rounds:
     def after_step(self, *_: Any) -> None:
         """Take the outer step at the end of a round."""
         self.steps += 1
+        if self.steps == 1 and (offset := self.outer.offset(self.memory)) is not None:
+            self.model.write(self._read(self.tensors) + offset)
         if self.steps == self.every:
             self.steps = 0
             if self.outer.overlaps:
