@@ -458,7 +458,7 @@ def _screen_objections(
     if screen.linear or Needs.EDGEWISE in method.needs:
         return
     for rank, sources in honest.items():
-        among, tolerated = len(set(sources) & set(byzantine)), screen.capacity(len(sources))
+        among, tolerated = sum(source in byzantine for source in sources), screen.capacity(len(sources))
         if among > tolerated:
             more = f"Raise {count}, add" if count and spec[count] == tolerated else "Add"  # else b is not the obstacle
             yield (
