@@ -2,6 +2,7 @@
 
     python benchmarks/scaling.py --commands               # whole commands: seconds, processor time, memory, files
     python benchmarks/scaling.py --start                  # a rank until round 0: processor time, and files it opens
+    python benchmarks/scaling.py --growth                 # what four times the ranks cost where the whole graph counts
     python benchmarks/scaling.py [--ranks 2 4 8 .. 128]   # rounds on MPI ranks, measured and predicted
     python benchmarks/scaling.py --weak                   # weak scaling: a rank for each core, each with its own rows
     sbatch benchmarks/scaling.sbatch                      # the same from 1 to 1,024 ranks of a cluster
@@ -51,6 +52,17 @@ COMMANDS = {
     "1,000 tasks on 4 MPI ranks, 20 rounds": (4, 1000, 20),
 }
 """name -> MPI ranks, tasks and rounds"""
+SIZES = (5000, 20_000)
+RUN = "run --data synthetic:rows=5,features=3 --rounds 1 -q --out {folder}/run --topology"
+GROWING = {
+    "`dmtl topology ring`": "topology ring",
+    "`dmtl check`": "check --data synthetic:rows=5,features=3 --topology small-world",
+    "exact averages": f"{RUN} small-world --algorithm mean-regularised",
+    "`--weights laplacian`": f"{RUN} torus --algorithm laplacian --weights laplacian",
+    "a hundredth of the ranks attack by `spectral`": f"{RUN} small-world --byzantine {{few}} --attack spectral",
+    "`pull:known=16`": f"{RUN} pull:s=4,known=16",
+}
+"""name -> arguments of dmtl that need something of the whole graph"""
 STARTING = """
 import importlib, sys, time, types
 began, name = time.process_time(), "dmtl.runtime.mpi_run"
@@ -90,19 +102,36 @@ def settings(tasks: int, rounds: int, folder: str) -> list[str]:
     return [*given, "--algorithm", "laplacian", "--rounds", str(rounds), "--out", f"{folder}/run"]
 
 
+def spent(processes: int, arguments: list[str]) -> list[float]:
+    """Run dmtl as a user does; return its seconds, its processor seconds, and the memory of its largest process."""
+    command = ["-m", "dmtl", *arguments]
+    started = harness.mpi_job(processes, sys.executable, command) if processes else [sys.executable, *command]
+    start = perf_counter()
+    job = subprocess.Popen(["timeout", "900", *started], stdout=subprocess.DEVNULL)
+    _, status, used = os.wait4(job.pid, 0)
+    seconds, job.returncode = perf_counter() - start, os.waitstatus_to_exitcode(status)
+    if job.returncode:
+        sys.exit(f"'{' '.join(command)}' ended with exit code {job.returncode}.")
+    return [seconds, used.ru_utime + used.ru_stime, used.ru_maxrss / 1000]
+
+
 def whole(processes: int, tasks: int, rounds: int) -> list[float]:
-    """Run a command as a user does; return its seconds, processor seconds, memory of the largest process, and files."""
+    """Return what a run has ``spent``, and the number of its files."""
     with tempfile.TemporaryDirectory() as folder:
-        command = ["-m", "dmtl", *settings(tasks, rounds, folder)]
-        started = harness.mpi_job(processes, sys.executable, command) if processes else [sys.executable, *command]
-        start = perf_counter()
-        job = subprocess.Popen(["timeout", "900", *started])
-        _, status, used = os.wait4(job.pid, 0)
-        seconds, job.returncode = perf_counter() - start, os.waitstatus_to_exitcode(status)
-        if job.returncode:
-            sys.exit(f"'{' '.join(command)}' ended with exit code {job.returncode}.")
-        files = len(list(Path(folder, "run").iterdir()))
-        return [seconds, used.ru_utime + used.ru_stime, used.ru_maxrss / 1000, files]
+        return [*spent(processes, settings(tasks, rounds, folder)), len(list(Path(folder, "run").iterdir()))]
+
+
+def growth() -> str:
+    """Return the table of processor time and memory: a cost in the square of the ranks would grow 16 times."""
+    rows = []
+    for name, command in GROWING.items():
+        found = []
+        for ranks in SIZES:
+            with tempfile.TemporaryDirectory() as folder:
+                arguments = command.format(folder=folder, few=ranks // 100).split()
+                found.append(spent(0, [*arguments, "--ranks", str(ranks)])[1:])
+        rows.append([name, *(f"{few:.0f}, {many:.0f}: x {many / few:.1f}" for few, many in zip(*found, strict=True))])
+    return table([" and ".join(f"{ranks:,}" for ranks in SIZES) + " ranks", "processor seconds", "MB"], rows)
 
 
 def commands(repeats: int) -> str:
@@ -124,14 +153,22 @@ def printed(command: list[str]) -> float:
     return median(map(float, job.stdout.split()))
 
 
+def expected(ranks: int, folder: str) -> float:
+    """Return the processor time that ``dmtl check`` predicts for the start of a rank."""
+    _, *given = (argument for argument in settings(ranks, 1, folder) if argument != "-q")
+    job = subprocess.run([sys.executable, "-m", "dmtl", "check", "--json", *given], capture_output=True, check=True)
+    return float(next(part["of_a_rank"] for part in json.loads(job.stdout).values() if "of_a_rank" in part))
+
+
 def start(ranks: int, repeats: int) -> str:
     """Return what a rank does until round 0, beside one that only loads numpy and starts MPI."""
     with tempfile.TemporaryDirectory() as folder:
         command = harness.mpi_job(ranks, sys.executable, ["-c", STARTING, *settings(ranks, 1, folder), "--overwrite"])
         bare = harness.mpi_job(ranks, sys.executable, ["-c", BARE])
         printed(command)  # Python compiles modules at their first import
-        ours, least = np.array([(printed(command), printed(bare)) for _ in range(repeats)]).T
-        times = f"{spread(ours.tolist())} s of processor time; numpy and MPI alone: {spread(least.tolist())} s."
+        found = [(printed(command), printed(bare), expected(ranks, folder)) for _ in range(repeats)]
+        ours, least, checked = map(spread, zip(*found, strict=True))
+        times = f"{ours} s of processor time; numpy and MPI alone: {least} s; 'dmtl check' expects {checked} s."
         if not shutil.which("strace"):
             return f"{times}\nstrace would count the files."
         traced = ["strace", "-f", "-qq", "-e", "trace=open,openat", "-o", f"{folder}/opened", *command]
@@ -245,6 +282,7 @@ def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("--commands", action="store_true", help="measure whole commands")
     flags.add_argument("--start", action="store_true", help="measure 16 ranks until round 0")
+    flags.add_argument("--growth", action="store_true", help="measure commands with 5,000 and 20,000 ranks")
     flags.add_argument("--weak", action="store_true", help="measure weak scaling up to a rank for each core")
     flags.add_argument("--repeats", type=int, default=5, help="of --commands, --start and --weak")
     flags.add_argument("--ranks", type=int, nargs="+", default=[2, 32, 64, 128])
@@ -259,6 +297,8 @@ def main() -> None:
         print(f"{computer(load())}\n\n{commands(given.repeats)}")
     elif given.start:
         print(f"{computer(load())}\n\n{start(16, given.repeats)}")
+    elif given.growth:
+        print(growth())
     elif given.weak:
         print(f"{computer(load())}\n\n{weak(given)}")
     else:
