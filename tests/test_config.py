@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import tomllib
-import tracemalloc
 
 import numpy as np
 import pytest
@@ -171,21 +170,6 @@ def test_data_with_one_task_are_divided_evenly_and_others_by_task(tmp_path):
     assert run.config.partition == {"name": "iid"}
     assert np.ptp([len(rows) for rows in run.rows]) <= 1
     assert job().config.partition == {"name": "natural"}
-
-
-@pytest.mark.parametrize("algorithm", ["diffusion", "gradient-tracking", "nids"])
-def test_a_method_without_exact_averages_starts_without_a_matrix_of_all_ranks(algorithm):
-    def start(ranks):
-        job(algorithm=algorithm, ranks=ranks, data="synthetic:rows=4,features=1", rounds=1).node(0).start()
-
-    start(400)  # imports
-    tracemalloc.start()
-    try:
-        start(2000)
-        peak = tracemalloc.get_traced_memory()[1]
-    finally:
-        tracemalloc.stop()
-    assert peak < 8 * 2000**2 / 2
 
 
 def test_a_penalty_that_needs_the_graph_is_described_by_its_name():

@@ -38,7 +38,7 @@ def schools(classes=0):
 def test_tasks_learn_from_each_other_and_each_has_its_own_model(kind):
     x, y, tasks = schools(kind)
     make = dmtl.MultiTaskClassifier if kind else dmtl.MultiTaskRegressor
-    together = make(Laplacian(strength=1.0), screen=Median(), topology="complete").fit(x, y, tasks)
+    together = make(Laplacian(strength=1.0), screen=Median(), topology="complete", rounds=300).fit(x, y, tasks)
     alone = make("local").fit(x, y, tasks)
     assert list(together.tasks_) == [f"school {number}" for number in range(6)]
     new, target = schools(kind)[:2]

@@ -87,23 +87,22 @@ def test_the_facts_of_a_large_graph_are_those_of_its_matrix(name, request):
     assert facts(Topology(graph, uniform(graph))).spectral_gap is None
 
 
+LARGE_RUNS = {
+    "exact averages": {"algorithm": "mean-regularised", "weights": "laplacian", "topology": "erdos-renyi:p=0.004"},
+    "spectral": {"byzantine": [{"count": 400, "attack": "spectral"}], "topology": "near:radius=0.11"},
+    "isolation": {"byzantine": [{"count": 400, "attack": "isolation"}], "topology": "pull:s=2,known=4"},
+    **{name: {"algorithm": name} for name in ("diffusion", "gradient-tracking", "nids")},
+}
+
+
 @pytest.mark.parametrize(
-    "settings",
-    [
-        {"algorithm": "mean-regularised", "weights": "laplacian", "topology": "erdos-renyi:p=0.004"},
-        pytest.param(
-            {"byzantine": [{"count": 400, "attack": "spectral"}], "topology": "near:radius=0.11"},
-            marks=pytest.mark.slow,
-        ),
-        {"byzantine": [{"count": 400, "attack": "isolation"}], "topology": "pull:s=2,known=4"},
-    ],
-    ids=["exact averages", "spectral", "isolation"],
+    "name", [pytest.param(name, marks=[pytest.mark.slow] * (place > 0)) for place, name in enumerate(LARGE_RUNS)]
 )
-def test_nothing_before_round_0_takes_a_number_for_each_pair_of_ranks(settings):
+def test_nothing_before_round_0_takes_a_number_for_each_pair_of_ranks(name):
     ranks, data = 4000, {"data": "synthetic:rows=3,features=1", "standardise": "none", "rounds": 1}
     tracemalloc.start()
     try:
-        job = plan(load({"algorithm": "diffusion:step_size=0.1", "ranks": ranks, **data, **settings}))
+        job = plan(load({"algorithm": "diffusion:step_size=0.1", "ranks": ranks, **data, **LARGE_RUNS[name]}))
         job.node(next(iter(job.byzantine), 0)).start()
         peak = tracemalloc.get_traced_memory()[1]
     finally:

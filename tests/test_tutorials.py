@@ -8,8 +8,8 @@ import pytest
 
 from tests.pages import CHINESE, ROOT, TUTORIALS, blocks, differences, follow, pictures
 
-LONG = ("byzantine-ranks", "cluster", "comparison", "own-screen")
-"""tutorials that together take four minutes on a slow core"""
+LONG = ("byzantine-ranks", "cluster", "comparison", "own-screen", "pytorch-loop")
+"""tutorials that together take six minutes on a slow core"""
 
 
 def marks(path):
