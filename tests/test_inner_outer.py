@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from itertools import pairwise
+from itertools import pairwise, product
 
 import networkx as nx
 import numpy as np
@@ -81,38 +81,38 @@ def test_the_default_outer_step_is_stable_on_every_graph():
             assert np.abs(np.linalg.eigvals(round)).max() < 1 + 1e-9
 
 
-def test_relaxed_ranks_move_against_their_last_drift_after_one_step():
+def test_corrected_ranks_move_against_their_drift_in_each_step():
     tasks, mu, weights = quadratics(8), 0.05, metropolis(GRAPHS["random"])
     x, drift = np.zeros((8, 4)), np.zeros((8, 4))
     for _ in range(12):
-        for step in range(3):
-            x = x - mu * np.array([task.grad(row) for task, row in zip(tasks, x, strict=True)])
-            x = x - 0.4 * drift * (step == 0)
-        x, drift = weights @ x, x - weights @ x
-    nodes = network(GRAPHS["random"], LocalGossip(3, mu, outer_step=1, momentum=0, relaxation=0.4), tasks)
+        for _ in range(3):
+            x = x - mu * np.array([task.grad(row) for task, row in zip(tasks, x, strict=True)]) - drift / 3
+        x, drift = weights @ x, 0.4 * (drift + x - weights @ x)
+    nodes = network(GRAPHS["random"], LocalGossip(3, mu, outer_step=1, momentum=0, correction=0.4), tasks)
     assert np.allclose(models(run_nodes(nodes, 12)), x, rtol=0, atol=1e-13)
 
 
-def test_relaxation_removes_most_of_the_error_that_drift_causes():
+def test_a_correction_removes_its_share_of_the_error_that_drift_causes():
     tasks = quadratics(8)
-    plain, relaxed = (
-        np.abs(models(run_nodes(network(COMPLETE, LocalGossip(20, 0.005, relaxation=rho), tasks), 400)) - pooled(tasks))
-        for rho in (0.0, 0.7)
+    plain, corrected = (
+        np.abs(models(run_nodes(network(COMPLETE, LocalGossip(20, 0.005, correction=rho), tasks), 400)) - pooled(tasks))
+        for rho in (0.0, 0.9)
     )
-    assert relaxed.max() < plain.max() / 3
+    assert 0.08 < corrected.max() / plain.max() < 0.14
 
 
-@pytest.mark.parametrize(("lowest", "rho"), [(0, 0.99), (-1 / 3, 0.5)], ids=["complete", "ring"])
-def test_relaxation_is_stable_where_the_manual_says_so(lowest, rho):
-    """One round on a mode of the model, the momentum and the offset."""
+@pytest.mark.parametrize(
+    ("modes", "rho"), [((0, 1), 0.99), (np.linspace(-1 / 3, 1, 21), 0.7)], ids=["complete", "ring"]
+)
+def test_a_correction_is_stable_where_the_manual_says_so(modes, rho):
+    """One round on a mode of the model, the momentum and the correction; ``q`` is the factor of one inner step."""
     eta, beta = LocalGossip().outer_step, LocalGossip().momentum
-    for w in np.linspace(lowest, 1, 21):
-        for q in np.linspace(0, 1, 21):
-            trained = np.array([q, 0, q])
-            change = w * trained - [1, 0, 0]
-            v = change + np.array([0, beta, 0])
-            round = [[1, 0, 0] + eta * (change + beta * v), v, rho * (w - 1) * trained]
-            assert np.abs(np.linalg.eigvals(round)).max() < 1 + 1e-9
+    for w, q, steps in product(modes, 1 - np.linspace(0, 1, 21) ** 2, (1, 10, 50)):
+        trained = np.array([q**steps, 0, -np.mean(q ** np.arange(steps))])
+        change = w * trained - [1, 0, 0]
+        v = change + np.array([0, beta, 0])
+        round = [[1, 0, 0] + eta * (change + beta * v), v, rho * ([0, 0, 1] + (1 - w) * trained)]
+        assert np.abs(np.linalg.eigvals(round)).max() < 1 + 1e-9
 
 
 def test_a_part_of_the_model_takes_the_outer_steps_of_the_whole_with_longer_rounds():

@@ -84,10 +84,7 @@ class Outer(ABC, Generic[M]):
         return None
 
     def offset(self, memory: M) -> Vec | None:
-        """Return what is added to the model (d,) after the first of the next inner steps; None: nothing.
-
-        Not before it, so that a user's own loop has the common model after each exchange.
-        """
+        """Return what is added to the model (d,) in equal shares, one after each next inner step; None: nothing."""
         return None
 
     def squares(self, memory: M) -> Vec:
@@ -221,9 +218,14 @@ class InnerOuter(Algorithm[State]):
                 return steady_adam(gradient, w, rng, mu, number, known)
             return descent(gradient, w, rng, mu, number), known
 
-        end, moments = train(x, 1, moments)
         offset = outer.offset(memory)
-        end, moments = train(end if offset is None else end + offset, steps.number - 1, moments)
+        if offset is None:
+            end, moments = train(x, steps.number, moments)
+        else:
+            end, share = x, offset / steps.number
+            for _ in range(steps.number):
+                end, moments = train(end, 1, moments)
+                end = end + share
         squares = moments.square if outer.adapts else x[:0]
         return Inner(x, end, total / steps.number, steps.number, view.round + ahead, squares), moments
 

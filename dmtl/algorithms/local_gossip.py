@@ -29,7 +29,7 @@ class Velocity(NamedTuple):
     common: Vec
     """(d,) each parameter after its last outer step; (0,) where that is where the inner steps start"""
     drift: Vec
-    """(d,) the last trained model less the average; (0,) without relaxation"""
+    """(d,) c, the part of its drift from the others that the rank expects again; (0,) without a correction"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class Nesterov(Outer[Velocity]):
     adapts: bool = False
     parts: int = 1
     overlaps: bool = False
-    relaxation: float = 0.0
+    corrected: float = 0.0
 
     renormalises: ClassVar[bool] = True
 
@@ -62,12 +62,12 @@ class Nesterov(Outer[Velocity]):
     def start(self, x: Vec, steps: int) -> Velocity:
         """Start at rest."""
         known = self.parts > 1 or self.overlaps
-        squares, drift = (np.zeros_like(x if kept else x[:0]) for kept in (self.adapts, self.relaxation))
+        squares, drift = (np.zeros_like(x if kept else x[:0]) for kept in (self.adapts, self.corrected))
         return Velocity(np.zeros_like(x), squares, x if known else x[:0], drift)
 
     def offset(self, memory: Velocity) -> Vec | None:
-        """Return a step against the last drift."""
-        return -self.relaxation * memory.drift if self.relaxation else None
+        """Return a step against the expected drift."""
+        return -memory.drift if self.corrected else None
 
     def squares(self, memory: Velocity) -> Vec:
         """Return the average of the mean squares."""
@@ -88,7 +88,7 @@ class Nesterov(Outer[Velocity]):
         if self.parts == 1:
             x, v = self._moved(before, memory.v, mean[0])
             squares = np.maximum(mean[1], LEAST * inner.squares) if self.adapts else squares
-            drift = inner.end - mean[0] if self.relaxation else memory.drift
+            drift = self.corrected * (memory.drift + inner.end - mean[0]) if self.corrected else memory.drift
             return x, Velocity(v, squares, x if len(memory.common) else memory.common, drift)
         here = self._part(inner)
         found = [vector[: here.stop - here.start] for vector in mean]
@@ -142,11 +142,12 @@ class LocalGossip(InnerOuter):
     with the factor q of all inner steps moves as under Nesterov's method with the curvature 1 - w q < 2. So every eta
     below (1 + beta) / (1 + 2 beta) is stable on every graph, 0.67 for beta = 0.9.
 
-    relaxation=rho reduces drift without further bytes. A rank that has drifted by d_k = psi_k - sum_l a_lk psi_l will
-    do so again, so it takes the next inner steps from -rho d_k beside the common model and passes it on the way. The
-    offsets sum to 0, and a round forgets them, so screens and deaths leave no lasting error. Every rho below 1 is
-    stable where the weights have no negative eigenvalue, as on a complete graph; 0.7 suits a transformer there. On a
-    ring rho must be 0.5 or less, with the default eta and beta. It cannot be combined with parts or overlap.
+    correction=rho reduces drift without further bytes. A rank that has drifted from its neighbours will do so again, so
+    it subtracts c_k / H after each inner step, with c_k+ = rho (c_k + psi_k - sum_l a_lk psi_l) and c_k = 0 at first.
+    That removes about the share rho of the drift. The c_k sum to 0; what a death or a screen adds to that sum fades by
+    rho in each round, but a lasting bias of the screen counts 1 / (1 - rho) times. 0.9 suits a transformer, and 0.6
+    under attack. With the default eta and beta every rho is stable on a complete graph, and 0.7 on a ring. It cannot be
+    combined with parts or overlap.
 
     Where a neighbour is silent, all other weights grow in proportion, so that the survivors of a death still reach the
     same average. If each kept the weight of the dead for itself, as the sums of other methods require, their models
@@ -165,8 +166,8 @@ class LocalGossip(InnerOuter):
     Differences from the papers: neighbours average in place of a server. NoLoCo and GASLoC average with random partners
     and have the momentum of each rank's own changes, NoLoCo with a term against disagreement; here the momentum is that
     of the average itself, which needs no such term. None of the three averages the mean squares; Chen, Li and Li do,
-    "Toward communication efficient adaptive gradient method", FODS 2020. The relaxation is that of FedInit, which
-    measures d_k from the server's new model and adds it before the first step; here it is added after that step.
+    "Toward communication efficient adaptive gradient method", FODS 2020. The correction is the control variate of
+    Scaffnew. Ours is its decay, and that it is added to steps and not to gradients.
 
     Message: (psi, mean squares) in one, f = 2; psi, f = 1, with share_squares=false or inner steps of sgd. In a user's
     own loop: ``dmtl.join(method="local-gossip")``.
@@ -174,8 +175,8 @@ class LocalGossip(InnerOuter):
     Donaghy, Ersoy and Nies, "NoLoCo: no-all-reduce low communication training method for large models", 2025; Cagnasso,
     Belilovsky and Oyallon, "Unifying local communications and local updates for LLM pretraining", 2026. Parts and
     overlap: Douillard et al., "Streaming DiLoCo with overlapping communication: towards a distributed free lunch",
-    2025. Relaxation: Sun, Shen and Tao, "Understanding how consistency works in federated learning via stage-wise
-    relaxed initialization", NeurIPS 2023.
+    2025. Scaffnew: Mishchenko, Malinovsky, Stich and Richtarik, "ProxSkip: Yes! Local gradient steps provably lead to
+    communication acceleration! Finally!", ICML 2022.
     """
 
     steps: int = 10
@@ -198,8 +199,8 @@ class LocalGossip(InnerOuter):
     """whether ranks train on while messages travel"""
     epsilon: float = EPSILON
     """that of AdamW, above 0: what is added to the root of the mean squares"""
-    relaxation: float = 0.0
-    """rho in [0, 1), the share of its last drift against which a rank moves at the start of a round"""
+    correction: float = 0.0
+    """rho in [0, 1), the share of its drift from the others that a rank cancels in its inner steps"""
 
     consensus: ClassVar[bool] = True
     common_step: ClassVar[bool] = True
@@ -214,11 +215,11 @@ class LocalGossip(InnerOuter):
             raise ConfigError(f"'local-gossip' has epsilon={self.epsilon}. It must be a number above 0.")
         if self.parts < 1:
             raise ConfigError(f"'local-gossip' has parts={self.parts}. It must be at least 1; 1 sends the whole model.")
-        if not 0 <= self.relaxation < 1:
-            raise ConfigError(f"'local-gossip' has relaxation={self.relaxation}. It must be at least 0 and below 1.")
-        if self.relaxation and (self.parts > 1 or self.overlap):
+        if not 0 <= self.correction < 1:
+            raise ConfigError(f"'local-gossip' has correction={self.correction}. It must be at least 0 and below 1.")
+        if self.correction and (self.parts > 1 or self.overlap):
             raise ConfigError(
-                "'local-gossip' has a relaxation, which needs the average of the whole model before the next steps. "
+                "'local-gossip' has a correction, which needs the average of the whole model before the next steps. "
                 "Leave it out, or parts and overlap."
             )
         if self.optimizer not in get_args(Optimizer):
@@ -232,7 +233,7 @@ class LocalGossip(InnerOuter):
     def outer(self, task: Task | None = None) -> Nesterov:
         """Return the step towards the average."""
         shares = self.share_squares and self._rule(task) == "adam"
-        return Nesterov(self.outer_step, self.momentum, shares, self.parts, self.overlap, self.relaxation)
+        return Nesterov(self.outer_step, self.momentum, shares, self.parts, self.overlap, self.correction)
 
     def with_smoothness(self, smoothness: float) -> LocalGossip:
         """Return the method with the default step size for that Lipschitz constant; AdamW does not use it."""

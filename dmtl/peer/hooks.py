@@ -60,6 +60,8 @@ class Rounds:
         self.memory: Any = ()
         self.corrections: list[Any] = []
         """what is added to each gradient, on its device; empty: nothing"""
+        self.shares: list[Any] = []
+        """what is added to each parameter after a step, on its device; empty: nothing"""
         self.sums: list[Any] = []
         """of the gradients of this round, on their devices; empty: the method does not need them"""
         self.travelling: Inner | None = None
@@ -87,9 +89,12 @@ class Rounds:
 
     def after_step(self, *_: Any) -> None:
         """Take the outer step at the end of a round."""
+        import torch
+
         self.steps += 1
-        if self.steps == 1 and (offset := self.outer.offset(self.memory)) is not None:
-            self.model.write(self._read(self.tensors) + offset)
+        if self.shares:
+            with torch.no_grad():
+                torch._foreach_add_(list(self.tensors), self.shares)
         if self.steps == self.every:
             self.steps = 0
             if self.outer.overlaps:
@@ -165,17 +170,21 @@ class Rounds:
             TorchModel(tensors, tensors).write(squares)
 
     def _remember(self, memory: Any) -> None:
-        """Keep the method's memory, and what it says of the next gradients."""
+        """Keep the method's memory, and what it says of the next steps."""
         import torch
 
         self.memory = memory
-        correction = self.outer.correction(memory)
-        if correction is not None:
-            parts = zip(self.model.parts(correction), self.tensors, strict=True)
-            self.corrections = [part.to(tensor.device) for part, tensor in parts]
+        if (correction := self.outer.correction(memory)) is not None:
+            self.corrections = self._on_devices(correction)
+        if (offset := self.outer.offset(memory)) is not None:
+            self.shares = self._on_devices(offset / self.every)
         if self.outer.tracks:
             kind = getattr(torch, self.model.dtype.name)
             self.sums = [torch.zeros_like(tensor, dtype=kind, requires_grad=False) for tensor in self.tensors]
+
+    def _on_devices(self, vector: Vec) -> list[Any]:
+        """Return a vector (d,) as tensors beside those of the model."""
+        return [part.to(tensor.device) for part, tensor in zip(self.model.parts(vector), self.tensors, strict=True)]
 
     def _squares(self) -> list[Any]:
         """Return the mean squares of Adam, if ranks have them in common; raise ConfigError for another optimiser."""

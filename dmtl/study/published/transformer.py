@@ -35,6 +35,8 @@ EPSILON = 3e-4
 ALONE = "local-gossip:share_squares=false,outer_step=1,momentum=0"
 """without neighbours: plain AdamW"""
 OWN_SQUARES = "local-gossip:share_squares=false"
+LESS_MOMENTUM = f"{OWN_SQUARES},momentum=0.8,outer_step=0.8"
+CORRECTED = f"{LESS_MOMENTUM},correction=0.9"
 METHODS: Mapping[str, tuple[str, dict[str, Any]]] = {
     "synchronous, each step": ("all-reduce", {"epsilon": 1e-8}),
     "every 50 steps": ("local-gossip", {}),
@@ -49,25 +51,34 @@ METHODS: Mapping[str, tuple[str, dict[str, Any]]] = {
     "a quarter of the model every 12 steps": ("local-gossip:parts=4", {"every": 12}),
     "no exchange": (ALONE, {"graph": "none"}),
     "synchronous, falling steps": ("all-reduce", {"epsilon": 1e-8, "step_size": 0.003, "last": LAST}),
-    "every 50 steps, falling, own squares, 4 bits": (
-        OWN_SQUARES,
-        {"compressor": "quantise:bits=4", "step_size": 0.002, "last": LAST},
+    "every 50 steps, falling, corrected, 4 bits": (
+        CORRECTED,
+        {"compressor": "quantise:bits=4", "step_size": 0.003, "last": LAST},
     ),
 }
 """row -> method and conditions"""
-LONG = {"steps": 1560, "step_size": 0.003, "last": LAST}
+LONG = 1560
 """2.6 times the steps of the pretraining"""
-RARE = {**LONG, "every": 52, "compressor": "quantise:bits=4"}
-"""a hundredth of the bytes of an all-reduce in each step"""
-LESS_MOMENTUM = f"{OWN_SQUARES},momentum=0.7,outer_step=1"
+OFTEN = {"steps": LONG, "step_size": 0.006, "last": 0.03, "weight_decay": 0.25, "epsilon": 1e-8}
+RARE = {
+    "steps": LONG,
+    "step_size": 0.004,
+    "last": LAST,
+    "weight_decay": 0.02,
+    "every": 52,
+    "compressor": "quantise:bits=4",
+}
+"""a hundredth of the bytes of an all-reduce in each step; the outer momentum multiplies the weight decay"""
+HARMED = {**RARE, "screen": "cs-plus:b=2", "byzantine": {"2": "sleeper:t0=10,inner=silent", "5": "alie"}}
+CAUTIOUS = f"{LESS_MOMENTUM},correction=0.6"
+"""a correction multiplies the bias of a screen"""
 LONGER: Mapping[str, tuple[str, dict[str, Any]]] = {
-    "synchronous": ("all-reduce", {**LONG, "epsilon": 1e-8}),
-    "every 52 steps, 4 bits": (LESS_MOMENTUM, RARE),
-    "... one rank dead after 520 steps, one Byzantine": (
-        LESS_MOMENTUM,
-        {**RARE, "screen": "cs-plus:b=2", "byzantine": {"2": "sleeper:t0=10,inner=silent", "5": "alie"}},
-    ),
-    "synchronous, without these two": ("all-reduce", {**LONG, "epsilon": 1e-8, "without": [2, 5]}),
+    "synchronous": ("all-reduce", OFTEN),
+    "every 52 steps, 4 bits": (CORRECTED, RARE),
+    "... without the correction": (LESS_MOMENTUM, RARE),
+    "... one rank dead after 520 steps, one Byzantine": (CAUTIOUS, HARMED),
+    "... the same, all ranks have all pages": (CAUTIOUS, {**HARMED, "all_pages": True}),
+    "synchronous, without the pages of these two": ("all-reduce", {**OFTEN, "without": [2, 5]}),
 }
 """the same for a longer training"""
 
@@ -84,8 +95,13 @@ CANDIDATES = {
     ]
     for row in ("synchronous, each step", "every 50 steps")
 } | {
-    row: [_settings(*LONGER[row]) | {"step_size": size} for size in (0.003, 0.006)]
-    for row in ("synchronous", "every 52 steps, 4 bits")
+    row: [
+        _settings(*LONGER[row]) | {"step_size": size, "weight_decay": decay, "last": last}
+        for size in sizes
+        for decay in (0.02, 0.25)
+        for last in (0.03, LAST)
+    ]
+    for row, sizes in (("synchronous", (0.003, 0.006)), ("every 52 steps, 4 bits", (0.004, 0.006)))
 }
 """row -> the settings from which one is chosen; other rows have those of their method in the same table"""
 
@@ -123,17 +139,19 @@ def _pretrained(seed: int, steps: int) -> Vec:
 
 
 @cache
-def _tasks(pooled: bool, without: tuple[int, ...] = ()) -> tuple[list[TorchTask], TorchTask]:
+def _tasks(pooled: bool, without: tuple[int, ...] = (), all_pages: bool = False) -> tuple[list[TorchTask], TorchTask]:
     """Return the tasks of the ranks, and one with the held-out and the test rows.
 
-    A rank has successive pages. ``pooled``: a single task has the rows and the batches of all ranks but those in
-    ``without``, and so the gradients of their all-reduce.
+    A rank has successive pages, or ``all_pages``. ``pooled``: a single task has the rows and the batches of all ranks
+    but those in ``without``, and so the gradients of their all-reduce.
     """
     x = rows()
     block = np.arange(len(x)) // BLOCK
     place = np.random.default_rng(0).permutation(block[-1] + 1)[block]
     held, test, own = x[place < 8], x[(place >= 8) & (place < 20)], x[place >= 20]
-    shares = [share for rank, share in enumerate(np.array_split(own, RANKS)) if rank not in without]
+    shares = [
+        own if all_pages else share for rank, share in enumerate(np.array_split(own, RANKS)) if rank not in without
+    ]
     module = f"{__package__}._transformer"
     network = Torch(f"{module}:Transformer", loss=f"{module}:mean", batch=BATCH * (len(shares) if pooled else 1))
 
@@ -160,9 +178,10 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
     first = _pretrained(seed, QUICK_STEPS if quick else FIRST)
     rounds = steps if method == "all-reduce" else steps // every
     adam = {"step_size": falling(given["step_size"], given.get("last", 1), rounds), "epsilon": given["epsilon"]}
+    adam["weight_decay"] = given.get("weight_decay", 0.0)
     run_quietly = partial(simulate, seed=seed, dtype="float32", curves=False)
     without = tuple(given.get("without", ()))
-    tasks, judge = _tasks(method == "all-reduce", without)
+    tasks, judge = _tasks(method == "all-reduce", without, given.get("all_pages", False))
     started = [_started(task, first) for task in tasks]
     if method == "all-reduce":
         run = run_quietly("complete", started, extended(ALONE, steps=1, **adam), rounds=rounds)
@@ -195,7 +214,7 @@ STUDY = Published(
     "perplexity of a character on test rows, mean over honest ranks, and megabytes that a rank sends",
     [
         Figure(table, row, column, "", _settings(*found), column)
-        for table, methods in ((f"{STEPS} steps", METHODS), (f"{LONG['steps']:,} falling steps", LONGER))
+        for table, methods in ((f"{STEPS} steps", METHODS), (f"{LONG:,} falling steps", LONGER))
         for row, found in methods.items()
         for column in ("perplexity", "megabytes")
     ],
