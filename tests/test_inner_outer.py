@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
-from itertools import pairwise, product
+from itertools import pairwise
 
 import networkx as nx
 import numpy as np
@@ -12,6 +13,7 @@ import pytest
 import dmtl
 from dmtl.algorithms import Diffusion, FedNovaGossip, GTAdam, LocalGossip, LocalTracking, ScaffoldGossip
 from dmtl.attacks import Silent
+from dmtl.core.errors import CompatibilityError
 from dmtl.network.weights import metropolis
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.least_squares import LeastSquares
@@ -71,14 +73,28 @@ def test_outer_momentum_does_not_change_the_limit_of_local_training_and_averagin
     assert np.allclose(found, fixed_point(graph, tasks, 0.1, 4), rtol=0, atol=1e-9)
 
 
-def test_the_default_outer_step_is_stable_on_every_graph():
+def test_the_default_outer_step_is_stable_on_every_undirected_graph():
     """One round on a mode: the eigenvalue w of the weights, and the factor q of the inner steps."""
-    method = LocalGossip()
+    method = LocalGossip().outer()
     for w in np.linspace(-1, 1, 41):
         for q in np.linspace(0, 1, 21):
             pull, eta, beta = w * q - 1, method.outer_step, method.momentum
             round = [[1 + eta * (1 + beta) * pull, eta * beta**2], [pull, beta]]
             assert np.abs(np.linalg.eigvals(round)).max() < 1 + 1e-9
+
+
+@pytest.mark.parametrize("graph", ["base-k:1", nx.cycle_graph(21, nx.DiGraph)], ids=["changing", "directed"])
+@pytest.mark.parametrize("overlap", [False, True])
+def test_the_default_momentum_is_stable_on_graphs_on_which_that_of_diloco_is_not(graph, overlap):
+    tasks = quadratics(21)
+    default, diloco = (
+        dmtl.simulate(graph, tasks, LocalGossip(1, 1e-4, momentum=beta, overlap=overlap), rounds=300, curves=False)
+        for beta in (None, 0.9)
+    )
+    assert np.ptp(default.models, axis=0).max() < 0.1
+    assert not default.warnings
+    assert overlap or np.ptp(diloco.models, axis=0).max() > 1000
+    assert "can diverge" in diloco.warnings[0]
 
 
 def test_corrected_ranks_move_against_their_drift_in_each_step():
@@ -102,17 +118,20 @@ def test_a_correction_removes_its_share_of_the_error_that_drift_causes():
 
 
 @pytest.mark.parametrize(
-    ("modes", "rho"), [((0, 1), 0.99), (np.linspace(-1 / 3, 1, 21), 0.7)], ids=["complete", "ring"]
+    ("graph", "rho", "stable"),
+    [
+        (nx.complete_graph(12), 0.99, True),
+        (nx.cycle_graph(12), 0.7, True),
+        (nx.cycle_graph(12), 0.8, False),
+        (nx.complete_bipartite_graph(6, 6), 0.5, False),  # by its negative eigenvalue
+    ],
 )
-def test_a_correction_is_stable_where_the_manual_says_so(modes, rho):
-    """One round on a mode of the model, the momentum and the correction; ``q`` is the factor of one inner step."""
-    eta, beta = LocalGossip().outer_step, LocalGossip().momentum
-    for w, q, steps in product(modes, 1 - np.linspace(0, 1, 21) ** 2, (1, 10, 50)):
-        trained = np.array([q**steps, 0, -np.mean(q ** np.arange(steps))])
-        change = w * trained - [1, 0, 0]
-        v = change + np.array([0, beta, 0])
-        round = [[1, 0, 0] + eta * (change + beta * v), v, rho * ([0, 0, 1] + (1 - w) * trained)]
-        assert np.abs(np.linalg.eigvals(round)).max() < 1 + 1e-9
+def test_a_correction_is_refused_on_the_graphs_on_which_it_diverges(graph, rho, stable):
+    method, tasks = LocalGossip(1, 1e-4, correction=rho), quadratics(12)
+    early, late = (np.ptp(models(run_nodes(network(graph, method, tasks), rounds)), axis=0) for rounds in (100, 600))
+    assert (late.max() < 100 * early.max() + 1e-12) == stable
+    with nullcontext() if stable else pytest.raises(CompatibilityError, match="can diverge"):
+        dmtl.simulate(graph, tasks, method, rounds=1)
 
 
 def test_a_part_of_the_model_takes_the_outer_steps_of_the_whole_with_longer_rounds():
@@ -142,9 +161,9 @@ def test_steps_that_overlap_with_messages_get_half_of_the_change_by_their_averag
     assert np.allclose(models(run_nodes(nodes, 12)), x, rtol=0, atol=1e-13)
 
 
-def test_the_default_is_stable_on_every_graph_with_steps_that_overlap_too():
+def test_the_default_is_stable_on_every_undirected_graph_with_steps_that_overlap_too():
     """One round on a mode of the common point, the trained model and the momentum, as in the test above."""
-    method = LocalGossip()
+    method = LocalGossip().outer()
     eta, beta = method.outer_step, method.momentum
     for w in np.linspace(-1, 1, 41):
         for q in np.linspace(0, 1, 21):

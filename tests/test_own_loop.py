@@ -8,7 +8,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms import FedAvgGossip
-from dmtl.core.errors import ConfigError, DivergedError
+from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError
 from dmtl.data import Dataset, Samples
 from dmtl.peer.arrays import model_of
 from dmtl.results.files import list_ranks, read_events
@@ -215,14 +215,14 @@ def regression(rank, rows=60):
     return x, x @ np.float32([1, rank, -1])
 
 
-def loop(method, steps, out="", optimizer="SGD", **settings):
+def loop(method, steps, out="", optimizer="SGD", topology="ring", **settings):
     """Train a linear model with tasks that differ, four steps a round; return its weights and what was restored."""
     torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
 
     def train():
         model = torch.nn.Linear(3, 1, bias=False, dtype=torch.float64)
         torch.nn.init.zeros_(model.weight)
-        with dmtl.join(topology="ring", method=method, out=out, **settings) as peer:
+        with dmtl.join(topology=topology, method=method, out=out, **settings) as peer:
             own = peer.optimizer(getattr(torch.optim, optimizer)(model.parameters(), lr=0.05), every=4)
             x, y = (torch.from_numpy(part).double() for part in regression(peer.rank))
             known = peer.restore(model=model, optimizer=own) if out else {}
@@ -262,6 +262,19 @@ def test_a_method_makes_the_same_models_in_a_loop_and_in_a_run(method, optimizer
     byzantine = dict.fromkeys(silent, "silent")
     run = dmtl.simulate(nx.cycle_graph(4), tasks, f"{name},step_size=0.05", rounds=rounds, byzantine=byzantine)
     np.testing.assert_allclose(found, run.models, rtol=1e-10)
+
+
+def test_a_loop_has_the_momentum_of_a_run_on_a_graph_that_changes():
+    found = np.array([w for w, _ in loop("local-gossip:share_squares=false", 40, topology="base-k:1")])
+    rows = [tuple(part.astype(float) for part in regression(rank)) for rank in range(4)]
+    tasks = [LeastSquares(l2=0, bias=False).build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0])) for x, y in rows]
+    run = dmtl.simulate("base-k:1", tasks, "local-gossip:steps=4,step_size=0.05,momentum=0.4", rounds=10)
+    np.testing.assert_allclose(found, run.models, rtol=1e-10)
+
+
+def test_a_loop_is_refused_on_a_graph_on_which_its_correction_can_diverge():
+    with pytest.raises(CompatibilityError, match="can diverge on 'ring'"):
+        loop("local-gossip:share_squares=false,correction=0.9,outer_step=0.75", 4)
 
 
 @pytest.mark.parametrize(

@@ -71,6 +71,11 @@ class Outer(ABC, Generic[M]):
         """Whether the next inner steps start from what is sent, while messages travel."""
         return False
 
+    @property
+    def stable_between(self) -> tuple[float, float]:
+        """As ``Method.stable_between``."""
+        return -1.0, 1.0
+
     def length(self, dim: int) -> int:
         """Return the length of each vector of a message, for models of ``dim`` parameters."""
         return dim
@@ -166,6 +171,11 @@ class InnerOuter(Algorithm[State]):
     def renormalises(self) -> bool:
         """Whether the outer step does."""
         return self.outer().renormalises
+
+    @property
+    def stable_between(self) -> tuple[float, float]:
+        """Those of the outer step."""
+        return self.outer().stable_between
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the message of the outer step."""

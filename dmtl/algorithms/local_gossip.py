@@ -17,6 +17,8 @@ from dmtl.core.types import Task, Vec, View
 __all__ = ["LocalGossip", "Nesterov"]
 
 Optimizer = Literal["auto", "adamw", "sgd"]
+MOMENTUM, CALM = 0.9, 0.4
+"""default beta on a fixed undirected graph, and on all others"""
 
 
 class Velocity(NamedTuple):
@@ -52,6 +54,16 @@ class Nesterov(Outer[Velocity]):
     def vectors(self) -> int:
         """The model, and the mean squares of Adam if ranks have them in common."""
         return 1 + self.adapts
+
+    @property
+    def stable_between(self) -> tuple[float, float]:
+        """The eigenvalues around 0 with which a correction is stable on quadratic losses; all without one."""
+        if not self.corrected:
+            return -1.0, 1.0
+        modes = np.linspace(-1, 1, 301)
+        unstable = np.flatnonzero(self._growth(modes) > 1 + 1e-9)
+        below, above = unstable[modes[unstable] <= 0], unstable[modes[unstable] >= 0]
+        return float(modes[below.max(initial=-1) + 1]), float(modes[above.min(initial=len(modes)) - 1])
 
     def length(self, dim: int) -> int:
         """Return the length of the longest part; raise ConfigError if there are more parts than parameters."""
@@ -106,6 +118,16 @@ class Nesterov(Outer[Velocity]):
             moved = moved + self.outer_step * self.momentum * v
         return moved, v
 
+    def _growth(self, modes: Vec) -> Vec:
+        """Return (m,) the largest factor by which a round multiplies (x, v, c), for m eigenvalues of the weights."""
+        x, v, c = np.eye(3)
+        # Of x the inner steps leave the share q. Of c one step leaves all, and many steps leave less.
+        shares = [(q, left) for q in np.linspace(0.01, 1, 12) for left in (1, np.mean(q ** np.linspace(0, 1, 50)))]
+        psi, w = np.array([q * x - left * c for q, left in shares]), modes[:, None, None]
+        rows = (*self._moved(x, v, w * psi), self.corrected * (c + psi - w * psi))
+        growth: Vec = np.abs(np.linalg.eigvals(np.stack(np.broadcast_arrays(*rows), axis=-2))).max(axis=(1, 2))
+        return growth
+
     def _part(self, inner: Inner) -> slice:
         """Return the parameters whose turn it is."""
         place, dim = inner.round % self.parts, len(inner.end)
@@ -140,21 +162,24 @@ class LocalGossip(InnerOuter):
     gradient: a rank sees rare features seldom, and with an epsilon near 0 it leaps when it does.
     Stability: where all tasks have the same quadratic loss, a mode of the graph with the eigenvalue w and of the loss
     with the factor q of all inner steps moves as under Nesterov's method with the curvature 1 - w q < 2. So every eta
-    below (1 + beta) / (1 + 2 beta) is stable on every graph, 0.67 for beta = 0.9.
+    below (1 + beta) / (1 + 2 beta) is stable on every fixed undirected graph, 0.67 for beta = 0.9. On a graph that is
+    directed or changes, beta = 0.9 can amplify disagreement: by 11 % in each round of 'base-k:1' with 21 ranks, and by
+    23 % on a directed ring. There the default is 0.4, which was stable on all such graphs that were tried.
 
     correction=rho reduces drift without further bytes. A rank that has drifted from its neighbours will do so again, so
     it subtracts c_k / H after each inner step, with c_k+ = rho (c_k + psi_k - sum_l a_lk psi_l) and c_k = 0 at first.
     That removes about the share rho of the drift. The c_k sum to 0; what a death or a screen adds to that sum fades by
-    rho in each round, but a lasting bias of the screen counts 1 / (1 - rho) times. 0.9 suits a transformer, and 0.6
-    under attack. With the default eta and beta every rho is stable on a complete graph, and 0.7 on a ring. It cannot be
-    combined with parts or overlap.
+    rho in each round, but a lasting bias of the screen counts 1 / (1 - rho) times. 0.9 suits a transformer on a
+    complete graph, and 0.6 under attack. With the default eta and beta every rho is stable on a complete graph, and 0.7
+    on a ring; a fixed graph on which it can diverge is refused. It cannot be combined with parts or overlap.
 
     Where a neighbour is silent, all other weights grow in proportion, so that the survivors of a death still reach the
     same average. If each kept the weight of the dead for itself, as the sums of other methods require, their models
     would differ by what they have learnt in a round.
 
     parts=P sends one of P parts of the model in each round, in turns: 1/P of the bytes, and the momentum of each part
-    moves in its own rounds only. Each parameter's step starts from where its last one ended.
+    moves in its own rounds only. Each parameter's step starts from where its last one ended. On a graph that repeats
+    after T rounds, as 'base-k' does, P and T must have no common divisor, or a part never meets some of the links.
     overlap=true lets ranks train on while their messages travel, from psi_k to z_k. Then psi_k+ = z_k + (x_k+ - psi_k)
     / 2. Half, because the average is one round old: with the whole change no eta is stable, with half of it the default
     is, for quadratic losses on every graph. So a round takes the longer of training and exchange, not their sum; in one
@@ -185,8 +210,8 @@ class LocalGossip(InnerOuter):
     """inner step by rounds; default: 0.001 for AdamW, else 1 / (L + weight_decay), L the largest of all ranks"""
     outer_step: float = 0.65
     """eta, above 0"""
-    momentum: float = 0.9
-    """beta in [0, 1), of the outer step"""
+    momentum: float | None = None
+    """beta in [0, 1), of the outer step; default: 0.9, and 0.4 on a graph that is directed or changes"""
     weight_decay: float = 0.0
     """weight of |w|^2 / 2 in the inner steps, at least 0; AdamW shrinks w by step_size weight_decay in each step"""
     optimizer: Optimizer = "auto"
@@ -208,7 +233,7 @@ class LocalGossip(InnerOuter):
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'local-gossip' step_size")
-        check_training("local-gossip", 1, self.steps, self.momentum, self.weight_decay)
+        check_training("local-gossip", 1, self.steps, self.momentum or 0.0, self.weight_decay)
         if not 0 < self.outer_step < np.inf:
             raise ConfigError(f"'local-gossip' has outer_step={self.outer_step}. It must be a number above 0.")
         if not 0 < self.epsilon < np.inf:
@@ -230,10 +255,20 @@ class LocalGossip(InnerOuter):
         """Whether the parts of the model take turns."""
         return self.parts > 1
 
+    @property
+    def resonates(self) -> bool:
+        """Whether it was given more momentum than is safe on every graph, or a correction."""
+        return (self.momentum or 0.0) > CALM or self.correction > 0
+
+    def for_links(self, symmetric: bool) -> LocalGossip:
+        """Return the method with a momentum that is stable on such a graph, unless one is given."""
+        return replace(self, momentum=MOMENTUM if symmetric else CALM) if self.momentum is None else self
+
     def outer(self, task: Task | None = None) -> Nesterov:
         """Return the step towards the average."""
         shares = self.share_squares and self._rule(task) == "adam"
-        return Nesterov(self.outer_step, self.momentum, shares, self.parts, self.overlap, self.correction)
+        momentum = MOMENTUM if self.momentum is None else self.momentum
+        return Nesterov(self.outer_step, momentum, shares, self.parts, self.overlap, self.correction)
 
     def with_smoothness(self, smoothness: float) -> LocalGossip:
         """Return the method with the default step size for that Lipschitz constant; AdamW does not use it."""

@@ -15,7 +15,7 @@ from dataclasses import replace
 from math import inf
 from sys import maxsize
 from types import MappingProxyType
-from typing import Any, ClassVar, Generic, Literal, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, ClassVar, Generic, Literal, NamedTuple, Protocol, Self, TypeVar, cast
 
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
@@ -276,6 +276,20 @@ class Method(Piece, ABC):
         Then the survivors of a death agree as before, but a rank counts less the more neighbours it has lost.
         """
         return False
+
+    @default
+    def stable_between(self) -> tuple[float, float]:
+        """Eigenvalues of the weights, besides their 1, between which its momentum and corrections do not diverge."""
+        return -1.0, 1.0
+
+    @default
+    def resonates(self) -> bool:
+        """Whether its momentum or corrections can diverge on a graph that is directed or changes."""
+        return False
+
+    def for_links(self, symmetric: bool) -> Self:
+        """The method with its defaults for a fixed undirected graph, which is ``symmetric``, or for another one."""
+        return self
 
     def exposure(self) -> str:
         """What a Byzantine rank can do that neither the screen nor the method bounds, and the way out.

@@ -109,6 +109,7 @@ def _check_common(
         forced = _raise_unless_forced(_screen_objections(method, screen, topology, byzantine, config), config)
     return [
         *forced,
+        *_check_stability(method, topology, config),
         *_byzantine_warnings(method, screen, byzantine, config),
         *_check_links(method, conditions, config),
     ]
@@ -432,6 +433,26 @@ def _columns_sum_to_one(topology: Topology) -> bool:
     links, values, own = topology.mixing
     sums = own + np.bincount(links.source, values, links.size)
     return bool(np.allclose(sums, 1.0, rtol=0, atol=1e-9))
+
+
+def _check_stability(method: Method, topology: Topology, config: Config) -> list[str]:
+    """Check the momentum and the corrections of a method against the graph; return the warnings."""
+    if config.time_varying or topology.directed:
+        kind = "time-varying" if config.time_varying else "directed"
+        risk = f"on a {kind} graph the method can diverge with this momentum or correction. Leave both to the default."
+        return [risk] if method.resonates else []
+    least, most = method.stable_between
+    if (least, most) == (-1, 1) or topology.size == 1:
+        return []
+    highest, lowest = (1 - end for end in topology.mixing.laplacian(np.ones(topology.size, np.bool_)).ends)
+    if least - 1e-9 <= lowest and highest <= most + 1e-9:
+        return []
+    objection = (
+        f"the method can diverge on {config.topology['name']!r}: with its settings the weights need eigenvalues "
+        f"between {least:.2f} and {most:.2f}, and they reach from {lowest:.2f} to {highest:.2f}. Lower its correction "
+        f"or its momentum, or add edges."
+    )
+    return _raise_unless_forced([objection], config)
 
 
 def _screen_objections(

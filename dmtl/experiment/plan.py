@@ -431,6 +431,7 @@ def plan(config: Config, ranks: int = 0, seat: Seat | None = None) -> Plan:
     changing = None
     if config.time_varying:
         changing = ChangingGraph(graph, config.weights, made["time_varying"], config.seed)
+    made["algorithm"] = made["algorithm"].for_links(changing is None and not topology.directed)
     if seat:
         rows = [np.arange(len(pool.y) if rank == seat.rank else 0) for rank in range(ranks)]
     else:

@@ -68,7 +68,10 @@ def join(
     given = settings_of({"topology": topology, "screen": screen} | settings, chosen)
     loop = Loop()
     make: Callable[[dict[str, Any], Loop], Turns] = getattr(place, "turns", _of_process)
-    peer = Peer(make(given, loop), loop, [private] if isinstance(private, str) else private, buffers, chosen)
+    turns = make(given, loop)
+    if chosen is not None and turns.size > 1:
+        chosen = chosen.for_links(_symmetric(given, turns.size))
+    peer = Peer(turns, loop, [private] if isinstance(private, str) else private, buffers, chosen)
     if make is _of_process:
         atexit.register(peer.close)
     return peer
@@ -112,6 +115,7 @@ def settings_of(flags: Mapping[str, Any], method: InnerOuter | None = None) -> d
     average: dict[str, Any] = {"name": f"{PIECES}:OwnLoop"}
     if method is not None:
         average |= {"vectors": method.outer().vectors, "renormalises": method.renormalises}
+        average |= {"resonates": method.resonates, "stable_between": method.stable_between}
     config = load(raw)
     if config.screen[-1] != {"name": "auto"}:  # which is chosen for the network
         make_screen(config.screen)  # a network of one never needs it, and the next one may
@@ -140,6 +144,16 @@ def neighbours(given: Mapping[str, Any], size: int, rank: int) -> tuple[int, ...
     config = load(given)
     graph = make("topology", config.topology).graph(size, config.seed)
     return weighted(graph, suited(config.weights, graph)).view(rank, config.seed, False, ()).sources
+
+
+def _symmetric(given: Mapping[str, Any], size: int) -> bool:
+    """Return whether the graph is fixed and undirected."""
+    from dmtl.experiment.config import load
+    from dmtl.experiment.specs import make
+
+    config = load(given)
+    generator = make("topology", config.topology)
+    return not (config.time_varying or generator.time_varying or generator.graph(size, config.seed).is_directed())
 
 
 def never_averages(rank: int) -> ConfigError:

@@ -97,6 +97,7 @@ def simulate(
     packer: Any = _piece("compressor", compressor) if compressor else None
     varying = _piece("time-varying", time_varying) if time_varying else None
     changing = ChangingGraph(graph, weights, varying, seed) if varying else None
+    method = method.for_links(changing is None and not topology.directed)
     conditions = Conditions(seed, parse_link(link))
     config = Config(
         algorithm=describe("algorithm", method),
