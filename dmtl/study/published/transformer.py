@@ -219,7 +219,7 @@ STUDY = Published(
         for column in ("perplexity", "megabytes")
     ],
     _run,
-    90.0,
+    120.0,
     lambda figure: figure.settings["method"] in ("all-reduce", "local-gossip") and len(figure.settings) == 3,
     (
         "All ranks are neighbours where nothing else is said. All rows use as many characters.",
