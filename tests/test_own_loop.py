@@ -215,7 +215,7 @@ def regression(rank, rows=60):
     return x, x @ np.float32([1, rank, -1])
 
 
-def loop(method, steps, out="", optimizer="SGD", topology="ring", **settings):
+def loop(method, steps, out="", optimizer="SGD", topology="ring", overriding=(), **settings):
     """Train a linear model with tasks that differ, four steps a round; return its weights and what was restored."""
     torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
 
@@ -234,7 +234,7 @@ def loop(method, steps, out="", optimizer="SGD", topology="ring", **settings):
                 peer.save(model=model, optimizer=own, step=steps)
         return model.weight.detach().numpy().copy()[0], known
 
-    return dmtl.spawn(train, ranks=4)
+    return dmtl.spawn(train, ranks=4, **dict(overriding))
 
 
 @pytest.mark.parametrize(
@@ -264,8 +264,9 @@ def test_a_method_makes_the_same_models_in_a_loop_and_in_a_run(method, optimizer
     np.testing.assert_allclose(found, run.models, rtol=1e-10)
 
 
-def test_a_loop_has_the_momentum_of_a_run_on_a_graph_that_changes():
-    found = np.array([w for w, _ in loop("local-gossip:share_squares=false", 40, topology="base-k:1")])
+@pytest.mark.parametrize("given", [{"topology": "base-k:1"}, {"overriding": {"topology": "base-k:1"}}])
+def test_a_loop_has_the_momentum_of_a_run_on_a_graph_that_changes(given):
+    found = np.array([w for w, _ in loop("local-gossip:share_squares=false", 40, **given)])
     rows = [tuple(part.astype(float) for part in regression(rank)) for rank in range(4)]
     tasks = [LeastSquares(l2=0, bias=False).build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0])) for x, y in rows]
     run = dmtl.simulate("base-k:1", tasks, "local-gossip:steps=4,step_size=0.05,momentum=0.4", rounds=10)

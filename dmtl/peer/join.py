@@ -16,7 +16,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.peer.peer import Alone, Peer, Turns
 from dmtl.peer.pieces import Loop
 
-__all__ = ["MARK", "folder_at", "join", "method_of", "neighbours", "never_averages", "place", "settings_of", "warn"]
+__all__ = ["MARK", "folder_at", "graph_at", "join", "method_of", "never_averages", "place", "settings_of", "warn"]
 
 MARK = "--dmtl"
 """what follows it on the command line are options of ``dmtl run``"""
@@ -69,8 +69,8 @@ def join(
     loop = Loop()
     make: Callable[[dict[str, Any], Loop], Turns] = getattr(place, "turns", _of_process)
     turns = make(given, loop)
-    if chosen is not None and turns.size > 1:
-        chosen = chosen.for_links(_symmetric(given, turns.size))
+    if chosen is not None:
+        chosen = chosen.for_links(turns.fixed_undirected)
     peer = Peer(turns, loop, [private] if isinstance(private, str) else private, buffers, chosen)
     if make is _of_process:
         atexit.register(peer.close)
@@ -135,25 +135,21 @@ def settings_of(flags: Mapping[str, Any], method: InnerOuter | None = None) -> d
     }
 
 
-def neighbours(given: Mapping[str, Any], size: int, rank: int) -> tuple[int, ...]:
-    """Return the ranks whose models arrive at this one; raise ConfigError for wrong settings."""
+def graph_at(given: Mapping[str, Any], size: int, rank: int) -> tuple[tuple[int, ...], bool]:
+    """Return the ranks whose models arrive at this one, and whether the graph is fixed and undirected.
+
+    Raise ConfigError for wrong settings.
+    """
     from dmtl.experiment.config import load
     from dmtl.experiment.specs import make, weighted
     from dmtl.network.weights import suited
 
     config = load(given)
-    graph = make("topology", config.topology).graph(size, config.seed)
-    return weighted(graph, suited(config.weights, graph)).view(rank, config.seed, False, ()).sources
-
-
-def _symmetric(given: Mapping[str, Any], size: int) -> bool:
-    """Return whether the graph is fixed and undirected."""
-    from dmtl.experiment.config import load
-    from dmtl.experiment.specs import make
-
-    config = load(given)
     generator = make("topology", config.topology)
-    return not (config.time_varying or generator.time_varying or generator.graph(size, config.seed).is_directed())
+    graph = generator.graph(size, config.seed)
+    topology = weighted(graph, suited(config.weights, graph))
+    fixed_undirected = not (config.time_varying or generator.time_varying or topology.directed)
+    return topology.view(rank, config.seed, False, ()).sources, fixed_undirected
 
 
 def never_averages(rank: int) -> ConfigError:

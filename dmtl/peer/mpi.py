@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 
 from dmtl.core.types import Inbox, Vec
-from dmtl.peer.join import folder_at, neighbours, never_averages, warn
+from dmtl.peer.join import folder_at, graph_at, never_averages, warn
 from dmtl.peer.peer import Average
 from dmtl.peer.pieces import Loop, loops
 from dmtl.runtime.launch import Opening, open_rank
@@ -35,7 +35,7 @@ class MpiTurns:
         # With fault tolerance ranks end one by one, and MPI_Finalize would wait for those that are dead.
         self._comm = world(finalize=not fault_tolerant())
         self.rank, self.size = self._comm.rank, self._comm.size
-        self.neighbours = neighbours(given, self.size, self.rank)
+        self.neighbours, self.fixed_undirected = graph_at(given, self.size, self.rank)
         now = gather_rounds(self._comm, [int(datetime.now().timestamp())])[0][0]
         if not given.get("out"):
             given["out"] = folder_at(datetime.fromtimestamp(now))

@@ -38,6 +38,8 @@ class Turns(Protocol):
     size: int
     neighbours: tuple[int, ...]
     """ranks whose models arrive here"""
+    fixed_undirected: bool
+    """whether all links go both ways and are active in every round"""
 
     @property
     def rooms(self) -> tuple[Vec, ...]:
@@ -67,6 +69,7 @@ class Alone:
 
     rank, size = 0, 1
     neighbours: tuple[int, ...] = ()
+    fixed_undirected = True
     rooms: tuple[Vec, ...] = ()
 
     def __init__(self, folder: str) -> None:

@@ -22,7 +22,7 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
-from dmtl.peer.join import folder_at, neighbours, never_averages, place, warn
+from dmtl.peer.join import folder_at, graph_at, never_averages, place, warn
 from dmtl.peer.peer import Average
 from dmtl.peer.pieces import Loop, loops
 
@@ -74,6 +74,7 @@ class _Member:
     def __init__(self, rank: int, size: int, overriding: Mapping[str, Any], generators: tuple[Any, ...]) -> None:
         self.rank, self.size = rank, size
         self.neighbours: tuple[int, ...] = ()
+        self.fixed_undirected = True
         self.folder = ""
         self.given: dict[str, Any] = {}
         """its settings; empty before its first average"""
@@ -92,7 +93,8 @@ class _Member:
     def joined(self, given: dict[str, Any], loop: Loop) -> _Member:
         """Return the network for a peer with these settings."""
         self._joined = {**given, **self._overriding}
-        self.neighbours = neighbours(self._joined, self.size, self.rank) if self.size > 1 else ()
+        if self.size > 1:
+            self.neighbours, self.fixed_undirected = graph_at(self._joined, self.size, self.rank)
         loops[self.rank] = loop
         self.folder = str(self._joined.get("out", ""))
         return self
