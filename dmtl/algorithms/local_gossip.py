@@ -17,7 +17,7 @@ from dmtl.core.types import Task, Vec, View
 __all__ = ["LocalGossip", "Nesterov"]
 
 Optimizer = Literal["auto", "adamw", "sgd"]
-MOMENTUM, CALM = 0.9, 0.4
+MOMENTUM, SAFE_MOMENTUM = 0.9, 0.4
 """default beta on a fixed undirected graph, and on all others"""
 
 
@@ -163,8 +163,8 @@ class LocalGossip(InnerOuter):
     Stability: where all tasks have the same quadratic loss, a mode of the graph with the eigenvalue w and of the loss
     with the factor q of all inner steps moves as under Nesterov's method with the curvature 1 - w q < 2. So every eta
     below (1 + beta) / (1 + 2 beta) is stable on every fixed undirected graph, 0.67 for beta = 0.9. On a graph that is
-    directed or changes, beta = 0.9 can amplify disagreement: by 11 % in each round of 'base-k:1' with 21 ranks, and by
-    23 % on a directed ring. There the default is 0.4, which was stable on all such graphs that were tried.
+    directed or changes, beta = 0.9 can amplify disagreement, as on 'base-k:1' or a directed ring with 21 ranks. There
+    the default is 0.4, which was stable on all such graphs that were tried.
 
     correction=rho reduces drift without further bytes. A rank that has drifted from its neighbours will do so again, so
     it subtracts c_k / H after each inner step, with c_k+ = rho (c_k + psi_k - sum_l a_lk psi_l) and c_k = 0 at first.
@@ -182,8 +182,8 @@ class LocalGossip(InnerOuter):
     after T rounds, as 'base-k' does, P and T must have no common divisor, or a part never meets some of the links.
     overlap=true lets ranks train on while their messages travel, from psi_k to z_k. Then psi_k+ = z_k + (x_k+ - psi_k)
     / 2. Half, because the average is one round old: with the whole change no eta is stable, with half of it the default
-    is, for quadratic losses on every graph. So a round takes the longer of training and exchange, not their sum; in one
-    process, or with several tasks on a rank, it saves nothing.
+    is, for quadratic losses on every fixed undirected graph. So a round takes the longer of training and exchange, not
+    their sum; in one process, or with several tasks on a rank, it saves nothing.
 
     optimizer=auto takes gradient steps of 1 / L where a task knows the Lipschitz constant L of its gradient, since
     steps of AdamW have a fixed length and would be too short or too long for targets of another scale. Networks get
@@ -256,13 +256,14 @@ class LocalGossip(InnerOuter):
         return self.parts > 1
 
     @property
-    def resonates(self) -> bool:
+    def needs_fixed_undirected(self) -> bool:
         """Whether it was given more momentum than is safe on every graph, or a correction."""
-        return (self.momentum or 0.0) > CALM or self.correction > 0
+        return (self.momentum or 0.0) > SAFE_MOMENTUM or self.correction > 0
 
-    def for_links(self, symmetric: bool) -> LocalGossip:
+    def for_links(self, fixed_undirected: bool) -> LocalGossip:
         """Return the method with a momentum that is stable on such a graph, unless one is given."""
-        return replace(self, momentum=MOMENTUM if symmetric else CALM) if self.momentum is None else self
+        momentum = MOMENTUM if fixed_undirected else SAFE_MOMENTUM
+        return replace(self, momentum=momentum) if self.momentum is None else self
 
     def outer(self, task: Task | None = None) -> Nesterov:
         """Return the step towards the average."""

@@ -283,12 +283,12 @@ class Method(Piece, ABC):
         return -1.0, 1.0
 
     @default
-    def resonates(self) -> bool:
+    def needs_fixed_undirected(self) -> bool:
         """Whether its momentum or corrections can diverge on a graph that is directed or changes."""
         return False
 
-    def for_links(self, symmetric: bool) -> Self:
-        """The method with its defaults for a fixed undirected graph, which is ``symmetric``, or for another one."""
+    def for_links(self, fixed_undirected: bool) -> Self:
+        """The method with its defaults for a fixed undirected graph, or for one that is directed or changes."""
         return self
 
     def exposure(self) -> str:

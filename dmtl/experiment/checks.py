@@ -440,11 +440,11 @@ def _check_stability(method: Method, topology: Topology, config: Config) -> list
     if config.time_varying or topology.directed:
         kind = "time-varying" if config.time_varying else "directed"
         risk = f"on a {kind} graph the method can diverge with this momentum or correction. Leave both to the default."
-        return [risk] if method.resonates else []
+        return [risk] if method.needs_fixed_undirected else []
     least, most = method.stable_between
     if (least, most) == (-1, 1) or topology.size == 1:
         return []
-    highest, lowest = (1 - end for end in topology.mixing.laplacian(np.ones(topology.size, np.bool_)).ends)
+    lowest, highest = topology.mixing.extremes()
     if least - 1e-9 <= lowest and highest <= most + 1e-9:
         return []
     objection = (

@@ -226,7 +226,7 @@ def _second_eigenvalue(topology: Topology) -> float | None:
         return float(np.sort(np.abs(values))[-2]) if topology.size > 1 else 0.0
     if not mixing.symmetric:
         return None
-    return max(abs(1.0 - end) for end in mixing.laplacian(np.ones(topology.size, np.bool_)).ends)
+    return max(map(abs, mixing.extremes()))
 
 
 def _rounds(second: float) -> int | None:

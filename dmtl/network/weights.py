@@ -104,6 +104,11 @@ class Mixing(NamedTuple):
         pairs = (links.source, links.target[back]), (links.target, links.source[back]), (self.values, self.values[back])
         return all(np.array_equal(*pair) for pair in pairs)
 
+    def extremes(self) -> tuple[float, float]:
+        """Return the lowest and the highest eigenvalue besides 1, with the mean weight of both directions."""
+        second, largest = self.laplacian(np.ones(self.links.size, np.bool_)).ends
+        return 1.0 - largest, 1.0 - second
+
     def row(self, rank: int) -> Vec:
         """Return (1 + k,) the weights that a rank gives, to itself first and then to its sources."""
         start, end = self.links.start[rank : rank + 2]

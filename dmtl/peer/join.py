@@ -115,7 +115,7 @@ def settings_of(flags: Mapping[str, Any], method: InnerOuter | None = None) -> d
     average: dict[str, Any] = {"name": f"{PIECES}:OwnLoop"}
     if method is not None:
         average |= {"vectors": method.outer().vectors, "renormalises": method.renormalises}
-        average |= {"resonates": method.resonates, "stable_between": method.stable_between}
+        average |= {"needs_fixed_undirected": method.needs_fixed_undirected, "stable_between": method.stable_between}
     config = load(raw)
     if config.screen[-1] != {"name": "auto"}:  # which is chosen for the network
         make_screen(config.screen)  # a network of one never needs it, and the next one may
