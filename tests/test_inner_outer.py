@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import nullcontext
 from dataclasses import replace
-from itertools import pairwise
+from itertools import pairwise, product
 
 import networkx as nx
 import numpy as np
@@ -93,7 +93,8 @@ def test_the_default_momentum_is_stable_on_graphs_on_which_that_of_diloco_is_not
     )
     assert np.ptp(default.models, axis=0).max() < 0.1
     assert not default.warnings
-    assert overlap or np.ptp(diloco.models, axis=0).max() > 1000
+    if not overlap:
+        assert np.ptp(diloco.models, axis=0).max() > 1000
     assert "can diverge" in diloco.warnings[0]
 
 
@@ -115,6 +116,20 @@ def test_a_correction_removes_its_share_of_the_error_that_drift_causes():
         for rho in (0.0, 0.9)
     )
     assert 0.08 < corrected.max() / plain.max() < 0.14
+
+
+@pytest.mark.parametrize(
+    ("modes", "rho"), [((0, 1), 0.99), (np.linspace(-1 / 3, 1, 21), 0.7)], ids=["complete", "ring"]
+)
+def test_a_correction_is_stable_where_the_manual_says_so(modes, rho):
+    """One round on a mode of the model, the momentum and the correction; ``q`` is the factor of one inner step."""
+    eta, beta = LocalGossip().outer_step, LocalGossip().outer().momentum
+    for w, q, steps in product(modes, 1 - np.linspace(0, 1, 21) ** 2, (1, 10, 50)):
+        trained = np.array([q**steps, 0, -np.mean(q ** np.arange(steps))])
+        change = w * trained - [1, 0, 0]
+        v = change + np.array([0, beta, 0])
+        round = [[1, 0, 0] + eta * (change + beta * v), v, rho * ([0, 0, 1] + (1 - w) * trained)]
+        assert np.abs(np.linalg.eigvals(round)).max() < 1 + 1e-9
 
 
 @pytest.mark.parametrize(

@@ -215,6 +215,12 @@ def regression(rank, rows=60):
     return x, x @ np.float32([1, rank, -1])
 
 
+def tasks_of_loop():
+    """Return the tasks that the four ranks of ``loop`` learn."""
+    rows = [tuple(part.astype(float) for part in regression(rank)) for rank in range(4)]
+    return [LeastSquares(l2=0, bias=False).build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0])) for x, y in rows]
+
+
 def loop(method, steps, out="", optimizer="SGD", topology="ring", overriding=(), **settings):
     """Train a linear model with tasks that differ, four steps a round; return its weights and what was restored."""
     torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
@@ -255,8 +261,7 @@ def loop(method, steps, out="", optimizer="SGD", topology="ring", overriding=(),
 def test_a_method_makes_the_same_models_in_a_loop_and_in_a_run(method, optimizer, settings, silent):
     attack = {"byzantine": "2,", "attack": "silent"} if silent else {}
     found = np.array([w for w, _ in loop(method, 40, optimizer=optimizer, **attack)])
-    rows = [tuple(part.astype(float) for part in regression(rank)) for rank in range(4)]
-    tasks = [LeastSquares(l2=0, bias=False).build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0])) for x, y in rows]
+    tasks = tasks_of_loop()
     name = settings if ":" in settings else f"{method}{',' if ':' in method else ':'}{settings}"
     rounds = 10 + (method == "fednova-gossip")  # its ranks exchange once before the first step
     byzantine = dict.fromkeys(silent, "silent")
@@ -267,8 +272,7 @@ def test_a_method_makes_the_same_models_in_a_loop_and_in_a_run(method, optimizer
 @pytest.mark.parametrize("given", [{"topology": "base-k:1"}, {"overriding": {"topology": "base-k:1"}}])
 def test_a_loop_has_the_momentum_of_a_run_on_a_graph_that_changes(given):
     found = np.array([w for w, _ in loop("local-gossip:share_squares=false", 40, **given)])
-    rows = [tuple(part.astype(float) for part in regression(rank)) for rank in range(4)]
-    tasks = [LeastSquares(l2=0, bias=False).build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0])) for x, y in rows]
+    tasks = tasks_of_loop()
     run = dmtl.simulate("base-k:1", tasks, "local-gossip:steps=4,step_size=0.05,momentum=0.4", rounds=10)
     np.testing.assert_allclose(found, run.models, rtol=1e-10)
 
@@ -330,8 +334,7 @@ def test_steps_that_overlap_with_messages_make_the_same_models_in_a_loop_and_in_
     """The loop merges its last message when it leaves."""
     name = f"local-gossip:parts=2,overlap=true,share_squares={optimizer == 'AdamW'}"
     found = np.array([w for w, _ in loop(name, 40, optimizer=optimizer)])
-    rows = [tuple(part.astype(float) for part in regression(rank)) for rank in range(4)]
-    tasks = [LeastSquares(l2=0, bias=False).build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0])) for x, y in rows]
+    tasks = tasks_of_loop()
     rule = "sgd" if optimizer == "SGD" else "adamw,weight_decay=0.01"
     run = dmtl.simulate(nx.cycle_graph(4), tasks, f"{name},steps=4,step_size=0.05,optimizer={rule}", rounds=10)
     np.testing.assert_allclose(found, run.models, rtol=1e-10)

@@ -27,7 +27,7 @@ def test_the_times_of_all_phases_fill_the_run_without_overlap(mpirun, tmp_path):
     given = ["-q", "--data", "exam", "--tasks", "0-4", "--rounds", "30", "--topology", "complete", "--screen", "median"]
     done = mpirun(3, "-m", "dmtl", "run", *given, "--force", "--timeline", "--out", str(tmp_path))
     assert done.returncode == 0, done.stderr
-    assert "time of all ranks: " in dmtl("timeline", str(tmp_path)).stdout  # the rest depends on the load
+    assert dmtl("timeline", str(tmp_path)).stdout.count(" wait ") == 1  # "waited for rank" depends on the load
     events = json.loads((tmp_path / "timeline.json").read_text())["traceEvents"]
     for rank in range(5):
         mine = [event for event in events if event["tid"] == rank and event["ph"] == "X"]
