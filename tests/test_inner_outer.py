@@ -98,6 +98,32 @@ def test_the_default_momentum_is_stable_on_graphs_on_which_that_of_diloco_is_not
     assert "can diverge" in diloco.warnings[0]
 
 
+def disagreement(method, compressor, **more):
+    """Return how far apart five ranks end on a complete graph, and the warnings."""
+    run = dmtl.simulate("complete", quadratics(5, 60), method, rounds=150, curves=False, compressor=compressor, **more)
+    return np.ptp(run.models, axis=0).max(), run.warnings
+
+
+@pytest.mark.parametrize("compressor", ["quantise:bits=1", "random-k"])
+def test_the_default_momentum_is_stable_with_compressors_with_which_that_of_diloco_is_not(compressor):
+    apart, warnings = disagreement(LocalGossip(1, 1e-4), compressor)
+    assert apart < 0.1
+    assert not warnings
+    apart, warnings = disagreement(LocalGossip(1, 1e-4, momentum=0.9), compressor)
+    assert apart > 1
+    assert "can diverge" in warnings[0]
+
+
+def test_a_correction_is_refused_with_a_compressor_with_which_it_diverges():
+    method = LocalGossip(1, 1e-4, correction=0.9)
+    apart, warnings = disagreement(method, "quantise:bits=4")
+    assert apart < 0.01
+    assert not warnings
+    with pytest.raises(CompatibilityError, match="amplify what 'random-k' leaves out"):
+        disagreement(method, "random-k")
+    assert disagreement(method, "random-k", force=True)[0] > 10
+
+
 def test_corrected_ranks_move_against_their_drift_in_each_step():
     tasks, mu, weights = quadratics(8), 0.05, metropolis(GRAPHS["random"])
     x, drift = np.zeros((8, 4)), np.zeros((8, 4))

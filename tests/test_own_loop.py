@@ -277,6 +277,13 @@ def test_a_loop_has_the_momentum_of_a_run_on_a_graph_that_changes(given):
     np.testing.assert_allclose(found, run.models, rtol=1e-10)
 
 
+def test_a_loop_has_the_momentum_of_a_run_with_a_coarse_compressor():
+    found = np.array([w for w, _ in loop("local-gossip:share_squares=false", 40, compressor="top-k")])
+    method = "local-gossip:steps=4,step_size=0.05,momentum=0.4"
+    run = dmtl.simulate("ring", tasks_of_loop(), method, rounds=10, compressor="top-k")
+    np.testing.assert_allclose(found, run.models, rtol=1e-10)
+
+
 def test_a_loop_is_refused_on_a_graph_on_which_its_correction_can_diverge():
     with pytest.raises(CompatibilityError, match="can diverge on 'ring'"):
         loop("local-gossip:share_squares=false,correction=0.9,outer_step=0.75", 4)

@@ -18,7 +18,7 @@ __all__ = ["LocalGossip", "Nesterov"]
 
 Optimizer = Literal["auto", "adamw", "sgd"]
 MOMENTUM, SAFE_MOMENTUM = 0.9, 0.4
-"""default beta on a fixed undirected graph, and on all others"""
+"""default beta on plain links, and on all others"""
 
 
 class Velocity(NamedTuple):
@@ -164,14 +164,16 @@ class LocalGossip(InnerOuter):
     with the factor q of all inner steps moves as under Nesterov's method with the curvature 1 - w q < 2. So every eta
     below (1 + beta) / (1 + 2 beta) is stable on every fixed undirected graph, 0.67 for beta = 0.9. On a graph that is
     directed or changes, beta = 0.9 can amplify disagreement, as on 'base-k:1' or a directed ring with 21 ranks. There
-    the default is 0.4, which was stable on all such graphs that were tried.
+    the default is 0.4, which was stable on all such graphs that were tried. It is the same with a coarse compressor,
+    which sends a part of the numbers or fewer than 4 bits of each: the momentum amplifies what that leaves out.
 
     correction=rho reduces drift without further bytes. A rank that has drifted from its neighbours will do so again, so
     it subtracts c_k / H after each inner step, with c_k+ = rho (c_k + psi_k - sum_l a_lk psi_l) and c_k = 0 at first.
     That removes about the share rho of the drift. The c_k sum to 0; what a death or a screen adds to that sum fades by
     rho in each round, but a lasting bias of the screen counts 1 / (1 - rho) times. 0.9 suits a transformer on a
     complete graph, and 0.6 under attack. With the default eta and beta every rho is stable on a complete graph, and 0.7
-    on a ring; a fixed graph on which it can diverge is refused. It cannot be combined with parts or overlap.
+    on a ring; a fixed graph on which it can diverge is refused, and so is a large rho with a coarse compressor. It
+    cannot be combined with parts or overlap.
 
     Where a neighbour is silent, all other weights grow in proportion, so that the survivors of a death still reach the
     same average. If each kept the weight of the dead for itself, as the sums of other methods require, their models
@@ -211,7 +213,7 @@ class LocalGossip(InnerOuter):
     outer_step: float = 0.65
     """eta, above 0"""
     momentum: float | None = None
-    """beta in [0, 1), of the outer step; default: 0.9, and 0.4 on a graph that is directed or changes"""
+    """outer beta in [0, 1); default: 0.9; 0.4 on a directed or changing graph or with a coarse compressor"""
     weight_decay: float = 0.0
     """weight of |w|^2 / 2 in the inner steps, at least 0; AdamW shrinks w by step_size weight_decay in each step"""
     optimizer: Optimizer = "auto"
@@ -256,13 +258,13 @@ class LocalGossip(InnerOuter):
         return self.parts > 1
 
     @property
-    def needs_fixed_undirected(self) -> bool:
-        """Whether it was given more momentum than is safe on every graph, or a correction."""
+    def needs_plain_links(self) -> bool:
+        """Whether it was given more momentum than is safe on all links, or a correction."""
         return (self.momentum or 0.0) > SAFE_MOMENTUM or self.correction > 0
 
-    def for_links(self, fixed_undirected: bool) -> LocalGossip:
-        """Return the method with a momentum that is stable on such a graph, unless one is given."""
-        momentum = MOMENTUM if fixed_undirected else SAFE_MOMENTUM
+    def for_links(self, plain_links: bool) -> LocalGossip:
+        """Return the method with a momentum that is stable on such links, unless one is given."""
+        momentum = MOMENTUM if plain_links else SAFE_MOMENTUM
         return replace(self, momentum=momentum) if self.momentum is None else self
 
     def outer(self, task: Task | None = None) -> Nesterov:

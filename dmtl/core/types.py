@@ -283,12 +283,15 @@ class Method(Piece, ABC):
         return -1.0, 1.0
 
     @default
-    def needs_fixed_undirected(self) -> bool:
-        """Whether its momentum or corrections can diverge on a graph that is directed or changes."""
+    def needs_plain_links(self) -> bool:
+        """Whether its momentum or corrections can diverge unless links are plain; see ``for_links``."""
         return False
 
-    def for_links(self, fixed_undirected: bool) -> Self:
-        """The method with its defaults for a fixed undirected graph, or for one that is directed or changes."""
+    def for_links(self, plain_links: bool) -> Self:
+        """The method with its defaults for plain links, or for others.
+
+        Plain links go both ways, are active in every round, and have no coarse compressor.
+        """
         return self
 
     def exposure(self) -> str:
@@ -611,6 +614,11 @@ class Compressor(Piece, ABC):
     def step(self) -> float:
         """Step towards the average for consensus methods, in (0, 1]; 1 without feedback."""
         return 1.0
+
+    @default
+    def coarse(self) -> bool:
+        """Whether it leaves out so much of a message that a momentum of the averages can amplify the error."""
+        return self.step < 1
 
     @abstractmethod
     def size(self, d: int, dtype: DTypeLike) -> int:

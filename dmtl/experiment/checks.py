@@ -46,7 +46,7 @@ from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying._changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
 
-__all__ = ["check_run", "check_task", "on_rank"]
+__all__ = ["check_run", "check_task", "has_plain_links", "on_rank"]
 
 ABILITIES: Mapping[Needs, tuple[type[Any], str]] = MappingProxyType(
     {
@@ -79,7 +79,15 @@ def check_run(
     warnings = _check_common(method, screen, topology, conditions, byzantine, config)
     warnings += _check_changing(screen, changing, byzantine, config) if changing else []
     warnings += _check_wrappers(method, conditions, byzantine, config)
-    return warnings + (_check_compressor(method, screen, compressor, conditions, config) if compressor else [])
+    if compressor:
+        warnings += _check_compressor(method, screen, compressor, conditions, config)
+        warnings += _check_coarse(method, config) if compressor.coarse else []
+    return warnings
+
+
+def has_plain_links(topology: Topology, changes: bool, compressor: Compressor | None) -> bool:
+    """Return whether the links are plain, as ``Method.for_links`` asks; ``changes``: whether the graph does."""
+    return not (changes or topology.directed or (compressor and compressor.coarse))
 
 
 def _check_common(
@@ -440,7 +448,7 @@ def _check_stability(method: Method, topology: Topology, config: Config) -> list
     if config.time_varying or topology.directed:
         kind = "time-varying" if config.time_varying else "directed"
         risk = f"on a {kind} graph the method can diverge with this momentum or correction. Leave both to the default."
-        return [risk] if method.needs_fixed_undirected else []
+        return [risk] if method.needs_plain_links else []
     least, most = method.stable_between
     if (least, most) == (-1, 1) or topology.size == 1:
         return []
@@ -453,6 +461,18 @@ def _check_stability(method: Method, topology: Topology, config: Config) -> list
         f"or its momentum, or add edges."
     )
     return _raise_unless_forced([objection], config)
+
+
+def _check_coarse(method: Method, config: Config) -> list[str]:
+    """Check the momentum and the corrections of a method against a coarse compressor; return the warnings."""
+    if not method.needs_plain_links:
+        return []
+    risk = (
+        f"the method can diverge with this momentum or correction, which amplify what "
+        f"{(config.compressor or {})['name']!r} leaves out. Leave both to the default, or use quantise:bits=4."
+    )
+    # A correction that some graphs do not bear has diverged with nearly every coarse compressor, a momentum with few.
+    return [risk] if method.stable_between == (-1, 1) else _raise_unless_forced([risk], config)
 
 
 def _screen_objections(

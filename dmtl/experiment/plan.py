@@ -47,7 +47,7 @@ from dmtl.data._split import (
 )
 from dmtl.data.features import mapped
 from dmtl.data.partition import check_count
-from dmtl.experiment.checks import check_run, check_task
+from dmtl.experiment.checks import check_run, check_task, has_plain_links
 from dmtl.experiment.config import ByzantineGroup, Config, identity
 from dmtl.experiment.network import Network, lipschitz
 from dmtl.experiment.saved_models import Model, read_models
@@ -431,7 +431,8 @@ def plan(config: Config, ranks: int = 0, seat: Seat | None = None) -> Plan:
     changing = None
     if config.time_varying:
         changing = ChangingGraph(graph, config.weights, made["time_varying"], config.seed)
-    made["algorithm"] = made["algorithm"].for_links(changing is None and not topology.directed)
+    compressor = made.get("compressor")
+    made["algorithm"] = made["algorithm"].for_links(has_plain_links(topology, changing is not None, compressor))
     if seat:
         rows = [np.arange(len(pool.y) if rank == seat.rank else 0) for rank in range(ranks)]
     else:
@@ -448,7 +449,6 @@ def plan(config: Config, ranks: int = 0, seat: Seat | None = None) -> Plan:
     if isinstance(method, GraphMethod) and not topology.directed:  # check_run refuses a directed graph
         method = method.on_graph(info)
 
-    compressor = made.get("compressor")
     longest = max(seat.ask("number of rows", lambda: len(pool.y), int) if seat else map(len, rows))
     config = with_rounds(config, made["algorithm"], topology, conditions, byzantine, longest)
     warnings = check_run(method, screen, topology, conditions, changing, compressor, byzantine, config)

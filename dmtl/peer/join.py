@@ -70,7 +70,7 @@ def join(
     make: Callable[[dict[str, Any], Loop], Turns] = getattr(place, "turns", _of_process)
     turns = make(given, loop)
     if chosen is not None:
-        chosen = chosen.for_links(turns.fixed_undirected)
+        chosen = chosen.for_links(turns.plain_links)
     peer = Peer(turns, loop, [private] if isinstance(private, str) else private, buffers, chosen)
     if make is _of_process:
         atexit.register(peer.close)
@@ -115,7 +115,7 @@ def settings_of(flags: Mapping[str, Any], method: InnerOuter | None = None) -> d
     average: dict[str, Any] = {"name": f"{PIECES}:OwnLoop"}
     if method is not None:
         average |= {"vectors": method.outer().vectors, "renormalises": method.renormalises}
-        average |= {"needs_fixed_undirected": method.needs_fixed_undirected, "stable_between": method.stable_between}
+        average |= {"needs_plain_links": method.needs_plain_links, "stable_between": method.stable_between}
     config = load(raw)
     if config.screen[-1] != {"name": "auto"}:  # which is chosen for the network
         make_screen(config.screen)  # a network of one never needs it, and the next one may
@@ -136,10 +136,11 @@ def settings_of(flags: Mapping[str, Any], method: InnerOuter | None = None) -> d
 
 
 def graph_at(given: Mapping[str, Any], size: int, rank: int) -> tuple[tuple[int, ...], bool]:
-    """Return the ranks whose models arrive at this one, and whether the graph is fixed and undirected.
+    """Return the ranks whose models arrive at this one, and whether the links are plain (``Method.for_links``).
 
     Raise ConfigError for wrong settings.
     """
+    from dmtl.experiment.checks import has_plain_links
     from dmtl.experiment.config import load
     from dmtl.experiment.specs import make, weighted
     from dmtl.network.weights import suited
@@ -148,8 +149,9 @@ def graph_at(given: Mapping[str, Any], size: int, rank: int) -> tuple[tuple[int,
     generator = make("topology", config.topology)
     graph = generator.graph(size, config.seed)
     topology = weighted(graph, suited(config.weights, graph))
-    fixed_undirected = not (config.time_varying or generator.time_varying or topology.directed)
-    return topology.view(rank, config.seed, False, ()).sources, fixed_undirected
+    compressor = make("compressor", config.compressor) if config.compressor else None
+    plain_links = has_plain_links(topology, bool(config.time_varying or generator.time_varying), compressor)
+    return topology.view(rank, config.seed, False, ()).sources, plain_links
 
 
 def never_averages(rank: int) -> ConfigError:

@@ -35,7 +35,7 @@ class MpiTurns:
         # With fault tolerance ranks end one by one, and MPI_Finalize would wait for those that are dead.
         self._comm = world(finalize=not fault_tolerant())
         self.rank, self.size = self._comm.rank, self._comm.size
-        self.neighbours, self.fixed_undirected = graph_at(given, self.size, self.rank)
+        self.neighbours, self.plain_links = graph_at(given, self.size, self.rank)
         now = gather_rounds(self._comm, [int(datetime.now().timestamp())])[0][0]
         if not given.get("out"):
             given["out"] = folder_at(datetime.fromtimestamp(now))

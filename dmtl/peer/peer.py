@@ -38,8 +38,8 @@ class Turns(Protocol):
     size: int
     neighbours: tuple[int, ...]
     """ranks whose models arrive here"""
-    fixed_undirected: bool
-    """whether all links go both ways and are active in every round"""
+    plain_links: bool
+    """whether all links go both ways, are active in every round, and have no coarse compressor"""
 
     @property
     def rooms(self) -> tuple[Vec, ...]:
@@ -69,7 +69,7 @@ class Alone:
 
     rank, size = 0, 1
     neighbours: tuple[int, ...] = ()
-    fixed_undirected = True
+    plain_links = True
     rooms: tuple[Vec, ...] = ()
 
     def __init__(self, folder: str) -> None:

@@ -132,7 +132,7 @@ class OwnLoop(Algorithm[State]):
     vectors: int = 1
     """f"""
     renormalises: bool = False
-    needs_fixed_undirected: bool = False
+    needs_plain_links: bool = False
     stable_between: tuple[float, float] = (-1.0, 1.0)
 
     consensus: ClassVar[bool] = True

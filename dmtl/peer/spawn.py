@@ -74,7 +74,7 @@ class _Member:
     def __init__(self, rank: int, size: int, overriding: Mapping[str, Any], generators: tuple[Any, ...]) -> None:
         self.rank, self.size = rank, size
         self.neighbours: tuple[int, ...] = ()
-        self.fixed_undirected = True
+        self.plain_links = True
         self.folder = ""
         self.given: dict[str, Any] = {}
         """its settings; empty before its first average"""
@@ -94,7 +94,7 @@ class _Member:
         """Return the network for a peer with these settings."""
         self._joined = {**given, **self._overriding}
         if self.size > 1:
-            self.neighbours, self.fixed_undirected = graph_at(self._joined, self.size, self.rank)
+            self.neighbours, self.plain_links = graph_at(self._joined, self.size, self.rank)
         loops[self.rank] = loop
         self.folder = str(self._joined.get("out", ""))
         return self

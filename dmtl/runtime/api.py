@@ -19,7 +19,7 @@ from dmtl.core.growth import Growth
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import Task, as_task
 from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
-from dmtl.experiment.checks import check_run
+from dmtl.experiment.checks import check_run, has_plain_links
 from dmtl.experiment.config import ByzantineGroup, Config
 from dmtl.experiment.network import Network, lipschitz
 from dmtl.experiment.specs import describe, describe_screen, make, make_screen, parse, parse_chain, weighted
@@ -97,7 +97,7 @@ def simulate(
     packer: Any = _piece("compressor", compressor) if compressor else None
     varying = _piece("time-varying", time_varying) if time_varying else None
     changing = ChangingGraph(graph, weights, varying, seed) if varying else None
-    method = method.for_links(changing is None and not topology.directed)
+    method = method.for_links(has_plain_links(topology, changing is not None, packer))
     conditions = Conditions(seed, parse_link(link))
     config = Config(
         algorithm=describe("algorithm", method),

@@ -55,6 +55,10 @@ class Quantise(Compressor):
     def step(self) -> float:
         return {1: 0.5, 2: 0.2}.get(self.bits, 1.0) if self.gamma is None else self.gamma
 
+    @property
+    def coarse(self) -> bool:
+        return self.bits < 4 or self.step < 1
+
     def size(self, d: int, dtype: DTypeLike) -> int:
         return -(-d * self.bits // 8) + len(self._starts(d)) * np.dtype(dtype).itemsize
 
