@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from functools import cache, partial
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -59,7 +60,7 @@ METHODS: Mapping[str, tuple[str, dict[str, Any]]] = {
 """row -> method and conditions"""
 LONG = 1560
 """2.6 times the steps of the pretraining"""
-OFTEN = {"steps": LONG, "step_size": 0.006, "last": 0.03, "weight_decay": 0.25, "epsilon": 1e-8}
+OFTEN = {"steps": LONG, "step_size": 0.009, "last": 0.06, "weight_decay": 0.25, "epsilon": 1e-8}
 RARE = {
     "steps": LONG,
     "step_size": 0.004,
@@ -97,11 +98,12 @@ CANDIDATES = {
 } | {
     row: [
         _settings(*LONGER[row]) | {"step_size": size, "weight_decay": decay, "last": last}
-        for size in sizes
-        for decay in (0.02, 0.25)
-        for last in (0.03, LAST)
+        for size, decay, last in product(*values)
     ]
-    for row, sizes in (("synchronous", (0.003, 0.006)), ("every 52 steps, 4 bits", (0.004, 0.006)))
+    for row, values in {
+        "synchronous": ((0.009, 0.011), (0.17, 0.25), (0.03, 0.06)),
+        "every 52 steps, 4 bits": ((0.004, 0.006), (0.02, 0.25), (0.03, LAST)),
+    }.items()
 }
 """row -> the settings from which one is chosen; other rows have those of their method in the same table"""
 
