@@ -87,7 +87,7 @@ STUDY = Published(
         for metric in ("mean", "lowest")
     ],
     _run,
-    5.0,
+    11.0,
     lambda figure: True,
     (
         "The shares of each activity are Dirichlet(0.1). The published numbers are those without an attack.",

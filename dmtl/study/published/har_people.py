@@ -101,7 +101,7 @@ STUDY = Published(
         for column in ("mean", "lowest")
     ],
     _run,
-    6.0,
+    18.0,
     lambda figure: True,
     (
         "Without a server: neighbours on a complete graph.",

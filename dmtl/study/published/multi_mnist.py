@@ -91,7 +91,7 @@ STUDY = Published(
         for side, published in zip(SIDES, numbers, strict=True)
     ],
     _run,
-    15.0,
+    25.0,
     lambda figure: True,
     (
         f"{EPOCHS} epochs, published: 100. No dropout.",
