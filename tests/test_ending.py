@@ -41,3 +41,17 @@ def test_a_run_without_test_rows_says_where_its_results_are(tmp_path, monkeypatc
     lines = dmtl("run", *DATA, "--test", "0", "--out", "run").stderr.splitlines()
     assert not [line for line in lines if "mean" in line]
     assert lines[-1] == "dmtl: results are in run; see: dmtl report run"
+
+
+def test_a_run_that_makes_the_models_worse_says_so_at_its_end_and_in_its_report(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    attack = ("--topology", "complete", "--byzantine", "1", "--attack", "gaussian:sigma=100")
+    printed = dmtl("run", *DATA, *attack, "--out", "open").stderr
+    (run,) = json.loads(dmtl("report", "open", "--json").stdout)["runs"]
+    losses = run["series"]["loss"]
+    rise = f"the mean training loss rose from {losses[0]:.3g} to {losses[-1]:.3g}"
+    assert f"dmtl: warning: {rise}" in printed
+    report = dmtl("report", "open").stderr
+    assert rise in report
+    assert "more --rounds" not in report
+    assert "rose" not in dmtl("run", *DATA, *attack, "--screen", "median", "--out", "screened").stderr

@@ -1,4 +1,4 @@
-"""What a run has reached, in one sentence for the end of its output."""
+"""What a run has reached, in a sentence or two for the end of its output."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from dmtl.core.errors import ResultsError
 from dmtl.core.files import open_regular
 from dmtl.results.files import LARGEST_EVENTS, list_events, owner, parse_event, read_config
 from dmtl.results.report.formatting import number
-from dmtl.results.report.metrics import METRICS, TEST_SETTINGS
+from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_rise
 
-__all__ = ["describe_ending"]
+__all__ = ["describe_ending", "describe_failure"]
 
 MOST = 2**24
-"""bytes at the end of a file of events in which the last evaluations are looked for: those of some 20,000 ranks"""
+"""bytes at either end of a file of events in which evaluations are looked for: those of some 20,000 ranks"""
 MOST_FOLDERS = 100
 """folders beside that of the run in which a run without cooperation is looked for"""
 WORDS = {"test_error": "test error", "test_rmse": "test RMSE", "test_loss": "test loss"}
@@ -50,6 +50,15 @@ def describe_ending(folder: Path, ranks: int, byzantine: Collection[int]) -> str
     return text
 
 
+def describe_failure(folder: Path, ranks: int, byzantine: Collection[int]) -> str:
+    """Return a warning if the honest ranks end with a much higher training loss than they began with; else nothing."""
+    first, last = (_honest(folder, ranks, byzantine, final) for final in (False, True))
+    pairs = [(first[rank].get("loss"), last[rank].get("loss")) for rank in first.keys() & last.keys()]
+    losses = [(one, other) for one, other in pairs if isinstance(one, float) and isinstance(other, float)]
+    text = describe_rise(read_config(folder), losses)
+    return text and f"warning: {text}"
+
+
 def _baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
     """Yield the folders of runs without cooperation beside ``folder``, on the same test rows."""
     for path in sorted(folder.parent.glob("*/config.toml"))[:MOST_FOLDERS]:
@@ -61,25 +70,32 @@ def _baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
 
 def _errors(folder: Path, ranks: int, byzantine: Collection[int]) -> _Errors:
     """Return the errors of the honest ranks at their last evaluations."""
-    last: dict[int, dict[str, Any]] = {}
-    try:
-        for path, rank in list_events(folder).items():
-            last |= _evaluations(path, rank, ranks)
-    except (OSError, ResultsError):
-        return _Errors("", [])
-    lines = [line for rank, line in sorted(last.items()) if rank not in byzantine]
+    lines = _honest(folder, ranks, byzantine, final=True).values()
     metric = next((name for name in METRICS if any(name in line for line in lines)), "")
     values = [line[metric] for line in lines if metric in line]
     return _Errors(metric, [float("nan") if value is None else float(value) for value in values])
 
 
-def _evaluations(path: Path, rank: int, ranks: int) -> dict[int, dict[str, Any]]:
-    """Return the last evaluation of each rank in a file, which is that of one ``rank``, or of a host: -1."""
-    with open_regular(path, LARGEST_EVENTS) as file:
-        file.seek(max(0, file.seek(0, 2) - MOST))
-        lines = file.read().split(b"\n")
+def _honest(folder: Path, ranks: int, byzantine: Collection[int], final: bool) -> dict[int, dict[str, Any]]:
+    """Return the ``final`` evaluation of each honest rank, or else that of round 0; none if a file cannot be read."""
     found: dict[int, dict[str, Any]] = {}
-    for line in reversed(lines):
+    try:
+        for path, rank in list_events(folder).items():
+            for whose, line in _evaluations(path, rank, ranks, final).items():
+                if final or line.get("round") == 0:
+                    found[whose] = line
+    except (OSError, ResultsError):
+        return {}
+    return {rank: line for rank, line in sorted(found.items()) if rank not in byzantine}
+
+
+def _evaluations(path: Path, rank: int, ranks: int, final: bool) -> dict[int, dict[str, Any]]:
+    """Return the ``final`` or else the first evaluation of each rank in the file of one ``rank``, or of a host: -1."""
+    with open_regular(path, LARGEST_EVENTS) as file:
+        file.seek(max(0, file.seek(0, 2) - MOST) if final else 0)
+        lines = file.read(MOST).split(b"\n")
+    found: dict[int, dict[str, Any]] = {}
+    for line in reversed(lines) if final else lines:
         if len(found) == (ranks if rank < 0 else 1):
             break
         whose = owner(line) if rank < 0 else rank

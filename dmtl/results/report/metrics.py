@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from math import inf, isnan
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -17,13 +18,15 @@ from dmtl.results.report.reader import Column, RankRun, Run, spec_text
 from dmtl.results.report.stream import online
 from dmtl.results.report.summary import Outcome, Series, Summary, mean
 
-__all__ = ["METRICS", "compare", "metric", "summarise"]
+__all__ = ["METRICS", "compare", "describe_rise", "metric", "summarise"]
 
 METRICS = ("test_error", "test_rmse", "test_loss")
 """the error of a run is the first of these that its ranks report"""
 
 _SETTLED = 0.02
 """change of the mean loss in the last third of a run that has converged; mini-batches never come to rest"""
+_RISEN = 2.0
+"""times the first mean loss at which a run has failed; noisy steps on data that predict nothing stay below it"""
 TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "seed", "ranks")
 """settings that two runs must share, or their errors are not of the same tasks and test rows"""
 TRAINING_SETTINGS = ("held_out", "standardise")
@@ -46,8 +49,11 @@ def compare(runs: Sequence[Run]) -> tuple[list[Summary], list[str]]:
         if summary.online and summary.online.no_regret:
             warnings.append(f"{names[number]}: the regret is unknown, because {summary.online.no_regret}.")
         summaries.append(replace(summary, name=names[number], baseline=names[chosen] if reference else None))
-    ended = [(name, run) for name, run in zip(names, runs, strict=True) if run.config.get("rounds") != OPEN_END]
-    moving = {name: change for name, run in ended if (change := _change(run)) > _SETTLED}
+    named = dict(zip(names, runs, strict=True))
+    risen = {name: text for name, run in named.items() if (text := describe_rise(run.config, _losses(run)))}
+    warnings += [f"{name}: {text}" for name, text in risen.items()]
+    ended = {name: run for name, run in named.items() if name not in risen and run.config.get("rounds") != OPEN_END}
+    moving = {name: change for name, run in ended.items() if (change := _change(run)) > _SETTLED}
     if moving:
         warnings.append(
             f"{listed(list(moving))} had not converged: the mean training loss still changed by "
@@ -111,6 +117,29 @@ def summarise(run: Run, baseline: Run | None = None) -> Summary:
 def metric(run: Run) -> str:
     """Return the first of METRICS that an honest rank reports; empty if there is none."""
     return next((name for name in METRICS if any(name in rank.table for rank in run.honest)), "")
+
+
+def describe_rise(config: Mapping[str, Any], losses: Sequence[tuple[float, float]]) -> str:
+    """Return a warning if training has made the models much worse; else nothing.
+
+    ``losses`` are the first and the last training loss of each honest rank. The first says nothing where the rows are a
+    stream, or where the run starts from trained models: it may have good reason to leave them.
+    """
+    if not losses or config.get("stream") or config.get("start_from"):
+        return ""
+    first, last = (sum(each) / len(losses) for each in zip(*losses, strict=True))
+    if not 0 < _RISEN * first < last:
+        return ""
+    return (
+        f"the mean training loss rose from {first:.3g} to {last:.3g}, so the models are worse than untrained ones. "
+        f"Lower the step size or the momentum; against an attack give a --screen."
+    )
+
+
+def _losses(run: Run) -> list[tuple[float, float]]:
+    """Return the first and the last training loss of the honest ranks that were evaluated before round 0."""
+    tables = [rank.table for rank in run.honest if len(rank.table.get("loss", ())) and rank.round > 0]
+    return [(float(table["loss"][0]), float(table["loss"][-1])) for table in tables if table["round"][0] == 0]
 
 
 def _change(run: Run) -> float:
