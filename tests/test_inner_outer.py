@@ -57,6 +57,18 @@ def test_on_a_complete_graph_local_gossip_has_the_iterates_of_diloco(alike):
     assert np.allclose(models(run_nodes(network(COMPLETE, method, tasks), 12)), x.numpy(), rtol=0, atol=1e-13)
 
 
+def test_without_lookahead_the_models_are_the_iterates_of_nesterovs_method():
+    """In its usual form, with two sequences: a gradient step from x to y, then x = y + beta (y - the last y)."""
+    tasks, x, y = quadratics(8), np.zeros(4), np.zeros(4)
+    for _ in range(12):
+        last, y = y, x - 0.6 * 0.1 * np.mean([task.grad(x) for task in tasks], axis=0)
+        x = y + 0.8 * (y - last)
+    for lookahead, expected in ((True, x), (False, y)):
+        method = LocalGossip(1, 0.1, 0.6, 0.8, lookahead=lookahead)
+        assert np.allclose(models(run_nodes(network(COMPLETE, method, tasks), 12)), expected, rtol=0, atol=1e-13)
+    assert np.abs(x - y).max() > 1e-3
+
+
 def test_the_survivors_of_a_death_go_on_as_if_the_dead_had_never_been_there():
     tasks, method = quadratics(8), LocalGossip(5, 0.05, optimizer="adamw")
     silent = {rank: Silent() for rank in (2, 5)}

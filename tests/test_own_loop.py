@@ -255,6 +255,7 @@ def loop(method, steps, out="", optimizer="SGD", topology="ring", overriding=(),
         *(("local-tracking", "SGD", "steps=4"), ("scaffold-gossip:outer_step=0.7", "SGD", "steps=4")),
         ("fednova-gossip", "SGD", "steps=4"),
         ("local-gossip:correction=0.4", "AdamW", "steps=4,optimizer=adamw,weight_decay=0.01"),
+        ("local-gossip:lookahead=false", "AdamW", "steps=4,optimizer=adamw,weight_decay=0.01"),
     ],
 )
 @pytest.mark.parametrize("silent", [(), (2,)])
@@ -351,7 +352,7 @@ def test_steps_that_overlap_with_messages_make_the_same_models_in_a_loop_and_in_
     "method",
     [
         "average",
-        "local-gossip:share_squares=false,correction=0.4",
+        "local-gossip:share_squares=false,correction=0.4,lookahead=false",
         "local-gossip:share_squares=false,overlap=true,parts=3",
         "local-tracking",
         "fednova-gossip",

@@ -92,6 +92,10 @@ class Outer(ABC, Generic[M]):
         """Return what is added to the model (d,) in equal shares, one after each next inner step; None: nothing."""
         return None
 
+    def model(self, memory: M, x: Vec) -> Vec:
+        """Return the model (d,) of a rank that trains on from ``x`` (d,): what is evaluated, saved and used."""
+        return x
+
     def squares(self, memory: M) -> Vec:
         """Return the mean squares (d,) with which Adam goes on; asked if ``adapts``."""
         raise NotImplementedError
@@ -102,7 +106,7 @@ class Outer(ABC, Generic[M]):
 
     @abstractmethod
     def step(self, memory: M, inner: Inner, mean: tuple[Vec, ...]) -> tuple[Vec, M]:
-        """Return the model from which the next inner steps start, and the memory.
+        """Return the point from which the next inner steps start, and the memory.
 
         ``inner`` are the steps whose result was sent, and ``mean`` the f averages of the messages nearby.
         """
@@ -192,11 +196,12 @@ class InnerOuter(Algorithm[State]):
         if outer.overlaps:
             ahead, moments = state.ahead or self._ahead(state, task, view)
             x, inner, memory = merged_late(outer, state.memory, state.inner, ahead, mean)
-            return State(x, inner, memory, moments._replace(square=inner.squares) if outer.adapts else moments)
+            moments = moments._replace(square=inner.squares) if outer.adapts else moments
+            return State(outer.model(memory, x), inner, memory, moments)
         x, memory = outer.step(state.memory, state.inner, mean)
         moments = state.moments._replace(square=outer.squares(memory)) if outer.adapts else state.moments
         inner, moments = self._trained(x, memory, moments, task, view, 1)
-        return State(x, inner, memory, moments)
+        return State(outer.model(memory, x), inner, memory, moments)
 
     def _ahead(self, state: State, task: Task, view: View) -> tuple[Inner, Moments]:
         """Take the next inner steps from what has been sent."""

@@ -47,6 +47,7 @@ class Nesterov(Outer[Velocity]):
     parts: int = 1
     overlaps: bool = False
     corrected: float = 0.0
+    lookahead: bool = True
 
     renormalises: ClassVar[bool] = True
 
@@ -80,6 +81,10 @@ class Nesterov(Outer[Velocity]):
     def offset(self, memory: Velocity) -> Vec | None:
         """Return a step against the expected drift."""
         return -memory.drift if self.corrected else None
+
+    def model(self, memory: Velocity, x: Vec) -> Vec:
+        """Return ``x``, or without ``lookahead`` the point from which the momentum has leapt to it."""
+        return x if self.lookahead else x - self.outer_step * self.momentum * memory.v
 
     def squares(self, memory: Velocity) -> Vec:
         """Return the average of the mean squares."""
@@ -165,7 +170,7 @@ class LocalGossip(InnerOuter):
     below (1 + beta) / (1 + 2 beta) is stable on every fixed undirected graph, 0.67 for beta = 0.9. On a graph that is
     directed or changes, beta = 0.9 can amplify disagreement, as on 'base-k:1' or a directed ring with 21 ranks. There
     the default is 0.4, which was stable on all such graphs that were tried. It is the same with a coarse compressor,
-    which sends a part of the numbers or fewer than 4 bits of each: the momentum amplifies what that leaves out.
+    which has a step gamma below 1 or sends fewer than 4 bits a number: the momentum amplifies what that leaves out.
 
     correction=rho reduces drift without further bytes. A rank that has drifted from its neighbours will do so again, so
     it subtracts c_k / H after each inner step, with c_k+ = rho (c_k + psi_k - sum_l a_lk psi_l) and c_k = 0 at first.
@@ -174,6 +179,10 @@ class LocalGossip(InnerOuter):
     complete graph, and 0.6 under attack. With the default eta and beta every rho is stable on a complete graph, and 0.7
     on a ring; a fixed graph on which it can diverge is refused, and so is a large rho with a coarse compressor. It
     cannot be combined with parts or overlap.
+
+    x is the point at which Nesterov's method looks ahead: good to train from, but beyond what the ranks have found.
+    With lookahead=false the model is that method's own iterate, y_k+ = x_k + eta g_k = x_k+ - eta beta v_k+. Training
+    and messages stay the same, and so does the limit, where v = 0. A user's own loop has y once it has left ``join``.
 
     Where a neighbour is silent, all other weights grow in proportion, so that the survivors of a death still reach the
     same average. If each kept the weight of the dead for itself, as the sums of other methods require, their models
@@ -228,6 +237,8 @@ class LocalGossip(InnerOuter):
     """that of AdamW, above 0: what is added to the root of the mean squares"""
     correction: float = 0.0
     """rho in [0, 1), the share of its drift from the others that a rank cancels in its inner steps"""
+    lookahead: bool = True
+    """whether the model is x, as in DiLoCo; false: Nesterov's iterate y = x - eta beta v, which does not overshoot"""
 
     consensus: ClassVar[bool] = True
     common_step: ClassVar[bool] = True
@@ -271,7 +282,7 @@ class LocalGossip(InnerOuter):
         """Return the step towards the average."""
         shares = self.share_squares and self._rule(task) == "adam"
         momentum = MOMENTUM if self.momentum is None else self.momentum
-        return Nesterov(self.outer_step, momentum, shares, self.parts, self.overlap, self.correction)
+        return Nesterov(self.outer_step, momentum, shares, self.parts, self.overlap, self.correction, self.lookahead)
 
     def with_smoothness(self, smoothness: float) -> LocalGossip:
         """Return the method with the default step size for that Lipschitz constant; AdamW does not use it."""

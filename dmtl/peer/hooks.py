@@ -103,11 +103,15 @@ class Rounds:
                 self._exchange(self._inner())
 
     def end(self) -> None:
-        """Merge what is on its way, with the steps since then on top."""
+        """Merge what is on its way, with the steps since then on top, and leave the user the method's model."""
         if self.travelling and self.peer.waits:
             mean, ahead = self.peer.receive(), self._inner()
             x, self.memory = self.outer.step(self.memory, self.travelling, mean)
             self.model.write(x + (ahead.end - self.travelling.end))
+        if len(self.start):
+            x = self._read(self.tensors)
+            if (model := self.outer.model(self.memory, x)) is not x:
+                self.model.write(model)
 
     def save(self, _: Any, state: dict[str, Any]) -> None:
         """Add to the state of the optimiser what the method remembers."""
