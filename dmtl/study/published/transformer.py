@@ -71,14 +71,15 @@ RARE = {
 }
 """a hundredth of the bytes of an all-reduce in each step; the outer momentum multiplies the weight decay"""
 HARMED = {**RARE, "screen": "cs-plus:b=2", "byzantine": {"2": "sleeper:t0=10,inner=silent", "5": "alie"}}
-CAUTIOUS = f"{LESS_MOMENTUM},correction=0.6"
+CAUTIOUS = f"{LESS_MOMENTUM},correction=0.6,lookahead=false"
 """a correction multiplies the bias of a screen"""
 LONGER: Mapping[str, tuple[str, dict[str, Any]]] = {
     "synchronous": ("all-reduce", OFTEN),
-    "every 52 steps, 4 bits": (CORRECTED, RARE),
-    "... without the correction": (LESS_MOMENTUM, RARE),
+    "every 52 steps, 4 bits": (f"{CORRECTED},lookahead=false", RARE),
     "... one rank dead after 520 steps, one Byzantine": (CAUTIOUS, HARMED),
     "... the same, all ranks have all pages": (CAUTIOUS, {**HARMED, "all_pages": True}),
+    "every 52 steps, 4 bits, with lookahead": (CORRECTED, RARE),
+    "... and without the correction": (LESS_MOMENTUM, RARE),
     "synchronous, without the pages of these two": ("all-reduce", {**OFTEN, "without": [2, 5]}),
 }
 """the same for a longer training"""
@@ -221,7 +222,7 @@ STUDY = Published(
         for column in ("perplexity", "megabytes")
     ],
     _run,
-    120.0,
+    130.0,
     lambda figure: figure.settings["method"] in ("all-reduce", "local-gossip") and len(figure.settings) == 3,
     (
         "All ranks are neighbours where nothing else is said. All rows use as many characters.",
