@@ -238,7 +238,7 @@ class LocalGossip(InnerOuter):
     correction: float = 0.0
     """rho in [0, 1), the share of its drift from the others that a rank cancels in its inner steps"""
     lookahead: bool = True
-    """whether the model is x, as in DiLoCo; false: Nesterov's iterate y = x - eta beta v, which does not overshoot"""
+    """whether the model is x, as in DiLoCo; false: Nesterov's iterate y = x - eta beta v, before the last leap"""
 
     consensus: ClassVar[bool] = True
     common_step: ClassVar[bool] = True

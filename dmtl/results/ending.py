@@ -12,7 +12,7 @@ from dmtl.results.files import LARGEST_EVENTS, list_events, owner, parse_event, 
 from dmtl.results.report.formatting import number
 from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_rise
 
-__all__ = ["describe_ending", "describe_failure"]
+__all__ = ["describe_ending"]
 
 MOST = 2**24
 """bytes at either end of a file of events in which evaluations are looked for: those of some 20,000 ranks"""
@@ -29,12 +29,23 @@ class _Errors(NamedTuple):
         return number(sum(self.values) / len(self.values))
 
 
-def describe_ending(folder: Path, ranks: int, byzantine: Collection[int]) -> str:
+def describe_ending(folder: Path, ranks: int, byzantine: Collection[int]) -> list[str]:
+    """Return lines on the honest ranks: their mean test error, and a warning if their training loss has risen much."""
+    config = read_config(folder)
+    first, last = (_honest(folder, ranks, byzantine, final) for final in (False, True))
+    pairs = [(first[rank].get("loss"), last[rank].get("loss")) for rank in first.keys() & last.keys()]
+    losses = [(one, other) for one, other in pairs if isinstance(one, float) and isinstance(other, float)]
+    error, rise = _describe_error(_errors(last), folder, config, ranks, byzantine), describe_rise(config, losses)
+    return [text for text in (error, rise and f"warning: {rise}") if text]
+
+
+def _describe_error(
+    ours: _Errors, folder: Path, config: Mapping[str, Any], ranks: int, byzantine: Collection[int]
+) -> str:
     """Return the mean test error of the honest ranks; empty if it is not known.
 
     With it comes what they reach alone, if a folder beside this one has a run of 'local' on the same data.
     """
-    ours, config = _errors(folder, ranks, byzantine), read_config(folder)
     if not ours.values:
         return ""
     honest = ranks - len(byzantine)
@@ -44,19 +55,10 @@ def describe_ending(folder: Path, ranks: int, byzantine: Collection[int]) -> str
     alone = config.get("algorithm", {}).get("name") == "local"
     text = f"mean {WORDS[ours.metric]} of {who}{', each alone' if alone else ''}: {ours}"
     for other in () if alone else _baselines(folder, config):
-        theirs = _errors(other, ranks, byzantine)
+        theirs = _errors(_honest(other, ranks, byzantine, final=True))
         if (theirs.metric, len(theirs.values)) == (ours.metric, len(ours.values)):
             return f"{text}; each alone: {theirs} ({other})"
     return text
-
-
-def describe_failure(folder: Path, ranks: int, byzantine: Collection[int]) -> str:
-    """Return a warning if the honest ranks end with a much higher training loss than they began with; else nothing."""
-    first, last = (_honest(folder, ranks, byzantine, final) for final in (False, True))
-    pairs = [(first[rank].get("loss"), last[rank].get("loss")) for rank in first.keys() & last.keys()]
-    losses = [(one, other) for one, other in pairs if isinstance(one, float) and isinstance(other, float)]
-    text = describe_rise(read_config(folder), losses)
-    return text and f"warning: {text}"
 
 
 def _baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
@@ -68,9 +70,9 @@ def _baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
             yield path.parent
 
 
-def _errors(folder: Path, ranks: int, byzantine: Collection[int]) -> _Errors:
-    """Return the errors of the honest ranks at their last evaluations."""
-    lines = _honest(folder, ranks, byzantine, final=True).values()
+def _errors(evaluations: Mapping[int, Mapping[str, Any]]) -> _Errors:
+    """Return the test errors in these evaluations, one of each rank."""
+    lines = evaluations.values()
     metric = next((name for name in METRICS if any(name in line for line in lines)), "")
     values = [line[metric] for line in lines if metric in line]
     return _Errors(metric, [float("nan") if value is None else float(value) for value in values])

@@ -447,13 +447,11 @@ def _print_results(job: Plan, quiet: bool) -> None:
     """Print what came out, where it is, and the command that shows more."""
     if quiet:
         return
-    from dmtl.results.ending import describe_ending, describe_failure  # other ranks need not load it
+    from dmtl.results.ending import describe_ending  # other ranks need not load it
 
     place = run_folder(job.config)
     for text in (
-        describe_ending(place, job.topology.size, job.byzantine),
-        describe_failure(place, job.topology.size, job.byzantine),
+        *describe_ending(place, job.topology.size, job.byzantine),
         f"results are in {place}; see: dmtl report {place}",
     ):
-        if text:
-            print(f"dmtl: {text}", file=sys.stderr, flush=True)
+        print(f"dmtl: {text}", file=sys.stderr, flush=True)

@@ -26,7 +26,7 @@ METRICS = ("test_error", "test_rmse", "test_loss")
 _SETTLED = 0.02
 """change of the mean loss in the last third of a run that has converged; mini-batches never come to rest"""
 _RISEN = 2.0
-"""times the first mean loss at which a run has failed; noisy steps on data that predict nothing stay below it"""
+"""times the first mean loss above which a run gets a warning; a smaller rise may be the noise of mini-batches"""
 TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "seed", "ranks")
 """settings that two runs must share, or their errors are not of the same tasks and test rows"""
 TRAINING_SETTINGS = ("held_out", "standardise")
