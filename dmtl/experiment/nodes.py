@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
 from typing import TYPE_CHECKING, Any
@@ -19,7 +19,7 @@ from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen, View
 from dmtl.experiment.checks import on_rank
 from dmtl.experiment.config import Config
-from dmtl.experiment.termination import GAP, parse_stop
+from dmtl.experiment.termination import GAP, TRIAL_ROUNDS, parse_stop
 from dmtl.experiment.wrappers import bare
 from dmtl.legacy import former_names
 from dmtl.network.conditions import Conditions
@@ -53,6 +53,10 @@ class NodeFactory:
     """the task of any rank, for central methods and for attacks that know all data"""
     constants: Callable[[], Sequence[float]]
     """the Lipschitz constants of all ranks, see ``lipschitz``"""
+    _stepped: dict[float, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
+    """Lipschitz constant -> the method with that default step size"""
+    _ended: dict[Any, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
+    """the methods with their termination"""
 
     def node(self, rank: int, task: Task, stochastic: bool) -> Node:
         """Return a rank's node; ``stochastic``: gradients are taken on mini-batches.
@@ -62,10 +66,8 @@ class NodeFactory:
         knows_byzantine = rank in self.byzantine or self.screen.needs_byzantine
         colluders = self._colluders if knows_byzantine else ()
         view = self.info.topology.view(rank, self.config.seed, stochastic, colluders)
-        on_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
-        method = self._central[rank] if isinstance(self.algorithm, CentralMethod) else self._with_common_step(task)
+        method = self.method(rank, task, stochastic)
         shape = method.message_shape(task)
-        method = self._until(method, shape, stochastic) if self.config.stop else method
         attack = self.byzantine.get(rank) if shape[0] else None  # without messages there is none to replace
         if attack:
             attack = informed(attack, self._knowledge(rank))
@@ -74,6 +76,24 @@ class NodeFactory:
             damped = method.consensus and self.config.algorithm["name"] not in _WHOLE_STEP
             channel.gamma = channel.compressor.step if damped else 1.0
         return use_sums(Node(view, task, method, self.screen, attack, channel, self.config.dtype), self.config.sums)
+
+    def method(self, rank: int, task: Task, stochastic: bool, trial: bool = False) -> Algorithm[Any]:
+        """Return the method of a rank's node, which ranks share where they can; ``trial``: it is one of --tune.
+
+        Raises CompatibilityError where the task does not fit.
+        """
+        on_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
+        method = self._central[rank] if isinstance(self.algorithm, CentralMethod) else self._with_common_step(task)
+        if not self.config.stop:
+            return method
+        key = id(method), method.message_shape(task), stochastic, trial  # this factory keeps the method alive
+        if key not in self._ended:
+            ended = self._until(method, key[1], stochastic)
+            # One value with which a method hardly converges must not take the rounds of all others.
+            if trial and isinstance(ended, Until):
+                ended = replace(ended, most=TRIAL_ROUNDS + 10 * ended.first)
+            self._ended[key] = ended
+        return self._ended[key]
 
     def _until(self, method: Algorithm[Any], shape: tuple[int, int], stochastic: bool) -> Algorithm[Any]:
         """Return the method with its termination, unless it ends by a certificate."""
@@ -106,7 +126,9 @@ class NodeFactory:
         if not (self.algorithm.common_step and bare(self.algorithm).step_size is None and isinstance(task, Smooth)):
             return self.algorithm
         own = 0.0 if self.algorithm.lowers_gain else lipschitz(task, self.algorithm)
-        return self.algorithm.with_smoothness(max(self._smoothness, own))
+        if (smoothness := max(self._smoothness, own)) not in self._stepped:
+            self._stepped[smoothness] = self.algorithm.with_smoothness(smoothness)
+        return self._stepped[smoothness]
 
     @cached_property
     def _smoothness(self) -> float:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from time import perf_counter
 from typing import Any
-from weakref import WeakKeyDictionary
 
 import numpy as np
 
@@ -22,17 +21,19 @@ from dmtl.results.claim import check_successor
 from dmtl.results.folder import environment, writing
 from dmtl.results.model_file import packed_model
 
-__all__ = ["Recorder", "finish_all", "record_all"]
-
-_common = WeakKeyDictionary[HostFiles, dict[str, Any]]()
-"""``_of_the_run``, for the files of each process"""
+__all__ = ["Recorder", "begin_all", "finish_all", "record_all"]
 
 
 class Recorder:
     """The events of one rank; a context manager around its run."""
 
-    def __init__(self, files: HostFiles, plan: Plan, node: Node, number: int, resumed: int | None = None) -> None:
-        """``number`` is that of this start (``claim``); ``resumed`` the round of a resumed run, None for a new one."""
+    def __init__(
+        self, files: HostFiles, plan: Plan, node: Node, number: int, resumed: int | None = None, begin: bool = True
+    ) -> None:
+        """``number`` is that of this start (``claim``); ``resumed`` the round of a resumed run, None for a new one.
+
+        ``begin``: it writes its first event now.
+        """
         self.files = files
         self._number = number
         self._origin = Origin(plan.run_identity, node.view.rank)
@@ -40,10 +41,8 @@ class Recorder:
         self._view = node.view
         self._began = perf_counter()
         self._screened = Needs.UNSCREENED not in plan.algorithm.needs
-        again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0}  # see ``files.read_events``
-        if files not in _common:
-            _common[files] = _of_the_run(plan)
-        self._write("start", format=FORMAT, **self._introduction(plan), **again, **_common[files])
+        if begin:
+            _begin([self], resumed)
 
     def _write(self, event: str, **values: Any) -> None:
         """Append one event; NaN and infinity become null."""
@@ -100,6 +99,24 @@ class Recorder:
             "parameters": self._node.task.dim,
             "message": self._node.message_shape,
         }
+
+
+def begin_all(files: HostFiles, plan: Plan, nodes: Sequence[Node], number: int, resumed: int | None) -> list[Recorder]:
+    """Return the recorders of the nodes of a process, whose first events are written."""
+    recorders = [Recorder(files, plan, node, number, begin=False) for node in nodes]
+    _begin(recorders, resumed)
+    return recorders
+
+
+def _begin(recorders: Sequence[Recorder], resumed: int | None) -> None:
+    files, plan = recorders[0].files, recorders[0]._plan
+    again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0}  # see ``files.read_events``
+    common = again | _of_the_run(plan)
+    with writing(files.folder):
+        files.log_all(
+            (one._view.rank, {"event": "start", "format": FORMAT, **one._introduction(plan), **common})
+            for one in recorders
+        )
 
 
 def _of_the_run(plan: Plan) -> dict[str, Any]:
