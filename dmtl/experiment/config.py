@@ -26,7 +26,7 @@ _SPELLED = (*PIECES, "screen", "byzantine")
 """settings with several spellings"""
 _HOUSEKEEPING = (
     *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline"),
-    *("checkpoint_every", "on_failure", "patience", "stall_warn", "slow", "pace", "format"),
+    *("checkpoint_every", "on_failure", "patience", "stall_warn", "slow", "pace", "format", "interface", "returns"),
 )
 """settings that change no result of a run, and so not its identity"""
 _TIMING = ("transport", "slow", "pace", "max_age")
@@ -153,6 +153,10 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     """that of the stored run from which the settings come; what they leave out is as it was in that format"""
     sums: Literal["auto", "numpy"] = "auto"
     """what adds up the distances of screens; auto: compiled loops on long vectors, where numba is installed"""
+    interface: str = "auto"
+    """where ranks listen for TCP: 'ib0', '10.1.0.0/16' or 'all'; auto: loopback on one machine, else all"""
+    returns: bool = True
+    """whether ranks may return to a job that outlives them, for which the others keep a port open"""
 
     def __post_init__(self) -> None:
         for key in _SPELLED:
@@ -223,17 +227,17 @@ def to_toml(config: Config) -> str:
 
 def identity(config: Config) -> dict[str, Any]:
     """Return all settings that can change a result of a run."""
-    plain: dict[str, Any] = msgspec.to_builtins(config)
+    plain = without_additions(msgspec.to_builtins(config))
     link = parse_link(config.link)
     plain["link"] = astuple(link if config.asynchronous else replace(link, delay=0.0, jitter=0.0))
     for key in {*_HOUSEKEEPING, *_TIMING} - set(_TIMING if config.asynchronous else ()):
-        plain.pop(key)
+        plain.pop(key, None)
     for key in ("compressor", "features", "private", "shift", "start_from", "stream", "tune"):
         if not plain[key]:  # so that runs without them keep the digest of earlier versions
             plain.pop(key)
     if plain["weights"] == "auto":  # the default of earlier versions, whose digests stay
         plain["weights"] = "metropolis"
-    return without_additions(plain)
+    return plain
 
 
 def digest(config: Config) -> str:

@@ -130,6 +130,13 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option(
             "--sums", type=click.Choice(["auto", "numpy"]), help="numpy: screens add up alike with and without numba."
         ),
+        click.option(
+            "--interface",
+            metavar="DEVICE|NETWORK",
+            help="Where ranks listen for those that return, and under 'dmtl launch': ib0, 10.1.0.0/16 or all. "
+            "Default: loopback on one machine, else all.",
+        ),
+        click.option("--returns/--no-returns", default=None, help="Keep a port open for ranks that return."),
         click.option("--place/--no-place", default=None, help="Put neighbours in the graph on the same machine."),
         click.option(
             "--stall-warn", type=float, metavar="SECONDS", help="Warn when a rank has waited so long; 0: never."

@@ -41,6 +41,8 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
             "targets": "none",
             "agreement": "trusting",
             "sums": "numpy",
+            "interface": "auto",
+            "returns": True,
         },
         "algorithm dadmm": {"screened": False},
         "algorithm mocha": {"screened": False},
