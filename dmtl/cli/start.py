@@ -68,7 +68,7 @@ def start(settings: Callable[[], Mapping[str, Any]], quiet: bool = False, resume
         from dmtl.runtime.tcp.backend import Launched
         from dmtl.runtime.tcp.meeting import RankAssignment
 
-        backend = Launched(msgspec.json.decode(os.environ[SEAT], type=RankAssignment))
+        backend = Launched(msgspec.json.decode(os.environ.pop(SEAT), type=RankAssignment))  # not for children
     elif launcher().parallel or (raw := settings()).get("transport") in ("sync", "async"):
         backend = MpiBackend(finalize=True)
     else:

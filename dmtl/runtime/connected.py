@@ -21,9 +21,12 @@ from dmtl.experiment.plan import Plan, plan
 from dmtl.network.conditions import ANY_TIME
 from dmtl.results.checkpoints import guaranteed_round
 from dmtl.results.folder import EventLog, run_folder
-from dmtl.runtime.abilities import Way, check
+from dmtl.runtime.abilities import Feature, Way, check, has
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.groups import Group, GroupState, places_of
+from dmtl.runtime.links.addresses import address_of, machine
+from dmtl.runtime.links.arrivals import Arrivals
+from dmtl.runtime.links.contacts import listen, write_contact
 from dmtl.runtime.links.pacing import PacedExchange
 from dmtl.runtime.links.timing import TimedExchange, Timing
 from dmtl.runtime.links.trace import TracedExchange, Write
@@ -45,6 +48,8 @@ class Connected(Backend):
     _place = 0
     command = ""
     """how a user starts a ``{size}`` of such processes"""
+    address: str | None = None
+    """where this process may listen; empty: on all addresses of its host, None: nowhere"""
 
     def __init__(self, collective: Collective, place: int) -> None:
         """``place`` is the number of this process on its machine."""
@@ -69,10 +74,33 @@ class Connected(Backend):
             order_of_sums(self.nodes[0], job.config.sums),
         )
         self.compare(None, hashlib.sha256("".join(parts).encode()).hexdigest(), shape)
+        if self.listens(job, [*ways, *self.ways(job)]):
+            one_machine = len({found for (found,) in self.gather([int(machine(), 16)])}) == 1
+            self.address = self.together(lambda: address_of(job.config.interface, one_machine))
         return job
+
+    def listens(self, job: Plan, ways: Sequence[Way]) -> bool:
+        """Return whether processes of this job may open a port; the same in all of them."""
+        return has(ways, Feature.ANY_TIME) and job.config.returns and not job.config.asynchronous
+
+    def arrivals(self, stack: ExitStack) -> Arrivals | None:
+        """Open a port for neighbours that return or join, unless none may; ``stack`` closes it."""
+        if self.address is None or not (self.admits and self.run.writes):
+            return None
+        found = Arrivals(*listen(self.address), self.unit.view.rank, self.job.run_identity)
+        self.publish(found, stack)
+        return found
+
+    def publish(self, arrivals: Arrivals, stack: ExitStack) -> None:
+        """Write into the run folder how to reach this rank, until ``stack`` is closed."""
+        stack.callback(arrivals.close)
+        write_contact(self.folder, self.unit.view.rank, arrivals.contact)
+        stack.callback(write_contact, self.folder, self.unit.view.rank, None)
 
     def _planned(self, config: Config, planner: Planner, ways: Sequence[Way]) -> Plan:
         collective, later = self.collective, config.join.count(ANY_TIME)
+        if later and not config.returns:
+            raise CompatibilityError(f"--join {config.join} needs open ports. Leave out --no-returns.")
         if 0 < config.ranks < collective.size + later:
             raise CompatibilityError(
                 f"--ranks is {config.ranks} and {collective.size} processes were started. "

@@ -2,17 +2,26 @@
 
 Theory of operation
 -------------------
-Every rank listens on a port and appends a *contact* to a file of its host in the run folder: addresses, port and a key,
-readable by its own user only. A rank that arrives reads the contacts of its neighbours, connects, and proves with an
-HMAC over a number of the neighbour's choice that it could read the key and runs the same experiment. Then the neighbour
-takes it in between two of its rounds, and answers with the number of the next round and with its last message.
+A rank that others may connect to listens on a port, and has a secret key (``contacts``). From it follows the key of
+each edge. The rank that arrives and its neighbour show each other that they have that key and run the same experiment:
 
-Each neighbour decides by itself from which round on the edge is used, so nothing has to be agreed, and no other rank
-notices. The rank that arrives begins with the earliest of these rounds, and its later neighbours wait for it.
+    arriving    its rank, a random number, HMAC("hello")
+    neighbour   a random number, HMAC("challenge")
+    arriving    HMAC("proof")
+    neighbour   the first round of the edge, HMAC("welcome"); then its last message
 
-*What may arrive.* A stranger without the key costs a system call for each round and at most ``MOST`` open sockets for
-``LONGEST`` seconds. Every record has a fixed length. Only ``reach`` and ``ask`` wait; they run in the rank that
-arrives, and no other rank waits for it before it has asked.
+The last three HMACs and the keys of the two directions of the ``Link`` are made with a secret of this connection: an
+HMAC over both random numbers, both ranks and the experiment. So nothing that was recorded is of use on another
+connection, in the other direction or in another step.
+
+The neighbour answers between two of its rounds, and decides by itself from which round on the edge is used. So nothing
+has to be agreed, and no other rank notices. The rank that arrives begins with the earliest of these rounds, and its
+later neighbours wait for it. Only ``reach`` and ``ask`` wait; they run in the rank that arrives, and no other rank
+waits for it before it has asked.
+
+*Strangers* get no byte. In a round a rank accepts at most ``MOST`` connections and reads 68 bytes of each. It keeps at
+most ``MOST`` that have not said hello, for ``LONGEST`` seconds. The oldest makes room for a new one, so silent
+connections keep no neighbour out. Of those that have said hello it keeps ``EACH`` for a rank.
 
 *Not covered.* The key proves that somebody may read the files of this user. A Byzantine rank of the same user may read
 them too, and take the place of a dead rank.
@@ -20,137 +29,82 @@ them too, and take the place of a dead rank.
 
 from __future__ import annotations
 
-import fcntl
 import hmac
-import os
 import secrets
 import socket
-import stat
-import struct
+from collections import Counter
 from collections.abc import Container
 from contextlib import suppress
-from pathlib import Path
 from time import monotonic
 from typing import NamedTuple
 
-import msgspec
+from dmtl.runtime.links.contacts import Contact, listen, write_contact
+from dmtl.runtime.links.link import Keyed
 
-from dmtl.core.files import read_regular
-from dmtl.formats.host_files import host
-from dmtl.results.folder import writing
-
-__all__ = [
-    "SEAT",
-    "Arrivals",
-    "Contact",
-    "Reached",
-    "ask",
-    "edge_key",
-    "listen",
-    "reach",
-    "read_contacts",
-    "write_contact",
-]
+__all__ = ["SEAT", "Arrivals", "Contact", "Reached", "ask", "edge_key", "listen", "reach", "write_contact"]
 
 SEAT = "DMTL_SEAT"
 """Environment variable that tells a rank its place in a network without MPI."""
-MOST = 16
-"""Connections that may be in the middle of the handshake at a time."""
+MOST = 64
+"""Connections that may be open without having said hello."""
+EACH = 2
+"""Connections in the name of one rank that may be in the middle of the handshake."""
 LONGEST = 10.0
-"""Seconds in which a connection must have shown its proof."""
+"""Seconds in which a connection must say hello, and for which a rank that is not expected may wait."""
 CONNECT = 5.0
 """Seconds in which a host must answer."""
+TRIES = 3
+"""Connections to a port that hangs up: it may have made room before the hello arrived."""
 
-_NONCE, _RANK, _ROUND, _PROOF = 16, 4, 8, 32
-_GET_ADDRESS = 0x8915
-"""request of Linux for the address of a network device"""
-_CONTACTS = ".contacts"
-"""end of the name of a host's file of contacts"""
-
-
-class Contact(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How to reach a rank."""
-
-    hosts: tuple[str, ...]
-    """addresses of its host; some may lead nowhere from here"""
-    port: int
-    key: str
-    """hexadecimal digits"""
-
-
-class _Entry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A line in the file of contacts."""
-
-    rank: int
-    contact: Contact | None
-    """None: the rank has left"""
+_NONCE, _RANK, _ROUND, _MAC = 32, 4, 8, 32
+_HELLO = _RANK + _NONCE + _MAC
 
 
 class Reached(NamedTuple):
-    """A connection to a neighbour that has not been asked yet to take this rank in."""
+    """A connection to a neighbour that has proved itself, and has not been asked yet to take this rank in."""
 
-    connection: socket.socket
-    nonce: bytes
-
-
-def listen() -> tuple[socket.socket, Contact]:
-    """Open a port of this host; return it and how to reach it."""
-    listener = socket.create_server(("", 0), backlog=1024)
-    return listener, Contact(_addresses(), listener.getsockname()[1], secrets.token_hex(32))
+    connection: Keyed
+    secret: bytes
 
 
-def write_contact(folder: Path, rank: int, contact: Contact | None) -> None:
-    """Append the contact of a rank, None once it leaves, to the file of its host, readable by this user only."""
-    flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
-    with writing(folder):
-        file = os.open(folder / f".{host()}{_CONTACTS}", flags, stat.S_IRUSR | stat.S_IWUSR)
-        try:
-            status = os.fstat(file)
-            if status.st_uid != os.geteuid() or stat.S_IMODE(status.st_mode) & (stat.S_IRWXG | stat.S_IRWXO):
-                raise OSError("others can read the contacts")
-            os.write(file, b"\n" + msgspec.json.encode(_Entry(rank, contact)) + b"\n")
-        finally:
-            os.close(file)
+def edge_key(key: str, rank: int) -> bytes:
+    """Return the key with which ``rank`` proves itself to the owner of a ``key``."""
+    return _mac(bytes.fromhex(key), "edge", rank.to_bytes(_RANK, "little"))
 
 
-def read_contacts(folder: Path, ranks: Container[int]) -> dict[int, Contact]:
-    """Return the contacts of those of ``ranks`` that run."""
-    found = dict[int, Contact | None]()
-    for path in folder.glob(f".*{_CONTACTS}"):
-        with suppress(OSError):
-            for line in read_regular(path).splitlines():
-                with suppress(msgspec.DecodeError):
-                    entry = msgspec.json.decode(line, type=_Entry)
-                    found[entry.rank] = entry.contact
-    return {rank: contact for rank, contact in found.items() if contact and rank in ranks}
-
-
-def reach(contact: Contact, patience: float) -> Reached | None:
-    """Connect to a neighbour; None if nobody answers there."""
-    for address in contact.hosts:
-        with suppress(OSError):
-            connection = socket.create_connection((address, contact.port), CONNECT)
-            connection.settimeout(patience or None)
-            return Reached(connection, _read(connection, _NONCE))
+def reach(contact: Contact, key: bytes, rank: int, neighbour: int, identity: str, patience: float) -> Reached | None:
+    """Connect ``rank``, whose ``edge_key`` is ``key``, to a neighbour; None if that is at none of its addresses."""
+    for address in contact.routes():
+        for _ in range(TRIES):
+            try:
+                connection = socket.create_connection((address, contact.port), CONNECT)
+            except OSError:
+                break
+            with connection:
+                nonce = secrets.token_bytes(_NONCE)
+                try:
+                    connection.settimeout(patience or None)
+                    connection.sendall(rank.to_bytes(_RANK, "little") + nonce + _mac(key, "hello", nonce))
+                    answer = _read(connection, _NONCE + _MAC)
+                except ConnectionError:
+                    continue
+                except OSError:
+                    break
+                secret = _secret(key, nonce + answer[:_NONCE], rank, neighbour, identity)
+                if not hmac.compare_digest(answer[_NONCE:], _mac(secret, "challenge")):
+                    break
+                return Reached(Keyed(connection, _mac(secret, "inwards"), _mac(secret, "outwards")), secret)
     return None
 
 
-def edge_key(contact: Contact, rank: int) -> bytes:
-    """Return the key with which ``rank`` proves itself to the owner of a contact."""
-    return hmac.digest(bytes.fromhex(contact.key), str(rank).encode(), "sha256")
-
-
-def ask(reached: Reached, key: bytes, rank: int, neighbour: int, identity: str) -> int | None:
-    """Ask ``neighbour`` to take ``rank`` in, whose ``edge_key`` is ``key``.
-
-    Return the first round of the edge, None if it does not.
-    """
-    connection, nonce = reached
+def ask(reached: Reached) -> int | None:
+    """Ask a neighbour to take this rank in; return the first round of the edge, None if it does not."""
+    connection, secret = reached
     with suppress(OSError):
-        connection.sendall(rank.to_bytes(_RANK, "little") + _proof(key, nonce, rank, neighbour, identity))
-        answer = _read(connection, _PROOF + _ROUND)
-        if hmac.compare_digest(answer[:_PROOF], _proof(key, nonce, neighbour, rank, identity)):
-            return int.from_bytes(answer[_PROOF:], "little")
+        connection.sendall(_mac(secret, "proof"))
+        answer = _read(connection, _ROUND + _MAC)
+        if hmac.compare_digest(answer[_ROUND:], _mac(secret, "welcome", answer[:_ROUND])):
+            return int.from_bytes(answer[:_ROUND], "little")
     connection.close()
     return None
 
@@ -164,95 +118,99 @@ class Arrivals:
         self._listener, self.contact = listener, contact
         self._rank, self._identity = rank, identity
         self._open: list[_Visitor] = []
+        """the oldest first"""
 
-    def proven(self, expected: Container[int]) -> list[tuple[int, socket.socket, bytes]]:
-        """Return (rank, connection, nonce) of the ranks in ``expected`` that have shown their proof; never waits."""
-        with suppress(OSError):  # nobody is there
-            while len(self._open) < MOST:
-                connection = self._listener.accept()[0]
-                connection.setblocking(False)
-                visitor = _Visitor(connection, secrets.token_bytes(_NONCE), monotonic() + LONGEST)
-                connection.send(visitor.nonce)
-                self._open.append(visitor)
-        found, now = [], monotonic()
-        for visitor in list(self._open):
-            proof = visitor.read()
-            rank = int.from_bytes(proof[:_RANK], "little")
-            if len(proof) < _RANK + _PROOF:
-                if visitor.ended or now > visitor.deadline:
-                    self._drop(visitor)
-            elif not hmac.compare_digest(proof[_RANK:], self._proof(visitor.nonce, rank, self._rank, rank)):
-                self._drop(visitor)
-            elif rank in expected:
-                self._open.remove(visitor)
-                found.append((rank, visitor.connection, visitor.nonce))
-            # Else this rank has not noticed yet that the old process is dead.
-            elif now > visitor.deadline:
-                self._drop(visitor)
-        return found
+    def proven(self, expected: Container[int]) -> list[tuple[int, Keyed, bytes]]:
+        """Return (rank, connection, secret) of the ranks in ``expected`` that have shown their proof; never waits."""
+        with suppress(OSError):  # nobody is there, or the port is closed
+            for _ in range(MOST):
+                self._open.append(_Visitor(self._listener.accept()[0]))
+        if not self._open:
+            return []
+        found, kept, counts = dict[int, tuple[int, Keyed, bytes]](), [], Counter[int | None]()
+        for visitor in reversed(self._open):
+            sound = self._hear(visitor)
+            rank, secret = visitor.rank, visitor.secret
+            if sound and visitor.proved and rank is not None and rank in expected and rank not in found:
+                found[rank] = rank, Keyed(visitor.connection, _mac(secret, "outwards"), _mac(secret, "inwards")), secret
+            # One that has proved itself stays, because this rank may not have noticed yet that the old process is dead.
+            elif sound and monotonic() < visitor.deadline and counts[rank] < (MOST if rank is None else EACH):
+                counts[rank] += 1
+                kept.append(visitor)
+            else:
+                visitor.connection.close()
+        self._open = kept[::-1]
+        return list(found.values())
 
-    def welcome(self, nonce: bytes, rank: int, first: int) -> bytes:
+    def welcome(self, secret: bytes, rank: int, first: int) -> bytes:
         """Return the answer to a rank that is taken in from round ``first`` on; its message follows."""
-        return self._proof(nonce, self._rank, rank, rank) + first.to_bytes(_ROUND, "little")
+        round = first.to_bytes(_ROUND, "little")
+        return round + _mac(secret, "welcome", round)
 
     def close(self) -> None:
         """Close the port."""
-        for visitor in self._open:
-            visitor.connection.close()
+        while self._open:
+            self._open.pop().connection.close()
         self._listener.close()
 
-    def _proof(self, nonce: bytes, sender: int, receiver: int, rank: int) -> bytes:
-        return _proof(edge_key(self.contact, rank), nonce, sender, receiver, self._identity)
-
-    def _drop(self, visitor: _Visitor) -> None:
-        visitor.connection.close()
-        self._open.remove(visitor)
+    def _hear(self, visitor: _Visitor) -> bool:
+        """Take the steps of the handshake that are possible now; return whether the visitor may stay."""
+        try:
+            if visitor.rank is None and (hello := visitor.read(_HELLO)):
+                rank, theirs = int.from_bytes(hello[:_RANK], "little"), hello[_RANK:-_MAC]
+                key, ours = edge_key(self.contact.key, rank), secrets.token_bytes(_NONCE)
+                if not hmac.compare_digest(hello[-_MAC:], _mac(key, "hello", theirs)):
+                    return False
+                visitor.rank, visitor.secret = rank, _secret(key, theirs + ours, rank, self._rank, self._identity)
+                visitor.deadline = float("inf")  # it asks once all its neighbours have answered, however slow they are
+                visitor.connection.sendall(ours + _mac(visitor.secret, "challenge"))
+            elif visitor.rank is not None and not visitor.proved and (proof := visitor.read(_MAC)):
+                visitor.proved, visitor.deadline = True, monotonic() + LONGEST
+                return hmac.compare_digest(proof, _mac(visitor.secret, "proof"))
+        except OSError:
+            return False
+        return True
 
 
 class _Visitor:
-    """A connection that has not shown its proof."""
+    """A connection that has not been taken in."""
 
-    def __init__(self, connection: socket.socket, nonce: bytes, deadline: float) -> None:
-        self.connection, self.nonce, self.deadline = connection, nonce, deadline
-        self.ended = False
-        self._proof = b""
+    def __init__(self, connection: socket.socket) -> None:
+        connection.setblocking(False)
+        self.connection, self.deadline = connection, monotonic() + LONGEST
+        self.rank: int | None = None
+        """None before its hello"""
+        self.secret, self.proved = b"", False
+        self._received = b""
 
-    def read(self) -> bytes:
-        """Return what has arrived of the proof."""
-        missing = _RANK + _PROOF - len(self._proof)
+    def read(self, length: int) -> bytes:
+        """Return the next record, empty while a part of it is missing; raise OSError if that will not come."""
         with suppress(BlockingIOError):
-            try:
-                received = self.connection.recv(missing) if missing else b""
-                self.ended = bool(missing) and not received
-                self._proof += received
-            except ConnectionError:
-                self.ended = True
-        return self._proof
+            self._received += _part(self.connection, length - len(self._received))
+        if len(self._received) < length:
+            return b""
+        record, self._received = self._received, b""
+        return record
 
 
-def _proof(key: bytes, nonce: bytes, sender: int, receiver: int, identity: str) -> bytes:
-    """Return what only somebody with the key can compute, for this connection and in this direction only."""
-    return hmac.digest(key, nonce + f"{sender} to {receiver}: {identity}".encode(), "sha256")
+def _mac(key: bytes, purpose: str, content: bytes = b"") -> bytes:
+    return hmac.digest(key, f"dmtl {purpose}\0".encode() + content, "sha256")
+
+
+def _secret(key: bytes, nonces: bytes, rank: int, neighbour: int, identity: str) -> bytes:
+    """Return what only the two ends of this connection can compute."""
+    return _mac(key, "secret", nonces + f"{rank} to {neighbour}: {identity}".encode())
 
 
 def _read(connection: socket.socket, length: int) -> bytes:
     """Return exactly so many bytes; raise OSError if they do not come."""
     received = b""
     while len(received) < length:
-        part = connection.recv(length - len(received))
-        if not part:
-            connection.close()
-            raise ConnectionError("the other end has closed the connection")
-        received += part
+        received += _part(connection, length - len(received))
     return received
 
 
-def _addresses() -> tuple[str, ...]:
-    """Return the IPv4 addresses of this host, the local one last."""
-    found = []
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        for _, name in socket.if_nameindex():
-            with suppress(OSError):  # it has none
-                answer = fcntl.ioctl(probe, _GET_ADDRESS, struct.pack("256s", name.encode()))
-                found.append(socket.inet_ntoa(answer[20:24]))
-    return (*(address for address in found if not address.startswith("127.")), "127.0.0.1")
+def _part(connection: socket.socket, most: int) -> bytes:
+    if not (part := connection.recv(most)):
+        raise ConnectionError("the other end has closed the connection")
+    return part

@@ -1,10 +1,14 @@
-"""One edge over TCP: frames of fixed kinds and sizes on a socket that never blocks.
+"""One edge over TCP: authenticated frames of fixed kinds and sizes on a socket that never blocks.
 
 Theory of operation
 -------------------
-A frame is one byte for its kind and a payload whose length follows from the kind. So a receiver knows how much may come
-before it reads, and a neighbour that sends anything else loses its edge. At most one message more than the present one
-is read ahead; the rest stays in the socket, and a flood stops at the sender.
+A frame is one byte for its kind, a payload whose length follows from the kind, and a tag. So a receiver knows how much
+may come before it reads, and a neighbour that sends anything else loses its edge. At most one message more than the
+present one is read ahead; the rest stays in the socket, and a flood stops at the sender.
+
+The tag is an HMAC-SHA256 over the number of the frame, its kind and its payload. Each direction of each connection has
+a key of its own (``arrivals``). So a frame that was changed, repeated, left out, moved, sent back or taken from another
+connection ends the edge, before anything in it is used. Nothing is encrypted.
 
 TCP keeps frames in order, so the n-th message on a link belongs to the n-th round in which the link is used, and no
 round number is sent.
@@ -12,27 +16,60 @@ round number is sent.
 
 from __future__ import annotations
 
+import hmac
 import socket
+from contextlib import suppress
 from time import monotonic, sleep
 
 from dmtl.runtime.links.failures import DIED
 
-__all__ = ["Link"]
+__all__ = ["FORGED", "Keyed", "Link"]
+
+FORGED = "sent something that is not authentic, or the network has changed it"
 
 _MESSAGE, _HEARTBEAT, _END = range(3)
-_CHAIN_BYTES = 2
+_CHAIN_BYTES, _TAG = 2, 32
 _READ = 2**20
 _PAUSE = 1e-3
+
+
+class Keyed(socket.socket):
+    """A connection whose ends have proved themselves, with the keys of its two directions."""
+
+    def __init__(self, connection: socket.socket, sending: bytes, receiving: bytes) -> None:
+        """Take over a ``connection``."""
+        timeout = connection.gettimeout()
+        super().__init__(fileno=connection.detach())
+        self.settimeout(timeout)
+        self.sending, self.receiving = _Tags(sending), _Tags(receiving)
+
+
+class _Tags:
+    """The tags of the frames in one direction."""
+
+    def __init__(self, key: bytes) -> None:
+        self._keyed, self._frames = hmac.new(key, digestmod="sha256"), 0
+
+    def next(self, kind: int, payload: bytes) -> bytes:
+        """Return the tag of the next frame."""
+        tag = self._keyed.copy()
+        tag.update(self._frames.to_bytes(8, "little") + bytes([kind]))
+        tag.update(payload)
+        self._frames += 1
+        return tag.digest()
 
 
 class Link:
     """One end of an edge between two processes."""
 
-    def __init__(self, connection: socket.socket, size: int) -> None:
+    def __init__(self, connection: Keyed, size: int) -> None:
         """``size``: bytes of a message."""
         connection.setblocking(False)
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._socket, self._size = connection, size
+        with suppress(OSError):  # some systems refuse it once the other end has gone, which reading will show
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._socket, self._lengths = connection, {_MESSAGE: size, _HEARTBEAT: _CHAIN_BYTES, _END: 0}
+        self._ahead = 2 * (1 + max(self._lengths.values()) + _TAG)
+        """bytes that are read before they are needed"""
         self._outgoing, self._incoming = bytearray(), bytearray()
         self._closed = ""
         self.failure = ""
@@ -66,14 +103,18 @@ class Link:
         self.progress()
         while self._incoming:
             kind = self._incoming[0]
-            length = 1 + {_MESSAGE: self._size, _HEARTBEAT: _CHAIN_BYTES}.get(kind, 0)
-            if kind > _END:
+            if kind not in self._lengths:
                 self._fail("sent something that is no message")
                 return None
-            if len(self._incoming) < length:
+            end = 1 + self._lengths[kind]
+            if len(self._incoming) < end + _TAG:
                 break
-            payload = bytes(self._incoming[1:length])
-            del self._incoming[:length]
+            with memoryview(self._incoming) as frame:
+                payload, tag = bytes(frame[1:end]), bytes(frame[end : end + _TAG])
+            del self._incoming[: end + _TAG]
+            if not hmac.compare_digest(tag, self._socket.receiving.next(kind, payload)):
+                self._fail(FORGED)
+                return None
             if kind == _MESSAGE:
                 return payload
             if kind == _HEARTBEAT:
@@ -104,8 +145,8 @@ class Link:
             self._closed = DIED
             self._outgoing.clear()
         try:
-            while len(self._incoming) < 2 * (1 + self._size) and not self._closed:
-                received = self._socket.recv(min(_READ, 2 * (1 + self._size)))
+            while len(self._incoming) < self._ahead and not self._closed:
+                received = self._socket.recv(min(_READ, self._ahead))
                 self._incoming += received
                 self.last_sign = monotonic()
                 if not received:
@@ -128,9 +169,11 @@ class Link:
         if not self.failure:
             self._outgoing.append(kind)
             self._outgoing += payload
+            self._outgoing += self._socket.sending.next(kind, payload)
             self.progress()
 
     def _fail(self, why: str) -> None:
         self.failure = self.failure or why
         self._outgoing.clear()
+        self._incoming.clear()
         self._socket.close()

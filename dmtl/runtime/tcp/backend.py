@@ -20,11 +20,11 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from socket import socket
 from typing import TypeVar
 
 import msgspec
 import numpy as np
+from msgspec.structs import replace
 
 from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError
 from dmtl.core.node import Node, NodeState
@@ -37,8 +37,9 @@ from dmtl.results.folder import is_first, read_answers, run_folder
 from dmtl.runtime.abilities import TCP, Way
 from dmtl.runtime.backend import States, disagreement, minimises
 from dmtl.runtime.connected import Connected
-from dmtl.runtime.links.arrivals import Arrivals, listen, write_contact
-from dmtl.runtime.links.edges import Edges
+from dmtl.runtime.links.arrivals import Arrivals
+from dmtl.runtime.links.contacts import Contact, listen
+from dmtl.runtime.links.edges import LEFT, Edges
 from dmtl.runtime.links.failures import DIED
 from dmtl.runtime.links.link import Link
 from dmtl.runtime.links.trace import Write
@@ -51,6 +52,8 @@ __all__ = ["Closing", "Launched", "Rejoining"]
 T = TypeVar("T")
 LAST_MESSAGE = 10.0
 """Seconds in which the last message of a neighbour must arrive after its answer."""
+SILENT = "does not answer"
+"""why a rank that returns has no edge to a neighbour"""
 
 
 class Closing(msgspec.Struct):
@@ -66,7 +69,13 @@ class Closing(msgspec.Struct):
 class _Tcp(Connected):
     """A rank all of whose edges are TCP connections."""
 
-    admits, says_stop, closes = True, False, False
+    says_stop, closes = False, False
+    address: str
+
+    def open(self, job: Plan) -> None:
+        super().open(job)
+        channel = self.nodes[0].channel
+        self.admits = job.config.returns and not (channel and channel.feedback)
 
     def ways(self, job: Plan) -> Sequence[Way]:
         return (TCP,)
@@ -85,15 +94,21 @@ class _Tcp(Connected):
             if neighbour in neighbours:
                 edges.add(neighbour, *neighbours[neighbour])
             elif neighbour not in self.job.conditions.later:
-                self._on_loss(neighbour, LostEdge(self.begin, "does not answer"))
-        write_contact(self.folder, node.view.rank, arrivals.contact)
-        stack.callback(write_contact, self.folder, node.view.rank, None)
+                self._on_loss(neighbour, LostEdge(self.begin, SILENT))
+        if self.admits:
+            self.publish(arrivals, stack)
+        else:
+            arrivals.close()
         return TcpExchange(node, mailbox, edges, self.begin)
 
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
         self.run.note("lost", neighbour=neighbour, round=loss.round, why=loss.why)
         if loss.why == DIED and is_first(self.folder, f".rank-{neighbour:04d}.died"):
             self.run.tell(f"rank {neighbour} died in round {loss.round}; the others went on without it.", True, True)
+        elif loss.why not in (DIED, LEFT, SILENT):
+            rank = self.unit.view.rank
+            text = f"rank {rank} goes on without rank {neighbour} from round {loss.round} on: it {loss.why}."
+            self.run.tell(text, warning=True, urgent=True)
 
     def play(self, states: States) -> States:
         try:
@@ -112,8 +127,12 @@ class Launched(_Tcp):
     command = "dmtl launch -n {size} --"
 
     def __init__(self, seat: RankAssignment) -> None:
-        self._seat, self._relay = seat, Relay(seat.rank, seat.size, seat.relay)
+        self._relay = Relay(seat.rank, seat.size, seat.relay)
         super().__init__(self._relay, seat.place)
+
+    def listens(self, job: Plan, ways: Sequence[Way]) -> bool:
+        """Return True: the ranks connect to each other at the start."""
+        return True
 
     def take(self, job: Plan, ways: Sequence[Way] = ()) -> Plan:
         """Refuse more ranks than processes as well."""
@@ -141,11 +160,23 @@ class Launched(_Tcp):
         return [msgspec.json.decode(one, type=kind) for one in self._relay.exchange(topic, msgspec.json.encode(fact))]
 
     def _meet(self) -> tuple[Arrivals, Mapping[int, Edge]]:
-        job, seat = self.job, self._seat
+        job, (node,), relay = self.job, self.nodes, self._relay
+        neighbours = sorted(rank for rank in {*node.view.sources, *node.view.targets} if rank < relay.size)
+        own, keys = relay.keys(neighbours)
+        try:
+            listener, contact = listen(self.address, own)
+            arrivals = Arrivals(listener, contact, relay.rank, job.run_identity)
+            ports = relay.exchange("ports", msgspec.json.encode(replace(contact, key="")))
+            contacts = {
+                rank: replace(msgspec.json.decode(ports[rank], type=Contact), key=keys[rank].hex())
+                for rank in neighbours
+            }
+            edges = meet(node, contacts, arrivals, job.run_identity, self.begin)
+        except DmtlError as error:
+            raise relay.fail(error) from error
         closing = Closing(str(self.folder), job.topology.size, [*job.byzantine], job.last_third, minimises(job))
-        self._relay.begin(msgspec.json.encode(closing) if self.first else b"")
-        arrivals = Arrivals(socket(fileno=seat.listener), seat.contact, seat.rank, job.run_identity)
-        return arrivals, meet(seat, self.nodes[0], arrivals, job.run_identity, self.begin)
+        relay.begin(msgspec.json.encode(closing) if self.first else b"")
+        return arrivals, edges
 
     def on_signal(self, round: int, number: int) -> None:
         """Vote at once: this rank may be waiting for a neighbour that waits for the votes."""
@@ -172,6 +203,10 @@ class Rejoining(_Tcp):
         folder = run_folder(config)
         if not 0 <= rank < config.ranks:
             raise ConfigError(f"rank is {rank}. The run in {folder} has ranks 0 .. {config.ranks - 1}.")
+        if not config.returns:
+            raise CompatibilityError(
+                f"the run in {folder} has --no-returns, so its ranks take nobody in. Resume the run as a whole."
+            )
         answers = read_answers(folder)
         self.job = job = self.take(plan(config, seat=Recalled(answers, rank) if answers else None))
         self.unit = node = job.node(rank)
@@ -181,7 +216,7 @@ class Rejoining(_Tcp):
                 "a compressor with feedback needs the same copies on both ends of a link, and a rank that joins has "
                 "none. Resume the run as a whole."
             )
-        self._neighbours = find_running(folder, node, job.run_identity, config.patience)
+        self._neighbours, self.address = find_running(folder, node, job.run_identity, config.patience)
         self._saved = Saved(folder)
         self.state = self._state(node, min(edge.first for edge in self._neighbours.values()))
 
@@ -205,7 +240,7 @@ class Rejoining(_Tcp):
         self.run.note("joined", round=self.begin, saved=max(saved, default=None))
         for neighbour, edge in sorted(self._neighbours.items()):
             self.on_return(neighbour, edge.first)
-        listener, contact = listen()
+        listener, contact = listen(self.address)
         return Arrivals(listener, contact, rank, self.job.run_identity), self._neighbours
 
 

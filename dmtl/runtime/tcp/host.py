@@ -1,9 +1,12 @@
 """Starts the ranks of one host for a network without MPI: ``python -m dmtl.runtime.tcp.host``.
 
 It talks to ``dmtl launch`` in lines of JSON on standard input and output: it gets the ranks that it is to start,
-answers with their open ports, gets the contacts of all ranks, and starts one process for each of its own. From then on
+answers with a new key for each, gets the keys of all ranks, and starts one process for each of its own. From then on
 it passes on questions and exit codes to the launcher, and answers and signals to the ranks; see ``relay``. If the
 launcher or its host is gone after round 0 has begun, the ranks go on and nothing is lost but their output.
+
+The question ``KEYS`` it answers itself. A rank gets its own key and those of its own edges only, so that it cannot pass
+for another one, and only those that it asks for, so that their number does not grow with the network.
 """
 
 from __future__ import annotations
@@ -11,7 +14,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from socket import SHUT_WR, socket, socketpair
 from threading import Lock, Thread
@@ -19,12 +22,15 @@ from typing import IO
 
 import msgspec
 
-from dmtl.runtime.links.arrivals import SEAT, Contact, edge_key, listen
+from dmtl.runtime.links.arrivals import SEAT, edge_key
+from dmtl.runtime.links.contacts import new_key
 
-__all__ = ["BEGIN", "STOP", "Answers", "Orders", "Ports", "Question", "Report", "main"]
+__all__ = ["BEGIN", "KEYS", "STOP", "Answers", "Orders", "Ports", "Question", "Report", "main"]
 
 BEGIN, STOP = "begin", "stop"
 """topics of the last question before round 0, and of the only one after it"""
+KEYS = "keys"
+"""topic of the question for the keys of some ranks"""
 LAST_WORDS = 2.0
 """seconds for which the output of a rank that has ended is waited for: a child of it may hold the pipe"""
 _SAYING = Lock()
@@ -42,10 +48,15 @@ class Orders(msgspec.Struct):
     environment: dict[str, str]
 
 
-class Ports(msgspec.Struct):
-    """First line of a host, and second line of the launcher, which has those of all hosts."""
+class _Port(msgspec.Struct):
+    key: str
+    """hexadecimal digits"""
 
-    contacts: dict[int, Contact]
+
+class Ports(msgspec.Struct):
+    """The keys to the ports that ranks will open: first line of a host, and second of the launcher, with all hosts."""
+
+    contacts: dict[int, _Port]
 
 
 class Question(msgspec.Struct):
@@ -78,36 +89,27 @@ def main() -> None:
     orders = msgspec.json.decode(sys.stdin.readline(), type=Orders)
     os.chdir(orders.folder)
     os.environ.update(orders.environment)
-    opened = {rank: listen() for rank in orders.ranks}
-    _say(Ports({rank: contact for rank, (_, contact) in opened.items()}))
+    _say(Ports({rank: _Port(new_key()) for rank in orders.ranks}))
     if not (line := sys.stdin.readline()):  # another host has failed
         return
-    contacts = msgspec.json.decode(line, type=Ports).contacts
+    keys = {rank: port.key for rank, port in msgspec.json.decode(line, type=Ports).contacts.items()}
     ranks: list[tuple[subprocess.Popen[bytes], socket]] = []
-    for place, (rank, (listener, contact)) in enumerate(opened.items()):
-        # A rank gets the keys of its own edges only, so that it cannot pass for another one.
-        others = {
-            other: {**msgspec.to_builtins(found), "key": edge_key(found, rank).hex()}
-            for other, found in contacts.items()
-            if other != rank
-        }
+    for place, rank in enumerate(orders.ranks):
         ours, theirs = socketpair()
-        seat = {"rank": rank, "size": orders.size, "listener": listener.fileno(), "neighbours": others}
-        seat |= {"place": place, "relay": theirs.fileno(), "contact": contact}
+        seat = {"rank": rank, "size": orders.size, "place": place, "relay": theirs.fileno()}
         process = subprocess.Popen(
             [sys.executable, "-m", "dmtl", "run", *orders.arguments],
             env={**os.environ, SEAT: msgspec.json.encode(seat).decode()},
-            pass_fds=[listener.fileno(), theirs.fileno()],
+            pass_fds=[theirs.fileno()],
             stdin=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
             start_new_session=True,  # what ends the connection to the launcher must not end the ranks
         )
-        listener.close()
         theirs.close()
         ranks.append((process, ours))
     Thread(target=_obey, args=(ranks,), daemon=True).start()
-    waiting = [Thread(target=_attend, args=(rank, *one)) for rank, one in zip(opened, ranks, strict=True)]
+    waiting = [Thread(target=_attend, args=(rank, *one, keys)) for rank, one in zip(orders.ranks, ranks, strict=True)]
     for thread in waiting:
         thread.start()
     for thread in waiting:
@@ -121,10 +123,10 @@ def _say(line: Ports | Report) -> None:
         sys.stdout.buffer.flush()
 
 
-def _attend(rank: int, process: subprocess.Popen[bytes], relay: socket) -> None:
+def _attend(rank: int, process: subprocess.Popen[bytes], relay: socket, keys: Mapping[int, str]) -> None:
     """Pass on the questions and the output of a rank, and then its exit code."""
     threads = [
-        Thread(target=_ask, args=(rank, relay), daemon=True),
+        Thread(target=_ask, args=(rank, relay, keys), daemon=True),
         Thread(target=_pass_on, args=(process.stderr,), daemon=True),
     ]
     for thread in threads:
@@ -135,10 +137,16 @@ def _attend(rank: int, process: subprocess.Popen[bytes], relay: socket) -> None:
     _say(Report(rank, exit_code=code))
 
 
-def _ask(rank: int, relay: socket) -> None:
+def _ask(rank: int, relay: socket, keys: Mapping[int, str]) -> None:
     with suppress(OSError, msgspec.DecodeError):
         for line in relay.makefile("rb"):
-            _say(Report(rank, msgspec.json.decode(line, type=Question)))
+            question = msgspec.json.decode(line, type=Question)
+            if question.topic != KEYS:
+                _say(Report(rank, question))
+                continue
+            asked = [keys.get(other, "") for other in msgspec.json.decode(question.fact, type=list[int])]
+            found = [bytes.fromhex(keys[rank]), *(edge_key(key, rank) for key in asked)]
+            relay.sendall(msgspec.json.encode(Answers(found)) + b"\n")
 
 
 def _pass_on(output: IO[bytes]) -> None:

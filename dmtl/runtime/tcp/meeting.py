@@ -14,7 +14,10 @@ import msgspec
 from dmtl.core.errors import TransportError
 from dmtl.core.node import Node
 from dmtl.legacy import former_names
-from dmtl.runtime.links.arrivals import Arrivals, Contact, ask, edge_key, reach, read_contacts
+from dmtl.runtime.links.addresses import is_loopback
+from dmtl.runtime.links.arrivals import Arrivals, Reached, ask, edge_key, reach
+from dmtl.runtime.links.contacts import Contact, read_contacts
+from dmtl.runtime.links.failures import listed
 from dmtl.runtime.links.link import Link
 
 __all__ = ["Edge", "RankAssignment", "find_running", "meet"]
@@ -23,6 +26,8 @@ START = 120.0
 """Seconds in which all ranks of a network must start."""
 PAUSE = 1e-3
 """Seconds between two looks for arrivals."""
+CALLS = 64
+"""Neighbours that a rank connects to at a time, at the start."""
 
 
 class Edge(NamedTuple):
@@ -38,49 +43,53 @@ class RankAssignment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     rank: int
     size: int
-    listener: int
-    """descriptor of its open port"""
     place: int
     """its number among the ranks of its host"""
-    contact: Contact
-    neighbours: dict[int, Contact]
-    """contacts of all other ranks, each with the key of the edge in place of its own"""
     relay: int
     """descriptor of its socket to the launcher"""
 
 
-def meet(seat: RankAssignment, node: Node, arrivals: Arrivals, identity: str, first: int) -> dict[int, Edge]:
-    """Return the edge to each neighbour that starts in time, all from round ``first`` on.
+def meet(node: Node, contacts: Mapping[int, Contact], arrivals: Arrivals, identity: str, first: int) -> dict[int, Edge]:
+    """Return the edge to each of the ``contacts``, from round ``first`` on; raise TransportError if one is missing.
 
-    Of two neighbours the one with the higher rank connects.
+    The contacts have the keys of the edges. Of two neighbours the one with the higher rank connects.
     """
-    neighbours = {*node.view.sources, *node.view.targets} & seat.neighbours.keys()  # others may join later
-    size, rank = node.message_bytes, seat.rank
+    size, rank = node.message_bytes, node.view.rank
     edges: dict[int, Edge] = {}
+    failed: list[int] = []
     end = monotonic() + START
 
     def call(neighbour: int) -> None:
-        contact = seat.neighbours[neighbour]
-        reached = reach(contact, START)
-        if reached and ask(reached, bytes.fromhex(contact.key), rank, neighbour, identity) is not None:
+        contact = contacts[neighbour]
+        reached = None if failed else reach(contact, bytes.fromhex(contact.key), rank, neighbour, identity, START)
+        if reached and ask(reached) is not None:
             edges[neighbour] = Edge(Link(reached.connection, size), first)
+        else:
+            failed.append(neighbour)
 
-    lower = [neighbour for neighbour in neighbours if neighbour < rank]
-    with ThreadPoolExecutor(max(1, len(lower))) as pool:
-        pool.map(call, lower)
-        while neighbours - edges.keys() and monotonic() < end:
-            for neighbour, connection, nonce in arrivals.proven(neighbours - edges.keys()):
-                with suppress(OSError):  # it has gone again, which its link will show
-                    connection.sendall(arrivals.welcome(nonce, neighbour, first))
-                edges[neighbour] = Edge(Link(connection, size), first)
-            sleep(PAUSE)
+    pool = ThreadPoolExecutor(CALLS)
+    pool.map(call, [neighbour for neighbour in contacts if neighbour < rank])
+    while (missing := {other for other in contacts if other not in edges}) and not failed and monotonic() < end:
+        for neighbour, connection, secret in arrivals.proven(missing):
+            with suppress(OSError):  # it has gone again, which its link will show
+                connection.sendall(arrivals.welcome(secret, neighbour, first))
+            edges[neighbour] = Edge(Link(connection, size), first)
+        sleep(PAUSE)
+    pool.shutdown(wait=False, cancel_futures=True)
+    if missing:
+        other = failed[0] if failed else min(missing)
+        raise TransportError(
+            f"rank {rank} has no connection to rank {other}, which listens on {', '.join(contacts[other].hosts)}, "
+            f"port {contacts[other].port}. Give the --interface of a network on which hosts reach each other's ports."
+        )
     return edges
 
 
-def find_running(folder: Path, node: Node, identity: str, patience: float) -> Mapping[int, Edge]:
+def find_running(folder: Path, node: Node, identity: str, patience: float) -> tuple[Mapping[int, Edge], str]:
     """Return the edge to each neighbour that runs and takes this rank in; raise TransportError if there is none.
 
-    ``folder`` has their contacts. A neighbour must answer within ``patience`` seconds, 0: without limit.
+    ``folder`` has their contacts. A neighbour must answer within ``patience`` seconds, 0: without limit. The second
+    result is where this rank is to listen: on all addresses (empty) if they do, else on the one that has reached them.
     """
     rank, neighbours = node.view.rank, sorted({*node.view.sources, *node.view.targets})
     contacts = read_contacts(folder, neighbours)
@@ -90,16 +99,24 @@ def find_running(folder: Path, node: Node, identity: str, patience: float) -> Ma
             f"others run, which 'dmtl launch' or mpirun --with-ft ulfm have started. To go on with a run that has "
             f"ended: dmtl run --resume {folder}"
         )
+    known = [contact for found in contacts.values() for contact in found]
+    if all(not contact.routes() and all(map(is_loopback, contact.hosts)) for contact in known):
+        raise TransportError(
+            f"rank {rank} cannot reach {listed(sorted(contacts))}: the job in {folder} is on another machine, and "
+            f"listens on its loopback only. Start the rank there, or start or resume the job with --interface all."
+        )
+
+    def call(to: int) -> Reached | None:
+        tries = (reach(contact, edge_key(contact.key, rank), rank, to, identity, patience) for contact in contacts[to])
+        return next(filter(None, tries), None)
+
     with ThreadPoolExecutor(len(contacts)) as pool:
-        calls = pool.map(lambda contact: reach(contact, patience), contacts.values())
-        reached = {neighbour: call for neighbour, call in zip(contacts, calls, strict=True) if call}
+        reached = {to: found for to, found in zip(contacts, pool.map(call, contacts), strict=True) if found}
         # All at the same time, because from then on each of them waits for this rank.
-        keys = {neighbour: edge_key(contact, rank) for neighbour, contact in contacts.items()}
-        rounds = pool.map(lambda to: ask(reached[to], keys[to], rank, to, identity), reached)
-        found = dict(zip(reached, rounds, strict=True))
+        rounds = list(pool.map(ask, reached.values()))
     edges = {
-        to: Edge(Link(reached[to].connection, node.message_bytes), first)
-        for to, first in found.items()
+        to: Edge(Link(connection, node.message_bytes), first)
+        for (to, (connection, _)), first in zip(reached.items(), rounds, strict=True)
         if first is not None
     }
     if not edges:
@@ -107,7 +124,8 @@ def find_running(folder: Path, node: Node, identity: str, patience: float) -> Ma
             f"no neighbour takes rank {rank} in: {len(contacts)} have a contact in {folder}, {len(reached)} answer. "
             f"The run has ended, rank {rank} still runs, or it was started with other data."
         )
-    return edges
+    everywhere = all(any(len(contact.hosts) > 1 for contact in contacts[to]) for to in edges)
+    return edges, "" if everywhere else reached[min(edges)].connection.getsockname()[0]
 
 
 if not TYPE_CHECKING:

@@ -12,6 +12,7 @@ common round after a signal, and wait ``VOTING`` seconds at most.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from socket import socket
 
@@ -20,7 +21,7 @@ import msgspec
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.data.collective import Collective
 from dmtl.runtime.backend import AgreedError
-from dmtl.runtime.tcp.host import BEGIN, STOP, Answers, Question
+from dmtl.runtime.tcp.host import BEGIN, KEYS, STOP, Answers, Question
 
 __all__ = ["Relay"]
 
@@ -43,6 +44,13 @@ class Relay(Collective):
         if len(facts := self._answers()) != self.size:
             raise AgreedError("", TransportError.exit_code)
         return facts
+
+    def keys(self, neighbours: Sequence[int]) -> tuple[str, dict[int, bytes]]:
+        """Return the key of this rank's port, and that of its edge to each neighbour; raise as ``exchange`` does."""
+        self._say(Question(KEYS, msgspec.json.encode(neighbours)))
+        if not (found := self._answers()):
+            raise AgreedError("", TransportError.exit_code)
+        return found[0].hex(), dict(zip(neighbours, found[1:], strict=True))
 
     def fail(self, error: DmtlError) -> AgreedError:
         """Leave an error to the launcher, and return what this rank raises."""

@@ -1,0 +1,97 @@
+"""The addresses of this host, and the port that a rank opens on one of them or on all."""
+
+from __future__ import annotations
+
+import fcntl
+import hashlib
+import os
+import socket
+import struct
+from contextlib import suppress
+from ipaddress import IPv6Address, ip_address, ip_network
+from pathlib import Path
+
+from dmtl.core.errors import ConfigError, TransportError
+
+__all__ = ["ALL", "AUTO", "address_of", "interfaces", "is_loopback", "machine", "open_port"]
+
+AUTO, ALL = "auto", "all"
+"""values of the setting ``interface`` that name none"""
+BACKLOG = 1024
+
+_GET_ADDRESS = 0x8915
+"""request of Linux for the IPv4 address of a network device"""
+
+
+def machine() -> str:
+    """Return 14 hexadecimal digits that are equal for the processes which reach each other on loopback."""
+    try:
+        name = f"{Path('/proc/sys/kernel/random/boot_id').read_text()} {os.stat('/proc/self/ns/net').st_ino}"
+    except OSError:  # not Linux
+        name = socket.gethostname()
+    return hashlib.sha256(name.encode()).hexdigest()[:14]
+
+
+def interfaces() -> list[tuple[str, str]]:
+    """Return (device, address) for the addresses of this host, those of IPv4 first."""
+    found = []
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
+        for _, name in socket.if_nameindex():
+            with suppress(OSError):  # it has none
+                answer = fcntl.ioctl(probe, _GET_ADDRESS, struct.pack("256s", name.encode()))
+                found.append((name, socket.inet_ntoa(answer[20:24])))
+    with suppress(OSError):  # no IPv6
+        for line in Path("/proc/net/if_inet6").read_text().splitlines():
+            digits, *_, name = line.split()
+            if not (address := IPv6Address(int(digits, 16))).is_link_local:  # another host could not name its link
+                found.append((name, str(address)))
+    return found
+
+
+def is_loopback(address: str) -> bool:
+    """Return whether an address leads to the host that uses it."""
+    return ip_address(address).is_loopback
+
+
+def address_of(interface: str, one_machine: bool) -> str:
+    """Return the address to listen on for the setting ``interface``, empty for all; raise ConfigError if there is none.
+
+    ``one_machine``: all ranks of the job are on this one.
+    """
+    if interface in (AUTO, ALL):
+        return "127.0.0.1" if interface == AUTO and one_machine else ""
+    here = interfaces()
+    try:
+        network = ip_network(interface, strict=False)
+        found = [address for _, address in here if ip_address(address) in network]
+    except ValueError:
+        found = [address for name, address in here if name == interface]
+    if not found:
+        has = ", ".join(f"{name} ({address})" for name, address in here)
+        raise ConfigError(
+            f"--interface is {interface!r}, and {socket.gethostname()} has no such address: it has {has}. "
+            f"Give a device that all hosts have, a network such as 10.1.0.0/16, {ALL} or {AUTO}."
+        )
+    if is_loopback(found[0]) and not one_machine:
+        raise ConfigError(
+            f"--interface is {interface!r}, which other hosts cannot reach, and the job has several. "
+            f"Give a device of their common network, or {AUTO}."
+        )
+    return found[0]
+
+
+def open_port(address: str) -> tuple[socket.socket, tuple[str, ...]]:
+    """Listen on an address, empty for all; return the socket and its addresses. Raises TransportError."""
+    both = not address and socket.has_dualstack_ipv6()
+    family = socket.AF_INET6 if both or ":" in address else socket.AF_INET
+    try:
+        listener = socket.create_server((address, 0), family=family, backlog=BACKLOG, dualstack_ipv6=both)
+    except OSError as error:
+        raise TransportError(
+            f"{socket.gethostname()} cannot open a port on {address or 'its addresses'}: {error.strerror}. "
+            f"Give another --interface."
+        ) from None
+    if address:
+        return listener, (address,)
+    outer = [found for _, found in interfaces() if not is_loopback(found) and (both or ":" not in found)]
+    return listener, ("127.0.0.1", *outer)
