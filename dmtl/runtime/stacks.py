@@ -23,11 +23,12 @@ from copy import copy
 from dataclasses import fields, is_dataclass
 from functools import cached_property
 from math import inf, prod
-from typing import Any, TypeVar, overload
+from typing import Any, TypeVar, cast, overload
 
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.algorithms.wrappers.tuned import Tuned
 from dmtl.core.mailbox import CAP, inbox_of, silence
 from dmtl.core.mixing import Rule
 from dmtl.core.node import Node, NodeState
@@ -172,11 +173,9 @@ class Stack:
     @cached_property
     def node(self) -> Node:
         """All members as one node."""
-        node = copy(self.nodes[0])
-        node.task = StackedTask([member.task for member in self.nodes])  # type: ignore[assignment]
-        node.view = stacked([member.view._replace(trust=node.rule.ones) for member in self.nodes])
-        node.rule = Rule(node.rule.screen, node.algorithm, node.task, node.view, node.rule.vectors, node.dtype)
-        return node
+        ones = self.nodes[0].rule.ones
+        view = stacked([member.view for member in self.nodes])._replace(trust=ones)
+        return _as_one(self.nodes, StackedTask([member.task for member in self.nodes]), view)
 
     def send(self, held: Held) -> tuple[Held, Outbox | list[Outbox]]:
         """Return the states from which members step, and the messages of all of them or of each."""
@@ -257,10 +256,8 @@ class Stack:
 
     def _some(self, places: Places) -> Node:
         """Return some members as one node."""
-        node = copy(self.node)
-        node.task, node.view = taken((node.task, node.view), places)
-        node.rule = Rule(node.rule.screen, node.algorithm, node.task, node.view, node.rule.vectors, node.dtype)
-        return node
+        members = [self.nodes[place] for place in places.tolist()]
+        return _as_one(members, *taken((self.node.task, self.node.view), places))
 
     def _alone(self, state: NodeState, inbox: Inbox, place: int) -> NodeState:
         """Return the state of one member after a step by itself."""
@@ -279,6 +276,16 @@ class Stack:
         if not _same(_of_one((state.view.trust, state.model, state.memory), place), (own.view.trust, *own[1:3])):
             self._wait = inf
             raise StackError(f"rank {own.view.rank} gets other bits alone")
+
+
+def _as_one(members: Sequence[Node], task: Any, view: Any) -> Node:
+    """Return a node with the stacked task and view of these."""
+    node = copy(members[0])
+    node.task, node.view = task, view
+    if isinstance(node.algorithm, Tuned):
+        node.algorithm = node.algorithm.together([cast(Tuned, member.algorithm) for member in members])
+    node.rule = Rule(node.rule.screen, node.algorithm, task, view, node.rule.vectors, node.dtype)
+    return node
 
 
 def _of_one(tree: Any, place: int) -> Any:

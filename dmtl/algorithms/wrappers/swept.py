@@ -8,6 +8,7 @@ of the one before it, and one poll carries the votes on all values of a grid. Vo
 from __future__ import annotations
 
 from dataclasses import dataclass
+from math import inf, isnan
 from typing import Any, NamedTuple, cast
 
 import numpy as np
@@ -15,9 +16,10 @@ import numpy as np
 from dmtl.algorithms.common.solvers import Brisk
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.extrema import Largest
-from dmtl.algorithms.consensus.question import vote
+from dmtl.algorithms.consensus.question import VOTE
 from dmtl.algorithms.wrappers.until import Until, held_out_loss
 from dmtl.algorithms.wrappers.voted import Voted, searched
+from dmtl.core.stacked import each
 from dmtl.core.types import Block, Inbox, Mat, Mix, Task, Vec, View
 
 __all__ = ["State", "Swept"]
@@ -26,6 +28,7 @@ _NEVER = 2**31 - 1
 """steps after which a trial would ask whether it has settled"""
 _FEW = 1e-6
 """share of ranks that is none"""
+_HUGE = 1e300
 
 
 class State(NamedTuple):
@@ -97,7 +100,7 @@ class Swept(Voted):
         if state.round - state.began < state.length:
             return state
         losses, models = state.losses.copy(), state.models.copy()
-        losses[state.stage], models[state.stage] = np.nan_to_num(held_out_loss(own, state.x)[0], nan=np.inf), state.x
+        losses[state.stage], models[state.stage] = each(_judged, own, state.x), state.x
         return self._onwards(state._replace(losses=losses, models=models), view._replace(round=state.round))
 
     def _onwards(self, state: State, view: View) -> State:
@@ -107,7 +110,7 @@ class Swept(Voted):
             place, span = path.first, slice(start, start + len(path.labels))
             if stage == len(state.scores):
                 untried = np.isnan(state.losses[span][path.before : len(path.labels) - path.after])
-                if not untried.any() and self._pending(state):
+                if not untried.any() and any(tried < span.stop for tried in self._pending(state)):
                     return self._poll(state)
                 place, chosen = path.before + int(untried.argmax()), False
                 if not untried.any():
@@ -127,7 +130,7 @@ class Swept(Voted):
         if x is None:
             inner = cast(Until, algorithm).around(method.warmed(state.inner.inner, own, view), own, view)
         else:
-            inner = algorithm.init(x, own, view)
+            inner = each(algorithm.init, x, own, view)
         if state.stage < len(state.losses):
             inner = inner._replace(question=_NEVER)
         return state._replace(x=inner.x, inner=inner, length=method.trial(own, x is None))
@@ -146,9 +149,8 @@ class Swept(Voted):
 
     def _poll(self, state: State) -> State:
         """Begin a poll with this rank's votes."""
-        own = np.zeros_like(state.votes.x)
-        for place, stage in enumerate(self._pending(state)):
-            own[place] = vote(state.losses[stage], state.losses[self._next_to(state, stage)])
+        own, stages = np.zeros_like(state.votes.x), self._pending(state)
+        own[: len(stages)] = _votes(state.losses[stages], state.losses[[self._next_to(state, at) for at in stages]])
         own[-1] = self._current(state).task.held_out_rows > 0
         return state._replace(votes=Averaging(own), results=Largest(own), asking=True)
 
@@ -166,3 +168,16 @@ class Swept(Voted):
             other = self._next_to(state, stage)
             scores[stage] = 0.0 if other == stage else scores[other] + state.results.x[place]
         return self._onwards(state._replace(scores=scores), view._replace(round=view.round + 1))
+
+
+def _judged(task: Task, x: Vec) -> float:
+    """Return the held-out loss of a model; infinite in place of NaN, which stands for a value that was not tried."""
+    loss = held_out_loss(task, x)[0]
+    return inf if isnan(loss) else loss
+
+
+def _votes(losses: Vec, others: Vec) -> Vec:
+    """Return the ``vote`` on each of some losses (k,), none of which is NaN."""
+    now, then = (np.log(np.clip(own, 1 / _HUGE, _HUGE)) for own in (losses, others))
+    found: Vec = np.clip(now - then, -VOTE, VOTE)
+    return found

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import lru_cache
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 
 from dmtl.algorithms.consensus.question import Question, Reach
 from dmtl.algorithms.wrappers.until import asking, held_out_loss
 from dmtl.algorithms.wrappers.wrapped import Wrapped
+from dmtl.core.stacked import SplitError
+from dmtl.core.stacked_task import StackedTask
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Task, Vec, View
 
 __all__ = ["AS_GOOD", "Choice", "Path", "State", "Tuned"]
@@ -73,8 +76,8 @@ class Tuned(Wrapped[State]):
     inner: Algorithm[Any]
     """the method with its settings as they are given"""
     paths: tuple[Path, ...]
-    choice: Callable[[tuple[int, ...], bool], Choice] = field(repr=False)
-    """from the place on each path, and whether to learn all rows, to what is run"""
+    choice: Callable[[tuple[int, ...], bool], Choice] = field(repr=False, compare=False)
+    """from the place on each path, and whether to learn all rows, to what this rank runs"""
     shape: tuple[int, int]
     """that of a message"""
     reach: Reach = field(repr=False)
@@ -83,6 +86,18 @@ class Tuned(Wrapped[State]):
         """Start with the first value of the first setting."""
         losses = np.full(sum(len(path.labels) for path in self.paths), np.inf)
         return self._begun(x0, 0, losses, view)
+
+    def together(self, members: Sequence[Tuned]) -> Tuned:
+        """Return the method of a stack whose nodes have these methods, which differ in their tasks alone."""
+
+        @lru_cache(maxsize=2)  # each has a copy of the rows
+        def of_all(places: tuple[int, ...], last: bool) -> Choice:
+            methods, tasks = zip(*[member.choice(places, last) for member in members], strict=True)
+            if methods.count(methods[0]) < len(methods):
+                raise SplitError([*map(id, methods)])
+            return Choice(methods[0], cast(Task, StackedTask(tasks)))
+
+        return replace(self, choice=lambda places, last: of_all(tuple(map(int, places)), bool(last)))
 
     def done(self, state: State) -> bool:
         """Return whether the last run has ended."""

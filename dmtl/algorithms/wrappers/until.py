@@ -138,7 +138,7 @@ class Until(Wrapped[State]):
         figure, limit, _ = self.goal
         if figure not in (SETTLED, STALLED):
             _check_metric(figure, self.inner.evaluate(inner, task), view.rank)
-        start, steps = float(task.loss(inner.x)), self.inner.steps_taken(inner)
+        start, steps = number(task.loss(inner.x)), self.inner.steps_taken(inner)
         first = self._first(steps)
         return State(
             x=inner.x,
