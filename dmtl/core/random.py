@@ -6,10 +6,14 @@ Adding a draw in one place changes no other place, and a run resumed at round t 
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterator, Sequence
+from typing import Any
 
 import numpy as np
+from numpy.random.bit_generator import ISeedSequence
+from numpy.typing import NDArray
 
-__all__ = ["NETWORK", "Purpose", "stream"]
+__all__ = ["NETWORK", "Purpose", "stream", "streams"]
 
 NETWORK = 2**32 - 1
 """Stands for a rank where a draw is common to the whole network."""
@@ -42,3 +46,50 @@ def stream(seed: int, purpose: Purpose, rank: int = NETWORK, round: int = 0) -> 
     # A key and not a sum: seed 1 of rank 2 must not draw the numbers of seed 2 of rank 1.
     key = (rank, int(purpose), round)
     return np.random.default_rng(np.random.SeedSequence(seed, spawn_key=key))
+
+
+def streams(seed: int, purpose: Purpose, ranks: Sequence[int]) -> Iterator[np.random.Generator]:
+    """Yield the ``stream`` of each rank in round 0.
+
+    Hashing a key takes longer than the few draws of a small task, so the keys of many are hashed together. If numpy
+    makes something else of the first, it hashes all.
+    """
+    if len(ranks) > 1:
+        states = _hashed(seed, (np.array(ranks, np.uint32), *np.array([[purpose], [0]], np.uint32)))
+        first = np.random.SeedSequence(seed, spawn_key=(ranks[0], int(purpose), 0))
+        if np.array_equal(states[0], first.generate_state(4, np.uint64)):
+            return (np.random.Generator(np.random.PCG64(_Hashed(state))) for state in states)  # type: ignore[arg-type]
+    return (stream(seed, purpose, rank) for rank in ranks)
+
+
+class _Hashed(ISeedSequence):
+    """The four words with which PCG64 starts."""
+
+    def __init__(self, state: NDArray[np.uint64]) -> None:
+        self._state = state
+
+    def generate_state(self, n_words: int, dtype: Any = np.uint32) -> NDArray[np.uint64]:
+        return self._state
+
+
+def _hashed(seed: int, key: Sequence[Any]) -> NDArray[np.uint64]:
+    """Return (n, 4) the states of ``SeedSequence`` for a seed below 2^128 and the words of n keys, each (n,) or (1,).
+
+    That is O'Neill's seed_seq_fe with a pool of four words, into which the seed has taken 16 steps.
+    """
+
+    def factors(first: int, ratio: int, start: int, count: int) -> NDArray[np.uint32]:
+        return np.array([first * ratio**step % 2**32 for step in range(start, start + count + 1)], np.uint32)
+
+    def hashes(words: Any, by: NDArray[np.uint32]) -> Any:
+        return folded((words ^ by[:-1]) * by[1:])
+
+    def folded(words: Any) -> Any:
+        return words ^ (words >> 16)
+
+    pool = np.random.SeedSequence(seed).pool
+    for place, word in enumerate(key):
+        added = hashes(word[:, None], factors(0x43B0D7E5, 0x931E8875, 16 + 4 * place, 4))
+        pool = folded(np.uint32(0xCA01F9DD) * pool - np.uint32(0x4973F715) * added)
+    found: NDArray[np.uint64] = hashes(np.tile(pool, 2), factors(0x8B51F9DD, 0x58F38DED, 0, 8)).view(np.uint64)
+    return found

@@ -177,7 +177,7 @@ class Stacked:
     __lt__, __le__, __eq__ = _binary(np.less), _binary(np.less_equal), _binary(np.equal)
     __gt__, __ge__, __ne__ = _binary(np.greater), _binary(np.greater_equal), _binary(np.not_equal)
 
-    sum, mean, max, min, prod = map(_method, (np.sum, np.mean, np.max, np.min, np.prod))
+    sum, mean, var, max, min, prod = map(_method, (np.sum, np.mean, np.var, np.max, np.min, np.prod))
     all, any, cumsum = map(_method, (np.all, np.any, np.cumsum))
     argmax, argmin, argsort = map(_method, (np.argmax, np.argmin, np.argsort))
     dot, clip, repeat, diagonal = map(_method, (np.dot, np.clip, np.repeat, np.diagonal))

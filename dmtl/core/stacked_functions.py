@@ -64,6 +64,9 @@ def _product(function: Any, nodes: int, left: Any, right: Any) -> Any:
         return NotImplemented
     first, second = left.ndim, right.ndim
     ndim, own = max(first, second, 2), (type(left) is Stacked, type(right) is Stacked)
+    if first == second == 2 and all(own) and left.rows.mT.__array_interface__ == right.rows.__array_interface__:
+        # BLAS has a routine of its own for a matrix times its transpose, which two drawn matrices would not try.
+        return compared(lambda a: function(a, a.T), lambda a: a @ a.mT, (function, "symmetric"), left)
 
     def together(a: Any, b: Any) -> Any:
         a, b = a[..., None, :] if first == 1 else a, b[..., None] if second == 1 else b
@@ -115,10 +118,10 @@ for _function, _ufunc in {**_REDUCTIONS, np.all: np.logical_and, np.any: np.logi
     FUNCTIONS[_function] = partial(_reduction, _ufunc)
 
 
-@_form(np.mean)
-def _mean(nodes: int, array: Any, axis: Any = None, **settings: Any) -> Any:
-    together = partial(np.mean, axis=_axes(axis, array.ndim), **settings)
-    return compared(partial(np.mean, axis=axis, **settings), together, (np.mean, axis, *settings.items()), array)
+@_form(np.mean, np.var, np.ptp)
+def _summary(function: Any, nodes: int, array: Any, axis: Any = None, **settings: Any) -> Any:
+    together = partial(function, axis=_axes(axis, array.ndim), **settings)
+    return compared(partial(function, axis=axis, **settings), together, (function, axis, *settings.items()), array)
 
 
 @_form(np.linalg.norm)

@@ -155,5 +155,6 @@ def moments(x: Any) -> tuple[Vec, Vec]:
 def scaled(x: Any, mean: Vec, deviation: Vec) -> Mat:
     """Return (x - mean) / deviation; sparse rows stay so if the mean is 0."""
     if not is_sparse(x) or mean.any():
-        return (dense(x, "another run's scale") - mean) / deviation
+        found: Mat = ((dense(x, "another run's scale") if is_sparse(x) else x) - mean) / deviation
+        return found
     return with_entries(x, x.data / deviation[x.indices])

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from dataclasses import fields, replace
+from itertools import pairwise
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, streams
+from dmtl.core.stacked import Stacked
 from dmtl.core.types import Mask, Vec
 from dmtl.data.pool import Dataset, Origin, Pool
 from dmtl.data.sparse import entries, filled_with, known_means
@@ -19,9 +22,12 @@ __all__ = [
     "choose_tasks",
     "chosen",
     "divided",
+    "divided_together",
     "division",
+    "divisions",
     "filled",
     "filling",
+    "groups_of",
     "in_precision",
     "reordered",
     "share",
@@ -32,14 +38,26 @@ __all__ = [
 Rows = NDArray[np.int64]
 
 
-def _turns(labels: Vec, rng: np.random.Generator) -> tuple[Rows, Rows]:
-    """Shuffle; return the position 0, 1 .. of each item among those of its label, and their number."""
-    code = labels.astype(np.int64)
-    counts, shuffled = np.bincount(code), rng.permutation(len(code))
-    by_label = shuffled[code[shuffled].argsort(kind="stable")]
+def _turns(code: Rows, shuffled: Rows) -> tuple[Rows, Rows]:
+    """Return the position 0, 1 .. of each item among those of its code in the order ``shuffled``, and their number."""
+    counts = np.bincount(code)
+    by_code = shuffled[code[shuffled].argsort(kind="stable")]
     turn = np.empty(len(code), dtype=np.int64)
-    turn[by_label] = np.arange(len(code)) - (counts.cumsum() - counts).repeat(counts)
+    turn[by_code] = _places(counts)
     return turn, counts[code]
+
+
+def _places(counts: Rows) -> Rows:
+    """Return 0, 1 .. for each of some stretches of these lengths, one after the other."""
+    found: Rows = np.arange(counts.sum()) - (counts.cumsum() - counts).repeat(counts)
+    return found
+
+
+def _shuffled(counts: Rows, rngs: Sequence[np.random.Generator]) -> Rows:
+    """Return an order in which each stretch of these lengths is shuffled by its own generator."""
+    orders = np.concatenate([rng.permutation(count) for rng, count in zip(rngs, counts.tolist(), strict=True)])
+    found: Rows = orders + (counts.cumsum() - counts).repeat(counts)
+    return found
 
 
 def spread_out(labels: Vec, rng: np.random.Generator, reserve: bool = False) -> Rows:
@@ -47,9 +65,14 @@ def spread_out(labels: Vec, rng: np.random.Generator, reserve: bool = False) -> 
 
     With ``reserve`` one item of each label comes after all others.
     """
-    turn, count = _turns(labels, rng)
-    last = (turn == count - 1) & reserve
-    return np.lexsort((rng.permutation(len(labels)), (turn + 0.5) / count, last))
+    return _spread_out(labels.astype(np.int64), np.array([len(labels)]), [rng], reserve)
+
+
+def _spread_out(code: Rows, counts: Rows, rngs: Sequence[np.random.Generator], reserve: bool) -> Rows:
+    """Return ``spread_out`` of each stretch of these lengths; no two have a code in common."""
+    turn, count = _turns(code, _shuffled(counts, rngs))
+    last, stretch = (turn == count - 1) & reserve, np.arange(len(counts)).repeat(counts)
+    return np.lexsort((_shuffled(counts, rngs), (turn + 0.5) / count, last, stretch))
 
 
 def share(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank: int) -> Dataset:
@@ -65,14 +88,38 @@ def division(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, ra
     group of each class stays in training where possible, so fewer groups are held out, or none, where a class has a
     single group left.
     """
+    (part,) = divisions(pool, [rows], test, held_out, seed, [rank])
+    return part
+
+
+def divisions(
+    pool: Pool, rows: Sequence[Rows], test: float, held_out: float, seed: int, ranks: Sequence[int]
+) -> list[Rows]:
+    """Return the ``division`` of each of some ranks, which have these ``rows``."""
     if not (0 <= test < 1 and 0 <= held_out < 1):
         raise ConfigError(f"test={test} and held_out={held_out} are shares of the rows, at least 0 and below 1.")
-    fixed = None if pool.test is None or not test else pool.test[rows]
-    part = _parts(pool, rows, (test, held_out), fixed, stream(seed, Purpose.PARTITION, rank))
-    task = _single_task(pool, rows)
-    label = f" ({pool.labels[task]!r})" if task is not None and pool.labels else ""
-    _check_parts(rows[part % 3 == 0], rows[part == 2], f"rank {rank}{label}", test)
-    return part
+    every, sizes = np.concatenate(rows), np.array([*map(len, rows)])
+    owner, fixed = np.arange(len(rows)).repeat(sizes), None if pool.test is None or not test else pool.test[every]
+    part = _parts(pool, every, owner, (test, held_out), fixed, list(streams(seed, Purpose.PARTITION, ranks)))
+    train, tested = (np.bincount(owner[chosen], minlength=len(rows)) for chosen in (part % 3 == 0, part == 2))
+    for place in np.flatnonzero(train * (tested if test else 1) == 0).tolist():
+        task = _single_task(pool, rows[place])
+        label = f" ({pool.labels[task]!r})" if task is not None and pool.labels else ""
+        raise _too_few(f"rank {ranks[place]}{label}", not train[place])
+    return [part[start:end] for start, end in pairwise([0, *sizes.cumsum().tolist()])]
+
+
+def groups_of(group: Rows, owner: Rows) -> tuple[Rows, Rows]:
+    """Number the groups of some rows by their ``owner`` (m,) and then by ``group`` (m,).
+
+    Return the first row of each, and (m,) the number of each row's.
+    """
+    order = np.lexsort((group, owner))
+    new = np.ones(len(order), bool)
+    new[1:] = (group[order[1:]] != group[order[:-1]]) | (owner[order[1:]] != owner[order[:-1]])
+    member = np.empty(len(order), np.int64)
+    member[order] = new.cumsum() - 1
+    return order[new], member
 
 
 def divided(pool: Pool, rows: Rows, part: Rows) -> Dataset:
@@ -87,6 +134,18 @@ def divided(pool: Pool, rows: Rows, part: Rows) -> Dataset:
         half=part[learn] == 3,
         origin=Origin(pool.task[train], pool.task[held], pool.task[tested], count) if count > 1 else None,
     )
+
+
+def divided_together(pool: Pool, rows: Rows, part: Rows) -> Dataset:
+    """Return the ``Stacked`` data of n ranks whose ``rows`` (n, m) have equally many in each ``part`` (n, m).
+
+    They are dense, and lack names, truth and origin.
+    """
+    learn = part % 3 == 0
+    chosen = [rows[mask].reshape(len(rows), -1) for mask in (learn, part == 1, part == 2)]
+    arrays: list[Any] = [Stacked(table[own]) for own in chosen for table in (pool.x, pool.y)]
+    half: Any = Stacked((part[learn] == 3).reshape(len(rows), -1))
+    return replace(Dataset(*arrays), classes=pool.classes, half=half)
 
 
 def _single_task(pool: Pool, rows: Rows) -> int | None:
@@ -116,50 +175,60 @@ def filled(data: Dataset, row: Vec) -> Dataset:
 
 
 def _parts(
-    pool: Pool, rows: Rows, fractions: tuple[float, float], fixed: Mask | None, rng: np.random.Generator
+    pool: Pool,
+    rows: Rows,
+    owner: Rows,
+    fractions: tuple[float, float],
+    fixed: Mask | None,
+    rngs: Sequence[np.random.Generator],
 ) -> Rows:
-    """Return the part of each row: 0 and 3 the two halves of the training rows, 1 held out, 2 test."""
-    groups, first, member = np.unique(pool.group[rows], return_index=True, return_inverse=True)
-    part = np.zeros(len(groups), dtype=np.int64)
+    """Return the part of each row: 0 and 3 the two halves of the training rows, 1 held out, 2 test.
+
+    ``owner`` (m,), ascending, is the place of each row's rank among the ``rngs``.
+    """
+    first, member = groups_of(pool.group[rows], owner)
+    part, whose, ranks = np.zeros(len(first), dtype=np.int64), owner[first], len(rngs)
     if fixed is not None:
         part[fixed[first]] = 2
         divided = np.flatnonzero((part[member] == 2) != fixed)
         if len(divided):
-            group = groups[member[divided[0]]]
+            group = pool.group[rows[divided[0]]]
             raise ConfigError(f"group {group} of the data has rows in the fixed test set and others outside it.")
-    free = np.flatnonzero(part == 0)
-    label = pool.y[rows[first[free]]] if pool.classes else np.zeros(len(free))
-    order = free[spread_out(label, rng, reserve=True)]
-    spare = len(free) - int(np.count_nonzero(np.bincount(label.astype(np.int64))))
-    tested = 0 if fixed is not None or not fractions[0] else max(1, min(_whole(fractions[0], len(free)), spare))
-    tested = max(0, min(tested, len(free) - 1))
-    held = max(0, min(_whole(fractions[1], len(free) - tested), spare - tested))
-    part[order[:tested]] = 2
-    part[order[tested : tested + held]] = 1
+    label = pool.y[rows[first]].astype(np.int64) if pool.classes else np.zeros(len(first), np.int64)
+    kinds = int(label.max(initial=0)) + 1
+    code, free = whose * kinds + label, np.flatnonzero(part == 0)
+    count = np.bincount(whose[free], minlength=ranks)
+    order = free[_spread_out(code[free], count, rngs, reserve=True)]
+    spare = count - np.count_nonzero(np.bincount(code[free], minlength=ranks * kinds).reshape(ranks, kinds), axis=1)
+    drawn = fixed is None and fractions[0] > 0
+    tested = np.maximum(1, np.minimum(_whole(fractions[0], count), spare)) * drawn
+    tested = np.maximum(0, np.minimum(tested, count - 1))
+    held = np.maximum(0, np.minimum(_whole(fractions[1], count - tested), spare - tested))
+    place = _places(count)
+    part[order[place < (tested + held).repeat(count)]] = 1
+    part[order[place < tested.repeat(count)]] = 2
     learn = np.flatnonzero(part == 0)
-    label = pool.y[rows[first[learn]]] if pool.classes else np.zeros(len(learn))
-    turn, _ = _turns(label, rng)
-    part[learn[(turn + label) % 2 == 1]] = 3  # the odd groups of the classes go to the two halves in turn
+    turn, _ = _turns(code[learn], _shuffled(count - tested - held, rngs))
+    part[learn[(turn + label[learn]) % 2 == 1]] = 3  # the odd groups of the classes go to the two halves in turn
     return part[member]
 
 
-def _whole(fraction: float, count: int) -> int:
-    """Return ``fraction`` of ``count``, rounded to nearest, halves upwards."""
-    return int(fraction * count + 0.5)
+def _whole(fraction: float, counts: Rows) -> Rows:
+    """Return ``fraction`` of each count, rounded to nearest, halves upwards."""
+    return (fraction * counts + 0.5).astype(np.int64)
 
 
-def _check_parts(train: Rows, tested: Rows, name: str, test: float) -> None:
-    """Raise ConfigError for a rank without training or test rows.
+def _too_few(name: str, training: bool) -> ConfigError:
+    """Make the error for a rank without ``training`` rows, or else without test rows.
 
     One class is enough: the rank learns the others from its neighbours.
     """
-    if not len(train):
-        raise ConfigError(f"{name} has no rows to train on. Give it more groups of rows, or leave out its task.")
-    if test and not len(tested):
-        raise ConfigError(
-            f"{name} has no rows to test on. Give it more groups of rows, leave out its task, or train on all rows: "
-            f"--test 0."
-        )
+    if training:
+        return ConfigError(f"{name} has no rows to train on. Give it more groups of rows, or leave out its task.")
+    return ConfigError(
+        f"{name} has no rows to test on. Give it more groups of rows, leave out its task, or train on all rows: "
+        f"--test 0."
+    )
 
 
 def with_training_rows(data: Dataset, other: Dataset) -> Dataset:
@@ -223,6 +292,6 @@ def in_precision(data: Dataset, dtype: str) -> Dataset:
     floats: dict[str, Any] = {}
     for field in fields(data):
         value = getattr(data, field.name)
-        if getattr(getattr(value, "dtype", None), "kind", "") == "f" and value.dtype != dtype:
+        if getattr(value, "ndim", 0) and value.dtype.kind == "f" and value.dtype != dtype:
             floats[field.name] = value.astype(dtype)
     return replace(data, **floats) if floats else data

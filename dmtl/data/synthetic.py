@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from math import sqrt
 from typing import Literal, get_args
 
 import numpy as np
 
 from dmtl.core.errors import ConfigError, unknown
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, stream, streams
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Data, Pool, check_size
 
@@ -82,24 +83,25 @@ class Synthetic(Data):
     def load(self, ranks: int, seed: int) -> Pool:
         count = self.tasks or ranks
         check_size("synthetic", max(count * self.rows, self.rank, self.clusters), self.features)
-        drawn = [self._task(t, count, seed) for t in range(count)]
-        w = np.stack([parameters for parameters, _, _ in drawn])
+        common = stream(seed, Purpose.DATA)
+        shared = [self._shared(common) for _ in range(2 if self.drift else 1)]
+        w, x = np.empty((count, self.features)), np.empty((count, self.rows, self.features))
+        y = np.empty((count, self.rows))
+        for t, rng in enumerate(streams(seed, Purpose.DATA, range(count))):
+            w[t], x[t], y[t] = self._task([self._parameters(t, count, own, rng) for own in shared], rng)
         scale = self.noise if self.classes and self.noise else 1.0
         return Pool(
-            x=np.concatenate([x for _, x, _ in drawn]),
-            y=np.concatenate([y for _, _, y in drawn]),
+            x=x.reshape(-1, self.features),
+            y=y.ravel(),
             task=np.repeat(np.arange(count), self.rows),
             group=np.arange(count * self.rows),
             classes=self.classes,
             truth=np.column_stack([w / scale, np.zeros(count)]),
         )
 
-    def _task(self, t: int, count: int, seed: int) -> tuple[Vec, Mat, Vec]:
-        """Draw parameters (p,), features (rows, p) and targets (rows,) of task ``t`` of ``count``."""
-        rng = stream(seed, Purpose.DATA, rank=t)
-        common = stream(seed, Purpose.DATA)
-        w = self._parameters(t, count, common, rng)
-        other = self._parameters(t, count, common, rng) if self.drift else w
+    def _task(self, drawn: list[Vec], rng: np.random.Generator) -> tuple[Vec, Mat, Vec]:
+        """Return parameters (p,), features (rows, p) and targets (rows,) of a task with the ``drawn`` w and w'."""
+        w, other = drawn[0], drawn[-1]
         x = rng.standard_normal((self.rows, self.features))
         z = x @ w
         if self.drift:
@@ -114,15 +116,19 @@ class Synthetic(Data):
             ones ^= rng.random(self.rows) < self.flips
         return w, x, ones.astype(np.float64)
 
-    def _parameters(self, t: int, count: int, common: np.random.Generator, rng: np.random.Generator) -> Vec:
-        """Draw w_t (p,); ``common`` is a stream that starts anew for each task, ``rng`` that of the task."""
+    def _shared(self, common: np.random.Generator) -> Mat:
+        """Draw what all tasks have in common: the centres (clusters, p), or a basis (rank, p)."""
         if self.shape == "clustered":
-            centres = common.standard_normal((self.clusters, self.features))
-            centre = centres[t % self.clusters]
-            w = (centre + self.spread * rng.standard_normal(self.features)) / np.sqrt(self.features)
-            return np.asarray(w)
-        basis = common.standard_normal((self.rank, self.features)) / np.sqrt(self.rank * self.features)
-        w = (rng.standard_normal(self.rank) if self.shape == "low-rank" else _modes(t / count, self.rank)) @ basis
+            return common.standard_normal((self.clusters, self.features))
+        basis: Mat = common.standard_normal((self.rank, self.features)) / sqrt(self.rank * self.features)
+        return basis
+
+    def _parameters(self, t: int, count: int, shared: Mat, rng: np.random.Generator) -> Vec:
+        """Draw w_t (p,) from the stream of task ``t`` of ``count``."""
+        if self.shape == "clustered":
+            w = (shared[t % self.clusters] + self.spread * rng.standard_normal(self.features)) / sqrt(self.features)
+        else:
+            w = (rng.standard_normal(self.rank) if self.shape == "low-rank" else _modes(t / count, self.rank)) @ shared
         return np.asarray(w)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import numpy as np
 
@@ -71,11 +71,17 @@ class LeastSquares(RidgeSettings, Rescalable):
         else:
             moment = second_moment(x)
             values, vectors = np.linalg.eigh(moment)
-            hessian = moment + self.l2 * np.eye(len(moment))
-            hessian.flags.writeable = False
+            hessian = _with_ridge(moment, self.l2)
         projection = vectors.T @ (x.T @ y / len(y))
         values = np.maximum(values, 0.0) + self.l2  # rounding may have made an eigenvalue negative
         return Decomposed(self, parts, data.classes, values, vectors, projection, hessian)
+
+
+def _with_ridge(moment: Mat, l2: float) -> Mat:
+    """Return the Hessian (d, d), which methods must not change."""
+    hessian: Mat = moment + l2 * np.eye(len(moment))
+    hessian.flags.writeable = False
+    return hessian
 
 
 def _thin(x: Mat) -> tuple[Vec, Mat]:
@@ -86,7 +92,7 @@ def _thin(x: Mat) -> tuple[Vec, Mat]:
     wide = x.astype(np.float64, copy=False)
     values, left = np.linalg.eigh(wide @ wide.T / len(x))
     kept = values > values[-1] * len(x) * np.finfo(np.float64).eps
-    vectors: Mat = wide.T @ (left[:, kept] / np.sqrt(len(x) * values[kept]))
+    vectors: Mat = wide.T @ (left.T[kept].T / np.sqrt(len(x) * values[kept]))
     return values[kept], vectors
 
 
@@ -193,6 +199,10 @@ class Decomposed(LeastSquaresTask):
     def curvature(self, w: Vec) -> Mat:
         """Return H."""
         return LeastSquaresTask.curvature(self, w) if self.hessian is None else self.hessian
+
+    def _with_curvature(self, added: float) -> dict[str, Any]:
+        hessian = None if self.hessian is None else _with_ridge(self.hessian, added)
+        return {"values": self.values + added, "hessian": hessian}
 
     def prox(self, v: Vec, rho: float) -> Vec:
         """Return v - (H + rho I)^-1 grad f(v), (d,): one Newton step is exact for a quadratic; rho > 0."""

@@ -42,6 +42,14 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         settings = replace(cast(Any, self.settings), l2=l2)
         return replace(self, settings=settings, ridges=ridges if self.intercepts else None)
 
+    def ridged(self, settings: Any) -> Self:
+        """Return what ``settings`` build, bit for bit and on the same rows; this task is theirs with l2=0."""
+        return replace(self, settings=settings, **self._with_curvature(settings.l2))
+
+    def _with_curvature(self, added: float) -> dict[str, Any]:
+        """Return the fields that change if so much is added to every eigenvalue of the Hessian."""
+        return {"smoothness": cast(Any, self).smoothness + added}
+
     def window(self, first: int, last: int) -> Self:
         """Return the task with the training rows ``first`` .. ``last`` - 1 alone, whose minimiser is not known."""
         part = RidgeTask.window(self, first, last)
@@ -173,4 +181,4 @@ def top_eigenvalue(x: Mat) -> float:
         largest = float(svds(wide, k=1, v0=np.ones(min(x.shape)), return_singular_vectors=False)[0])
         return float(largest**2 / rows)
     moment = second_moment(x) if columns <= rows else second_moment(x.T) * (columns / rows)
-    return float(np.linalg.eigvalsh(moment)[-1])
+    return number(np.linalg.eigvalsh(moment)[-1])

@@ -257,7 +257,9 @@ def prepare(task: str, data: Dataset, bias: bool, encode: Callable[[Vec], Target
 
     def part(x: Mat, y: Vec) -> Part:
         rows = with_ones(x, dtype) if bias else x.astype(dtype, copy=False)
-        return Part(rows if is_sparse(rows) else np.ascontiguousarray(rows), encode(y).astype(dtype))
+        return Part(
+            rows if is_sparse(rows) or rows.flags.c_contiguous else np.ascontiguousarray(rows), encode(y).astype(dtype)
+        )
 
     train, held_out, test = part(data.x, data.y), part(data.held_x, data.held_y), part(data.test_x, data.test_y)
     parts = Parts(train, held_out, test, data.half, data.level, data.unit)

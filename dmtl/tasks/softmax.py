@@ -8,7 +8,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from dmtl.core.stacked import number
+from dmtl.core.stacked import each, number
 from dmtl.core.task import Curved, Proximable, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
@@ -56,7 +56,7 @@ class Softmax(RidgeSettings):
             raise misfit("softmax", "two or more classes", data.classes)
         if isinstance(self.l2, str):
             return replace(self, l2=0.0).build(data).by_evidence()
-        parts = prepare("softmax", data, self.bias, lambda y: one_hot(y, data.classes))
+        parts = prepare("softmax", data, self.bias, lambda y: each(one_hot, y, data.classes))
         return SoftmaxTask(self, parts, top_eigenvalue(parts.train.x) / 2 + self.l2)
 
 
