@@ -108,10 +108,16 @@ class Topology:
             round=0,
         )
 
-    def _shares(self, rank: int, targets: tuple[int, ...]) -> Vec:
+    def _shares(self, rank: int, targets: tuple[int, ...]) -> list[float]:
         """Return (1 + k_out,) the column of ``rank`` if it sums to one, else equal shares: push-sum keeps its mass."""
-        column = self.mixing.column(rank, targets)
-        return column if abs(fsum(column) - 1.0) < 1e-12 else np.full(1 + len(targets), 1.0 / (1 + len(targets)))
+        start = int(self._outgoing.start[rank])
+        column = [float(self.mixing.own[rank]), *self._received[start : start + len(targets)].tolist()]
+        return column if abs(fsum(column) - 1.0) < 1e-12 else [1.0 / len(column)] * len(column)
+
+    @cached_property
+    def _received(self) -> Vec:
+        """(m,) the weight of each link, ordered by source and then by target."""
+        return self.mixing.values[np.argsort(self.mixing.links.source, kind="stable")]
 
 
 def as_networkx(graph: Graph) -> nx.Graph | nx.DiGraph:
@@ -136,13 +142,13 @@ def _mixing(graph: Graph, matrix: Matrix) -> Mixing:
 
 def _neighbours(links: Links, rank: int) -> tuple[int, ...]:
     """Return the ranks at the other ends of a rank's links."""
-    start, end = links.start[rank : rank + 2]
+    start, end = links.start[rank : rank + 2].tolist()
     return tuple(links.source[start:end].tolist())
 
 
 def _frozen(values: Any) -> Matrix:
     array = np.array(values, dtype=np.float64)
-    array.flags.writeable = False
+    array.setflags(write=False)
     return array
 
 

@@ -115,14 +115,6 @@ class Mixing(NamedTuple):
         found: Vec = np.concatenate((self.own[rank : rank + 1], self.values[start:end]))
         return found
 
-    def column(self, rank: int, targets: tuple[int, ...]) -> Vec:
-        """Return (1 + k,) the weights that a rank gets, from itself first and then from its targets."""
-        found = [float(self.own[rank])]
-        for target in targets:
-            start, end = self.links.start[target : target + 2]
-            found.append(float(self.values[start + np.searchsorted(self.links.source[start:end], rank)]))
-        return np.array(found)
-
     def given(self, rank: int, others: Sequence[int]) -> Vec:
         """Return (m,) the weights that a rank gives to m ``others``; 0 where it has no link."""
         start, end = self.links.start[rank : rank + 2]
