@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import lru_cache
 from time import perf_counter
 from typing import Any
 
@@ -16,10 +17,9 @@ from dmtl.experiment.specs import describe as describe_piece
 from dmtl.formats.host_files import HostFiles
 from dmtl.formats.table import FORMAT
 from dmtl.legacy.keys import of_round
-from dmtl.results.checkpoints import Origin, checkpoint, packed
 from dmtl.results.claim import check_successor
+from dmtl.results.final import final_members
 from dmtl.results.folder import environment, writing
-from dmtl.results.model_file import packed_model
 
 __all__ = ["Recorder", "begin_all", "finish_all", "record_all"]
 
@@ -36,7 +36,6 @@ class Recorder:
         """
         self.files = files
         self._number = number
-        self._origin = Origin(plan.run_identity, node.view.rank)
         self._plan, self._node = plan, node
         self._view = node.view
         self._began = perf_counter()
@@ -81,13 +80,6 @@ class Recorder:
     def note(self, event: str, **values: Any) -> None:
         """Write another event, with the time."""
         self._write(event, **values, seconds=perf_counter() - self._began)
-
-    def _members(self, state: NodeState) -> Iterator[tuple[str, bytes]]:
-        """Yield the names and contents of the final state and of the model."""
-        rank = self._view.rank
-        yield f"rank-{rank:04d}.npz", packed(checkpoint(state), self._origin)
-        if model := packed_model(self._plan, self._node, state):
-            yield f"rank-{rank:04d}.safetensors", model
 
     def _introduction(self, plan: Plan) -> dict[str, Any]:
         rank = self._view.rank
@@ -144,12 +136,20 @@ def record_all(
     def events() -> Iterator[tuple[int, dict[str, Any]]]:
         for recorder, own, seen, added in zip(recorders, numbers, observed, more, strict=True):
             sent, seconds = recorder._node.bytes_sent(round), now - recorder._began
-            line = {"round": round, **own, "bytes": sent, "seconds": seconds, **seen, **added}
-            line["status"] = [WORDS[place] for place in seen["status"]]
-            yield recorder._view.rank, {"event": "round", **line, **of_round(line)}
+            status = _worded(tuple(seen["status"]), seen["rejected"])
+            line = {"event": "round", "round": round, **own, "bytes": sent, "seconds": seconds, **seen, **added}
+            line.update(status)
+            yield recorder._view.rank, line
 
     with writing(files.folder):
         files.log_all(events())
+
+
+@lru_cache(maxsize=256)
+def _worded(places: tuple[int, ...], rejected: int) -> dict[str, Any]:
+    """Return the status of each message in words, and the former keys; most nodes have the same."""
+    status = [WORDS[place] for place in places]
+    return {"status": status, **of_round({"status": status, "rejected": rejected})}
 
 
 def finish_all(recorders: Sequence[Recorder], states: Sequence[NodeState]) -> None:
@@ -162,7 +162,7 @@ def finish_all(recorders: Sequence[Recorder], states: Sequence[NodeState]) -> No
         return {"event": "end", "round": state.view.round, **_bound(recorder._node, state), "seconds": seconds}
 
     with writing(files.folder):
-        files.add_all(member for recorder, state in pairs for member in recorder._members(state))
+        files.add_all(final_members(recorders[0]._plan, [recorder._node for recorder in recorders], states))
         files.sync()
         files.log_all((state.view.rank, end(recorder, state)) for recorder, state in pairs)
 
