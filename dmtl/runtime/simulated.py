@@ -21,7 +21,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Inbox, Mat
 from dmtl.legacy import former_names
 from dmtl.runtime.board import Board
-from dmtl.runtime.stacks import Held, States, stacks_of
+from dmtl.runtime.stacks import Held, Stack, States, stacks_of
 
 __all__ = ["Border", "LocalRound", "RecordRank", "run_nodes", "terminated"]
 
@@ -174,7 +174,11 @@ class LocalRound:
     def _divided(self, states: Sequence[NodeState]) -> States:
         """Return the states of all nodes by their stacks."""
         own = dict(zip(self.nodes, states, strict=True))
-        held = [Held(stack, None, [own[node.view.rank] for node in stack.nodes]) for stack in self.stacks]
+        begun = states.held if isinstance(states, States) and not states.round else ()
+        if [held.stack.nodes for held in begun] == [stack.nodes for stack in self.stacks]:
+            held = [*map(Stack.taken_over, self.stacks, begun)]
+        else:
+            held = [Held(stack, None, [own[node.view.rank] for node in stack.nodes]) for stack in self.stacks]
         return States(self._places, {rank: own[rank] for rank in self._single}, held, states[0].view.round)
 
     def _exchange(self, round: int, states: dict[int, NodeState]) -> dict[int, Inbox]:

@@ -38,7 +38,7 @@ from dmtl.core.stacked_functions import rows_of
 from dmtl.core.stacked_task import FEWEST, StackedTask, divided
 from dmtl.core.types import Inbox, Outbox
 
-__all__ = ["Held", "Stack", "States", "of_all", "round_of", "stacks_of"]
+__all__ = ["Held", "Stack", "States", "of_all", "round_of", "stacks_of", "started"]
 
 T = TypeVar("T")
 Places = NDArray[np.intp]
@@ -176,6 +176,19 @@ class Stack:
         ones = self.nodes[0].rule.ones
         view = stacked([member.view for member in self.nodes])._replace(trust=ones)
         return _as_one(self.nodes, StackedTask([member.task for member in self.nodes]), view)
+
+    def begun(self, states: list[NodeState]) -> Held:
+        """Return the states of the members before round 0, when all have the same silent inbox."""
+        try:
+            return Held(self, self._stacked(states)._replace(inbox=states[0].inbox), states)
+        except Exception:  # ``send`` finds out why
+            return Held(self, None, states)
+
+    def taken_over(self, held: Held) -> Held:
+        """Return the states of another stack with the same members as its own; rows are not stacked again."""
+        if "node" in vars(held.stack):
+            self.node = held.stack.node
+        return Held(self, held.together, held.apart)
 
     def send(self, held: Held) -> tuple[Held, Outbox | list[Outbox]]:
         """Return the states from which members step, and the messages of all of them or of each."""
@@ -329,6 +342,15 @@ class States(Sequence[NodeState]):
     def __getitem__(self, place: slice) -> list[NodeState]: ...
     def __getitem__(self, place: int | slice) -> NodeState | list[NodeState]:
         return self._all[place]
+
+
+def started(nodes: Sequence[Node]) -> Sequence[NodeState]:
+    """Return the states before round 0, such that they are evaluated in stacks."""
+    states = {node.view.rank: node.start() for node in nodes}
+    places, held = {rank: place for place, rank in enumerate(states)}, []
+    for stack in stacks_of(nodes) if len(nodes) >= _LEAST else ():
+        held.append(stack.begun([states.pop(node.view.rank) for node in stack.nodes]))
+    return States(places, states, held, 0) if held else list(states.values())
 
 
 def round_of(states: Sequence[NodeState]) -> int:

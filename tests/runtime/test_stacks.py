@@ -17,6 +17,7 @@ from dmtl.cli import start
 from dmtl.core.errors import DivergedError
 from dmtl.core.stacked import Stacked
 from dmtl.experiment.config import load, to_toml
+from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import make, parse
 from dmtl.results.files import list_ranks, read_events
 from dmtl.runtime import simulated, stacks
@@ -24,7 +25,7 @@ from dmtl.screens import Median
 from tests.support.commands import dmtl as command
 from tests.support.networks import network, quadratics
 from tests.support.runs import check_equal
-from tests.support.stacks import compare, lattice, linear_tasks
+from tests.support.stacks import bits, compare, lattice, linear_tasks
 
 TASKS = linear_tasks(30)
 
@@ -129,3 +130,31 @@ def test_stacks_in_several_processes_write_the_files_of_single_nodes(settings, t
         assert command(*run, str(tmp_path / "single")).code == 0
     check_equal(tmp_path / "stacks", tmp_path / "single", 22)
     assert events(tmp_path / "stacks") == events(tmp_path / "single")
+
+
+@pytest.mark.parametrize(
+    ("settings", "stacked"),
+    [
+        ({"algorithm": "laplacian"}, 1.0),
+        ({"algorithm": "joint-sparse", "data": "synthetic:features=4,rows=16,classes=2"}, 0.9),
+        ({"algorithm": "diffusion", "tune": "l2=1:0.1"}, 0.5),
+        ({"algorithm": "laplacian:solver=gradient", "tune": "strength=1:0.1", "agreement": "trusting"}, 0.5),
+        ({"algorithm": "local", "tune": "l2"}, 0.0),
+    ],
+    ids=str,
+)
+def test_settings_are_tried_in_stacks_with_the_bits_of_single_nodes(settings, stacked):
+    job = plan(load({"data": "synthetic:features=4,rows=16", "ranks": 9, "tune": "auto", **settings}))
+    (stack,) = compare([job.node(rank) for rank in range(9)], 250)
+    assert stack.rounds >= max(250 * stacked, 1), stack.failure
+
+
+def test_the_start_is_evaluated_in_stacks_which_the_rounds_take_over():
+    nodes = network(lattice(70), Diffusion(0.1), linear_tasks(70))
+    states, alone = stacks.started(nodes), [node.start() for node in nodes]
+    assert [*map(bits, states)] == [*map(bits, alone)]
+    losses = stacks.of_all(lambda node, state: node.task.loss(state.model.psi), nodes, states)
+    assert losses == [node.task.loss(state.model.psi) for node, state in zip(nodes, alone, strict=True)]
+    rounds = simulated.LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
+    assert [*map(bits, rounds.play(states))] == [*map(bits, simulated.run_nodes(nodes, 1, states=alone))]
+    assert rounds.stacks[0].node is states.held[0].stack.node
