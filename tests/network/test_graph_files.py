@@ -31,6 +31,9 @@ FORMS = [
     ("g.csv", "Target,Type,Id,Source\n0,Undirected,7,1\n1,Undirected,8,2\n", PATH),
     ("g.csv", "from,to,year\n0,1,1999\n1,2,2001\n", PATH),
     ("g.txt", "0.000000e+00 1.000000e+00\n1.000000e+00 2.000000e+00\n", PATH),
+    ("g.csv", "from,to\n-,-\n0E+00,1\n1E+00,\uff12\n", PATH),
+    ("g.csv", ",a,b,km,year\n0,0,1,5,1999\n1,0,2,7,2001\n2,0,3,7,2001\n", {"0-1": 1, "0-2": 1, "0-3": 1}),
+    ("g.csv", ",A,B,C\n,-,-,-\na,0,1.5,0\nb,1.5,0,2000\nc,0,2000,0\n", WEIGHED),
     ("g.edges", "3\n0 1\n1 2\n", PATH),
     ("g.edges", "0 1 {'colour': <Colour.RED>}\n1 2 {}\n", PATH),
     ("g.edges", "0\t1 # first\n1, 2\n", PATH),
@@ -70,6 +73,10 @@ def test_a_form_gives_the_graph_that_it_means(name, text, expected, tmp_path):
         ('a,b,"1,234"\n', "'1,234' may be 1234 or 1.234"),
         ("Rome,Boston\nboston,Paris\nParis,Rome\n", "'Boston' and 'boston'"),
         ("2\n0,1\n1,5\n", "says 2 nodes"),
+        ("source,weight\na,1.5\nb,2\n", "one column of nodes"),
+        (",N,S,E,W\nnorth,0,1,0,1\nsouth,1,0,1,0\neast,0,1,0,1\nwest,1,0,1,0\n", "looks like a matrix;"),
+        ("d,c,b,a,\n7,0,2,0,a\n0,3,0,2,b\n5,0,3,0,c\n0,5,0,7,d\n", "looks like a matrix"),
+        (",a,b,c,d\na,0,1,0,1\nb,1,0,x,0\nc,0,1,0,1\nd,1,0,1,0\n", "has the entry 'x'"),
     ],
 )
 def test_what_could_mean_two_graphs_is_refused(text, named, tmp_path):
@@ -83,3 +90,19 @@ def test_a_matrix_links_rows_to_columns_if_asked(tmp_path):
 
 def test_stored_runs_keep_the_graph_that_they_had(tmp_path):
     assert links(tmp_path, "g.csv", "left,right\na,b\n", guessed=True) == {"left-right": 1, "a-b": 1}
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("g.edges", "".join(f"{node} 0\n" for node in range(1, 40_000))),
+        ("g.csv", "from,to,weight\n" + "".join(f"{node},0,1\n" for node in range(1, 40_000))),
+        ("g.adj", " ".join(map(str, range(40_000)))),
+        ("g.graphml", "<graphml><graph>" + "".join(f'<edge source="{node}" target="0"/>' for node in range(40_000))),
+    ],
+    ids=range(4),
+)
+def test_too_many_nodes_are_refused_before_all_are_read(name, text, tmp_path, monkeypatch):
+    monkeypatch.setenv("DMTL_MAX_NODES", "10")
+    with pytest.raises(ConfigError, match=r"it has (1\d,\d{3}|\d,\d{3}|\d\d) or more"):
+        links(tmp_path, name, text)

@@ -34,6 +34,7 @@ _UNUSED = re.compile(r"|key|index|type|label|name|year|date|day|time|timestamp|c
 _LINE = re.compile(r"^(?![^\S\n]*(?:[#%]|```|$)).+", re.MULTILINE)
 """one that is not empty and no comment"""
 _ATTRIBUTES = re.compile(r"[ ,;\t]+\{.*\}$")
+_WHOLE = re.compile(r"\d{1,15}(\.0+)?|\d(\.\d+)?[eE]\+0\d")
 _WEIGHT = re.compile(r"""[{ ]['"]weight['"]: *(?:[\w.]+\()?([^,)}]+)""")
 
 
@@ -54,12 +55,16 @@ def from_text(place: str, text: str, directed: bool | None) -> Any:
     if separator == " " or any(re.match(r"\s*\d+ +\d+(\s|,|$)", line) for line in sample):  # several at once
         lines = (line if '"' in line else re.sub(r"[,;\t]", " ", line.partition("#")[0]) for line in lines)
         separator = " "
-    rows, nodes = Rows(), set[str]()
+    rows, nodes, indexed = Rows(), set[str](), True
     for row in csv.reader(
         (re.sub(r"\s#(\s.*|$)", "", line) for line in lines), delimiter=separator, skipinitialspace=True
     ):
         rows.append([*map(tidy, row)])
-        nodes.update(row[1:2])  # a node, in a list with or without an index
+        if len(rows) == 1:
+            indexed = (
+                len(row) != 2 and _word("".join(row[:1])) not in SOURCES and kind_of("".join(row[2:3])) not in NUMBERS
+            )
+        nodes.update(row[indexed:2])  # the second column has nodes, with or without an index
         if not len(rows) % 2**14 and len(nodes) > NODES.most + 9:
             NODES.check(place, len(nodes))
     CELL.check(place, max((len(cell) for row in rows for cell in row), default=0))
@@ -77,7 +82,7 @@ def _without_attributes(line: str) -> str:
 
 def from_rows(place: str, rows: Rows, directed: bool | None, separator: str = "") -> Any:
     """Return the graph in the cells of a table."""
-    rows = [row for row in rows if any(row)]
+    rows = [row for row in rows if any(cell not in ("", "-") for cell in row)]  # dashes stand in rows of units
     used = sorted({column for row in rows for column, cell in enumerate(row) if cell})
     rows = [[row[column] if column < len(row) else "" for column in used] for row in rows]
     while len(rows) > 1 and sum(map(bool, rows[0])) == 1 and kind_of("".join(rows[0])) == Kind.TEXT:
@@ -87,7 +92,14 @@ def from_rows(place: str, rows: Rows, directed: bool | None, separator: str = ""
     if matrix := _matrix(rows, separator):
         return _from_matrix(*matrix, directed)
     graph = nx.DiGraph() if directed else nx.Graph()
-    links = _links(rows, separator)
+    try:
+        links = _links(rows, separator)
+    except ValueError:
+        _check_no_matrix(rows)
+        raise
+    # Two columns of a matrix would pass for the ends of links, but they have loops or the same link twice.
+    if len({frozenset(link[:2]) for link in links if link[0] != link[1]}) < len(links):
+        _check_no_matrix(rows)
     ends = dict.fromkeys(node for link in links for node in link[:2])
     NODES.check(place, len(ends))
     _check_spellings(ends)
@@ -147,7 +159,9 @@ def _matrix(rows: Rows, separator: str) -> tuple[list[str], Mat] | None:
     if not rows or abs(len(rows) - len(rows[0])) > 1:
         return None
     head, side = rows[0], [row[0] for row in rows[1:]]
+    spelt = {folded(name): name for name in side}
     above = head[:-1] if not head[-1] else head[1:]  # R leaves out the corner
+    above = [name if name in side else spelt.get(folded(name), name) for name in above]
     inner = _square([row[1:] for row in rows[1:]], separator)
     corner = not (head[0] and head[-1] and kind_of(head[0]) in NUMBERS)  # else 0 1 2 / 1 0 5 / 2 5 0 would have names
     if inner is not None and corner and sorted(above) == sorted({*side}) and len(side) == len(above):
@@ -161,6 +175,21 @@ def _matrix(rows: Rows, separator: str) -> tuple[list[str], Mat] | None:
             if _is_no_list(matrix) and not listed and (names is not beside or kind_of(names[0]) == Kind.TEXT):
                 return names or [*map(str, range(len(matrix)))], matrix
     return None
+
+
+def _check_no_matrix(rows: Rows) -> None:
+    """Raise ValueError if rows that are no proper list look like a matrix with a fault."""
+    if len(rows[0]) < 4 or abs(len(rows) - len(rows[0])) > 2:
+        return
+    named = any({*map(_word, row)} & (SOURCES | WEIGHTS) - {*"uvijw"} for row in rows[:3])
+    inner = [cell or "0" for row in rows[1:] for cell in row[1:]]
+    odd = {cell for cell in {*inner} if kind_of(cell) not in NUMBERS}
+    if not named and 3 * sum(cell in odd for cell in inner) < len(inner):
+        entry = next((f", but has the entry {cell[:60]!r}" for cell in inner if cell in odd), "")
+        raise ValueError(
+            f"it looks like a matrix{entry}; a matrix is square, with the same names above and before its numbers or "
+            f"none, and a list needs the header source,target"
+        )
 
 
 def _from_matrix(names: Sequence[str], matrix: Mat, directed: bool | None) -> Any:
@@ -211,6 +240,8 @@ def _links(rows: Rows, separator: str) -> list[tuple[str, str, str]]:
     top = _header(rows)
     body = rows if top is None else rows[top + 1 :]
     source, target, weight = (0, 1, 2) if top is None else _columns(rows[top], body)
+    if top is not None and "weight" in (_word(rows[top][source]), _word(rows[top][target])):
+        raise ValueError("it has weights and one column of nodes, and a link needs two")
     found = list[tuple[str, str, str]]()
     for number, row in enumerate(body):
         u, v, w = (row[column] if 0 <= column < len(row) else "" for column in (source, target, weight))
@@ -222,9 +253,10 @@ def _links(rows: Rows, separator: str) -> list[tuple[str, str, str]]:
             raise ValueError(f"line {line[:200]!r} is not two nodes and optionally a weight; a header may name more")
         found.append((u, v, w))
     ends = {node for link in found for node in link[:2]}
-    # numpy and spreadsheets write the node 1 as 1.0
-    if all(re.fullmatch(r"\d{1,15}(\.0+)?|\d\.\d+[eE]\+0\d", node) and float(node).is_integer() for node in ends):
-        found = [(*(str(int(float(node))) if "." in node else node for node in (u, v)), w) for u, v, w in found]  # type: ignore[misc]
+    # numpy and spreadsheets write the node 1 as 1.0 or 1E+00
+    if all(_WHOLE.fullmatch(node) and float(node).is_integer() for node in ends):
+        same = {node: node if node.isascii() and node.isdigit() else str(int(float(node))) for node in ends}
+        found = [(same[u], same[v], w) for u, v, w in found]
     weights = _numbers([w for _, _, w in found], separator)
     return [(u, v, w) for (u, v, _), w in zip(found, weights, strict=True)]
 

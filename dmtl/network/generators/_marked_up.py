@@ -38,7 +38,7 @@ def _tree(place: str, text: str) -> Any:
     """Return the root of an XML text."""
     NODES.check(place, len(re.findall(r"<(?:\w+:)?node[\s>]", text)))
     parser: Any = ElementTree.XMLPullParser(("start", "end"))
-    depth, most, root = 0, NESTING.most, None
+    depth, most, root, ends = 0, NESTING.most, None, set[str]()
     text = text.lstrip()
     for start in range(0, len(text), 2**16):
         parser.feed(text[start : start + 2**16])
@@ -46,6 +46,9 @@ def _tree(place: str, text: str) -> Any:
             root, depth = element if root is None else root, depth + (1 if event == "start" else -1)
             if depth > most:
                 NESTING.check(place, depth)
+            if event == "start" and "target" in element.attrib:  # a link may name nodes that are not declared
+                ends.update((element.get("source"), element.get("target")))
+        NODES.check(place, len(ends))
     parser.close()
     return root
 

@@ -181,8 +181,11 @@ def _with_source(graph: Any, text: str) -> Any:
 
 
 def _adjacency_list(place: str, text: str, directed: bool | None) -> Any:
-    lines = _lines(text)
-    NODES.check(place, len({line.split(maxsplit=1)[0] for line in lines[: 2 * NODES.most]}))
+    lines, nodes, most = _lines(text), set[str](), NODES.most
+    for line in lines:
+        nodes.update(line.split(maxsplit=most + 1))
+        if len(nodes) > most:
+            NODES.check(place, len(nodes))
     return nx.parse_adjlist(lines)
 
 
