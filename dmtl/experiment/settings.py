@@ -83,6 +83,8 @@ def combine(file: Mapping[str, Any], flags: Mapping[str, Any], assignments: Sequ
 def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
     """Return settings with changes in any spelling; an attack or poison alone is that of all Byzantine ranks."""
     new = {_FLAGS.get(key, str(key).replace("-", "_")): _plain(value) for key, value in changes.items()}
+    if isinstance(new.get("tune"), bool):  # as the option without a value
+        new["tune"] = "auto" * new["tune"]
     if isinstance(new.get("splits"), str):
         new["splits"] = [new["splits"]]
     if isinstance(parts := new.get("partition"), tuple | str):  # with an @ it divides the network and not the data
