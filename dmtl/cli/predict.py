@@ -11,14 +11,14 @@ from typing import Any, TextIO
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import csv_cell, tidy
+from dmtl.core.text import csv_cell, name_list, tidy
 from dmtl.core.types import Mat
 from dmtl.data.file import File
 from dmtl.data.sparse import stacked
 from dmtl.data.tables.formats import read
 from dmtl.data.tables.pooling import names_in
 from dmtl.data.tables.streams import EncodingError, stem
-from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, matched, shown
+from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, shown, task_key
 from dmtl.experiment.specs import make, parse
 from dmtl.results.folder import writing
 from dmtl.results.new_rows import reading_for, rows_by_task, rows_of
@@ -38,7 +38,7 @@ def print_predictions(folder: str, data: str, task: str, out: str, encoding: str
     Raises ResultsError for a folder without models, and ConfigError for data that do not fit to them.
     """
     run, source = Trained(Path(folder)), _source(data, encoding)
-    schema, asked = run.facts.schema, [tidy(name) for name in keep.split("+") if name]
+    schema, asked = run.facts.schema, [*map(tidy, name_list(keep))]
     own = [*schema.drop, schema.group] if schema else []
     how = reading_for(run.facts, source.reading._replace(names=(*asked, *own)))
     try:
@@ -58,6 +58,7 @@ def print_predictions(folder: str, data: str, task: str, out: str, encoding: str
 
     task = task if task in run.tasks else tidy(task)
     tasks = Text.joined([_tasks(run, table, how, task, count) for table, count in zip(tables, counts, strict=True)])
+    tasks = tasks if task or how.former or how.task in how.text else _spelt_as(run.tasks, tasks)
     columns: dict[str, Any] = {"task": tasks} if not task and tasks.values != [""] else {}
     if schema and tasks.values == [""] and (first := _first_of_equals(run)):
         notes.append(f"the ranks shared one data set, and the model of {first!r} predicts; --task chooses another")
@@ -65,7 +66,8 @@ def print_predictions(folder: str, data: str, task: str, out: str, encoding: str
     targets = schema.targets if schema and len(schema.targets) > 1 and task not in run.tasks else ()
     for target in targets or [""]:
         found = _outputs(run, rows, tasks.with_suffix(target), place, notes)
-        one = run.model(task).facts.label if "+" in run.facts.target and task else run.facts.target
+        named = name_list(run.facts.target)
+        one = run.model(task).facts.label if len(named) > 1 and task else "+".join(named)
         columns |= _columns(run, target or one or "prediction", found, bool(targets))
     for name in _kept(tables, how, asked, own):
         copies = [_copy(table, name, count) for table, count in zip(tables, counts, strict=True)]
@@ -102,13 +104,19 @@ def _tasks(run: Trained, table: Table, how: Reading, task: str, count: int) -> T
         column = names_in(table, how.task)
         if len(column) != count:
             raise ConfigError(f"{table.at(how.task)} has {len(column)} rows and the features have {count}.")
-        # A spreadsheet or a hand may have changed the case of a name.
-        new = {} if how.former or how.task in how.text else matched(column.values, run.tasks)
-        return column.mapped(lambda name: new.get(name, name)) if new else column
+        return column
     name = task or table.name
     if not name and run.facts.schema and (file := tidy(stem(Path(table.file)))) in run.tasks:
         name = file
     return Text.repeated(name, count)
+
+
+def _spelt_as(known: Sequence[str], tasks: Text) -> Text:
+    """Return the tasks of rows in the spelling of the run, which a spreadsheet or a hand may have changed."""
+    alike = dict[str, list[str]]()
+    for name in known:
+        alike.setdefault(task_key(name), []).append(name)
+    return tasks.mapped(lambda name: found[0] if len(found := alike.get(task_key(name), [])) == 1 else name)
 
 
 def _first_of_equals(run: Trained) -> str:

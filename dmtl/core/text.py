@@ -6,11 +6,11 @@ import re
 import unicodedata
 from typing import Any
 
-__all__ = ["csv_cell", "folded", "latex", "markdown", "name_order", "natural", "tidy", "visible"]
+__all__ = ["csv_cell", "folded", "latex", "markdown", "name_list", "name_order", "natural", "tidy", "visible"]
 
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 """what a terminal obeys, what reverses the direction of a line, and what cannot be encoded"""
-_UNSEEN = re.compile("[\x00\u200b\u200e\u200f\u2060\ufeff]")
+_UNSEEN = re.compile("[\x00\x1a\u200b\u200e\u200f\u2060\ufeff]")
 _FORMULA = re.compile(r"\s*[=@]|\s*[+-](?!(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?$|inf$|$)|[\t\r]")
 _LATEX = {letter: f"\\{letter}" for letter in "&%#_{}$"} | {
     "\\": r"\textbackslash{}",
@@ -44,6 +44,11 @@ def tidy(text: str) -> str:
 def folded(text: str) -> str:
     """Return what names have in common that differ only in case, blanks, width of letters or a final full stop."""
     return "".join(unicodedata.normalize("NFKC", text).casefold().split()).rstrip(".") or text
+
+
+def name_list(text: str) -> list[str]:
+    """Return the names that + joins; one with a + of its own is in brackets: age+[Na+]."""
+    return [own or name for own, name in re.findall(r"\[([^\]+]*\+.*?)\](?=\+|$)|([^+]+)", text)]
 
 
 def natural(text: str) -> tuple[Any, ...]:

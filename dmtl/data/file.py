@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import ClassVar, Literal
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import name_order, tidy
+from dmtl.core.text import name_list, name_order, tidy
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
 from dmtl.data.tables.formats import files_of, read, read_task
@@ -58,7 +58,7 @@ class File(Data):
     test: str = ""
     """column or array with 1 for test rows and 0 for others; empty: ``test``, if there is one; none: they are drawn"""
     drop: str = ""
-    """columns to leave out, joined by +"""
+    """columns to leave out, joined by +; in all such lists a name with a + is in brackets: age+[Na+]"""
     target_kind: Literal["auto", "classes", "numbers"] = "auto"
     """whether targets are classes or quantities; auto: by their values"""
     classes: int = -1
@@ -93,7 +93,7 @@ class File(Data):
             )
         if not self.target.strip("+"):
             raise ConfigError("'file' has no target. Name the column to predict: target=NAME.")
-        named = [*self.target.split("+"), *filter(None, (self.task, self.group)), self.test or "test"]
+        named = [*name_list(self.target), *filter(None, (self.task, self.group)), self.test or "test"]
         named = [name for name in named if name != NONE]
         if len(set(named)) < len(named):
             raise ConfigError(f"'file' has the same name twice among {', '.join(named)}. Name different columns.")
@@ -122,7 +122,7 @@ class File(Data):
             target = read(place, self.reading._replace(only=(self.target,)))[0].columns.get(self.target)
             if getattr(target, "shape", ())[1:] not in ((), (1,)):
                 return False
-        return "+" not in self.target and self.least <= 1 and not self.by_type
+        return len(name_list(self.target)) == 1 and self.least <= 1 and not self.by_type
 
     @property
     def reading(self) -> Reading:
@@ -130,8 +130,7 @@ class File(Data):
         former = self.guessed or self.by_type
         clean = str if former else tidy
         targets, drop, text, gaps = (
-            tuple(clean(name) for name in names.split("+") if name)
-            for names in (self.target, self.drop, self.text, self.gaps)
+            tuple(map(clean, name_list(names))) for names in (self.target, self.drop, self.text, self.gaps)
         )
         return Reading(
             *(clean(self.task), targets, clean(self.group), clean(self.test), drop, text, gaps, self.encoding),

@@ -45,6 +45,9 @@ DOUBTS = {
     "blank inside": ({"c": among("NewYork", ["New York", "Rome"] * 20)}, "'c', row 6 is 'NewYork'"),
     "lost zero": ({"c": among("1", ["01", "9X"] * 20)}, "'c', row 6 is '1'.* '01'"),
     "case of a class": ({"y": among("YES", ["yes", "no"] * 20)}, "'y', row 6 is 'YES'"),
+    "decimals of a task": ({"task": among("1.0", ["1", "2"] * 20)}, "'task', row 6 is '1.0'"),
+    "plus in a cell": ({"c": among("90+", AGES)}, "'c', row 6 is '90\\+'"),
+    "plus in a name": ({"Na+": among("low", WEIGHTS)}, "'Na\\+', row 6 is 'low'"),
     "case of a task": ({"task": among("A", ["a", "b"] * 20)}, "'task', row 6 is 'A'"),
 }
 
@@ -119,6 +122,8 @@ def test_a_column_that_one_site_has_is_dropped_as_advised(tmp_path):
         "Size,,Result\na,b,y\n1,2,0.5\n3,4,1.5\nTotal,6,2\n",
         "```csv\na,b,y\n1,2,0.5\n3,4,1.5\n```\n",
         "a,b,y\n1,2,0.5,\n3,4,1.5,\n",
+        '"a" "b" "y"\n"1" 1 2 0.5\n"7" 3 4 1.5\n',
+        "a,b,y\n1,2,0.5\n3,4,1.5\n\x1a",
         ",a,b,y\n0,1,2,0.5\n1,3,4,1.5\n",
         "Unnamed: 0,a,b,y\n0,1,2,0.5\n1,3,4,1.5\n",
     ],
@@ -127,6 +132,50 @@ def test_what_holds_no_data_is_left_out(text, tmp_path):
     (tmp_path / "t.csv").write_text(text)
     pool = load(tmp_path / "t.csv")
     assert (pool.features, pool.x.tolist(), pool.y.tolist()) == (("a", "b"), [[1, 2], [3, 4]], [0.5, 1.5])
+
+
+def test_a_target_with_a_plus_is_named_as_advised(tmp_path):
+    path = write(tmp_path / "t.csv", **{"CD4+ count": WEIGHTS})
+    with pytest.raises(ConfigError, match=r"write target=\[CD4\+ count\]"):
+        load(path, ",target=CD4+ count")
+    assert load(path, ",target=[CD4+ count]").y.tolist() == [*map(float, WEIGHTS)]
+
+
+def test_names_match_as_words(tmp_path):
+    (tmp_path / "a.csv").write_text("body_mass,dose_mg\n1,0.5\n")
+    (tmp_path / "b.csv").write_text("Dose mg,Body Mass\n1.5,2\n")
+    pool = load(tmp_path, ",target=dose_mg")
+    assert (pool.x.tolist(), pool.y.tolist()) == ([[1], [2]], [0.5, 1.5])
+
+
+@pytest.mark.parametrize("remark", ['"5 inch', '"'])
+@pytest.mark.parametrize("end", ["", "\n"])
+def test_a_stray_quotation_mark_takes_in_no_rows(remark, end, tmp_path):
+    (tmp_path / "t.csv").write_text(f"a,y,note\n1,0.5,ok\n2,1.5,{remark}\n3,2.5,{remark}\n4,3.5,ok{end}")
+    with pytest.raises(ConfigError, match=r"line 3: a quotation mark .* up to line 4"):
+        load(tmp_path / "t.csv", ",drop=note")
+    (tmp_path / "t.csv").write_text(f'a,y,note\n1,0.5,"ill\nbetter, then worse, then well"\n2,1.5,ok{end}')
+    assert load(tmp_path / "t.csv", ",drop=note").x.tolist() == [[1], [2]]
+
+
+def test_a_dropped_column_still_tells_totals_and_rows_without_values(tmp_path):
+    (tmp_path / "t.csv").write_text("who,a,y\nP1,1,0.5\n,,\nP2,2,1.5\nTotal,3,2\n")
+    assert load(tmp_path / "t.csv", ",drop=who").x.tolist() == [[1], [2]]
+    (tmp_path / "t.csv").write_text("who,a,y\nP1,1,0.5\nP2,,\nP3,2,1.5\n")
+    with pytest.raises(ConfigError, match="row 2 is empty"):
+        load(tmp_path / "t.csv", ",drop=who")
+
+
+@pytest.mark.parametrize(
+    ("columns", "note"),
+    [
+        ({"task": ["a", "a Total"]}, "'a Total' is read as a task"),
+        ({"task": ["a", "NULL"]}, "'NULL' is read as a task"),
+        ({"zip": ["01067", "80331"]}, "the column 'zip' has leading zeros"),
+    ],
+)
+def test_a_reading_that_may_not_be_meant_is_told(columns, note, tmp_path):
+    assert note in load(write(tmp_path / "t.csv", **columns)).notes[0]
 
 
 def test_totals_that_could_be_data_are_named(tmp_path):

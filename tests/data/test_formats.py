@@ -16,6 +16,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.data import optional
 from dmtl.data.file import File
 from dmtl.data.sparse import dense
+from dmtl.experiment.config import load as load_settings
 from dmtl.experiment.settings import read_file as read_settings
 from dmtl.network.generators.files import File as GraphFile
 from tests.data.test_dialects import own_pools
@@ -191,6 +192,32 @@ def test_a_file_beyond_a_limit_is_refused_and_read_once_that_is_raised(
         reader(tmp_path / name)
     monkeypatch.setenv(limit.variable, "1e9")
     assert reader(tmp_path / name)
+
+
+def test_a_cell_of_a_dropped_column_has_the_same_limit(tmp_path, monkeypatch):
+    (tmp_path / "t.csv").write_text(f"a,note,y\n1,{'x' * 51},0.5\n")
+    monkeypatch.setenv(files.CELL.variable, "50")
+    with pytest.raises(ConfigError, match="it has 51 or more"):
+        File(str(tmp_path / "t.csv"), drop="note").load(0, 0)
+
+
+def test_merged_cells_hold_for_all_their_rows_and_a_legend_is_no_task(tmp_path):
+    path = one_sheet(tmp_path)
+    book = pytest.importorskip("openpyxl").load_workbook(path)
+    for first in (2, 8, 14):
+        book.active.merge_cells(f"F{first}:F{first + 5}")
+    legend = book.create_sheet("Legend", 0)
+    for name in ("column", *"abcdy", "task"):
+        legend.append([name, "what it means", 0, 100])
+    book.save(path)
+    pool = data(path)
+    assert (pool.labels, pool.task.tolist()) == ((*X,), [0] * 6 + [1] * 6 + [2] * 6)
+    assert np.array_equal(pool.x, np.concatenate([*X.values()]))
+    assert "sheet 'Legend'" in pool.notes[0]
+
+
+def test_tuning_may_be_a_truth_value_in_a_file():
+    assert [load_settings({"tune": value}).tune for value in (True, False)] == ["auto", ""]
 
 
 def test_an_array_that_is_only_declared_is_not_made(tmp_path):

@@ -47,6 +47,12 @@ def test_codes_stay_codes_and_an_unseen_category_is_named(run):
     assert "column 'code', row 4 is '77'" in said
 
 
+def test_each_row_finds_its_task_in_another_spelling(run):
+    rows, _ = predicted(run, "task,a,code\n北京,0,01\n北 京,0,01\n")
+    assert [row["task"] for row in rows] == ["北京"] * 2
+    assert numbers(rows) == pytest.approx([-10, -10], abs=0.1)
+
+
 def test_another_row_never_changes_the_number_in_a_cell(run):
     assert numbers(predicted(run, "a\tcode\n1.234\t9X\n", "--task", "北京")[0]) == pytest.approx([1.234], abs=0.1)
     text = "a\tcode\n1.234\t9X\n0,5\t9X\n"

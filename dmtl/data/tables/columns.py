@@ -141,9 +141,9 @@ def _mark(table: Table, name: str, how: Reading, kinds: Any) -> str:
     )
 
 
-def setting(key: str, given: Sequence[str], added: str) -> str:
-    """Return a setting with one more value, as it is typed."""
-    value = "+".join([*given, added])
+def setting(key: str, given: Sequence[str], *added: str) -> str:
+    """Return a setting with more values, as it is typed."""
+    value = "+".join(f"[{name}]" if "+" in name else name for name in (*given, *added))
     return f'{key}="{value}"' if "," in value or " " in value else f"{key}={value}"
 
 
@@ -152,7 +152,7 @@ def _no_number(table: Table, name: str, how: Reading, row: int) -> ConfigError:
     cell, count = column.cell(row), seen(table, name, how._replace(former=False, text=()))
     start, text = f"{table.at(name, row)} is {shown(cell)}", setting("text", how.text, name)
     drop = f"leave it out: {setting('drop', how.drop, name)}"
-    sayable = len(cell) <= 60 and "+" not in cell and '"' not in cell
+    sayable = len(cell) <= 60 and '"' not in cell
     gap = f" If it means no value, give {setting('gaps', how.gaps, cell)}{',missing=mean' * (not how.fill)}." * sayable
     if how.features:
         return ConfigError(f"{start}, and the run had numbers there. Correct it.{gap.replace(',missing=mean', '')}")

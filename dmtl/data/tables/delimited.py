@@ -2,7 +2,8 @@
 
 A column stays numbers only where its text could mean nothing else. Any other column is kept as ``Text``, for the
 schema to decide on; if that shows late in the file, the file is read again. The decision is made before rows are
-chosen, so it is the same on all ranks.
+chosen, so it is the same on all ranks. Of a dropped column only the first bytes of each cell are looked at, to tell
+empty rows and totals.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from dmtl.core.files import CELL
 from dmtl.core.text import tidy
 from dmtl.core.types import Mask
 from dmtl.data.optional import optional_module
-from dmtl.data.tables.layout import BLANKS, Layout, is_footer, layout_of
+from dmtl.data.tables.layout import BLANKS, Layout, is_footer, layout_of, records_in
 from dmtl.data.tables.streams import open_text
-from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, shown, unreadable
+from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, joined, shown, unreadable
 
 __all__ = ["parsed", "read_delimited"]
 
@@ -38,6 +39,8 @@ HEAD = 100, 12, 2**18
 """lines from which the layout is found; so many are enough beyond so many characters"""
 LINE = 32
 """longest cells that make the longest line"""
+DROPPED = "S32"
+"""the type of a dropped column"""
 
 
 def read_delimited(path: Path, how: Reading) -> list[Table]:
@@ -54,8 +57,11 @@ def parsed(empty: Table, opened: Callable[[], AbstractContextManager[IO[str]]], 
             with opened() as file:
                 lines = _head(empty.file, file)
                 layout = layout_of(empty.file, lines, how, given)
-                body = _Body(empty, layout, how, late)
-                found = body.table(pandas, _Rest(empty.file, layout, lines, file))
+                body, rest = _Body(empty, layout, how, late), _Rest(empty.file, layout, lines, file)
+                found = body.table(pandas, rest)
+                if found is not None and (rest.lines > body.rows or rest.longest > CELL.most):
+                    file.seek(0)
+                    _check_cells(empty, layout, file)
             if found is not None:
                 return found
             late = body.text
@@ -75,10 +81,24 @@ def _head(place: str, file: IO[str]) -> list[str]:
 
 
 def _too_long(table: Table, line: int) -> ConfigError:
-    return ConfigError(
-        f"{table.place}, line {line}: the row is longer than its header. Name every column, and put quotes around "
-        f"cells that hold the separator."
-    )
+    way = "or remove cells beside the table" if table.part else "and put quotes around cells that hold the separator"
+    return ConfigError(f"{table.place}, line {line}: the row is longer than its header. Name every column, {way}.")
+
+
+def _check_cells(table: Table, layout: Layout, file: IO[str]) -> None:
+    """Raise ConfigError for a cell beyond the limit, or one in which a stray quotation mark has caught whole rows."""
+    tight, most = re.compile(rf"{re.escape(layout.separator)}(?! )"), CELL.most  # in prose a blank follows
+    needed = max(2, sum(map(bool, layout.names)) - 1)
+    for start, end, cells in records_in(file, layout.separator):
+        if (longest := max(map(len, cells))) > most:
+            CELL.check(table.file, longest)
+        if start >= layout.start and end > start + 1 and not table.part and layout.separator != BLANKS:
+            lines = layout.separator.join(cells).split("\n")
+            if all(len(tight.findall(line)) >= needed for line in filter(None, lines)):
+                raise ConfigError(
+                    f"{table.place}, line {start + 1}: a quotation mark opens a cell that takes in the rows up to line "
+                    f"{end}. Remove it."
+                )
 
 
 class _Rest(io.TextIOBase):
@@ -88,12 +108,16 @@ class _Rest(io.TextIOBase):
         header = layout.separator.join(f'"{column}"' for column in range(len(layout.names) + 1))
         self._start = "".join([header, "\n", *lines[layout.start :]])
         self._place, self._file, self._line = place, file, 0
+        self.lines, self.longest = -1, 0
+        """number of lines below the header, and length of the longest one"""
 
     def read(self, size: int | None = -1, /) -> str:
         text, self._start = self._start or self._file.read(2**18), ""
-        end = text.rfind("\n")
-        self._line = self._line + len(text) if end < 0 else len(text) - end
-        CELL.check(self._place, -(-self._line // LINE))
+        lengths = [*map(len, text.split("\n"))]
+        lengths[0] += self._line
+        self.lines += len(lengths) - 1 + bool(self._line and not text)
+        self._line, self.longest = lengths[-1] * bool(text), max(self.longest, *lengths)
+        CELL.check(self._place, -(-self.longest // LINE))
         return text
 
 
@@ -114,7 +138,7 @@ class _Body:
         counts = Counter(name for name in layout.names if name and name not in self._dropped)
         if doubled := next((name for name, count in counts.items() if count > 1), ""):
             raise ConfigError(f"{empty.place} has two columns with the name {shown(doubled)}. Rename one.")
-        named = how.as_text | self._dropped | {*filter(IDENTIFIER.fullmatch, layout.names if how.features else ())}
+        named = how.as_text | {*filter(IDENTIFIER.fullmatch, layout.names if how.features else ())}
         self._declared = late | {
             column
             for column, kinds in enumerate(layout.kinds)
@@ -125,6 +149,8 @@ class _Body:
         self.text = set(self._declared)
         """columns that turn out to need their text"""
         self._typed = set[int]()
+        self.rows = 0
+        """so far, with the empty ones"""
 
     def table(self, pandas: Any, rest: _Rest) -> Table | None:
         """Return the table; None if it must be read again, with the columns in ``text`` as text."""
@@ -145,8 +171,7 @@ class _Body:
         columns = dict[str, Any]()
         for column, name in enumerate(self._names):
             if name and name not in self._dropped:
-                parts = [chunk.columns[column] for chunk in kept]
-                columns[name] = Text.joined([*map(Text.of, parts)]) if column in self.text else np.concatenate(parts)
+                columns[name] = joined([chunk.columns[column] for chunk in kept])
                 for chunk in kept:
                     chunk.columns[column] = None  # so that the table is in memory once
         return self._empty._replace(
@@ -160,11 +185,12 @@ class _Body:
 
     def _chunks(self, pandas: Any, rest: _Rest) -> Iterator[_Chunk]:
         """Yield the rows that are not empty and do not repeat the header."""
+        dropped = {str(place): DROPPED for place, name in enumerate(self._names) if name in self._dropped}
         with pandas.read_csv(
             rest,
             sep=r"\s+" if self._layout.separator == BLANKS else self._layout.separator,
             index_col=False,
-            dtype={str(column): object for column in self._declared},
+            dtype={str(column): object for column in self._declared} | dropped,
             keep_default_na=False,
             na_values=[""],
             skipinitialspace=True,
@@ -174,7 +200,7 @@ class _Body:
         ) as frames:
             for frame in frames:
                 columns = [self._column(place, series) for place, (_, series) in enumerate(frame.items())]
-                kept = np.zeros(len(frame), np.bool_)
+                kept, self.rows = np.zeros(len(frame), np.bool_), self.rows + len(frame)
                 for column in columns:
                     if not kept.all():
                         kept |= _filled(column)
@@ -187,6 +213,8 @@ class _Body:
                     yield _Chunk(columns, frame.index.to_numpy(np.int64) + self._layout.first).only(kept)
 
     def _column(self, place: int, series: Any) -> Any:
+        if self._names[place] in self._dropped:
+            return series.to_numpy(DROPPED)
         if series.dtype.kind in "iuf":
             numbers = series.to_numpy()
             known = numbers[~np.isnan(numbers)] if numbers.dtype.kind == "f" else numbers
@@ -202,7 +230,7 @@ class _Body:
             self._typed.add(place)
             values = [*map(str, values)]
         CELL.check(self._empty.file, max(map(len, values), default=0))
-        return Text(["", *(values if self._names[place] in self._dropped else map(tidy, values))], codes + 1)
+        return Text(["", *map(tidy, values)], codes + 1)
 
     def _has_points(self, place: int, numbers: NDArray[Any]) -> bool:
         """Return whether the points in a column cannot divide thousands."""
@@ -215,6 +243,8 @@ class _Body:
 
     def _ends_in_footer(self, chunk: _Chunk) -> bool:
         first = next(column for column in chunk.columns if _filled(column)[-1])
+        if not isinstance(first, Text) and first.dtype.kind == "S":
+            first = Text.of(first[first == first[-1]])
         if not isinstance(first, Text) or np.count_nonzero(first.codes == first.codes[-1]) > 1:
             return False
         named = [one for name, one in zip(self._names, chunk.columns, strict=True) if name or _filled(one).any()]
@@ -248,5 +278,7 @@ class _Body:
 
 
 def _filled(column: Any) -> Mask:
-    found: Mask = column.where(bool) if isinstance(column, Text) else column == column
+    if isinstance(column, Text):
+        return column.where(bool)
+    found: Mask = column != b"" if column.dtype.kind == "S" else column == column
     return found

@@ -72,10 +72,8 @@ def read(path: Path, how: Reading) -> list[Table]:
         columns = {name: _text(column, how) for name, column in table.columns.items()}
         table = table._replace(columns=columns, number=table.number or number)
         table = table if how.former else table.renamed(how.known)
-        if how.keep and how.task in table.columns:
-            found.append(table.only(table.text(how.task).where(how.keep)))
-        elif not (how.keep and table.name) or how.keep(table.name):
-            found.append(table)
+        if how.task in table.columns or not (how.keep and table.name) or how.keep(table.name):
+            found.append(table.kept(how))
     if not found and not how.keep:
         raise ConfigError(f"{str(path)!r} has no rows.")
     return found

@@ -11,7 +11,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.files import CELL, COLUMNS, check_unpacked
 from dmtl.core.text import tidy
 from dmtl.data.optional import optional_module
-from dmtl.data.tables.table import Reading, Table, Text, matched, shown, unreadable
+from dmtl.data.tables.table import Reading, Table, Text, joined, matched, shown, unreadable
 
 __all__ = ["frame_table", "read_parquet"]
 
@@ -33,20 +33,13 @@ def read_parquet(path: Path, how: Reading) -> list[Table]:
             dropped = tuple(name for name in names if name in how.drop)
             for batch in file.iter_batches(CHUNK, columns=[name for name in names if name not in dropped]):
                 part = frame_table(str(path), batch.to_pandas(), how)
-                part = part._replace(lines=np.arange(start, start := start + batch.num_rows), dropped=dropped)
-                chosen = how.keep and how.task in part.columns
-                parts.append(part.only(part.text(how.task).where(how.keep)) if how.keep and chosen else part)
+                parts.append(part._replace(lines=np.arange(start, start := start + batch.num_rows)).kept(how))
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Write it again.") from error
     if not start:
         raise ConfigError(f"{str(path)!r} has no rows.")
-    columns = dict[str, Any]()
-    for name in parts[0].columns:
-        pieces = [part.columns[name] for part in parts]
-        text = any(isinstance(piece, Text) for piece in pieces)
-        columns[name] = Text.joined([*map(Text.of, pieces)]) if text else np.concatenate(pieces)
-    lines = np.concatenate([part.lines for part in parts if part.lines is not None])
-    return [parts[0]._replace(columns=columns, lines=lines)]
+    columns = {name: joined([part.columns[name] for part in parts]) for name in parts[0].columns}
+    return [parts[0]._replace(columns=columns, lines=joined([part.lines for part in parts]), dropped=dropped)]
 
 
 def frame_table(place: str, frame: Any, how: Reading) -> Table:

@@ -8,15 +8,15 @@ from __future__ import annotations
 import csv
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from dmtl.core.cells import GAPS, NUMBERS, Kind, kind_of
 from dmtl.core.files import CELL, COLUMNS
 from dmtl.core.text import folded, tidy
-from dmtl.data.tables.table import Reading, matched
+from dmtl.data.tables.table import Reading, matched, name_key
 
-__all__ = ["BLANKS", "TOTALS", "Layout", "is_footer", "layout_of"]
+__all__ = ["BLANKS", "TOTALS", "Layout", "is_footer", "layout_of", "records_in"]
 
 BLANKS = " "
 """the separator of columns between any number of blanks"""
@@ -61,14 +61,17 @@ def layout_of(place: str, lines: Sequence[str], how: Reading, separator: str = "
     occurring = [mark for mark in SEPARATORS if mark in ";," or any(mark in line for line in lines)]
     found = {mark: _records(place, lines, mark) for mark in ([given] if given else occurring)}
     separator = max(found, key=lambda mark: _fit(found[mark], mark)) if len(found) > 1 else next(iter(found))
+    COLUMNS.check(place, max((len(record.cells) for record in found[separator]), default=0))
     records = [record._replace(cells=[*map(tidy, record.cells)]) for record in found[separator]]
     if not (records := [record for record in records if any(record.cells)]):
         raise ValueError("it is empty")
     for record in records if separator == BLANKS else ():
         if record.cells[0] == "#" and len(record.cells) == len(records[-1].cells) + 1:
             record.cells[:2] = [f"# {record.cells[1]}"]  # as numpy writes a header
+    head, *body = records
+    if body and all(len(row.cells) == len(head.cells) + 1 and re.match(r'"\d+"[^"]', lines[row.start]) for row in body):
+        head.cells[:0] = [""] * lines[head.start].startswith('"')  # R writes no name above the numbers of its rows
     width = max(len(record.cells) for record in records)
-    COLUMNS.check(place, width)
     top, named = _top([record.cells for record in records], how)
     for record in records:
         record.cells.extend([""] * (width - len(record.cells)))
@@ -99,16 +102,20 @@ def _records(place: str, lines: Sequence[str], separator: str) -> list[_Record]:
         lines = [line.replace("\t", BLANKS).strip() for line in lines]
     elif (most := max((line.count(separator) for line in lines), default=0)) > CELL.most:
         COLUMNS.check(place, most)  # before so many cells are made
-    reader, found, start = csv.reader(lines, delimiter=separator, skipinitialspace=True), list[_Record](), 0
+    return [*records_in(lines, separator)]
+
+
+def records_in(lines: Iterable[str], separator: str) -> Iterator[_Record]:
+    """Yield the rows that are not empty."""
+    reader, start = csv.reader(lines, delimiter=separator, skipinitialspace=True), 0
     before = csv.field_size_limit(2**31 - 1)
     try:
         for cells in reader:
             if any(cells):
-                found.append(_Record(start, reader.line_num, cells))
+                yield _Record(start, reader.line_num, cells)
             start = reader.line_num
     finally:
         csv.field_size_limit(before)
-    return found
 
 
 def _fit(records: Sequence[_Record], separator: str) -> tuple[int, float, bool]:
@@ -136,7 +143,7 @@ def _top(rows: Sequence[list[str]], how: Reading) -> tuple[int, bool]:
     def full(row: list[str]) -> bool:
         return all(column < len(row) and row[column] for column in needed)
 
-    wanted = {folded(name) for name in how.wanted[:50]}
+    wanted = {*map(name_key, how.wanted[:50])}
     if how.header != "none":
         words = {name for name in wanted if not name.isdecimal() or int(name[:9]) > len(rows[-1])}
         naming = [place for place in range(min(40, len(rows))) if words and _names(rows, place, words)]
@@ -161,7 +168,7 @@ def _has_numbers(row: Sequence[str], columns: Sequence[int]) -> bool:
 def _names(rows: Sequence[Sequence[str]], place: int, wanted: set[str]) -> bool:
     """Return whether a row has a wanted name that is no value of its column, as y is among the answers y and n."""
     row = rows[place]
-    columns = [column for column, cell in enumerate(row) if {folded(cell), folded(cell.lstrip("# "))} & wanted]
+    columns = [column for column, cell in enumerate(row) if {name_key(cell), name_key(cell.lstrip("# "))} & wanted]
     below = [other for other in rows[place + 1 :] if other != row]
     if not columns or not _is_data(row, below):
         return bool(columns)

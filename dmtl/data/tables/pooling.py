@@ -19,7 +19,7 @@ from dmtl.data.tables.features import feature_array, feature_names, features
 from dmtl.data.tables.former import with_guessed_types
 from dmtl.data.tables.layout import TOTALS
 from dmtl.data.tables.survey import Sources, agreed
-from dmtl.data.tables.table import NONE, Reading, Table, Text, shown
+from dmtl.data.tables.table import NONE, Reading, Table, Text, shown, task_key
 from dmtl.data.tables.targets import Asked, targets
 
 __all__ = ["names_in", "pooled", "undivided"]
@@ -50,10 +50,12 @@ def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: 
 
     named = Text.joined([_tasks(table, how) for table in tables])
     for table in tables:
-        if how.task in table.columns and len({*map(folded, all_ := tasks or named.values)}) < len(all_):
-            check_distinct(table, how.task, table.text(how.task), all_, how, folded)
-    if totals := [name for name in tasks or named.values if folded(name) in TOTALS]:
+        if how.task in table.columns and len({*map(task_key, all_ := tasks or named.values)}) < len(all_):
+            check_distinct(table, how.task, table.text(how.task), all_, how, task_key)
+    if totals := [name for name in tasks or named.values if folded(name.rpartition(" ")[2]) in TOTALS]:
         notes.append(f"{shown(totals[0])} is read as a task; remove its rows if they sum up others")
+    if gaps := [name for name in tasks or named.values if kind_of(name) == Kind.GAP]:
+        notes.append(f"{shown(gaps[0])} is read as a task; remove its rows if they have none")
     values = np.concatenate([parts[place] for place in range(len(how.targets)) for parts in y.y])
     rows, task = np.tile(np.arange(len(named)), len(how.targets)), named
     if len(how.targets) > 1:

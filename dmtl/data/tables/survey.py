@@ -206,10 +206,11 @@ def _check_alike(surveys: Sequence[_Survey], empty: set[str], how: Reading) -> N
     for survey in surveys:
         place = visible(survey.place)
         if extra := sorted((survey.columns.keys() ^ first.columns.keys()) - empty):
+            sheet = " If one sheet has all data, give sheet=NAME." * (", sheet " in place)
             raise ConfigError(
                 f"{place} has other columns than {visible(first.place)}: only one of them has "
                 f"{', '.join(map(shown, extra[:5]))}. Make them alike, or leave them out: "
-                f"{visible(setting('drop', how.drop, '+'.join(extra[:20])))}."
+                f"{visible(setting('drop', how.drop, *extra[:20]))}.{sheet}"
             )
         if survey.width != first.width and not (survey.sparse and first.sparse):
             counts = ["columns of" if one.width < 0 else one.width for one in (survey, first)]
@@ -281,6 +282,9 @@ def _notes_on(schema: Schema, counts: Mapping[str, Seen], empty: Sequence[str], 
             found.append(f"the column {role!r} {what} and is no feature; {role}=none makes it one")
         elif not getattr(how, role) and (near := [name for name in schema.columns if name.lower() == role]):
             found.append(f"the column {near[0]!r} is a feature; with {role}={near[0]} it {what}")
+    for name in [name for name in schema.columns if counts[name].padded and name not in schema.categories][:10]:
+        way = setting("text", how.text, name)
+        found.append(f"the column {name!r} has leading zeros and is read as numbers; {way} makes them categories")
     for name, texts in schema.categories.items():
         count = counts[name]
         if count.numbers and not how.former:

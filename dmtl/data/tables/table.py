@@ -17,7 +17,19 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.text import folded, tidy, visible
 from dmtl.core.types import Mask
 
-__all__ = ["IDENTIFIER", "NONE", "Reading", "Table", "Text", "matched", "shown", "unreadable"]
+__all__ = [
+    "IDENTIFIER",
+    "NONE",
+    "Reading",
+    "Table",
+    "Text",
+    "joined",
+    "matched",
+    "name_key",
+    "shown",
+    "task_key",
+    "unreadable",
+]
 
 IDENTIFIER = re.compile(r"(?i:(.*[ _.-])?id)|.*[a-z]I[dD]")
 """names of columns that identify rows"""
@@ -94,6 +106,13 @@ class Text:
     @cached_property
     def _kinds(self) -> NDArray[np.int8]:
         return np.array([kind_of(value) for value in self.values], np.int8)
+
+
+def joined(parts: Sequence[Any]) -> Any:
+    """Return the parts of a column one below the other; it is text if one of them is."""
+    return (
+        Text.joined([*map(Text.of, parts)]) if any(isinstance(part, Text) for part in parts) else np.concatenate(parts)
+    )
 
 
 def _as_text(value: Any) -> str:
@@ -210,8 +229,13 @@ class Table(NamedTuple):
         if name in self.columns:
             return self.columns[name]
         near = get_close_matches(name, list(self.columns)[:2000], n=1)
+        near = near or [one for one in self.columns if one.startswith(f"{name}+")]
         guess = f" Did you mean {near[0]!r}?" if near else hint
         way = f"Name the {role} with {role}=NAME." if role else "Add it, or correct its name."
+        if role in ("target", "drop", "text") and near and "+" in near[0]:
+            way = f"A + joins names, so write {role}=[{near[0]}]."
+        elif role in ("drop", "text"):
+            way = f"Correct the setting {role}."
         raise ConfigError(f"{self.place} has no {self.unit} {name!r}.{guess} It has: {self.held}. {way}")
 
     def text(self, name: str) -> Text:
@@ -231,21 +255,35 @@ class Table(NamedTuple):
         columns = {name: one[rows] if one.shape[:1] == kept.shape else one for name, one in self.columns.items()}
         return self._replace(columns=columns, lines=rows if self.lines is None else self.lines[rows])
 
+    def kept(self, how: Reading) -> Table:
+        """Return the rows of the tasks that ``how.keep`` chooses; all, if no column names them."""
+        return self.only(self.text(how.task).where(how.keep)) if how.keep and how.task in self.columns else self
+
     def renamed(self, wanted: Iterable[str]) -> Table:
         """Return the table with the ``wanted`` spellings of its names."""
         new = matched(self.columns, wanted)
         return self._replace(columns={new.get(name, name): one for name, one in self.columns.items()}) if new else self
 
 
+def name_key(name: str) -> str:
+    """Return what the spellings of a column's name have in common: Patient Id is patient_id."""
+    return folded(tidy(name).replace("_", " "))
+
+
+def task_key(name: str) -> str:
+    """Return the same of a task: frames and spreadsheets turn 1 into 1.0, but 001 is not 1."""
+    return folded(re.sub(r"^(-?\d+)[.,]0+$", r"\1", name))
+
+
 def matched(names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
-    """Return, for names that differ from a missing ``wanted`` one only in case or blanks, that one."""
+    """Return, for names that differ from a missing ``wanted`` one only in their spelling, that one."""
     have, asked = set(names), dict.fromkeys(wanted)
     missing = [name for name in asked if name not in have]
     spare = dict[str, list[str]]()
     for name in names if missing else ():
         if name and name not in asked:
-            spare.setdefault(folded(name), []).append(name)
-    return {spare[key][0]: name for name in missing if len(spare.get(key := folded(tidy(name)), ())) == 1}
+            spare.setdefault(name_key(name), []).append(name)
+    return {spare[key][0]: name for name in missing if len(spare.get(key := name_key(name), ())) == 1}
 
 
 def shown(cell: str) -> str:
