@@ -171,6 +171,7 @@ def test_a_dropped_column_still_tells_totals_and_rows_without_values(tmp_path):
     [
         ({"task": ["a", "a Total"]}, "'a Total' is read as a task"),
         ({"task": ["a", "NULL"]}, "'NULL' is read as a task"),
+        ({"patient_id": [7, 8]}, "drop=patient_id leaves identifiers out"),
         ({"zip": ["01067", "80331"]}, "the column 'zip' has leading zeros"),
     ],
 )

@@ -216,6 +216,19 @@ def test_merged_cells_hold_for_all_their_rows_and_a_legend_is_no_task(tmp_path):
     assert "sheet 'Legend'" in pool.notes[0]
 
 
+def test_an_index_of_a_frame_counts_where_it_is_named(tmp_path):
+    pytest.importorskip("pyarrow", reason="Parquet is read by the optional package pyarrow")
+    frame("1").assign(task=[*"uuuvvv"], visit=7).set_index(["task", "visit"]).to_parquet(tmp_path / "t.parquet")
+    pool = data(tmp_path / "t.parquet")
+    assert (pool.labels, pool.features) == (("u", "v"), (*"abcd",))
+
+
+def test_cell_arrays_of_other_names_are_listed(tmp_path):
+    io.savemat(tmp_path / "t.mat", {"Xtrain": np.array([X["1"], None], object)[:1]})
+    with pytest.raises(ConfigError, match="cell arrays 'Xtrain'"):
+        data(tmp_path / "t.mat")
+
+
 def test_tuning_may_be_a_truth_value_in_a_file():
     assert [load_settings({"tune": value}).tune for value in (True, False)] == ["auto", ""]
 

@@ -19,7 +19,7 @@ from dmtl.core.text import folded, name_order, tidy
 from dmtl.data.optional import optional_module
 from dmtl.data.sparse import compressed
 from dmtl.data.tables.streams import check_archive, check_file, open_bytes, open_text
-from dmtl.data.tables.table import Reading, Table, Text, unreadable
+from dmtl.data.tables.table import Reading, Table, Text, shown, unreadable
 
 __all__ = ["is_libsvm", "leaf_files", "read_hdf5", "read_leaf", "read_libsvm", "read_matlab", "read_npz"]
 
@@ -124,6 +124,8 @@ def read_matlab(path: Path, how: Reading) -> list[Table]:
         raise unreadable(repr(str(path)), error, "Save cell arrays X and Y with a cell for each task.") from error
     cells = {name: value for name, value in variables.items() if isinstance(value, list)}
     count = len(cells.get("X", cells.get("x", ())))
+    if not count and cells and not {"x", "X"} & variables.keys():
+        raise ConfigError(f"{str(path)!r} has the cell arrays {shown(', '.join(cells))}. Save those to use as X and Y.")
     if not count:
         plain = {name: _matlab_array(name, value) for name, value in variables.items() if name not in cells}
         return [Table(str(path), "array", plain)]

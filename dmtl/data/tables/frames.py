@@ -43,7 +43,9 @@ def read_parquet(path: Path, how: Reading) -> list[Table]:
 
 
 def frame_table(place: str, frame: Any, how: Reading) -> Table:
-    """Return the columns of a frame of pandas, without its index."""
+    """Return the columns of a frame of pandas; its index is one only if a setting or the run names it."""
+    levels = [name for name in frame.index.names if name in how.known and name not in frame.columns]
+    frame = frame.reset_index(levels) if levels and not how.former else frame
     clean = str if how.former else tidy
     names = [clean(str(name).strip()) for name in frame.columns]
     new, columns, notes = {} if how.former else matched(names, how.known), dict[str, Any](), list[str]()

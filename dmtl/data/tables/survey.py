@@ -27,7 +27,7 @@ from dmtl.data.sparse import is_sparse
 from dmtl.data.tables.columns import MARKS, Seen, as_names, seen, setting
 from dmtl.data.tables.features import feature_array
 from dmtl.data.tables.schema import Schema
-from dmtl.data.tables.table import NONE, Reading, Table, Text, matched, shown
+from dmtl.data.tables.table import IDENTIFIER, NONE, Reading, Table, Text, matched, shown
 
 __all__ = ["Agreed", "Sources", "agreed", "are_quantities", "may_be_text", "with_marks"]
 
@@ -282,7 +282,10 @@ def _notes_on(schema: Schema, counts: Mapping[str, Seen], empty: Sequence[str], 
             found.append(f"the column {role!r} {what} and is no feature; {role}=none makes it one")
         elif not getattr(how, role) and (near := [name for name in schema.columns if name.lower() == role]):
             found.append(f"the column {near[0]!r} is a feature; with {role}={near[0]} it {what}")
-    for name in [name for name in schema.columns if counts[name].padded and name not in schema.categories][:10]:
+    numeric = [name for name in schema.columns if name not in schema.categories]
+    for name in [name for name in numeric if IDENTIFIER.fullmatch(name) and not counts[name].fractions][:10]:
+        found.append(f"the column {name!r} is a feature; {setting('drop', how.drop, name)} leaves identifiers out")
+    for name in [name for name in numeric if counts[name].padded][:10]:
         way = setting("text", how.text, name)
         found.append(f"the column {name!r} has leading zeros and is read as numbers; {way} makes them categories")
     for name, texts in schema.categories.items():
@@ -296,6 +299,6 @@ def _notes_on(schema: Schema, counts: Mapping[str, Seen], empty: Sequence[str], 
             )
         if len(texts) > CODES and len(texts) > 0.9 * (count.texts + count.numbers):
             found.append(f"nearly every row has its own {name!r}; {setting('drop', how.drop, name)} leaves that out")
-    if how.fill and (gaps := sum(counts[name].gaps for name in schema.columns if name not in schema.categories)):
+    if how.fill and (gaps := sum(counts[name].gaps for name in numeric)):
         found.append(f"missing numbers, which are filled in: {gaps}")
     return found
