@@ -11,6 +11,7 @@ import numpy as np
 from dmtl.cli._console import Line, format_bytes, format_range, plural
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset, Pool
+from dmtl.data.sparse import arrays
 from dmtl.experiment.placement import divided
 from dmtl.experiment.plan import Plan
 from dmtl.results.checkpoints import checkpoint, flatten
@@ -47,7 +48,7 @@ def measure(job: Plan, rank: int) -> Share:
     rounds = max(1, min(job.config.rounds, 200))
     return Share(
         rows=len(job.rows[rank]),
-        training=len(data.x),
+        training=len(data.y),
         parameters=node.task.dim,
         message=node.message_shape,
         message_bytes=node.message_bytes,
@@ -132,5 +133,7 @@ def _sizes(key: str, values: Sequence[int]) -> Line:
 
 def _bytes(data: Dataset | Pool) -> int:
     """Return the bytes of all arrays of a data set."""
-    arrays = (getattr(data, field.name) for field in fields(data))
-    return sum(array.nbytes for array in arrays if isinstance(array, np.ndarray))
+    values = (getattr(data, field.name) for field in fields(data))
+    return sum(
+        part.nbytes for one in values if isinstance(one, np.ndarray) or hasattr(one, "tocsr") for part in arrays(one)
+    )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import re
 import tracemalloc
 import zipfile
 
@@ -227,6 +228,21 @@ def test_cell_arrays_of_other_names_are_listed(tmp_path):
     io.savemat(tmp_path / "t.mat", {"Xtrain": np.array([X["1"], None], object)[:1]})
     with pytest.raises(ConfigError, match="cell arrays 'Xtrain'"):
         data(tmp_path / "t.mat")
+
+
+def test_a_matlab_file_with_a_damaged_type_is_refused(tmp_path):
+    io.savemat(tmp_path / "t.mat", {"X": X["1"], "y": Y["1"]})
+    content = bytearray((tmp_path / "t.mat").read_bytes())
+    content[content.index(X["1"].tobytes("F")) - 8] = 200
+    (tmp_path / "t.mat").write_bytes(content)
+    with pytest.raises(ConfigError, match="damaged at byte 176"):
+        data(tmp_path / "t.mat")
+
+
+def test_check_describes_sparse_rows(tmp_path):
+    done = dmtl("check", "--data", str(libsvm(tmp_path)))
+    assert done.code == 0, done.stderr
+    assert re.search(r"data rows per rank +6\n", done.stdout)
 
 
 def test_tuning_may_be_a_truth_value_in_a_file():

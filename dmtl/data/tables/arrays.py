@@ -26,6 +26,7 @@ __all__ = ["is_libsvm", "leaf_files", "read_hdf5", "read_leaf", "read_libsvm", "
 _LIBSVM = re.compile(
     rb"(\xef\xbb\xbf)?(#.*\n|\s*\n)*[+-]?[\d.][\d.eE+-]*([ \t]+(qid|\d+):[\d.eE+-]+)+[ \t]*(#|\r?$)", re.M
 )
+_MATLAB_TYPES = frozenset(range(1, 19)) - {8, 10, 11}
 
 
 def read_npz(path: Path, how: Reading) -> list[Table]:
@@ -153,7 +154,11 @@ def _matlab_5(path: Path, file: IO[bytes]) -> dict[str, Any]:
     order = {b"IM": "little", b"MI": "big"}.get(file.read(2))
     while order and len(tag := file.read(8)) == 8:  # scipy unpacks a variable without a bound
         kind, length = (int.from_bytes(part, "little" if order == "little" else "big") for part in (tag[:4], tag[4:]))
-        end, packed = file.tell() + length, zlib.decompressobj()
+        if kind & 0xFFFF not in _MATLAB_TYPES:  # scipy would crash
+            raise ValueError(f"it is damaged at byte {file.tell() - 8}")
+        if kind == 14 or kind >> 16:  # the parts of a matrix follow, and a small part is within its tag
+            continue
+        end, packed = file.tell() + length + (-length % 8) * (kind != 15), zlib.decompressobj()
         while kind == 15 and (block := file.read(min(2**14, end - file.tell()))):
             unpacked += len(packed.decompress(block))
             check_unpacked(path, size, unpacked)

@@ -110,13 +110,12 @@ def _read(path: Path, sheet: Any) -> _Sheet:
 
 def _merged(sheet: Any) -> dict[int, list[tuple[int, int]]]:
     """Return, for the first row of cells that are merged downwards, their column and last row."""
-    from openpyxl.utils import column_index_from_string
-
     found, rest = dict[int, list[tuple[int, int]]](), b""
     with sheet._get_source() as source:  # openpyxl tells them only if it holds all cells of a sheet as objects
         while block := source.read(2**22):
             for column, first, last in _MERGED.findall(rest + block):
-                found.setdefault(int(first), []).append((column_index_from_string(column.decode()) - 1, int(last)))
+                number = sum((letter - 64) * 26**place for place, letter in enumerate(column[::-1]))  # A is 1, AA 27
+                found.setdefault(int(first), []).append((number - 1, int(last)))
             rest = block[-64:]
     return found
 
