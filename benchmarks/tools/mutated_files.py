@@ -24,6 +24,7 @@ import sys
 import tempfile
 import time
 import traceback
+import warnings
 from collections import Counter
 from collections.abc import Callable, Iterator
 from multiprocessing.connection import Connection, wait
@@ -32,14 +33,19 @@ from random import Random
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
+import h5py
 import networkx as nx
 import numpy as np
+import pandas as pd
+from scipy.io import savemat
 
 MEMORY = 2**30
 SECONDS = 10.0
 ROUNDS = 3
 """rounds after which a run ends: that a changed number makes it longer is no defect"""
 SMALL = ("--data", "synthetic:rows=12,features=2", "--ranks", "3")
+TABLES = ("npz", "csv", "parquet", "xlsx", "svm", "json", "h5", "mat")
+GRAPHS = ("graphml", "gml", "json", "edges", "edgelist", "adj", "csv")
 EXTREME = (
     *("0", "-1", "1", "2", "3000000000", "99999999999999999999", "9" * 5000, "1e400", "-1e308", "nan", "inf", "0.5"),
     *('""', '"x"', "x", "[]", "{}", "[[]]", "null", "true", "[" * 5000, "{" * 3000, '{"a":' * 3000, "a." * 2000, "#"),
@@ -81,6 +87,8 @@ def make_examples(folder: Path) -> None:
         for site in range(3):
             rows = [line.rpartition(",")[0] for line in (lines[0], *lines[1 + 4 * site : 5 + 4 * site])]
             Path(f"sites/{site}.csv").write_text("\n".join(rows) + "\n")
+        _write_formats(x, y, task)
+        Path("graph.csv").write_text(",a,b,c\na,0,1.5,2\nb,1.5,0,1\nc,2,1,0\n")
         graph = nx.cycle_graph(3)
         nx.set_edge_attributes(graph, 1.5, "weight")
         nx.write_graphml(graph, "graph.graphml")
@@ -91,6 +99,21 @@ def make_examples(folder: Path) -> None:
         Path("graph.adj").write_text("0 1 2\n1 2\n")
         Path("schedule.txt").write_text("0: 0-1 1-2\n1: 0-2\n2: 1-2 # end\n")
         Path("schedule.json").write_text("[[[0, 1], [1, 2]], [], [[0, 2]]]")
+
+
+def _write_formats(x: np.ndarray, y: np.ndarray, task: np.ndarray) -> None:
+    """Write the rows in the formats that libraries read."""
+    frame, parts = pd.read_csv("table.csv"), {str(site): (x[task == site], y[task == site]) for site in range(3)}
+    frame.to_parquet("table.parquet")
+    frame.to_excel("table.xlsx", index=False)
+    Path("table.svm").write_text("".join(f"{c} qid:{d} 1:{a} 2:{b}\n" for a, b, c, d in frame.itertuples(index=False)))
+    users = {site: {"x": rows.tolist(), "y": targets.tolist()} for site, (rows, targets) in parts.items()}
+    Path("table.json").write_text(json.dumps({"user_data": users}))
+    cells = np.empty((2, 3), object)
+    with h5py.File("table.h5", "w") as file:
+        for site, (rows, targets) in parts.items():
+            file[f"{site}/x"], file[f"{site}/y"] = cells[0, int(site)], cells[1, int(site)] = rows, targets
+    savemat("table.mat", {"X": cells[0], "Y": cells[1]})
 
 
 def _commands(random: Random) -> tuple[str, tuple[str, ...]]:
@@ -108,8 +131,8 @@ def _commands(random: Random) -> tuple[str, tuple[str, ...]]:
         return name, random.choice((("check", "--config", name), ("run", "--config", name, *new)))
     name, option = random.choice(
         [
-            *((name, "--data") for name in ("table.npz", "packed.npz", "table.csv", "sites")),
-            *((f"graph.{suffix}", "--topology") for suffix in ("graphml", "gml", "json", "edges", "edgelist", "adj")),
+            *((name, "--data") for name in ("packed.npz", "sites", *(f"table.{suffix}" for suffix in TABLES))),
+            *((f"graph.{suffix}", "--topology") for suffix in GRAPHS),
             *((f"schedule.{suffix}", "--time-varying") for suffix in ("txt", "json")),
         ]
     )
@@ -263,6 +286,7 @@ def _dmtl(*arguments: str) -> Outcome:
 
     output, code = io.StringIO(), 0
     with (
+        warnings.catch_warnings(),  # each command puts its own printer of warnings around the last one
         contextlib.redirect_stdout(output),
         contextlib.redirect_stderr(output),
         patch.object(sys, "argv", ["dmtl", *arguments]),
@@ -295,6 +319,7 @@ def _serve(examples: Path, pipe: Connection, log: Path) -> None:
     now = int(Path("/proc/self/statm").read_text().split()[0]) * resource.getpagesize()
     resource.setrlimit(resource.RLIMIT_AS, (now + MEMORY, now + MEMORY))
     with log.open("w") as trace:
+        faulthandler.enable(trace)
         while case := pipe.recv():
             faulthandler.dump_traceback_later(SECONDS - 1, file=trace)
             with tempfile.TemporaryDirectory(dir=examples.parent) as place:
@@ -322,6 +347,7 @@ class Worker:
 
     def lost(self) -> str:
         """End the process and return why it has no answer."""
+        self._process.join(1)  # one that has crashed closes its pipe before it has ended
         late = self._process.is_alive()
         self._process.kill()
         self._process.join()

@@ -24,12 +24,14 @@ spec = importlib.util.spec_from_file_location("mutated_files", FILE)
 assert spec is not None
 assert spec.loader is not None
 mutated_files: Any = importlib.util.module_from_spec(spec)
-spec.loader.exec_module(mutated_files)
 
 RUN = ("run", "-q", "--data", "synthetic:rows=12,features=2", "--ranks", "3", "--checkpoint-every", "3")
 
 
 def test_changed_files_are_read_or_refused_in_a_sentence(tmp_path, monkeypatch):
+    for package in ("pandas", "pyarrow", "sklearn", "openpyxl", "h5py"):
+        pytest.importorskip(package, reason=f"one of the formats is read by the optional package {package}")
+    spec.loader.exec_module(mutated_files)
     monkeypatch.setattr(mutated_files, "SECONDS", 100)  # a hang has no end, and this machine may have other work
     examples = tmp_path / "examples"
     examples.mkdir()
