@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -17,6 +17,23 @@ _NAME = re.compile(r"[\w.+:/@=,-]+")
 _CONSTRAINT = re.compile(r"[\w.+:/@=,<>!&|*()\[\]-]+")
 _REQUEUE = 99
 """exit code after which LSF queues a job again"""
+_PBS_PRELUDE = r"""# Options that were given to qsub itself count, too.
+attribute() { qstat -f "$PBS_JOBID" 2> /dev/null | sed -z 's/\n\t//g' | sed -n "s/^ *$1 = //p"; }
+IFS=: read -r hours minutes rest < <(attribute Resource_List.walltime) &&
+    limit=$((10#$hours * 3600 + 10#$minutes * 60 + 10#$rest))
+read -ra submitted < <(attribute Submit_arguments)
+submit_again() {
+    local options=() name OPTIND=1
+    while getopts :a:A:c:C:e:fhj:k:l:m:M:N:o:p:P:q:r:R:S:u:v:VW:z name "${submitted[@]}" -; do
+        case $name:${OPTARG-} in
+            [ah:?]:* | W:*depend=* | W:block=*) ;; # these concern the first start only
+            *) options+=("-$name" ${OPTARG+"$OPTARG"}) ;;
+        esac
+    done
+    ((OPTIND >= ${#submitted[@]})) || echo "dmtl: warning: qsub does not get again: ${submitted[*]:OPTIND-1}" >&2
+    (cd "${PBS_O_WORKDIR:-.}" && qsub "${options[@]}" "$0")
+}
+"""
 
 
 @dataclass(frozen=True)
@@ -46,13 +63,22 @@ class Job:
     container: str | None = None
     """Apptainer image with dmtl, in place of an environment"""
     launcher: str | None = None
-    """command that starts the ranks; None: the mpirun beside dmtl, else the one on PATH"""
+    """command that starts the ranks; None: the mpirun of a module, else that beside dmtl, else that on PATH"""
     job_name: str = "dmtl"
     warn_before: int = 180
     """seconds between the signal and the time limit; Slurm may send it a minute early"""
+    directives: tuple[str, ...] = ()
+    """further options of the scheduler, as they follow its prefix"""
+    array_limit: int = 1000
+    """most jobs of an array; by default Slurm and LSF allow no more"""
+    throttle: int | None = None
+    """most jobs of an array that run at a time"""
+    restarts: int | None = None
+    """how often the job of a command is queued again"""
 
     def __post_init__(self) -> None:
-        for key, least in {"nodes": 1, "ranks": 1, "cores": 1, "gpus": 1, "array": 2, "warn_before": 1}.items():
+        counts = dict.fromkeys(("nodes", "ranks", "cores", "gpus", "warn_before", "throttle"), 1)
+        for key, least in (counts | {"array": 2, "array_limit": 2, "restarts": 0}).items():
             value = getattr(self, key)
             if value is not None and value < least:
                 raise ConfigError(f"--{key.replace('_', '-')} is {value}. It must be at least {least}.")
@@ -68,6 +94,13 @@ class Job:
                 raise ConfigError(f"--{key} is {name!r}. It may have letters, digits and any of . + : / @ = , _ -")
         if self.constraint is not None and not _CONSTRAINT.fullmatch(self.constraint):
             raise ConfigError(f"--constraint is {self.constraint!r}. It may have no blanks, quotes or dollar signs.")
+        for text in self.directives:
+            if not (text.startswith("-") and text.isprintable()):
+                raise ConfigError(
+                    f"--directive is {text!r}. Write one line that begins with -: --directive=--exclusive."
+                )
+        if self.throttle and not self.array:
+            raise ConfigError("--throttle limits the jobs of an array. Give --array, or leave it out.")
         seconds(self.time or "0")
         if self.container is None:
             if not self.program.exists():
@@ -99,15 +132,39 @@ class Job:
         """Return the path of the dmtl that the job runs."""
         return Path(self.env or sys.prefix).absolute() / "bin" / "dmtl"
 
-    def start(self, alone: bool = False) -> list[str]:
-        """Return the command that starts dmtl on all ranks; ``alone``: one process without MPI."""
-        ranks = ["-n", str(self.ranks)]
+    @property
+    def jobs(self) -> int:
+        """Return the number of jobs in the array; 1 without one."""
+        return min(self.array or 1, self.array_limit)
+
+    @property
+    def indices(self) -> str | None:
+        """Return the indices of the array with its throttle, as Slurm and PBS write them."""
+        return f"1-{self.jobs}{f'%{self.throttle}' if self.throttle else ''}" if self.array else None
+
+    def start(self, command: Sequence[str] = (), around: str = "", alone: bool = False) -> str:
+        """Return the line that starts a ``command`` on all ranks, by default dmtl; ``alone``: one process without MPI.
+
+        ``around`` stands between the launcher and the command.
+        """
         if self.container is None:
-            return [str(self.program)] if alone else [*self._launcher, *ranks, str(self.program)]
-        box = ["apptainer", "exec", *["--nv"] * bool(self.gpus), str(Path(self.container).resolve())]
-        if alone:
-            return [*box, "dmtl"]
-        return [*box, "mpirun", *ranks, "dmtl"] if self.inside else [*self._launcher, *ranks, *box, "dmtl"]
+            box, environment = "", f'env PATH={shlex.quote(str(self.program.parent))}:"$PATH" '
+            words = environment + shlex.join(command) if command else shlex.quote(str(self.program))
+        else:
+            box = shlex.join(["apptainer", "exec", *["--nv"] * bool(self.gpus), str(Path(self.container).resolve())])
+            words = shlex.join(command or ["dmtl"])
+        ranks = f"-n {self.ranks}"
+        parts = [box, "mpirun", ranks, around] if self.inside else [self._launcher, ranks, around, box]
+        return " ".join(filter(None, [*([box] if alone else parts), words]))
+
+    @property
+    def chooses_mpi(self) -> bool:
+        """Return whether only the job can know its mpirun: the environment has one, and a module may have another."""
+        return bool(self.modules) and not (self.launcher or self.container) and self._beside.exists()
+
+    @property
+    def _beside(self) -> Path:
+        return self.program.with_name("mpirun")
 
     @property
     def inside(self) -> bool:
@@ -115,15 +172,21 @@ class Job:
         return self.container is not None and self.nodes == 1 and self.launcher is None
 
     @property
-    def _launcher(self) -> list[str]:
-        beside = self.program.with_name("mpirun")
-        default = str(beside) if beside.exists() and not self.container else "mpirun"
+    def _launcher(self) -> str:
+        if self.chooses_mpi:
+            return '"$mpirun"'
+        if not (self.launcher or "").strip():
+            return shlex.quote(str(self._beside)) if self._beside.exists() and not self.container else "mpirun"
         try:
-            return shlex.split(self.launcher or shlex.quote(default))
+            words = shlex.split(self.launcher or "")
         except ValueError as error:
             raise ConfigError(
                 f"--launcher is {self.launcher!r}: {str(error).lower()}. A shell cannot read it."
             ) from None
+        # Since Slurm 22.05 srun need not inherit the cores of a task from the job.
+        told = any(word.startswith(("-c", "--cpus-per-task")) for word in words)
+        cores = Path(words[0]).name == "srun" and self.threads > 1 and not told
+        return shlex.join([*words, *["-c", str(self.threads)] * cores])
 
 
 @dataclass(frozen=True)
@@ -141,10 +204,24 @@ class Scheduler:
     """whether it sends USR1 before the time limit"""
     directives: Callable[[Job, bool], list[str]]
     """the first lines of a script; the flag says whether the job resumes by itself"""
+    prefix: str
+    """of a directive"""
+    reserved: Mapping[str, str]
+    """pattern of a directive on which the script depends -> the option of dmtl that writes it"""
     shares: bool = True
     """whether a job may see cores of a node that belong to others"""
     hosts: str = ""
     """variable with a file of the job's nodes, if many builds of Open MPI do not know the scheduler"""
+    prelude: str = ""
+    """lines that ``again`` needs; they may correct ``$limit``, the seconds of the job"""
+
+    def further(self, job: Job) -> list[str]:
+        """Return the directives of the user; raise ConfigError for one that would break the script."""
+        for text in job.directives:
+            for pattern, option in self.reserved.items():
+                if re.search(rf"(?:^|\s)(?:{pattern})", text):
+                    raise ConfigError(f"--directive is {text!r}, and the script depends on that. Give {option}.")
+        return [f"{self.prefix} {text}" for text in job.directives]
 
 
 def seconds(time: str) -> int:
@@ -171,7 +248,7 @@ def _slurm(job: Job, resumes: bool) -> list[str]:
         "cpus-per-task": job.threads,
         "gpus-per-node": job.gpus,
         "mem": job.memory,
-        "array": job.array and f"1-{job.array}",
+        "array": job.indices,
         "output": "%x-%A-%a.out" if job.array else "%x-%j.out",
         "signal": f"B:USR1@{job.warn_before}" if resumes else None,
     }
@@ -189,7 +266,7 @@ def _pbs(job: Job, resumes: bool) -> list[str]:
         "N": job.job_name,
         "q": job.queue,
         "A": job.account,
-        "J": job.array and f"1-{job.array}",
+        "J": job.indices,
         "l": job.time and f"walltime={minutes // 60}:{minutes % 60:02}:{rest:02}",
         "j": "oe",
         "r": "y",
@@ -200,9 +277,9 @@ def _pbs(job: Job, resumes: bool) -> list[str]:
 
 def _lsf(job: Job, resumes: bool) -> list[str]:
     minutes = -(-seconds(job.time or "0") // 60)
-    each = job.slots * job.threads
+    each, throttle = job.slots * job.threads, f"%{job.throttle}" if job.throttle else ""
     asked = {
-        "J": f'"{job.job_name}[1-{job.array}]"' if job.array else job.job_name,
+        "J": f'"{job.job_name}[1-{job.jobs}]{throttle}"' if job.array else job.job_name,
         "W": job.time and f"{minutes // 60}:{minutes % 60:02}",
         "q": job.queue,
         "P": job.account,
@@ -222,10 +299,20 @@ def _lsf(job: Job, resumes: bool) -> list[str]:
 
 SCHEDULERS = {
     "slurm": Scheduler(
-        "Slurm", "sbatch", "SLURM_ARRAY_TASK_ID", 'scontrol requeue "$SLURM_JOB_ID"', True, _slurm, False
+        *("Slurm", "sbatch", "SLURM_ARRAY_TASK_ID", 'scontrol requeue "$SLURM_JOB_ID"', True, _slurm, "#SBATCH"),
+        reserved={"-a|--array": "--array", "--signal": "--warn-before"},
+        shares=False,
     ),
     # qrerun is for operators only. $0 is the copy of the script that PBS keeps.
-    "pbs": Scheduler("PBS", "qsub", "PBS_ARRAY_INDEX", 'qsub "$0"', False, _pbs),
-    "lsf": Scheduler("LSF", "bsub <", "LSB_JOBINDEX", f"exit {_REQUEUE}", False, _lsf, hosts="LSB_DJOB_HOSTFILE"),
+    "pbs": Scheduler(
+        *("PBS", "qsub", "PBS_ARRAY_INDEX", "submit_again", False, _pbs, "#PBS"),
+        reserved={"-J": "--array"},
+        prelude=_PBS_PRELUDE,
+    ),
+    "lsf": Scheduler(
+        *("LSF", "bsub <", "LSB_JOBINDEX", f"exit {_REQUEUE}", False, _lsf, "#BSUB"),
+        reserved={"-J": "--job-name and --array", r"-W(?!e)": "--time", "-Q": "the other directives only"},
+        hosts="LSB_DJOB_HOSTFILE",
+    ),
 }
 """command of dmtl -> the scheduler"""

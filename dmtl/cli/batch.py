@@ -1,15 +1,21 @@
-"""``dmtl slurm``, ``dmtl pbs`` and ``dmtl lsf``: write a batch script for a run or a study.
+"""``dmtl slurm``, ``dmtl pbs`` and ``dmtl lsf``: write a batch script for a run, a study or any command.
 
 Theory of operation
 -------------------
 A run is one job on many ranks. Before its time limit all ranks save a checkpoint, and the script queues its job again,
 but only after a new checkpoint, so that a faulty job does not use up the allocation. A study is many small runs, which
 the jobs of an array, the ranks of a job, or both share. It needs no checkpoints: what is done is never computed again.
+
+Of another command the script knows no checkpoints. It stops the command in the same way, and queues it again only after
+such a stop, a bounded number of times.
 """
 
 from __future__ import annotations
 
+import hashlib
+import os
 import shlex
+import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -18,38 +24,54 @@ import click
 
 from dmtl.cli._console import plural
 from dmtl.cli._schedulers import SCHEDULERS, Job, Scheduler, seconds
+from dmtl.cli._time_limit import RANK, run_until_stopped
 from dmtl.cli.options import reader
+from dmtl.cli.start import say
 from dmtl.cli.study import count_runs, study_of
 from dmtl.core.errors import CompatibilityError, ConfigError, ResultsError
+from dmtl.data.partition import MoreTasksError
 from dmtl.experiment.config import Config, digest, load, to_toml
 from dmtl.experiment.plan import plan
+from dmtl.network.conditions import ANY_TIME
 from dmtl.results.files import read_config
 from dmtl.results.folder import run_folder, writing
 from dmtl.results.signature import names_code
+from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, check
 
 __all__ = ["print_script"]
 
 CHECKPOINTS = 20
 """default number per run: a lost node costs at most a twentieth of the rounds"""
 
+RESTARTS = 10
+"""default number of times that a command is queued again"""
+
+_THREADS = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
+_VARIABLES = (*_THREADS, "MPI4PY_LIBMPI")
+"""what ranks need on all nodes; Open MPI does not pass the environment on where it starts them by ssh"""
+_LAUNCHERS = ("mpirun", "mpiexec", "mpiexec.hydra", "srun", "aprun", "jsrun", "torchrun")
+
+_SITE_MPI = """\
+# The MPI of a module has precedence over that of the environment: its mpirun, and its library too.
+bin={bin}
+if mpirun=$(type -ap mpirun | grep -m 1 -vxF -e "$bin/mpirun" -e /usr/bin/mpirun -e /bin/mpirun); then
+    for library in "${{mpirun%/*}}"/../lib{{,64,/release}}/libmpi.so.{{40,12}}; do
+        [ -e "$library" ] && export MPI4PY_LIBMPI=${{MPI4PY_LIBMPI:-$library}}
+    done
+else
+    mpirun=$bin/mpirun
+fi"""
 _RUN = """\
+out={out}
 checkpoints() {{ printf "%s " "$out"/*.*.*.tar; }}
 before=$(checkpoints)
-cancelled=
 if [ -e "$out/config.toml" ]; then
     set -- --resume "$out"
 else
     set -- {arguments}
 fi
-# USR1 stops the ranks: launchers pass it on and wait. On TERM, Open MPI's mpirun kills them at once.
-{warning}trap 'cancelled=yes; kill -USR1 "$!"' TERM # the job was cancelled and must not be queued again
-start "$@" &
-launcher=$!
-while kill -0 "$launcher" 2>/dev/null; do wait "$launcher"; done # a trap interrupts wait
-wait "$launcher"
-code=$?
-trap '' USR1 TERM
 
+{run}
 # The exit code does not show whether the run has ended: mpirun may return 0 after losing a node.
 if [ "$code" -eq 0 ] && grep -qs '"event": "end"' "$out"/*.jsonl; then
     exit 0
@@ -57,10 +79,35 @@ fi
 # Without a new checkpoint the next start would not get further than this one.
 if [ -z "$cancelled" ] && [ "$(checkpoints)" != "$before" ]; then
     {again}
+elif [ -n "$warned" ] && [ -z "$cancelled" ]; then
+    echo "dmtl: the time is over without a new checkpoint, so the job is not queued again. Give a longer --time." >&2
 fi
 exit $((code ? code : 1))
 """
-_WARNING = """trap 'kill -USR1 "$!"' USR1                # Slurm sends USR1 before the time limit\n"""
+_COMMAND = """\
+{run}
+# The count of restarts outlives the job only if that is queued again.
+count={count}
+restarts=$(cat "$count" 2> /dev/null)
+rm -f "$count"
+if [ -n "$cancelled" ]; then
+    exit $((code ? code : 1))
+elif [ -z "$warned" ]; then
+    exit "$code"
+elif ((restarts < {restarts})); then
+    echo $((restarts + 1)) > "$count" && {again}
+else
+    echo "dmtl: the time is over, after {restarts} restarts (--restarts). Submit the script again to go on." >&2
+fi
+exit $((code ? code : 1))
+"""
+_ARRAY = """\
+code=0
+for index in $(seq "${index}" {jobs} {array}); do
+    {index}=$index {start} || code=$?
+done
+exit "$code"
+"""
 
 
 def print_script(
@@ -68,18 +115,23 @@ def print_script(
 ) -> None:
     """Print the script, or write it into a file.
 
-    ``name`` is that of the scheduler, ``arguments`` begin with one of the ``commands``, or are options of ``dmtl run``.
+    ``name`` is that of the scheduler, ``arguments`` are options of ``dmtl run``, or begin with one of the
+    ``commands`` or with another program.
 
     Raises ConfigError or CompatibilityError for settings that cannot run, ResultsError if a file cannot be written.
     """
     out = options.pop("out")
+    for dmtl in (["dmtl"], ["python", "-m", "dmtl"], ["python3", "-m", "dmtl"]):
+        if any(list(arguments[: len(dmtl) + 1]) == [*dmtl, known] for known in commands):
+            arguments = arguments[len(dmtl) :]
     command, *rest = arguments if arguments and not arguments[0].startswith("-") else ("run", *arguments)
     if command not in commands:
-        raise ConfigError(
-            f"a job starts 'dmtl run' or 'dmtl study', and {command!r} is neither. Write it after the --."
-        )
-    given = commands[command].make_context(f"dmtl {command}", list(rest)).params
-    text = (_study if command == "study" else _run)(SCHEDULERS[name], options, given, rest)
+        text = _command(SCHEDULERS[name], options, arguments)
+    elif options["restarts"] is not None:
+        raise ConfigError(f"--restarts is for other commands: dmtl knows how far its {command} has come. Leave it out.")
+    else:
+        given = commands[command].make_context(f"dmtl {command}", list(rest)).params
+        text = (_study if command == "study" else _run)(SCHEDULERS[name], options, given, rest)
     if out is None:
         click.echo(text, nl=False)
         return
@@ -96,6 +148,72 @@ def _run(scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], a
     raw = reader({key: value for key, value in given.items() if key not in ("quiet", "print_config")})()
     config, ranks = _config(raw, options["ranks"] or 0)
     job = Job(**{**options, "ranks": ranks})
+    _check_time(scheduler, job)
+    place = run_folder(config)
+    arguments = [*arguments, *([] if "out" in raw else ["--out", str(place)])]
+    if "checkpoint_every" not in raw:
+        arguments += ["--checkpoint-every", str(max(1, config.rounds // CHECKPOINTS))]
+    start = f"{job.start(around=RANK)} run"
+    if names_code(to_toml(config)):  # whoever submits the script has decided on the code that its run names
+        start += " --trust-code"
+    about = [
+        f"# {plural(job.ranks, 'rank')} on {plural(job.nodes, 'node')}. At its time limit or if a node is lost, the "
+        "job",
+        "# is queued again and resumes from its last checkpoint. A cancelled job resumes when submitted again.",
+    ]
+    run = run_until_stopped(scheduler, job, f'{start} "$@"', _VARIABLES)
+    body = _RUN.format(out=shlex.quote(str(place)), arguments=shlex.join(arguments), run=run, again=scheduler.again)
+    return "\n".join([*_head(scheduler, job, about, resumes=True), body])
+
+
+def _command(scheduler: Scheduler, options: dict[str, Any], command: Sequence[str]) -> str:
+    """Return the script of a program that runs on all ranks, such as a training script with ``dmtl.join``."""
+    job = Job(**{**options, "ranks": options["ranks"] or options["nodes"] * (options["gpus"] or 1)})
+    _check_command(job, command)
+    if job.ranks == 1 and not options["ranks"]:
+        raise ConfigError(f"dmtl cannot know how many ranks {command[0]!r} needs. Give --ranks.")
+    size = f"{plural(job.ranks, 'rank')} on {plural(job.nodes, 'node')}"
+    if job.array:
+        if job.restarts is not None:
+            raise ConfigError("the jobs of an array are not queued again. Leave out --restarts.")
+        about = [f"# {size}, once for each ${scheduler.index} from 1 to {job.array}."]
+        body = _ARRAY.format(index=scheduler.index, jobs=job.jobs, array=job.array, start=job.start(command))
+        return "\n".join([*_head(scheduler, job, about, resumes=False), body])
+    _check_time(scheduler, job)
+    restarts = RESTARTS if job.restarts is None else job.restarts
+    about = [
+        f"# {size}. Before its time limit every rank gets USR1, and the job is queued again, up to",
+        f"# {restarts} times. The command is started as before, so it has to find its last checkpoint by itself.",
+    ]
+    start = job.start(command, RANK)
+    count = f".dmtl-restarts.{hashlib.sha256(os.fsencode(start)).hexdigest()[:12]}"
+    run = run_until_stopped(scheduler, job, start, _VARIABLES)
+    body = _COMMAND.format(run=run, count=f'"${{stop%/*}}/{count}"', restarts=restarts, again=scheduler.again)
+    return "\n".join([*_head(scheduler, job, about, resumes=True), body])
+
+
+def _check_command(job: Job, command: Sequence[str]) -> None:
+    """Raise ConfigError for a command that would fail only after its time in the queue."""
+    program, name = command[0], Path(command[0]).name
+    if name in _LAUNCHERS:
+        raise ConfigError(
+            f"the job starts the ranks itself, and {program!r} would do so in each. Write the command of one rank "
+            f"after the --, and perhaps --launcher before it."
+        )
+    path = os.pathsep.join([str(job.program.parent), os.environ.get("PATH", os.defpath)])
+    elsewhere = job.container or (job.modules and not Path(program).is_file())  # only the job will see it
+    if not (elsewhere or shutil.which(program, path=path)):
+        raise ConfigError(
+            f"a job starts 'run', 'study' or a program, and {program!r} is neither. Write one after the --, such as: "
+            f"python {program if program.endswith('.py') else 'train.py'}"
+        )
+    script = command[1] if name.startswith("python") and len(command) > 1 else ""
+    if script.endswith(".py") and not (job.container or Path(script).is_file()):
+        raise ConfigError(f"there is no {script} in {Path.cwd()}, where the job will start. Give its path from here.")
+
+
+def _check_time(scheduler: Scheduler, job: Job) -> None:
+    """Raise ConfigError unless the job can be stopped before its time limit."""
     if job.time and seconds(job.time) <= job.warn_before:
         raise ConfigError(
             f"--time {job.time} is not longer than --warn-before {job.warn_before} seconds: the job would stop at its "
@@ -103,26 +221,6 @@ def _run(scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], a
         )
     if not (scheduler.warns or job.time):
         raise ConfigError(f"{scheduler.name} does not warn a job before its time limit. Give --time, and the job will.")
-    place = run_folder(config)
-    arguments = [*arguments, *([] if "out" in raw else ["--out", str(place)])]
-    if "checkpoint_every" not in raw:
-        arguments += ["--checkpoint-every", str(max(1, config.rounds // CHECKPOINTS))]
-    start = shlex.join([*job.start(), "run"])
-    if names_code(to_toml(config)):  # whoever submits the script has decided on the code that its run names
-        start += " --trust-code"
-    if not scheduler.warns:
-        limit = seconds(job.time or "") - job.warn_before
-        start = f"timeout --foreground --preserve-status --signal=USR1 {limit} \\\n    {start}"
-    about = [
-        f"# {plural(job.ranks, 'rank')} on {plural(job.nodes, 'node')}. At its time limit or if a node is lost, the "
-        "job",
-        "# is queued again and resumes from its last checkpoint. A cancelled job resumes when submitted again.",
-    ]
-    body = _RUN.format(
-        arguments=shlex.join(arguments), warning=_WARNING if scheduler.warns else "", again=scheduler.again
-    )
-    lines = [f'start() {{ exec {start} "$@"; }}', f"out={shlex.quote(str(place))}", body]
-    return "\n".join([*_head(scheduler, job, about, resumes=True), *lines])
 
 
 def _study(scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], arguments: Sequence[str]) -> str:
@@ -132,7 +230,7 @@ def _study(scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any],
         raise ConfigError("the jobs divide the study by themselves. Leave out --part and --dry-run.")
     study, place = study_of(**given)
     job = Job(**{**options, "ranks": options["ranks"] or options["nodes"]})
-    runs, parts = count_runs(study), job.ranks * (job.array or 1)
+    runs, parts = count_runs(study), job.ranks * job.jobs
     if parts > runs:
         raise ConfigError(f"the study has {plural(runs, 'run')}, too few for {parts} parts. Lower --array or --ranks.")
     arguments = [
@@ -146,49 +244,69 @@ def _study(scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any],
         f"# {plural(runs, 'run')} of a study in {plural(parts, 'part')}. What is done stays: after a time limit or a "
         "failure, submit it again.",
     ]
-    command = shlex.join([*job.start(alone=job.ranks == 1), "study", *arguments])
-    part = f' --part "${scheduler.index}/{job.array}"' if job.array else ""
+    command = f"{job.start(alone=job.ranks == 1)} study {shlex.join(arguments)}"
+    part = f' --part "${scheduler.index}/{job.jobs}"' if job.array else ""
     table = f"# The part that ends last writes the table. See it with: dmtl report {shlex.quote(place)}"
-    return "\n".join([*_head(scheduler, job, about, resumes=False), command + part, table, ""])
+    return "\n".join([*_head(scheduler, job, about, resumes=False, study=True), command + part, table, ""])
 
 
-def _config(raw: Mapping[str, Any], ranks: int) -> tuple[Config, int]:
-    """Return the effective configuration and its number of ranks; raise an error if a job could not run or resume it.
+def _config(raw: Mapping[str, Any], processes: int) -> tuple[Config, int]:
+    """Return the effective configuration and the number of processes; raise an error if no job could run or resume it.
 
-    ``ranks``: 0 for as many as the run has by itself.
+    ``processes``: 0 for one for each task.
     """
     config = load(raw)
-    if ranks and config.ranks not in (0, ranks):
-        raise ConfigError(f"--ranks is {ranks}, and {config.ranks} in the settings of the run. Leave out the latter.")
+    later = config.join.count(ANY_TIME)
+    if 0 < config.ranks < processes + later:
+        raise ConfigError(
+            f"--ranks is {processes}, and the run has only {config.ranks - later}. Lower the former, or leave one out."
+        )
     if config.transport == "simulated":
         raise CompatibilityError("the simulator runs in one process, and this job has many. Leave out --transport.")
     if config.overwrite:
         raise CompatibilityError(
             "--overwrite would remove the checkpoints from which a job resumes that is queued again. Leave it out."
         )
-    planned = plan(config, ranks)
+    try:  # as the processes will
+        planned = plan(config, config.ranks or (processes and processes + later))
+    except MoreTasksError as error:
+        if config.ranks:
+            raise
+        planned = plan(config, error.tasks)
+    tasks = planned.topology.size - later
+    check(planned, [MPI, *[SEVERAL_TASKS] * (0 < processes < tasks)])
     config = planned.config
     existing = run_folder(config)
     if (existing / "config.toml").exists() and digest(load(read_config(existing))) != digest(config):
         raise ResultsError(
             f"{existing} has results of another experiment, which the job would resume. Give another --out."
         )
-    return config, planned.topology.size
+    return config, processes or tasks
 
 
-def _head(scheduler: Scheduler, job: Job, about: Sequence[str], resumes: bool) -> list[str]:
-    """Return the lines of a script before its command; ``resumes``: it is that of a run."""
-    threads = job.threads if resumes else 1  # a study has a process for each core
+def _head(scheduler: Scheduler, job: Job, about: Sequence[str], resumes: bool, study: bool = False) -> list[str]:
+    """Return the lines of a script before its command; ``resumes``: it is stopped before its time limit."""
+    threads = 1 if study else job.threads  # a study has a process for each core
+    mpi = job.ranks > 1 or not study
+    if job.array and job.jobs < job.array:
+        say(
+            f"an array has at most {job.jobs} jobs (--array-limit), so each does up to {-(-job.array // job.jobs)} of "
+            f"the {job.array} parts, within its --time.",
+            warning=True,
+        )
     return [
         "#!/bin/bash -l" if job.modules else "#!/bin/bash",  # the function 'module' needs a login shell
         *about,
         f"# Submit it: {scheduler.submit} job.sh",
+        *["# shellcheck disable=SC2016,SC2317,SC2329 # some lines are for traps and for the ranks"] * resumes,
         *scheduler.directives(job, resumes),
+        *scheduler.further(job),
         "",
         f"cd {shlex.quote(str(Path.cwd()))} || exit",
         *(f"module load {module} || exit" for module in job.modules),
-        f"export OMP_NUM_THREADS={threads} OPENBLAS_NUM_THREADS={threads} MKL_NUM_THREADS={threads}",
-        *(_mpi_settings(scheduler, job) if resumes or job.ranks > 1 else ()),
+        f"export {' '.join(f'{name}={threads}' for name in _THREADS)}",
+        *([_SITE_MPI.format(bin=shlex.quote(str(job.program.parent)))] if mpi and job.chooses_mpi else ()),
+        *(_mpi_settings(scheduler, job) if mpi else ()),
         "",
     ]
 

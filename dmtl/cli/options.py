@@ -46,7 +46,7 @@ def batch(function: F) -> F:
 
 _BATCH = [
     click.option("--nodes", type=int, default=1, show_default=True, help="Number of nodes."),
-    click.option("--ranks", type=int, help="Number of ranks on all nodes. Default: one for each task of the run."),
+    click.option("--ranks", type=int, help="Processes on all nodes; they may share the tasks. Default: one for each."),
     click.option("--cores", type=int, help="Cores of each node. Default: one for each rank."),
     click.option("--gpus", type=int, help="GPUs of each node."),
     click.option("--memory", metavar="SIZE", help="Memory of each node, such as 8G."),
@@ -54,11 +54,30 @@ _BATCH = [
     click.option("--queue", "--partition", "queue", metavar="NAME", help="Queue, which Slurm calls partition."),
     click.option("--account", metavar="NAME", help="Account to charge."),
     click.option("--constraint", metavar="NAME", help="Property that the nodes must have, such as a100."),
-    click.option("--array", type=int, metavar="JOBS", help="Divide a study among so many jobs."),
+    click.option("--array", type=int, metavar="JOBS", help="Divide a study among so many jobs, or repeat a command."),
+    click.option("--throttle", type=int, metavar="JOBS", help="Most jobs of the array that run at a time."),
+    click.option(
+        "--array-limit",
+        type=int,
+        metavar="JOBS",
+        default=1000,
+        show_default=True,
+        help="Most jobs that the cluster allows in an array; beyond it a job does several parts.",
+    ),
+    click.option(
+        "--directive",
+        "directives",
+        metavar="TEXT",
+        multiple=True,
+        help="Further option of the scheduler, such as --directive=--exclusive; may be repeated.",
+    ),
+    click.option("--restarts", type=int, help="How often a command is queued again at its time limit. Default: 10."),
     click.option("--module", "modules", metavar="NAME", multiple=True, help="Module to load; may be repeated."),
     click.option("--env", metavar="DIR", help="Environment with dmtl, of venv or conda. Default: the present one."),
     click.option("--container", metavar="FILE", help="Apptainer image with dmtl, in place of an environment."),
-    click.option("--launcher", metavar="COMMAND", help="Command that starts ranks. Default: mpirun."),
+    click.option(
+        "--launcher", metavar="COMMAND", help="Command that starts ranks. Default: mpirun, that of a module first."
+    ),
     click.option("--job-name", metavar="NAME", default="dmtl", show_default=True, help="Name of the job."),
     click.option(
         "--warn-before",
@@ -69,7 +88,7 @@ _BATCH = [
         help="Stop with a checkpoint so long before the time limit.",
     ),
     click.option("--out", metavar="FILE", help="Write the script into this file. Default: standard output."),
-    click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="-- run|study ..."),
+    click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="-- run|study|COMMAND ..."),
 ]
 
 

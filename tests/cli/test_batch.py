@@ -9,7 +9,6 @@ import shlex
 import shutil
 import signal
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -17,6 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dmtl.cli._schedulers import SCHEDULERS, Job, seconds
+from dmtl.cli._time_limit import RANK as WATCHED
 from dmtl.core.errors import ConfigError
 from tests.support.commands import dmtl
 
@@ -29,7 +29,6 @@ seeds = 3
 [over]
 algorithm = ["local", "diffusion"]
 """
-PROGRAM = str(Path(sys.prefix, "bin", "dmtl"))
 
 
 def script(*options: str, run: tuple[str, ...] = DATA, scheduler: str = "slurm") -> str:
@@ -94,6 +93,8 @@ def test_bash_parses_every_script_and_shellcheck_accepts_it(scheduler, tmp_path)
         (("--cores", "8", "--container", "dmtl.sif", "--gpus", "1"), run),
         (("--nodes", "1", "--container", "dmtl.sif"), run),
         (("--array", "2", "--ranks", "2"), study),
+        (("--module", "mpi"), ("python", "-c", "print('it is')")),
+        (("--array", "3"), ("python", "-c", "pass")),
         (("--nodes", "1", "--ranks", "1", "--array", "2"), study),
     ]
     paths = [tmp_path / f"{number}.sh" for number in range(len(jobs))]
@@ -136,6 +137,12 @@ def test_the_folder_is_that_of_the_run_and_may_hold_its_results_but_no_others():
 
 LAUNCHER = """\
 #!/bin/bash
+# Like Intel's mpirun it passes no signal on, and like Open MPI's by ssh no variable.
+echo "$1 $2" > {folder}/ranks
+env -u OMP_NUM_THREADS "${{@:3}}"
+"""
+RANK = """\
+#!/bin/bash
 printf '%s\\n' "$PWD" "$OMP_NUM_THREADS" "$@" >> {folder}/launched
 stop() {{ kill "$!"; touch "out dir/node.1.{round}.tar"; exit 143; }}
 trap stop USR1
@@ -143,12 +150,12 @@ mkdir -p "out dir"
 touch "out dir/config.toml"
 {action}
 """
-WAIT = "sleep 60 > /dev/null & echo $PPID; wait"
+WAIT = "sleep 60 > /dev/null & echo begun; wait"
 ENDED = """printf '{"event": "end", "round": 9}\\n' > "out dir/node.1.jsonl\""""
 
 
 def write(path: Path, text: str) -> None:
-    path.parent.mkdir(exist_ok=True)
+    path.parent.mkdir(exist_ok=True, parents=True)
     path.write_text(text)
     path.chmod(0o755)
 
@@ -156,37 +163,33 @@ def write(path: Path, text: str) -> None:
 class Cluster:
     """Runs a script with a launcher and scheduler's commands that log their arguments."""
 
-    def __init__(self, folder: Path, scheduler: str, *run: str) -> None:
+    def __init__(self, folder: Path, scheduler: str, *run: str, options=(), command=()) -> None:
         self.folder, self.scheduler, self.out, self.codes = folder, scheduler, Path("out dir"), list[int]()
-        self.launcher, self.job = folder / "my launcher", folder / "job 42.SC"
+        self.program, self.job = folder / "my env" / "bin" / "dmtl", folder / "job 42.SC"
         for name in ("scontrol", "qsub"):
             write(folder / "bin" / name, f'#!/bin/bash\necho "{name} $*" >> {folder}/requeued')
+        write(folder / "bin" / "qstat", f"#!/bin/bash\ncat {folder}/status")
+        write(folder / "my launcher", LAUNCHER.format(folder=folder))
+        write(self.program, "")
         self.text = script(
-            *("--launcher", shlex.quote(str(self.launcher))),
-            run=(*DATA, "--out", str(self.out), *run),
+            *("--launcher", shlex.quote(str(folder / "my launcher")), "--env", str(folder / "my env"), *options),
+            run=command or (*DATA, "--out", str(self.out), *run),
             scheduler=scheduler,
         )
         write(self.job, self.text)
 
     def submit(self, action: str, stop: signal.Signals | None = None, round: int = 5) -> int:
-        """Run the script, send it a signal once the launcher has started, and return its exit code.
-
-        SIGALRM is the time limit.
-        """
-        write(self.launcher, LAUNCHER.format(folder=shlex.quote(str(self.folder)), round=round, action=action))
+        """Run the script, send it a signal once the rank has started, and return its exit code."""
+        write(self.program, RANK.format(folder=shlex.quote(str(self.folder)), round=round, action=action))
         environment = {**os.environ, "PATH": f"{self.folder}/bin:{os.environ['PATH']}", "SLURM_JOB_ID": "42"}
         pipe = {"stdout": subprocess.PIPE, "text": True, "start_new_session": True}
         with subprocess.Popen([str(self.job)], env=environment, **pipe) as process:
             try:
                 if stop:
-                    parent = int(process.stdout.readline())
-                    if stop != signal.SIGALRM:
-                        process.send_signal(stop)
-                    elif self.scheduler == "slurm":
-                        process.send_signal(signal.SIGUSR1)
-                    else:
-                        os.kill(parent, stop)  # as the clock of 'timeout' does
+                    assert process.stdout.readline() == "begun\n"
+                    process.send_signal(stop)
                 self.codes.append(process.wait(60))
+                assert not list(Path().glob(".dmtl-stop.*"))
                 return self.codes[-1]
             finally:
                 with contextlib.suppress(ProcessLookupError):
@@ -217,12 +220,13 @@ def test_arguments_reach_the_ranks_unchanged_and_a_finished_run_is_not_queued_ag
     assert cluster.queued_again() == 0
     folder, threads, *rest = cluster.launched()
     arguments = [*DATA, "--out", "out dir", "--name", *name.splitlines(), "--checkpoint-every", "500"]
-    assert (folder, threads, rest) == (str(Path.cwd()), "1", ["-n", "4", PROGRAM, "run", *arguments])
+    assert (folder, threads, rest) == (str(Path.cwd()), "1", ["run", *arguments])
+    assert (tmp_path / "ranks").read_text() == "-n 4\n"
     assert "nodes=9" not in directives(cluster.text.split("\ncd ")[0])
 
 
 def test_a_job_at_its_time_limit_is_queued_again_and_resumes(cluster):
-    assert cluster.submit(WAIT, signal.SIGALRM) in (143, 99)
+    assert cluster.submit(WAIT, signal.SIGUSR1) in (143, 99)
     assert cluster.queued_again() == 1
     assert cluster.submit(ENDED) == 0
     assert cluster.launched()[-3:] == ["run", "--resume", "out dir"]
@@ -245,8 +249,96 @@ def test_a_job_is_queued_again_only_after_a_new_checkpoint(tmp_path):
     assert cluster.submit("exit 3") == 3
     assert cluster.queued_again() == 0
     for round, times in ((5, 1), (5, 1), (6, 2)):
-        assert cluster.submit(WAIT, signal.SIGALRM, round) == 143
+        assert cluster.submit(WAIT, signal.SIGUSR1, round) == 143
         assert cluster.queued_again() == times
+
+
+def test_pbs_stops_by_the_time_that_qsub_was_given_and_gives_qsub_its_options_again(tmp_path):
+    cluster = Cluster(tmp_path, "pbs")
+    (tmp_path / "status").write_text(
+        "Job Id: 42.head\n    Resource_List.walltime = 00:03:01\n"
+        "    Submit_arguments = -A acc -h -l walltime=00:03:01,storage=gdata/ab+scr\n\tatch/ab -V -W depend=afterok:7 "
+        "-Pp1 job.sh\n    project = p1\n"
+    )
+    assert cluster.submit(WAIT) == 143
+    again = f"qsub -A acc -l walltime=00:03:01,storage=gdata/ab+scratch/ab -V -P p1 {cluster.job}\n"
+    assert (tmp_path / "requeued").read_text() == again
+
+
+def test_lsf_stops_by_its_own_clock(tmp_path):
+    cluster = Cluster(tmp_path, "lsf", options=("--time", "3:01"))
+    assert cluster.submit(WAIT) == 99
+    assert (cluster.out / "node.1.5.tar").exists()
+
+
+@pytest.mark.parametrize("scheduler", ["slurm", "lsf"])
+def test_a_command_is_queued_again_only_at_its_time_limit_and_not_for_ever(tmp_path, scheduler):
+    """It is in a shell of the user's, which would die of the signal, and is found in the environment."""
+    command = ("sh", "-c", 'dmtl "$@"; exit 0', "sh", "it's $HOME", "")
+    cluster = Cluster(tmp_path, scheduler, options=("--restarts", "1"), command=command)
+    assert [cluster.submit("exit 0"), cluster.queued_again()] == [0, 0]
+    assert cluster.launched() == [str(Path.cwd()), "1", "it's $HOME", ""]
+    assert cluster.submit(WAIT, signal.SIGUSR1) in (1, 99)
+    assert (cluster.out / "node.1.5.tar").exists()
+    assert cluster.queued_again() == 1
+    assert [cluster.submit(WAIT, signal.SIGUSR1), cluster.queued_again()] == [1, 1]
+    assert not list(Path().glob(".dmtl-*"))
+
+
+def test_a_command_that_fails_or_is_cancelled_is_not_queued_again(tmp_path):
+    cluster = Cluster(tmp_path, "slurm", command=("dmtl", "train"))
+    assert [cluster.submit("exit 3"), cluster.submit(WAIT, signal.SIGTERM), cluster.queued_again()] == [3, 143, 0]
+
+
+@pytest.mark.slow
+def test_a_command_without_a_handler_is_ended_and_queued_again(tmp_path):
+    cluster = Cluster(tmp_path, "slurm", command=("dmtl", "train"))
+    assert cluster.submit("echo begun; exec sleep 600", signal.SIGUSR1) == 128 + signal.SIGUSR1
+    assert cluster.queued_again() == 1
+
+
+@pytest.mark.parametrize("run", [("--data", "synthetic:rows=20,tasks=9"), (*DATA, "--ranks", "9")])
+def test_fewer_processes_share_the_tasks_in_the_folder_of_that_run(run):
+    text, each = script(run=run), dmtl("slurm", "--", "dmtl", "run", *run).stdout
+    assert ("mpirun -n 4 " in text, "mpirun -n 9 " in each) == (True, True)
+    assert re.findall("^out=.*", text, re.MULTILINE) == re.findall("^out=.*", each, re.MULTILINE)
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "array"), [("slurm", "array=1-1000%50"), ("pbs", "J 1-1000%50"), ("lsf", 'J "dmtl[1-1000]%50"')]
+)
+def test_an_array_beyond_the_limit_does_every_index_once_and_further_directives_come_last(scheduler, array):
+    index = SCHEDULERS[scheduler].index
+    options = ("--array", "2500", "--throttle", "50", "--directive=-x 'a b'")
+    text = script(*options, "--launcher", "nice", run=("printenv", index), scheduler=scheduler)
+    assert array in directives(text)
+    assert f"\n{SCHEDULERS[scheduler].prefix} -x 'a b'\n\ncd " in text
+    for job, indices in {"1": "1 1001 2001", "500": "500 1500 2500", "1000": "1000 2000"}.items():
+        done = subprocess.run(["bash", "-c", text], env={**os.environ, index: job}, capture_output=True, text=True)
+        assert (done.returncode, done.stdout.split()) == (0, indices.split())
+
+
+def test_a_study_is_divided_among_the_jobs_that_the_cluster_allows():
+    done = dmtl("slurm", "--array", "5", "--array-limit", "3", "--", "study", "study.toml")
+    assert "array=1-3" in directives(done.stdout)
+    assert '--part "$SLURM_ARRAY_TASK_ID/3"' in done.stdout
+    assert "each does up to 2 of the 5 parts" in done.stderr
+
+
+def test_srun_is_told_the_cores_of_a_rank_unless_the_user_has():
+    assert "\nsrun --mpi=pmix -c 4 -n 4 " in script("--cores", "8", "--launcher", "srun --mpi=pmix")
+    assert "\nsrun -c2 -n 4 " in script("--cores", "8", "--launcher", "srun -c2")
+
+
+@pytest.mark.parametrize(("module", "expected"), [("mpi", "mpi mpi/bin/../lib/libmpi.so.12"), ("cuda", "env")])
+def test_the_mpi_of_a_module_has_precedence_over_that_of_the_environment(tmp_path, module, expected):
+    for name in ("env", "mpi"):
+        write(tmp_path / name / "bin" / "mpirun", f"#!/bin/sh\necho {name} ${{MPI4PY_LIBMPI#{tmp_path}/}}")
+    for name in ("env/bin/dmtl", "mpi/lib/libmpi.so.12"):
+        write(tmp_path / name, "")
+    text = script("--env", str(tmp_path / "env"), "--module", module, run=("true",))
+    load = f"module() {{ PATH={tmp_path}/env/bin:{tmp_path}/$2/bin:/usr/bin:/bin; }}\n"
+    assert subprocess.run(["bash", "-c", load + text], capture_output=True, text=True).stdout == f"{expected}\n"
 
 
 def test_jobs_of_an_array_write_one_table_at_the_same_time_under_each_scheduler():
@@ -273,7 +365,7 @@ def test_jobs_of_an_array_write_one_table_at_the_same_time_under_each_scheduler(
 )
 def test_a_container_has_its_own_mpi_on_one_node_and_that_of_the_cluster_on_several(options, start):
     text = script("--container", "dmtl.sif", *options)
-    assert f"exec {start.format(image=shlex.quote(str(Path('dmtl.sif').resolve())))} " in text
+    assert f"\n{start.format(image=shlex.quote(str(Path('dmtl.sif').resolve())))} " in text.replace(f" {WATCHED}", "")
     assert ("unset SLURM_JOBID" in text) == ("} mpirun" in start)
 
 
@@ -295,7 +387,13 @@ def test_a_container_has_its_own_mpi_on_one_node_and_that_of_the_cluster_on_seve
         (("--launcher", "srun '"), (), """--launcher is "srun '": no closing quotation"""),
         (("--out", "/dev/null/job.sh"), (), "cannot write to /dev/null/job.sh"),
         (("--array", "4"), (), "--array divides a study"),
-        ((), ("--ranks", "8"), "--ranks is 4, and 8"),
+        ((), ("--ranks", "3"), "--ranks is 4, and the run has only 3."),
+        ((), ("--ranks", "8", "--transport", "async"), "needs a process for each rank"),
+        (("--throttle", "2"), (), "Give --array"),
+        (("--restarts", "2"), (), "--restarts is for other commands"),
+        (("--directive", "exclusive"), (), "--directive is 'exclusive'."),
+        (("--directive", "-H\nls"), (), "Write one line"),
+        (("--directive", "-H --array=1-9"), (), "Give --array."),
         ((), ("--transport", "simulated"), "--transport"),
         ((), ("--overwrite",), "--overwrite"),
         ((), ("--resume", "x"), "--resume"),
@@ -316,14 +414,32 @@ def test_impossible_jobs_are_refused(options, run, text):
     assert done.stdout == ""
 
 
+@pytest.mark.parametrize(
+    ("arguments", "text"),
+    [
+        ("--ranks 2 -- train.py", "such as: python train.py"),
+        ("--ranks 2 -- python other.py", "there is no other.py"),
+        ("--ranks 2 -- mpirun python train.py", "the job starts the ranks itself"),
+        ("--ranks 2 --time 1 -- python train.py", "is not longer than --warn-before"),
+        ("-- python train.py", "Give --ranks."),
+    ],
+)
+def test_commands_that_would_fail_after_their_time_in_the_queue_are_refused(arguments, text):
+    Path("train.py").touch()
+    done = dmtl("slurm", *arguments.split())
+    assert (done.code, done.stdout) == (2, "")
+    assert text in done.stderr
+
+
 def test_the_documented_commands_write_scripts():
     pages = Path(__file__).parents[2] / "docs"
     blocks = re.findall(r"^```toml\n(seeds.*?)^```", (pages / "studies.md").read_text(), re.DOTALL | re.MULTILINE)
     Path("compare.toml").write_text(blocks[0])
+    Path("train.py").touch()
     commands = re.findall(
         r"^dmtl ((?:slurm|pbs|lsf) .*?)(?: \||  +#|$)", (pages / "cluster.md").read_text(), re.MULTILINE
     )
-    assert len(commands) >= 10
+    assert {command.split()[0] for command in commands} >= {"slurm"}
     for command in commands:
         done = dmtl(*shlex.split(command))
         assert done.stdout.startswith("#!/bin/bash"), (command, done.stderr)

@@ -94,6 +94,53 @@ def test_a_job_that_loses_a_node_is_requeued_and_ends_like_an_uninterrupted_one(
     check_requeued(cluster, tmp_path, number)
 
 
+def test_fewer_processes_than_tasks_are_requeued_and_end_like_one_process(cluster, tmp_path):
+    size = ("--nodes", "2", "--ranks", "2", "--time", "10", "--directive=--comment='two words'")
+    number = sbatch(cluster, tmp_path, *size, "--", "run", "--out", "out", "--ranks", "6", *LONG)
+    assert cluster.ask("squeue", "--noheader", "--job", number, "--format=%k") == "two words"
+    begun(cluster, tmp_path)
+    cluster.ask("scancel", "--batch", "--signal=USR1", number)
+    check_requeued(cluster, tmp_path, number)
+
+
+TRAINING = """
+import os, signal, time
+from pathlib import Path
+
+saved = Path("saved-" + os.environ.get("OMPI_COMM_WORLD_RANK", os.environ["SLURM_PROCID"]))
+if saved.exists():
+    saved.write_text(saved.read_text() + " resumed")
+else:
+    signal.signal(signal.SIGUSR1, lambda *_: saved.write_text(os.environ["SLURM_CPUS_PER_TASK"]))
+    saved.with_suffix(".begun").touch()
+    while not saved.exists():
+        time.sleep(0.1)
+"""
+
+
+@pytest.mark.parametrize("launcher", [str(BIN / "mpirun"), "srun"])
+def test_a_script_of_the_user_is_warned_by_slurms_clock_and_goes_on_in_the_next_job(cluster, tmp_path, launcher):
+    (tmp_path / "train.py").write_text(TRAINING)
+    size = ("--nodes", "2", "--cores", "2", "--time", "2", "--warn-before", "80", "--launcher", launcher)
+    number = sbatch(cluster, tmp_path, *size, "--", "python", "train.py")
+    cluster.until(lambda: len(list(tmp_path.glob("*.begun"))) == 2)
+    if launcher == "srun":
+        assert "CPUs=4 " in cluster.ask("scontrol", "show", "step", number + ".0")
+    cluster.until(lambda: cluster.job(number)["Restarts"] == "1")
+    job = ended(cluster, number)
+    assert (job["JobState"], job["Restarts"]) == ("COMPLETED", "1"), (tmp_path / "printed").read_text()
+    assert [(tmp_path / f"saved-{rank}").read_text() for rank in range(2)] == ["2 resumed"] * 2
+    assert not list(tmp_path.glob(".dmtl-*"))
+
+
+def test_slurm_takes_an_array_beyond_its_limit_with_a_throttle(cluster, tmp_path):
+    size = ("--ranks", "1", "--array", "5000", "--throttle", "7", "--directive=--hold")
+    number = sbatch(cluster, tmp_path, *size, "--", "true")
+    job = cluster.job(number)
+    cluster.ask("scancel", number)
+    assert (job["ArrayTaskId"], job["ArrayTaskThrottle"]) == ("1-1000%7", "7")
+
+
 def test_a_cancelled_job_is_not_requeued(cluster, tmp_path):
     number = submit(cluster, tmp_path, *LONG)
     begun(cluster, tmp_path)

@@ -1,0 +1,83 @@
+"""The part of a batch script that starts the ranks, and stops them before the time limit.
+
+Theory of operation
+-------------------
+A launcher cannot be relied on to pass a signal on: Intel's mpirun dies of SIGUSR1 and leaves its ranks running. So the
+launcher gets no signal. Each rank begins as a shell that leaves a watcher behind and then becomes the command, with the
+same process number. To stop the ranks the script writes a time into a file, and each watcher sends SIGUSR1 at that
+time. It is a time, because watchers look at different moments, and a rank that is signalled a second before the others
+takes itself for the only one. The file exists from the start, because NFS remembers for a minute that one is missing.
+
+The signal goes to the topmost processes of a rank that handle it, so a shell script may stand around the program. If
+none does for ten seconds, the rank gets it anyway, and ends.
+
+A watcher keeps no descriptor of the rank, for which the launcher would wait, and is no child of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from dmtl.cli._schedulers import Job, Scheduler, seconds
+
+__all__ = ["RANK", "run_until_stopped"]
+
+RANK = 'bash -c "$rank" rank "$stop"'
+"""what stands between the launcher and the command"""
+LOOKS = 500
+"""times in a second that all watchers together may read the file"""
+
+_WATCHER = r"""# Not every launcher passes signals on. A watcher sends each rank USR1 at the time in the file $stop.
+handlers() {{
+    local caught child
+    caught=$(sed -n 's/^SigCgt:.*\(...\)$/\1/p' "/proc/$1/status")
+    if ((16#${{caught:-0}} & 1 << $(kill -l USR1) - 1)); then echo "$1"; return; fi
+    grep -ls "^PPid:.$1\$" /proc/[0-9]*/status | cut -d / -f 3 | while read -r child; do handlers "$child"; done
+}}
+watcher() {{
+    local open at left found
+    for open in "/proc/$BASHPID/fd/"*; do open=${{open##*/}}; ((open < 3)) || exec {{open}}>&-; done
+    until read -r at < "$1"; do sleep {look:g}; kill -0 $$ || return; done
+    left=$((at - $(date +%s%3N)))
+    sleep "$((left < 0 ? 0 : left > {ahead} ? {ahead} : left))e-3"
+    for _ in {{1..20}}; do
+        kill -0 $$ || return
+        read -rd '' -a found < <(handlers $$)
+        ((${{#found[@]}})) && break
+        sleep 0.5
+    done
+    kill -USR1 "${{found[@]:-$$}}"
+}}
+rank="$(declare -p {variables} 2> /dev/null; declare -f handlers watcher)"'
+(watcher "$1" < /dev/null &> /dev/null &); shift; exec "$@"'
+stop=$(mktemp "$PWD/.dmtl-stop.XXXXXX" || mktemp "$HOME/.dmtl-stop.XXXXXX") || exit
+stop_ranks() {{ [ -s "$stop" ] || echo $(($(date +%s%3N) + {ahead})) > "$stop"; }}
+warned='' cancelled='' timer=''
+trap 'rm -f "$stop"; [ -z "$timer" ] || kill "$timer" 2> /dev/null' EXIT
+trap 'warned=yes; stop_ranks' USR1 # the time limit is near
+trap 'cancelled=yes; stop_ranks' TERM INT
+"""
+_TIMER = """\
+(while ((SECONDS < limit - {before})); do sleep 1; kill -0 $$ || exit; done; kill -USR1 $$) &> /dev/null &
+timer=$!
+"""
+_WAIT = """\
+{start} &
+launcher=$!
+while kill -0 "$launcher" 2> /dev/null; do wait "$launcher"; done # a trap interrupts wait
+wait "$launcher"
+code=$?
+trap '' USR1 TERM INT
+"""
+
+
+def run_until_stopped(scheduler: Scheduler, job: Job, start: str, variables: Sequence[str]) -> str:
+    """Return lines that run ``start``, a command with ``RANK`` in it; its ranks get these ``variables`` on all nodes.
+
+    Afterwards ``$code`` is its exit code, and ``$warned`` and ``$cancelled`` say why it was stopped.
+    """
+    look = round(max(0.5, min(job.ranks / LOOKS, job.warn_before / 6)), 1)
+    text = _WATCHER.format(look=look, ahead=round(1000 * (look + 0.5)), variables=" ".join(variables))
+    if not scheduler.warns:
+        text += f"limit={seconds(job.time or '')}\n{scheduler.prelude}{_TIMER.format(before=job.warn_before)}"
+    return f"{text}\n{_WAIT.format(start=start)}"
