@@ -84,7 +84,7 @@ def _path(text: str, method: Method, task: TaskSettings, open_ends: bool) -> tup
         factors = (*before, *FACTORS, *after)
         changes = tuple(lambda m, t, by=factor: (_scaled(m, by), t) for factor in factors)
         labels = tuple(f"{factor:g} times the strength" for factor in factors)
-        return Path(labels, factors.index(1.0), len(before), len(after)), changes
+        return Path(labels, factors.index(1.0), len(before), len(after), close=True), changes
     owner: Any = method if _has(method, key) else task
     if not _has(owner, key):
         raise unknown("setting for --tune", key, [field.name for piece in (method, task) for field in _fields(piece)])

@@ -1,8 +1,9 @@
 """Settings that the ranks choose in one sweep, for solvers that follow a changed setting within a few steps.
 
 ``Voted`` lets each value settle and then takes a vote. Both are questions to all ranks, and beside a fast solver they
-cost more rounds than the learning. Here each value gets a fixed, small number of rounds and takes over the whole state
-of the one before it, and one poll carries the votes on all values of a grid. Votes and choice are those of ``Voted``.
+cost more rounds than the learning. Here each value gets a fixed, small number of rounds and goes on from the one before
+it: a strength from its whole state, a ridge from its model. One poll carries the votes on all values of a grid. Votes
+and choice are those of ``Voted``.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from dmtl.algorithms.consensus.extrema import Largest
 from dmtl.algorithms.consensus.question import VOTE
 from dmtl.algorithms.wrappers.until import Until, held_out_loss
 from dmtl.algorithms.wrappers.voted import Voted, searched
-from dmtl.core.stacked import each
+from dmtl.core.stacked import StackError, each
 from dmtl.core.types import Block, Inbox, Mat, Mix, Task, Vec, View
 
 __all__ = ["State", "Swept"]
@@ -105,7 +106,7 @@ class Swept(Voted):
 
     def _onwards(self, state: State, view: View) -> State:
         """Start what comes next: the next value of a grid, the poll on those that were tried, or the last run."""
-        places, stage, start, best = list[int](), len(state.scores), 0, state.x
+        places, stage, start, best, close = list[int](), len(state.scores), 0, state.x, False
         for path in self.paths:
             place, span = path.first, slice(start, start + len(path.labels))
             if stage == len(state.scores):
@@ -116,10 +117,10 @@ class Swept(Voted):
                 if not untried.any():
                     place, chosen = searched(path, state.scores[span], False)
                     best = state.models[start + place if chosen else self._next_to(state, start + place)]
-                stage = stage if chosen else start + place
+                stage, close = stage if chosen else start + place, path.close
             places.append(place)
             start = span.stop
-        warm = not state.asking and state.inner is not None
+        warm = close and not state.asking and state.inner is not None
         state = state._replace(began=view.round, stage=stage, places=tuple(places), asking=False)
         return self._started(state, None if warm else best, self._view(state, view))
 
@@ -130,7 +131,10 @@ class Swept(Voted):
         if x is None:
             inner = cast(Until, algorithm).around(method.warmed(state.inner.inner, own, view), own, view)
         else:
-            inner = each(algorithm.init, x, own, view)
+            try:
+                inner = algorithm.init(x, own, view)
+            except StackError:  # few methods can start in a stack
+                inner = each(algorithm.init, x, own, view)
         if state.stage < len(state.losses):
             inner = inner._replace(question=_NEVER)
         return state._replace(x=inner.x, inner=inner, length=method.trial(own, x is None))

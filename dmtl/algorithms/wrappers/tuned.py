@@ -39,6 +39,8 @@ class Path(NamedTuple):
     before: int = 0
     after: int = 0
     """values at the start and at the end that only count while the best one is next to them"""
+    close: bool = False
+    """whether a solver may keep its whole state from one value to the next; after a leap it would lag behind"""
 
 
 class State(NamedTuple):
