@@ -1,9 +1,9 @@
 """How far dmtl is from central tools, from hand-written numpy, from an earlier release and from the speed of memory.
 
     python benchmarks/speed/ratios.py --school school.npz
-        all parts, in less than ten minutes
+        all parts, in about five minutes
     python benchmarks/speed/ratios.py --parts nodes screens
-        some of: school, nodes, command, growth, screens
+        some of: school, tune, nodes, command, growth, screens
     python benchmarks/speed/ratios.py --why network-lasso
         whether a method runs in stacks, and if not, at which line it leaves them
 
@@ -12,6 +12,7 @@ ratio take turns, and the least time of each counts.
 
 school    fits with default settings over statsmodels' MixedLM with random intercepts. statsmodels and the file are not
           part of dmtl. The file has the arrays X (15362, 28), y and task of the ILEA examination scores.
+tune      a fit of School with tune="auto" over one with default settings
 nodes     a round of diffusion on 1,000 nodes over the same arithmetic, stacked by hand; both must have the same bits
 command   dmtl run on 10,000 nodes for 100 rounds, beside the source of an earlier commit, which git supplies
 growth    dmtl run for 10 rounds on 100,000 nodes over that on 10,000
@@ -51,6 +52,7 @@ EARLIER = "71b63e5"
 METHODS = ("laplacian", "auto", "mean-regularised", "joint-sparse", "trace-norm", "relationship")
 SCREENS = ("median", "trimmed-mean:b=1", "cs-plus", "krum", "geometric-median")
 STEP = 0.1
+WITH_FILE = ("school", "tune")
 
 Row = tuple[str, str, str, float]
 """what is measured, its cost, the cost that it is compared with, and the ratio"""
@@ -67,19 +69,25 @@ def in_turns(turns: int, *programs: Callable[[], Any]) -> list[float]:
     return list(times.min(axis=0))
 
 
+def scores(path: Path) -> tuple[Any, Any, Any]:
+    """Return features, targets and schools, once a small fit has loaded all modules."""
+    with np.load(path) as file:
+        x, y, task = file["X"].astype(np.float64), file["y"].astype(np.float64), file["task"]
+    x = x[:, x.std(axis=0) > 0]
+    dmtl.MultiTaskRegressor().fit(x[task < 3], y[task < 3], tasks=task[task < 3])
+    return x, y, task
+
+
 def school(options: argparse.Namespace) -> Iterator[Row]:
     """Yield the time of each method's fit over that of MixedLM."""
     from sklearn.exceptions import ConvergenceWarning
     from statsmodels.regression.mixed_linear_model import MixedLM
 
-    with np.load(options.school) as file:
-        x, y, task = file["X"].astype(np.float64), file["y"].astype(np.float64), file["task"]
-    x = x[:, x.std(axis=0) > 0]
+    x, y, task = scores(options.school)
     # MixedLM needs independent columns, and each group of one-hot columns sums to the intercept.
     columns = np.column_stack((np.ones(len(x)), x))
     pivots = np.abs(np.diagonal(np.linalg.qr(columns, mode="r")))
     independent = columns[:, pivots > 1e-9 * pivots.max()]
-    dmtl.MultiTaskRegressor().fit(x[task < 3], y[task < 3], tasks=task[task < 3])  # loads modules
     for method in options.methods:
         estimator = dmtl.MultiTaskRegressor(method)
         with warnings.catch_warnings(record=True) as said:
@@ -89,6 +97,21 @@ def school(options: argparse.Namespace) -> Iterator[Row]:
         limit = any(issubclass(warning.category, ConvergenceWarning) for warning in said)
         rounds = f"{estimator.n_iter_} rounds" + ", not settled" * limit
         yield f"School, `{method}` ({rounds}), over `MixedLM`", f"{ours:.2f} s", f"{central:.2f} s", ours / central
+
+
+def tune(options: argparse.Namespace) -> Iterator[Row]:
+    """Yield the time of each method's fit with tuning over that without."""
+    x, y, task = scores(options.school)
+    for method in (method for method in options.methods if method != "auto"):  # which has nothing to tune
+        both = [dmtl.MultiTaskRegressor(method, tune=setting) for setting in ("auto", "")]
+        tuned, plain = in_turns(options.turns, *(partial(one.fit, x, y, tasks=task) for one in both))
+        rounds = " over ".join(str(one.n_iter_) for one in both)
+        yield (
+            f"School, `{method}` ({rounds} rounds), tuned over plain",
+            f"{tuned:.2f} s",
+            f"{plain:.2f} s",
+            tuned / plain,
+        )
 
 
 def problem(n: int) -> tuple[Any, Any, list[Any], nx.Graph]:
@@ -201,13 +224,13 @@ def why(method: str, screen: str) -> None:
             traceback.print_exception(stack.failure, limit=-6, chain=False)
 
 
-PARTS = {part.__name__: part for part in (school, nodes, command, growth, screens)}
+PARTS = {part.__name__: part for part in (school, tune, nodes, command, growth, screens)}
 
 
 def main() -> None:
     """Print the table, row by row."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--parts", nargs="+", choices=PARTS, help="default: all; school only with its file")
+    parser.add_argument("--parts", nargs="+", choices=PARTS, help="default: all; school and tune only with their file")
     parser.add_argument("--school", type=Path, metavar="FILE", help="the npz file of the School data")
     parser.add_argument("--methods", nargs="+", default=METHODS, help="those that are fitted to School")
     parser.add_argument("--turns", type=int, default=3, help="of the parts within this process")
@@ -216,9 +239,9 @@ def main() -> None:
     options = parser.parse_args()
     if options.why:
         return why(options.why, options.screen)
-    parts = options.parts or [name for name in PARTS if options.school or name != "school"]
-    if "school" in parts and not (options.school and options.school.is_file()):
-        parser.error("the part 'school' needs the file of its data: give --school FILE")
+    parts = options.parts or [name for name in PARTS if options.school or name not in WITH_FILE]
+    if set(WITH_FILE) & set(parts) and not (options.school and options.school.is_file()):
+        parser.error("the parts 'school' and 'tune' need the file of their data: give --school FILE")
     print("| | measured | compared with | ratio |\n|---|---|---|---|")
     for name in parts:
         for *cells, ratio in PARTS[name](options):
