@@ -9,7 +9,8 @@ time. It is a time, because watchers look at different moments, and a rank that 
 takes itself for the only one. The file exists from the start, because NFS remembers for a minute that one is missing.
 
 The signal goes to the topmost processes of a rank that handle it, so a shell script may stand around the program. If
-none does for ten seconds, the rank gets it anyway, and ends.
+none does for ten seconds, the rank gets it anyway, and ends. A rank that runs on is killed while there is still time to
+queue the job again: MPICH and Intel MPI handle the signal in every process, and do nothing that would end it.
 
 A watcher keeps no descriptor of the rank, for which the launcher would wait, and is no child of it.
 """
@@ -26,6 +27,8 @@ RANK = 'bash -c "$rank" rank "$stop"'
 """what stands between the launcher and the command"""
 LOOKS = 500
 """times in a second that all watchers together may read the file"""
+LEAST_GRACE = 10
+"""seconds that a rank has to save, however late the warning"""
 
 _WATCHER = r"""# Not every launcher passes signals on. A watcher sends each rank USR1 at the time in the file $stop.
 handlers() {{
@@ -47,6 +50,8 @@ watcher() {{
         sleep 0.5
     done
     kill -USR1 "${{found[@]:-$$}}"
+    for _ in {{1..{grace}}}; do sleep 1; kill -0 $$ || return; done
+    kill -KILL "${{found[@]}}" $$
 }}
 rank="$(declare -p {variables} 2> /dev/null; declare -f handlers watcher)"'
 (watcher "$1" < /dev/null &> /dev/null &); shift; exec "$@"'
@@ -77,7 +82,8 @@ def run_until_stopped(scheduler: Scheduler, job: Job, start: str, variables: Seq
     Afterwards ``$code`` is its exit code, and ``$warned`` and ``$cancelled`` say why it was stopped.
     """
     look = round(max(0.5, min(job.ranks / LOOKS, job.warn_before / 6)), 1)
-    text = _WATCHER.format(look=look, ahead=round(1000 * (look + 0.5)), variables=" ".join(variables))
+    grace = max(LEAST_GRACE, round(job.warn_before * 5 / 6 - look))
+    text = _WATCHER.format(look=look, ahead=round(1000 * (look + 0.5)), grace=grace, variables=" ".join(variables))
     if not scheduler.warns:
         text += f"limit={seconds(job.time or '')}\n{scheduler.prelude}{_TIMER.format(before=job.warn_before)}"
     return f"{text}\n{_WAIT.format(start=start)}"

@@ -291,9 +291,17 @@ def test_a_command_that_fails_or_is_cancelled_is_not_queued_again(tmp_path):
 
 
 @pytest.mark.slow
-def test_a_command_without_a_handler_is_ended_and_queued_again(tmp_path):
-    cluster = Cluster(tmp_path, "slurm", command=("dmtl", "train"))
-    assert cluster.submit("echo begun; exec sleep 600", signal.SIGUSR1) == 128 + signal.SIGUSR1
+@pytest.mark.parametrize(
+    ("action", "end"),
+    [
+        ("echo begun; exec sleep 600", signal.SIGUSR1),
+        ("trap : USR1; echo begun; while :; do sleep 1; done", signal.SIGKILL),
+    ],
+    ids=["no handler", "one that does nothing"],
+)
+def test_a_command_that_does_not_stop_is_ended_in_time_and_queued_again(tmp_path, action, end):
+    cluster = Cluster(tmp_path, "slurm", options=("--warn-before", "12"), command=("dmtl", "train"))
+    assert cluster.submit(action, signal.SIGUSR1) == 128 + end
     assert cluster.queued_again() == 1
 
 
@@ -439,7 +447,7 @@ def test_the_documented_commands_write_scripts():
     commands = re.findall(
         r"^dmtl ((?:slurm|pbs|lsf) .*?)(?: \||  +#|$)", (pages / "cluster.md").read_text(), re.MULTILINE
     )
-    assert {command.split()[0] for command in commands} >= {"slurm"}
+    assert len(commands) >= 5
     for command in commands:
         done = dmtl(*shlex.split(command))
         assert done.stdout.startswith("#!/bin/bash"), (command, done.stderr)
