@@ -7,7 +7,7 @@ node.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 import numpy as np
@@ -135,20 +135,41 @@ def _norm(nodes: int, array: Any, ord: Any = None, axis: Any = None, keepdims: b
 
 @_form(np.sort)
 def _sort(nodes: int, array: Any, axis: int = -1, **settings: Any) -> Any:
-    """Sort few long lines by exchanges of neighbouring ones: numpy would sort column after column."""
+    """Sort few long lines by exchanges of whole ones: numpy would sort column after column."""
     if array.ndim == 2 and axis == 0 and 2 <= len(array) <= _LINES and array.shape[1] > 1 and array.dtype.kind == "f":
-        lines = array.rows.swapaxes(0, 1).copy()
+        (steps, free), count = _exchanges(len(array)), len(array)
+        lines = np.empty((count + 1, nodes, array.shape[1]), array.dtype)
+        given = array.rows.swapaxes(0, 1)
+        lines[:free], lines[free], lines[free + 1 :] = given[:free], 0, given[free:]
         bits = lines.view(f"i{lines.itemsize}")
         # An exchange does not keep both of 0.0 and -0.0, the least integer here, nor a number beside NaN.
         if bits.min() > np.iinfo(bits.dtype).min:
-            for turn in range(len(lines)):
-                for low, high in zip(lines[turn % 2 :: 2], lines[turn % 2 + 1 :: 2], strict=False):
-                    smaller = np.minimum(low, high)
-                    np.maximum(low, high, out=high)
-                    low[...] = smaller
+            for low, high, smaller in steps:
+                np.minimum(lines[low], lines[high], out=lines[smaller])
+                np.maximum(lines[low], lines[high], out=lines[high])
             if not np.isnan(lines[0].max()):
-                return Stacked(lines.swapaxes(0, 1))
+                return Stacked(lines[:count].swapaxes(0, 1))
     return _along(np.sort, nodes, array, axis, **settings)
+
+
+@cache
+def _exchanges(count: int) -> tuple[list[tuple[int, int, int]], int]:
+    """Return the steps that sort so many lines into the first of count + 1, and the line that is free at the start.
+
+    A step names two lines, and the free one, which gets their minima and frees the first. The order is that of
+    Batcher's merge exchange: Knuth, The Art of Computer Programming 3, algorithm 5.2.2 M.
+    """
+    line, steps = list(range(count + 1)), []
+    top = p = 1 << (count - 1).bit_length() - 1
+    while p:
+        q, r, d = top, 0, p
+        while d:
+            for low in (low for low in range(count - d) if low & p == r):
+                steps.append((line[low], line[low + d], line[count]))
+                line[low], line[count] = line[count], line[low]
+            d, q, r = q - p, q // 2, p
+        p //= 2
+    return [(line.index(low), line.index(high), line.index(free)) for low, high, free in steps], line.index(count)
 
 
 @_form(np.argsort, np.cumsum, np.argmax, np.argmin)

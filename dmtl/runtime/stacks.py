@@ -36,7 +36,7 @@ from dmtl.core.piece import Piece
 from dmtl.core.stacked import Stacked, StackError, joined, stacked, taken, unstacked
 from dmtl.core.stacked_functions import rows_of
 from dmtl.core.stacked_task import FEWEST, StackedTask, divided
-from dmtl.core.types import Inbox, Outbox
+from dmtl.core.types import Inbox, Mask, Outbox
 
 __all__ = ["Held", "Stack", "States", "of_all", "round_of", "stacks_of", "started"]
 
@@ -115,6 +115,23 @@ def _cut(nodes: list[Node]) -> list[list[Node]]:
     return [nodes[at * len(nodes) // count : (at + 1) * len(nodes) // count] for at in range(count)]
 
 
+class _Inbox(Inbox):
+    """The messages of a stack: one product over its whole block mostly shows that none is too large."""
+
+    __slots__ = ()
+
+    @property
+    def valid(self) -> Mask:
+        messages: Any = self.messages
+        block = messages.rows.base if type(messages) is Stacked else None
+        with np.errstate(all="ignore"):
+            small = block is not None and block.dtype == messages.dtype and np.vdot(block, block) <= self.cap**2 / 4
+        if small:
+            found: Mask = Stacked(np.ones(messages.rows.shape[:2], bool)) & (self.age >= 0)
+            return found
+        return super().valid
+
+
 class Held:
     """The states of a stack's members after a round."""
 
@@ -166,7 +183,7 @@ class Stack:
         fresh.flags.writeable = False
         flat = shown.reshape(*shown.shape[:2], prod(first.message_shape))
         parts: Any = (Stacked(shown[:, 1:]), fresh, tuple(map(Stacked, np.moveaxis(shown, 2, 0))), Stacked(flat))
-        self._inbox = Inbox._make((*parts, CAP[shown.itemsize]))
+        self._inbox = _Inbox._make((*parts, CAP[shown.itemsize]))
         bits = f"u{shown.itemsize}"
         self._tails, self._silence = flat[:, 1:, -1:].view(bits), silence(first.dtype).view(bits)
 

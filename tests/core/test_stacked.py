@@ -126,3 +126,9 @@ def test_a_sum_in_another_order_is_noticed_although_the_first_values_are_zeros()
     expected = [forwards(row) for row in rows]
     assert backwards(rows).tolist() != expected
     assert compared(forwards, backwards, backwards, Stacked(rows)).rows.tolist() == expected
+
+
+@pytest.mark.parametrize("lines", range(2, 13))
+def test_exchanges_sort_every_column_of_zeros_and_ones(lines):
+    columns = (np.arange(2**lines) >> np.arange(lines)[:, None] & 1).astype(float)  # and so they sort any
+    assert np.array_equal(np.sort(Stacked(np.array([columns] * 2)), axis=0).rows[1], np.sort(columns, axis=0))

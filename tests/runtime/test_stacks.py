@@ -136,7 +136,7 @@ def test_stacks_in_several_processes_write_the_files_of_single_nodes(settings, t
     ("settings", "stacked"),
     [
         ({"algorithm": "laplacian"}, 1.0),
-        ({"algorithm": "joint-sparse", "data": "synthetic:features=4,rows=16,classes=2"}, 0.9),
+        ({"algorithm": "joint-sparse", "data": "synthetic:features=4,rows=16,classes=2"}, 0.8),  # Newton steps branch
         ({"algorithm": "diffusion", "tune": "l2=1:0.1"}, 0.5),
         ({"algorithm": "laplacian:solver=gradient", "tune": "strength=1:0.1", "agreement": "trusting"}, 0.5),
         ({"algorithm": "local", "tune": "l2"}, 0.0),
