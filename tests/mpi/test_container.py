@@ -11,10 +11,10 @@ import subprocess
 import sys
 from pathlib import Path
 
-import numpy as np
 import pytest
 
 from tests.mpi.slurm_cluster import ended, missing, sbatch, slurm_cluster
+from tests.support.runs import final
 
 ROOT = Path(__file__).parent.parent.parent
 BIN = Path(sys.prefix, "bin")
@@ -64,14 +64,12 @@ def test_jobs_in_a_container_resume_and_have_the_bits_of_one_process(image, tmp_
             place.mkdir()
             size = ("--ranks", "2", "--time", "10", "--container", str(image))
             number = sbatch(cluster, place, *size, *start, "--", *RUN, "--out", "out")
-            cluster.until(lambda place=place: list(place.glob("out/rank-0001.ckpt-*")))
+            cluster.until(lambda place=place: list(place.glob("out/*.*.*.tar")))
             cluster.ask("scancel", "--batch", "--signal=USR1", number)  # as Slurm does before the time limit
             job = ended(cluster, number)
             assert (job["JobState"], job["Restarts"]) == ("COMPLETED", "1"), (place / "printed").read_text()
     alone = ["apptainer", "exec", str(image), "dmtl", *RUN, "--ranks", "2", "--out", "alone"]
     subprocess.run(alone, check=True, cwd=tmp_path)
-    for rank in ("rank-0000.npz", "rank-0001.npz"):
-        models = [
-            np.load(tmp_path / name / rank)["model.x"].tobytes() for name in ("alone", "inside/out", "outside/out")
-        ]
+    for rank in range(2):
+        models = [final(tmp_path / name, rank)["model.x"].tobytes() for name in ("alone", "inside/out", "outside/out")]
         assert models[0] == models[1] == models[2]

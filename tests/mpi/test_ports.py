@@ -136,3 +136,15 @@ def test_ranks_connect_over_ipv6(tmp_path):
         assert list(listening(tmp_path, 0).values()) == ["::1"]
         assert job.wait(120) == 0
     check_as_if_never_stopped(tmp_path)
+
+
+@pytest.mark.slow
+def test_an_edge_that_is_given_up_is_named_in_a_warning(tmp_path):
+    flags = (*RUN, "--rounds", str(ENDLESS), "--patience", "2", "--out", str(tmp_path))
+    with running(*DMTL, "launch", "-n", "3", "--", *flags) as job:
+        wait_for_round(job, tmp_path, range(3), 10)
+        send(tmp_path, signal.SIGSTOP, 2)
+        try:
+            assert "goes on without rank 2" in job.stderr.readline()
+        finally:
+            send(tmp_path, signal.SIGKILL, 2)

@@ -115,6 +115,18 @@ def test_a_link_for_empty_messages_has_room_for_heartbeats_and_tags_what_it_send
     assert neighbour.recv(66, socket.MSG_WAITALL) == frame(0, b"\0", OURS) + frame(1, b"\2", OURS)
 
 
+@pytest.mark.slow
+def test_a_message_above_two_gibibytes_arrives(opened):
+    size = 2**31 + 5
+    link, theirs = pair(opened, size)
+    other = Link(opened.enter_context(Keyed(theirs, THEIRS, OURS)), size)
+    other.send(b"ends".rjust(size, b"\0"))
+    while (message := link.receive()) is None:
+        assert not link.failure
+        other.progress()
+    assert (len(message), message[-4:]) == (size, b"ends")
+
+
 def test_a_flood_stays_with_its_sender(opened):
     link, neighbour = pair(opened)
     neighbour.setblocking(False)
