@@ -108,11 +108,6 @@ def without_gaps(numbers: Vec, how: Reading) -> Vec:
     return np.where(np.isin(numbers, gaps), np.nan, numbers) if gaps else numbers
 
 
-def _usual_mark(table: Table, cells: Iterable[str]) -> str:
-    """Return the decimal mark of cells such as 1.234 where nothing tells it; empty if there is no usual one."""
-    return "." if table.separator != ";" and all("." in cell for cell in cells) else ""
-
-
 def _mark(table: Table, name: str, how: Reading, kinds: Any) -> str:
     """Return the decimal mark of the cells that allow both; raise ConfigError where the table leaves it open."""
     column, own = table.columns[name], table.marks.get(name, "")
@@ -125,10 +120,10 @@ def _mark(table: Table, name: str, how: Reading, kinds: Any) -> str:
             f"{table.at(name, row)} is {shown(column.cell(row))}, and other numbers have another decimal mark. "
             f"Correct it; if both marks are meant, give decimal=point or decimal=comma for numbers such as 1,234."
         )
-    either = [value for value, kind in zip(column.values, kinds.tolist(), strict=True) if kind == Kind.EITHER]
-    if not either:
+    if not (either := column.of_kind(Kind.EITHER, how.gaps)):
         return ""
-    mark = own if len(own) == 1 else table.usual or (_usual_mark(table, either) if not own else "")
+    point = not own and table.separator != ";" and all("." in cell for cell in either)  # usual where nothing tells
+    mark = own if len(own) == 1 else table.usual or "." * point
     expected = "" if how.decimal else table.expected
     if mark and expected in ("", mark):
         return mark
@@ -169,17 +164,13 @@ def _no_number(table: Table, name: str, how: Reading, row: int) -> ConfigError:
 def as_names(table: Table, name: str, how: Reading) -> Text:
     """Return a column of categories or classes, empty where it has no value."""
     column, exact = table.text(name), how.former or name in how.text
-    kinds = dict(
-        zip(column.values, [Kind.TEXT] * len(column.values) if exact else column.kinds().tolist(), strict=True)
-    )
-    gaps = {*how.gaps, *(value for value, kind in kinds.items() if kind == Kind.GAP)}
-    gaps |= {"?", "."} if name in how.targets and not exact else set()
-    if error := next((value for value, kind in kinds.items() if kind == Kind.ERROR and value not in gaps), ""):
+    gaps = {*how.gaps} if exact else {*how.gaps, *column.of_kind(Kind.GAP), *("?", ".") * (name in how.targets)}
+    for error in () if exact else column.of_kind(Kind.ERROR, gaps):
         raise ConfigError(
             f"{table.at(name, int(column.where(error.__eq__).argmax()))} is {shown(error)}, an error of a spreadsheet. "
             f"Correct it, or give {setting('gaps', how.gaps, error)}{',missing=mean' * (not how.fill)}."
         )
-    return column.mapped(lambda value: "" if value in gaps else value) if gaps & kinds.keys() else column
+    return column.mapped(lambda value: "" if value in gaps else value) if gaps & {*column.values} else column
 
 
 def likeness(category: str) -> str | float:

@@ -141,11 +141,9 @@ def names_in(table: Table, name: str) -> Text:
 def _tasks(table: Table, how: Reading) -> Text:
     if how.task in table.columns:
         column = names_in(table, how.task)
-        if not how.former and how.task not in how.text and (failed := column.kinds() == Kind.ERROR).any():
-            row = int(failed[column.codes].argmax())
-            raise ConfigError(
-                f"{table.at(how.task, row)} is {shown(column.cell(row))}, which names no task. Correct it."
-            )
+        if not how.former and how.task not in how.text and (failed := column.of_kind(Kind.ERROR)):
+            row = int(column.where(failed[0].__eq__).argmax())
+            raise ConfigError(f"{table.at(how.task, row)} is {shown(failed[0])}, which names no task. Correct it.")
         return column
     return Text.repeated(table.name, len(table.columns[how.targets[0]]))
 
@@ -157,11 +155,8 @@ def _order(tables: Sequence[Table], name: str, column: Text, by_type: bool) -> C
     given = tables[0].columns.get(name)
     if given is None or (tables[0].unit == "array" and isinstance(given, Text)):
         return str
-    return (
-        float
-        if np.isin(column.kinds(), (Kind.WHOLE, Kind.PADDED, Kind.NUMBER)).all() or not isinstance(given, Text)
-        else str
-    )
+    whole = np.isin(column.kinds(), (Kind.WHOLE, Kind.PADDED, Kind.NUMBER)).all()
+    return float if whole or not isinstance(given, Text) else str
 
 
 def _numbered(column: Text, key: Callable[[str], Any]) -> tuple[tuple[str, ...], NDArray[np.int64]]:

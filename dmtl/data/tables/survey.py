@@ -14,8 +14,6 @@ in it names that cell when it makes its features.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from functools import reduce
-from operator import add
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -138,7 +136,8 @@ def with_marks(table: Table, schema: Schema, how: Reading) -> Table:
     numeric = [name for name in schema.columns if name not in schema.categories]
     marks = _proven({name: seen(table, name, how) for name in numeric}, {*numeric})
     known = schema.marks.get(table.separator, "")
-    if "." in (cells := "".join(_either(table, numeric))):
+    texts = [column for name in numeric if isinstance(column := table.columns[name], Text)]
+    if "." in (cells := "".join(cell for text in texts for cell in text.of_kind(Kind.EITHER))):
         expected = schema.marks.get(table.separator, "." * (table.separator != ";"))
     else:
         expected = known * schema.commas
@@ -146,13 +145,6 @@ def with_marks(table: Table, schema: Schema, how: Reading) -> Table:
     return table._replace(
         marks=marks, usual=how.decimal or (marks[""] if marks[""] in MARKS else alone), expected=expected
     )
-
-
-def _either(table: Table, names: Sequence[str]) -> list[str]:
-    """Return the cells that are another number with each decimal mark."""
-    texts = [column for name in names if isinstance(column := table.columns[name], Text)]
-    pairs = (pair for text in texts for pair in zip(text.values, text.kinds().tolist(), strict=True))
-    return [value for value, kind in pairs if kind == Kind.EITHER]
 
 
 def may_be_text(count: Seen, how: Reading) -> bool:
@@ -181,11 +173,10 @@ def _renamed(survey: _Survey, first: _Survey, how: Reading) -> _Survey:
 
 
 def _summed(surveys: Sequence[_Survey]) -> dict[str, Seen]:
-    parts = dict[str, list[Seen]]()
+    found = dict[str, Seen]()
     for survey in surveys:
-        for name, count in survey.columns.items():
-            parts.setdefault(name, []).append(count)
-    return {name: reduce(add, counts) for name, counts in parts.items()}
+        found |= {name: found[name] + count if name in found else count for name, count in survey.columns.items()}
+    return found
 
 
 def _proven(counts: Mapping[str, Seen], numeric: set[str]) -> dict[str, str]:

@@ -103,6 +103,10 @@ class Text:
             return self._kinds
         return np.where([value in gaps for value in self.values], Kind.EMPTY, self._kinds).astype(np.int8)
 
+    def of_kind(self, kind: Kind, gaps: Collection[str] = ()) -> list[str]:
+        """Return those of ``values`` that are of a kind."""
+        return [self.values[code] for code in np.flatnonzero(self.kinds(gaps) == kind).tolist()]
+
     @cached_property
     def _kinds(self) -> NDArray[np.int8]:
         return np.array([kind_of(value) for value in self.values], np.int8)
