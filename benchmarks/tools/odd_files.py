@@ -66,9 +66,9 @@ def table(rng: np.random.Generator, folder: Path) -> tuple[Path, dict[str, Any],
 
 
 def expected(frame: pd.DataFrame) -> np.ndarray:
-    """The features that such a table has."""
+    """The features that such a table has; a column without a value is none."""
     columns = []
-    for name in frame.columns.drop(["task", "y"]):
+    for name in frame.drop(columns=["task", "y"]).dropna(axis=1, how="all").columns:
         values = frame[name]
         if values.dtype.kind in "biuf":
             columns.append(values.to_numpy(float))
