@@ -103,3 +103,15 @@ def test_an_error_in_a_block_is_raised_for_the_rank_that_has_it():
     assert blocks == [range(8, 16), range(8)]
     with pytest.raises(ConfigError, match="rank 11"):
         value(11)
+
+
+@pytest.mark.parametrize("order", ["C", "F"])
+@pytest.mark.parametrize("dtype", [np.float64, np.float32])
+@pytest.mark.parametrize("features", [1, 5])
+def test_the_common_scale_has_the_bits_of_single_ranks_however_the_rows_are_stored(order, dtype, features):
+    job = job_of({"data": f"synthetic:rows=200,features={features}", "targets": "common"})
+    pool = replace(job.pool, x=np.array(job.pool.x + 3, dtype, order=order))
+    together, alone = replace(job._data, pool=pool), replace(job._data, pool=pool)
+    vars(alone)["block"] = 1
+    ours, theirs = (np.concatenate([*data.scaling(0)[0], data.units(0)]) for data in (together, alone))
+    assert ours.tobytes() == theirs.tobytes()
