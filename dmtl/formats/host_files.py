@@ -10,6 +10,10 @@ No rank matters more than another: each opens the files for appending and writes
 of ``write``. Processes of one kernel append one after the other, on network file systems too, so nothing is mixed up.
 Other hosts have other files: the name holds a part of the kernel's boot id, because containers may share a host name.
 
+Linux writes less than 2 GiB by one call, and not every shared file system has locks. So a member above 1 GiB goes into
+an archive that only its rank writes, such as node07-3f2a-rank-0003.1.tar. A run that is resumed on other hosts has
+members of one name in several archives; the one that was written last counts.
+
 A process that is killed while it writes leaves the beginning of a line or of a member. So each line begins with a line
 break of its own, and a member that does not end where the next one begins is skipped: the reader looks for the next
 header. What the other ranks have written is never lost.
@@ -28,6 +32,7 @@ import re
 import socket
 import tarfile
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import cache, lru_cache
 from hashlib import sha256
 from mmap import ACCESS_READ, mmap
@@ -39,6 +44,7 @@ import msgspec
 
 from dmtl.core.errors import ResultsError
 from dmtl.core.files import open_regular
+from dmtl.formats.durable import sync, sync_path
 
 __all__ = ["HostFiles", "Place", "event_files", "host", "last_run", "members", "remove_old"]
 
@@ -48,6 +54,8 @@ _MAGIC, _MAGIC_AT = b"ustar", 257
 _NAME_BYTES, _CHECKSUM = 100, slice(148, 154)
 _BATCH, _PARTS = 2**18, 512
 """bytes and pieces from which records are written; one call takes up to 1,024 pieces"""
+SHARED = 2**30
+"""bytes of a member in an archive of several ranks"""
 LARGEST = 2**40
 """bytes of an archive"""
 _ENCODER = msgspec.json.Encoder(enc_hook=lambda array: array.tolist())
@@ -61,6 +69,8 @@ class Place(NamedTuple):
     start: int = -1
     """place of its first byte; -1: it is the whole file"""
     size: int = 0
+    written: int = 0
+    """when, in seconds since 1970; 0: unknown"""
 
     def read(self, most: int = LARGEST) -> bytes:
         """Return its content; raise OSError if it cannot be read, or has more than ``most`` bytes."""
@@ -94,6 +104,7 @@ class HostFiles:
         """``run`` is the number of the run's first start."""
         self.folder, self.run = folder, run
         self._open: dict[str, int] = {}
+        self._unsynced: set[str] = set()
 
     def log(self, rank: int, event: Mapping[str, Any]) -> None:
         """Append an event of a rank; arrays become lists, NaN and infinity null."""
@@ -103,7 +114,8 @@ class HostFiles:
         """Append events, each with its rank."""
         now, encode, spaced = round(time(), 3), _ENCODER.encode, msgspec.json.format
         lines = (b"\n%b\n" % spaced(encode({"rank": rank, **event, "time": now}), indent=0) for rank, event in events)
-        self._append_all(f"{host()}.{self.run}.jsonl", ((line,) for line in lines))
+        name = f"{host()}.{self.run}.jsonl"
+        self._append_all((name, (line,)) for line in lines)
 
     def add(self, name: str, content: bytes, round: int | None = None) -> None:
         """Append a member to the archive of final states, or to that of the checkpoints of a ``round``."""
@@ -111,29 +123,45 @@ class HostFiles:
 
     def add_all(self, members: Iterable[tuple[str, bytes]], round: int | None = None) -> None:
         """Append members, each a name and its content."""
-        at = "" if round is None else f".{round:06d}"
-        parts = ((_head(name, len(content)), content, bytes(-len(content) % _BLOCK)) for name, content in members)
-        self._append_all(f"{host()}.{self.run}{at}.tar", parts)
+        end, now = f".{self.run}.tar" if round is None else f".{self.run}.{round:06d}.tar", int(time())
+        shared = host() + end
+        self._append_all(
+            (
+                shared if len(content) <= SHARED else f"{host()}-{_owner(name)}{end}",
+                (_head(name, len(content), now), content, bytes(-len(content) % _BLOCK)),
+            )
+            for name, content in members
+        )
 
     def sync(self) -> None:
         """Wait until all that was added is on the disk."""
-        for name, file in self._open.items():
-            if name.endswith(".tar"):
-                os.fsync(file)
+        for name in self._unsynced:
+            if name in self._open:
+                sync(self._open[name])
+            else:
+                with suppress(FileNotFoundError):  # a checkpoint that has been deleted since
+                    sync_path(self.folder / name)
+        self._unsynced.clear()
+        sync_path(self.folder)
 
     def drop(self, wanted: Callable[[list[int]], list[int]]) -> None:
         """Delete those of this host's checkpoints that ``wanted`` returns, given the rounds of all, ascending.
 
         The last state of a rank stays: a rank that has died may return.
         """
-        start, archives = f"{host()}.{self.run}.", dict[int, Path]()
-        for path in self.folder.glob(f"{start}*.tar"):
-            if (found := _NAME.fullmatch(path.name)) and found["round"]:
-                archives[int(found["round"][1:])] = path
-        for round in wanted(sorted(archives)):
-            later = {name[:9] for other, path in archives.items() if other > round for name in _members(path)}
-            if later.issuperset(name[:9] for name in _members(archives[round])):
-                archives.pop(round).unlink(missing_ok=True)
+        archives = dict[Path, int]()
+        for path in self.folder.glob(f"{host()}*.{self.run}.*.tar"):
+            found = _NAME.fullmatch(path.name)
+            if found and found["round"] and re.fullmatch(r"(-rank-\d+)?", found["host"].removeprefix(host())):
+                archives[path] = int(found["round"][1:])
+        unwanted = set(wanted(sorted(set(archives.values()))))
+        for old in sorted((path for path in archives if archives[path] in unwanted), key=archives.__getitem__):
+            later = [path for path, round in archives.items() if round > archives[old]]
+            if {_owner(name) for path in later for name in _members(path)}.issuperset(map(_owner, _members(old))):
+                # Other ranks have written there too, and may not have waited for the disk yet.
+                for path in (*later, self.folder):
+                    sync_path(path)
+                old.unlink(missing_ok=True)
 
     def close(self) -> None:
         """Close all files."""
@@ -144,11 +172,15 @@ class HostFiles:
         if name in self._open:
             os.close(self._open.pop(name))
 
-    def _append_all(self, name: str, records: Iterable[Sequence[bytes]]) -> None:
-        """Append whole records, many short ones by one call; those before an error are written."""
-        parts, size = list[bytes](), 0
+    def _append_all(self, records: Iterable[tuple[str, Sequence[bytes]]]) -> None:
+        """Append whole records to their files, many short ones by one call; those before an error are written."""
+        name, parts, size = "", list[bytes](), 0
         try:
-            for record in records:
+            for file, record in records:
+                if parts and file != name:
+                    full, parts, size = parts, [], 0
+                    self._append(name, full)
+                name = file
                 parts += record
                 size += sum(map(len, record))
                 if size >= _BATCH or len(parts) >= _PARTS:
@@ -166,30 +198,40 @@ class HostFiles:
                     self._close(old)
             flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
             self._open[name] = os.open(self.folder / name, flags, 0o666)
-        written, size = os.writev(self._open[name], parts), sum(map(len, parts))
-        while written < size:  # the disk is nearly full, or the content longer than one call can write
-            written += os.write(self._open[name], b"".join(parts)[written:])
+        if name.endswith(".tar"):
+            self._unsynced.add(name)
+        written = os.writev(self._open[name], parts)
+        if written < sum(map(len, parts)):  # the disk is nearly full, or the content longer than one call can write
+            for part in parts:
+                while written < len(part):
+                    written += os.write(self._open[name], memoryview(part)[written:])
+                written -= len(part)
 
 
-def _head(name: str, size: int) -> bytes:
+def _owner(member: str) -> str:
+    """Return the rank that a member is of, as "rank-0003"."""
+    return member.partition(".")[0]
+
+
+def _head(name: str, size: int, when: int) -> bytes:
     """Return the header of a member; ``tarfile`` takes ten times as long, and most differ in the name alone."""
     text = name.encode()
     if len(text) > _NAME_BYTES:
-        return _made_head(name, size)
-    blank, checksum = _blank_head(size)
+        return _made_head(name, size, when)
+    blank, checksum = _blank_head(size, when)
     return b"%b%b%06o%b" % (text, blank[len(text) : _CHECKSUM.start], checksum + sum(text), blank[_CHECKSUM.stop :])
 
 
 @lru_cache(maxsize=64)
-def _blank_head(size: int) -> tuple[bytes, int]:
+def _blank_head(size: int, when: int) -> tuple[bytes, int]:
     """Return the header of a member without a name, and its checksum: the sum of its bytes."""
-    blank = _made_head("", size)
+    blank = _made_head("", size, when)
     return blank, int(blank[_CHECKSUM], 8)
 
 
-def _made_head(name: str, size: int) -> bytes:
+def _made_head(name: str, size: int, when: int) -> bytes:
     header = tarfile.TarInfo(name)
-    header.size = size
+    header.size, header.mtime = size, when
     return header.tobuf(tarfile.GNU_FORMAT)
 
 
@@ -204,11 +246,12 @@ def event_files(folder: Path) -> list[Path]:
 
 
 def members(folder: Path) -> dict[str, Place]:
-    """Return all members of the latest run by name, and the files of earlier versions; the last of a name counts."""
+    """Return all members of the latest run by name, and the files of earlier versions; the newest of a name counts."""
     found = {path.name: Place(path) for path in folder.glob("rank-*") if path.suffix in (".npz", ".safetensors")}
     for match, path in _latest(folder):
         if match["kind"] == "tar":
-            found |= _members(path)
+            new = _members(path).items()
+            found |= {name: at for name, at in new if name not in found or at.written >= found[name].written}
     return found
 
 
@@ -262,7 +305,7 @@ def _archive(path: Path, size: int, changed: int) -> Mapping[str, Place]:
                 at = end if _header(content, end) else _next_header(content, start)
                 # A member that was cut off reaches into the next one, or beyond the end.
                 if header.isreg() and end <= (at if at >= 0 else len(content)):
-                    found[header.name] = Place(path, start, header.size)
+                    found[header.name] = Place(path, start, header.size, int(header.mtime))
     except (OSError, ValueError):
         pass
     return found

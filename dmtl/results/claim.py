@@ -25,6 +25,7 @@ from collections.abc import Collection
 from pathlib import Path
 
 from dmtl.core.errors import ResultsError
+from dmtl.formats.durable import make_folder
 from dmtl.results.folder import writing
 
 __all__ = ["check_claim", "check_successor", "claim", "last_start"]
@@ -40,7 +41,8 @@ def claim(folder: Path, number: int) -> int:
     """Create the file of a start, unless it exists; return this process's random number."""
     mine = secrets.randbits(62)
     with writing(folder):
-        folder.mkdir(parents=True, exist_ok=True)
+        if not folder.is_dir():
+            make_folder(folder)
         with contextlib.suppress(FileExistsError), _place(folder, number).open("x") as file:
             file.write(f"{mine}\n")
     return mine

@@ -24,6 +24,7 @@ from dmtl.core.errors import ResultsError
 from dmtl.core.files import open_regular, open_to_write
 from dmtl.experiment.config import Config, digest, load, to_toml
 from dmtl.experiment.plan import Plan
+from dmtl.formats.durable import make_folder, sync, sync_path
 from dmtl.formats.host_files import remove_old
 from dmtl.formats.settings import resumed
 from dmtl.formats.table import FORMAT
@@ -70,7 +71,7 @@ def prepare(plan: Plan, run: int, answers: bytes = b"") -> Path:
     """
     folder = run_folder(plan.config)
     with writing(folder):
-        folder.mkdir(parents=True, exist_ok=True)
+        make_folder(folder)
         remove_old(folder, run)
         (folder / ".stopped").unlink(missing_ok=True)
         for name, text in _common_files(plan, {} if run or plan.config.format == FORMAT else read_config(folder)):
@@ -119,14 +120,19 @@ def writing(folder: Path) -> Iterator[None]:
 def replacing(path: Path) -> Iterator[IO[bytes]]:
     """Open a temporary file that replaces ``path`` at the end.
 
-    So ``path`` is never incomplete, neither after a crash nor where several ranks write it at once.
+    So ``path`` is never incomplete, neither after a crash nor where several ranks write it at once. Content and name
+    are on the disk when the block has ended: older files may go then.
     """
     # No process id: ranks in containers, or on other machines, may have the same one.
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
     try:
-        with temporary.open("xb") as file:
-            yield file
+        # Two objects, because the caller may close its own.
+        with temporary.open("xb", buffering=0) as kept:
+            with open(kept.fileno(), "wb", closefd=False) as file:
+                yield file
+            sync(kept.fileno())
         temporary.replace(path)
+        sync_path(path.parent)
     finally:
         temporary.unlink(missing_ok=True)
 
