@@ -13,7 +13,7 @@ from dmtl.formats.host_files import HostFiles, last_run
 from dmtl.results.checkpoints import Checkpointer, Saved, check_identity, check_same, ranks_behind, resume_round
 from dmtl.results.claim import check_claim, claim, last_start
 from dmtl.results.folder import check_free, prepare, run_folder
-from dmtl.results.recorder import Recorder, finish_all, record_all
+from dmtl.results.recorder import Recorder, begin_all, finish_all, record_all
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.links.failures import listed
@@ -106,9 +106,7 @@ class RunFiles(Observer):
         files = self._files = HostFiles(self.folder, self._run)
         stack.callback(files.close)
         self._checkpoints = Checkpointer(files, backend.reached_by_all, self._job.run_identity)
-        made = backend.together(
-            lambda: [Recorder(files, self._job, node, self._number, self._resumed) for node in backend.nodes]
-        )
+        made = backend.together(lambda: begin_all(files, self._job, backend.nodes, self._number, self._resumed))
         self._recorders = {node.view.rank: recorder for node, recorder in zip(backend.nodes, made, strict=True)}
 
         def closed(kind: object, error: BaseException | None, _: object) -> None:

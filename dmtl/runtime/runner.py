@@ -34,7 +34,7 @@ from dmtl.runtime.progress import ProgressBar
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.signals import next_checkpoint
 from dmtl.runtime.simulated import terminated
-from dmtl.runtime.stacks import round_of
+from dmtl.runtime.stacks import round_of, started
 
 __all__ = ["Runner"]
 
@@ -144,7 +144,7 @@ class Runner:
         for observer in self._observers:
             self._stack.callback(observer.close)
         self._connected = True
-        self.states = given or [node.start() for node in self.nodes]
+        self.states = given or started(self.nodes)
         backend.connect(self, self.states, self._stack)
         if self._signals and backend.handles_signals:
             self._stack.enter_context(backend.signals)
