@@ -18,7 +18,7 @@ from dmtl.core.piece import Piece, default
 from dmtl.core.schedules import Schedule
 from dmtl.core.task import Task
 
-__all__ = ["Algorithm", "Method", "Mix", "ModelState", "Needs", "S"]
+__all__ = ["Algorithm", "Method", "Mix", "ModelState", "Needs", "Recovery", "S"]
 
 
 class ModelState(Protocol):
@@ -64,6 +64,19 @@ class Needs(enum.Flag):
     """the task is ``Reweighting``"""
     LIKELIHOOD = enum.auto()
     """the task is a ``Likelihood``"""
+
+
+class Recovery(enum.Enum):
+    """What the survivors do when a rank dies or returns; the value says it in the manual."""
+
+    GOES_ON = "the survivors go on, and a rank may return"
+    """a neighbour that falls silent, or comes back with an old state, leaves no lasting error"""
+    RESTARTS = "the survivors start again from their models, and so do all when a rank returns"
+    """sums, duals or last messages include the dead rank; it can start from a different model on each rank"""
+    REPEATS = "the survivors start again from the beginning, and so do all when a rank returns"
+    """the same, but all ranks must start from one model, or it makes no use of the model at which it starts"""
+    STOPS = "the survivors stop with their last models, and no rank may return"
+    """it can neither go on nor start again: its settings name ranks, or it has a budget to spend"""
 
 
 class Mix(ABC):
@@ -124,6 +137,13 @@ class Method(Piece, ABC):
     def needs(self) -> Needs:
         """What it needs from task, graph and transport."""
         return Needs.NOTHING
+
+    @default
+    def recovery(self) -> Recovery:
+        """What the survivors of a death do; by default what follows from ``needs``."""
+        if Needs.STATIC in self.needs:
+            return Recovery.REPEATS
+        return Recovery.RESTARTS if Needs.DOUBLY_STOCHASTIC in self.needs else Recovery.GOES_ON
 
     @default
     def step_size(self) -> Schedule | None:

@@ -8,7 +8,7 @@ Letters used everywhere: ``d`` parameters, ``k`` neighbours, ``f`` vectors in on
 
 from __future__ import annotations
 
-from dmtl.core.algorithm import Algorithm, Method, Mix, ModelState, Needs, S
+from dmtl.core.algorithm import Algorithm, Method, Mix, ModelState, Needs, Recovery, S
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.core.attack import Attack, ProtocolAttack
 from dmtl.core.exchange import Exchange, LostEdge
@@ -36,6 +36,7 @@ __all__ = [
     "Outbox",
     "PreScreen",
     "ProtocolAttack",
+    "Recovery",
     "S",
     "Screen",
     "Task",

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Protocol, TypeVar, cast
 
-from dmtl.core.types import Algorithm, Block, Mat, ModelState, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Block, Mat, ModelState, Needs, Recovery, Task, Vec, View
 
 __all__ = ["Wrapped"]
 
@@ -33,6 +33,11 @@ class Wrapped(Algorithm[O]):
     def needs(self) -> Needs:
         """The other method's needs."""
         return self.inner.needs
+
+    @property
+    def recovery(self) -> Recovery:
+        """That of the other method."""
+        return self.inner.recovery
 
     @property
     def consensus(self) -> bool:
