@@ -118,6 +118,8 @@ def test_a_link_for_empty_messages_has_room_for_heartbeats_and_tags_what_it_send
 @pytest.mark.slow
 def test_a_message_above_two_gibibytes_arrives(opened):
     size = 2**31 + 5
+    if os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") < 8 * size:
+        pytest.skip("it needs 16 GiB of memory")
     link, theirs = pair(opened, size)
     other = Link(opened.enter_context(Keyed(theirs, THEIRS, OURS)), size)
     other.send(b"ends".rjust(size, b"\0"))
