@@ -29,7 +29,6 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.consensus.question import Reach
 from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.wrappers.tuned import Choice, Tuned
-from dmtl.algorithms.wrappers.until import Until
 from dmtl.algorithms.wrappers.voted import Voted
 from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node
@@ -40,6 +39,7 @@ from dmtl.data.partition import MoreTasksError
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
 from dmtl.experiment.bounds import void_bounds
+from dmtl.experiment.builder import Builder
 from dmtl.experiment.checks import check_task
 from dmtl.experiment.config import Config, identity
 from dmtl.experiment.datasets import Datasets
@@ -49,7 +49,7 @@ from dmtl.experiment.specs import describe, explicit, make, optional
 from dmtl.experiment.stages.data import NATURAL, GivenTasks, given_rows, read_rows, with_scales
 from dmtl.experiment.stages.method import learning, on_graph
 from dmtl.experiment.stages.network import Byzantine, fixed_size, graph_of, network_on, told_links
-from dmtl.experiment.termination import TRIAL, TRIAL_BESIDE, TRIAL_ROUNDS, agreed_rounds, needed
+from dmtl.experiment.termination import TRIAL, TRIAL_BESIDE, agreed_rounds, needed
 from dmtl.experiment.tuning import Candidates, candidates, swept
 from dmtl.experiment.user_code import files
 from dmtl.experiment.wrappers import as_shared
@@ -71,11 +71,14 @@ CROWD = 1000
 class _Made:
     """What a plan has made of its rows, shared with its variants for --tune."""
 
+    builder: Builder
     datasets: dict[float, Datasets] = field(default_factory=dict)
     """by the share of held-out rows"""
     tasks: dict[int, Task] = field(default_factory=dict)
     """by rank; those of one variant only, because each may hold a copy of its rows"""
     variant: tuple[float, TaskSettings] | None = None
+    slopes: dict[Any, list[Vec]] = field(default_factory=dict)
+    """what relative strengths are measured by, which is the same for all strengths"""
 
 
 @dataclass(frozen=True)
@@ -193,10 +196,18 @@ class Plan:
         """The method with all strengths as numbers, which takes the data of all ranks if there is a relative one."""
 
         def of_all(function: Callable[[Task], Vec]) -> list[Vec]:
-            told = self._told(function.__name__, lambda rank: [function(self._bound_task(rank))])
-            return [found for (found,) in told]
+            known, key = self._made.slopes, (function.__name__, self.config.held_out, repr(self.task))
+            if key not in known:
+                told = self._told(function.__name__, lambda rank: [function(self._bound_task(rank))])
+                known[key] = [found for (found,) in told]
+            return known[key]
 
         return in_numbers(self.method, of_all, self._robust)
+
+    def nodes(self, ranks: Sequence[int]) -> list[Node]:
+        """Return the nodes of some ranks, ascending, in a process that has all and needs no others."""
+        self._made.builder.ranks = ranks
+        return [self.node(rank) for rank in ranks]
 
     def node(self, rank: int) -> Node:
         """Return a rank's node; raise ConfigError or CompatibilityError where its data or task do not fit."""
@@ -209,18 +220,17 @@ class Plan:
 
     def _node(self, rank: int) -> Node:
         task = self._bound_task(rank)
-        stochastic = task.batches > 1 if isinstance(self.task, GivenTasks) else self.task.batch > 0
-        return self._factory.node(rank, task, stochastic)
+        return self._factory.node(rank, task, self._stochastic(task))
+
+    def _stochastic(self, task: Task) -> bool:
+        return task.batches > 1 if isinstance(self.task, GivenTasks) else self.task.batch > 0
 
     def _tuned_node(self, rank: int) -> Node:
         @cache
         def choice(places: tuple[int, ...], last: bool) -> Choice:
-            node = self._with(places, last)._node(rank)
-            algorithm = node.algorithm
-            # One value with which a method hardly converges must not take the rounds of all others.
-            if not last and isinstance(algorithm, Until):
-                algorithm = replace(algorithm, most=TRIAL_ROUNDS + 10 * algorithm.first)
-            return Choice(algorithm, node.task)
+            variant = self._with(places, last)
+            task = variant._bound_task(rank)
+            return Choice(variant._factory.method(rank, task, variant._stochastic(task), not last), task)
 
         node = self._last._node(rank)
         reach = self._last._factory.reach if node.message_shape[0] and not self._trial else Reach()
@@ -249,7 +259,7 @@ class Plan:
 
     @cached_property
     def _made(self) -> _Made:
-        return _Made()
+        return _Made(Builder(bool(self.config.tune)))
 
     def _like(self, **changes: Any) -> Plan:
         """Return a plan with these changes and the same rows."""
@@ -271,8 +281,9 @@ class Plan:
         if made.variant != variant:
             made.variant, made.tasks = variant, {}
         if rank not in made.tasks:
-            data = rank if isinstance(self.task, GivenTasks) else self.dataset(rank)
-            made.tasks[rank] = check_task(self.task.build(data), rank, self.config)
+            given = isinstance(self.task, GivenTasks)
+            built = self.task.build(rank) if given else made.builder.task(self._data, self.task, rank)
+            made.tasks[rank] = check_task(built, rank, self.config)
         return made.tasks[rank]
 
     def _told(self, topic: str, fact: Callable[[int], Sequence[Vec]]) -> Sequence[Sequence[Vec]]:
