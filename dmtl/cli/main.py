@@ -331,8 +331,8 @@ def doctor(as_json: bool) -> int:
 def slurm(arguments: tuple[str, ...], **options: Any) -> None:
     """Write a batch script for Slurm.
 
-    After -- comes what the job is to do: 'run' or 'study' with their options. At its time limit a run saves a
-    checkpoint, is queued again and resumes. Cores, GPUs and memory are those of each node.
+    After -- comes what the job is to do: 'run' or 'study' with their options, or any command for all ranks. At its
+    time limit a run saves a checkpoint, is queued again and resumes. Cores, GPUs and memory are those of each node.
     """
     _print_script("slurm", arguments, options)
 

@@ -35,6 +35,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import cache, lru_cache
 from hashlib import sha256
+from itertools import islice
 from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from time import time
@@ -54,6 +55,8 @@ _MAGIC, _MAGIC_AT = b"ustar", 257
 _NAME_BYTES, _CHECKSUM = 100, slice(148, 154)
 _BATCH, _PARTS = 2**18, 512
 """bytes and pieces from which records are written; one call takes up to 1,024 pieces"""
+_LINES = 128
+"""events that are formatted by one call"""
 SHARED = 2**30
 """bytes of a member in an archive of several ranks"""
 LARGEST = 2**40
@@ -112,10 +115,9 @@ class HostFiles:
 
     def log_all(self, events: Iterable[tuple[int, Mapping[str, Any]]]) -> None:
         """Append events, each with its rank."""
-        now, encode, spaced = round(time(), 3), _ENCODER.encode, msgspec.json.format
-        lines = (b"\n%b\n" % spaced(encode({"rank": rank, **event, "time": now}), indent=0) for rank, event in events)
-        name = f"{host()}.{self.run}.jsonl"
-        self._append_all((name, (line,)) for line in lines)
+        now, name = round(time(), 3), f"{host()}.{self.run}.jsonl"
+        whole = ({"rank": rank, **event, "time": now} for rank, event in events)
+        self._append_all((name, (_lines(batch),)) for batch in iter(lambda: list(islice(whole, _LINES)), []))
 
     def add(self, name: str, content: bytes, round: int | None = None) -> None:
         """Append a member to the archive of final states, or to that of the checkpoints of a ``round``."""
@@ -196,7 +198,8 @@ class HostFiles:
             if name.endswith(".tar"):  # one checkpoint after the other
                 for old in [known for known in self._open if known.endswith(".tar")]:
                     self._close(old)
-            flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
+            # A pipe without a reader would block.
+            flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
             self._open[name] = os.open(self.folder / name, flags, 0o666)
         if name.endswith(".tar"):
             self._unsynced.add(name)
@@ -206,6 +209,14 @@ class HostFiles:
                 while written < len(part):
                     written += os.write(self._open[name], memoryview(part)[written:])
                 written -= len(part)
+
+
+def _lines(events: list[dict[str, Any]]) -> bytes:
+    """Return a line for each event, which begins with a line break of its own."""
+    parts = msgspec.json.format(_ENCODER.encode(events), indent=0)[1:-1].split(b'}, {"rank": ')
+    if len(parts) > len(events):  # an event has a list of such tables
+        return b"".join(b"\n%b\n" % msgspec.json.format(_ENCODER.encode(event), indent=0) for event in events)
+    return b"\n%b\n" % b'}\n\n{"rank": '.join(parts)
 
 
 def _owner(member: str) -> str:

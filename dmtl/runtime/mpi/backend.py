@@ -44,7 +44,6 @@ from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, Way
 from dmtl.runtime.backend import AgreedError, States
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.groups import Group
-from dmtl.runtime.links.arrivals import Arrivals, listen, write_contact
 from dmtl.runtime.links.failures import DIED, FLOODS, fault_tolerant
 from dmtl.runtime.links.trace import TracedComm, Write
 from dmtl.runtime.mpi import watchdog
@@ -122,17 +121,11 @@ class MpiBackend(Connected):
             late = bool(conditions.link.delay or conditions.link.jitter or conditions.link.drop)
             delay = (lambda source, count: conditions.delay(count, source, rank)) if late else None
             return connect_async(comm, node, config.max_age, False, delay, self._on_loss, config.patience, self._poll)
-        arrivals = None
-        if self.admits and self.run.writes:  # a port for neighbours that return or join
-            listener, contact = listen()
-            write_contact(self.folder, rank, contact)
-            stack.callback(write_contact, self.folder, rank, None)
-            arrivals = Arrivals(listener, contact, rank, self.job.run_identity)
         return connect(
             *(comm, node, states[0], config.patience, self._on_loss),
             stall_warning=config.stall_warn,
             poll=self._poll,
-            arrivals=arrivals,
+            arrivals=self.arrivals(stack),
             on_return=self.on_return,
         )
 

@@ -81,12 +81,13 @@ def local_rank(environment: Mapping[str, str] = os.environ) -> int:
 def without_fabrics(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
     """Return the variable that keeps Open MPI from looking for fast networks, if all ranks are on one machine.
 
-    Such ranks use shared memory, and the search takes a second where it finds nothing. A choice of the user stays.
+    Such ranks use shared memory, the search takes a second where it finds nothing, and TCP would open a port on every
+    interface. A choice of the user stays.
     """
     here, size = (environment.get(f"OMPI_COMM_WORLD_{name}") for name in ("LOCAL_SIZE", "SIZE"))
     if not size or here != size or "OMPI_MCA_btl" in environment:
         return {}
-    return {"OMPI_MCA_btl": "^ofi,openib,uct,usnic"}
+    return {"OMPI_MCA_btl": "^ofi,openib,tcp,uct,usnic"}
 
 
 def started() -> bool:
