@@ -78,7 +78,7 @@ class Forked(Backend):
 
         def part(process: int) -> T:
             self.first = self.handles_signals = not process
-            self.nodes = [job.node(rank) for rank in places.ranks(process)]
+            self.nodes = job.nodes(places.ranks(process))
             self._group = Group(self.nodes, places, process)
             self._exchange = SharedExchange(self._fork, self._group)
             try:
