@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from dmtl.runtime.links.contacts import read_contacts
 from tests.mpi import hosts
 from tests.mpi.hosts import ADDRESSES, across
 from tests.mpi.jobs import DATA, ENDLESS, check_as_if_never_stopped, check_returned, events, send, wait_for_round
@@ -82,6 +83,39 @@ def test_without_returns_no_port_stays_open(tmp_path):
         assert not list(tmp_path.glob(".*.contacts"))
         refused = run(*DMTL, "rejoin", str(tmp_path), "--rank", "1")
     assert (refused.returncode, "has --no-returns" in refused.stderr) == (2, True), refused.stderr
+
+
+@pytest.mark.parametrize("flag", ["--returns", pytest.param("--no-returns", marks=pytest.mark.slow)])
+def test_a_job_with_ulfm_on_one_machine_waits_for_ranks_on_loopback_or_nowhere(mpirun, ulfm, tmp_path, flag):
+    flags = (*RUN, "--rounds", str(ENDLESS), flag, "--out", str(tmp_path))
+    job = mpirun(2, *DATA[:3], *flags, launcher=ulfm, wait=False)
+    try:
+        wait_for_round(job, tmp_path, range(2), 10)
+        ports = {found[0].port: "127.0.0.1" for found in read_contacts(tmp_path, {0, 1}).values()}
+        assert len(ports) == (2 if flag == "--returns" else 0)
+        assert listening(tmp_path, 0) | listening(tmp_path, 1) == ports
+    finally:
+        job.terminate()
+        job.communicate(timeout=60)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("_hosts")
+def test_a_rank_returns_on_another_host_to_a_job_with_ulfm_on_several_without_any_setting(mpirun, ulfm, tmp_path):
+    place = tmp_path / "out"
+    back = shlex.join([*ENTER, "carl", *DMTL, "rejoin", str(place), "--rank", "2"])
+    os.mkfifo(go := tmp_path / "go")
+    before = (*across(), "sh", "-c", f'"$@" & read _ < {go}; {back} || kill $!; wait', "sh")
+    flags = (*RUN, "--rounds", "1200", "--out", str(place))
+    job = mpirun(3, *DATA[:3], *flags, launcher=(*ulfm, *hosts.PLACES), before=before, wait=False)
+    try:
+        wait_for_round(job, place, range(3), 10)
+        send(place, signal.SIGKILL, 2)
+        go.write_text("\n")
+        job.communicate(timeout=120)
+    finally:
+        job.kill()
+    check_returned(place, 2)
 
 
 @pytest.mark.slow

@@ -38,10 +38,10 @@ from contextlib import suppress
 from time import monotonic
 from typing import NamedTuple
 
-from dmtl.runtime.links.contacts import Contact, listen, write_contact
+from dmtl.runtime.links.contacts import Contact
 from dmtl.runtime.links.link import Keyed
 
-__all__ = ["SEAT", "Arrivals", "Contact", "Reached", "ask", "edge_key", "listen", "reach", "write_contact"]
+__all__ = ["SEAT", "Arrivals", "Reached", "ask", "edge_key", "reach"]
 
 SEAT = "DMTL_SEAT"
 """Environment variable that tells a rank its place in a network without MPI."""

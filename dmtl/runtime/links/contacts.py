@@ -66,7 +66,7 @@ def new_key() -> str:
     return secrets.token_hex(32)
 
 
-def listen(address: str = "", key: str = "") -> tuple[socket.socket, Contact]:
+def listen(address: str, key: str = "") -> tuple[socket.socket, Contact]:
     """Open a port on an address of this host, empty for all; return it and how to reach it."""
     listener, hosts = open_port(address)
     return listener, Contact(hosts, listener.getsockname()[1], key or new_key(), machine())
