@@ -140,3 +140,16 @@ def test_beside_byzantine_ranks_a_run_is_as_long_as_the_honest_ranks_need(tmp_pa
 def test_a_rank_with_large_losses_hides_no_other_that_has_not_settled():
     assert not describe_unsettled(300, [(2.0, 1.0, 0.99), (2.0, 1e-9, 1e-12)])
     assert "not settled after 300 rounds" in describe_unsettled(300, [(2.0, 1.0, 0.9)] * 3 + [(1e9, 1e9, 1e9)])
+
+
+def test_a_sweep_polls_once_for_each_grid_and_each_value_beyond():
+    job = plan(load({"data": "synthetic:rows=40", "ranks": 4, "algorithm": "laplacian", "tune": "auto"}))
+    polls = set()
+
+    def note(_, state):
+        if state.model.asking:
+            polls.add(int(np.isfinite(state.model.losses).sum()))
+
+    run_nodes([job.node(rank) for rank in range(4)], job.config.rounds, note)
+    steps = np.diff([0, *sorted(polls)])
+    assert steps[steps > 1].tolist() == [7, 4]  # the strengths, and the ridges
