@@ -37,6 +37,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Container
+from copy import copy
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -144,6 +145,13 @@ class Channel:
         """bytes of one packed vector"""
         self.gamma = compressor.step if compressor and consensus else None
         """step towards the average of the copies; None: the average has the exact local vector"""
+
+    def resized(self, shape: tuple[int, int], dtype: DTypeLike) -> Channel:
+        """Return the same links for vectors of another shape and type."""
+        other = copy(self)
+        other.shape, other.dtype = shape, np.dtype(dtype)
+        other.size = self.compressor.size(shape[1], other.dtype) if self.compressor else 0
+        return other
 
     @property
     def format(self) -> tuple[tuple[int, int], np.dtype[Any]]:

@@ -66,6 +66,8 @@ class Screen(_Rule):
 
     linear: ClassVar[bool] = False
     """True for a fixed weighted sum: a bad row then shows in the result, and rows are examined only if it does"""
+    by_coordinate: ClassVar[bool] = False
+    """whether it has no memory and each coordinate of its answer depends on that coordinate of the rows alone"""
     measures_from_zero: ClassVar[bool] = False
     """whether a common shift of all vectors changes its choice, as the paper has it"""
 

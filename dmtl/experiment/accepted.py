@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from types import MappingProxyType
 
+from dmtl.algorithms.coupled.in_a_loop import has_form
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import DmtlError
 from dmtl.experiment.config import load
@@ -36,7 +37,8 @@ def accepted(method: str) -> list[str] | None:
         return []
     tried = {option: _planned(method, settings) for option, settings in OPTIONS.items()}
     found = [option for option, run in tried.items() if run and set(run.warnings) <= set(plain.warnings)]
-    return found + [OWN_LOOP] * issubclass(find("algorithm", method), InnerOuter)
+    kind = find("algorithm", method)
+    return found + [OWN_LOOP] * (issubclass(kind, InnerOuter) or has_form(kind))
 
 
 def _planned(method: str, settings: Mapping[str, str]) -> Plan | None:

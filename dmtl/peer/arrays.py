@@ -1,196 +1,217 @@
-"""Models of any library as one flat vector, and back into the same memory."""
+"""Named tensors of any library as one flat vector that is read and written in pieces, in their own memory."""
 
 from __future__ import annotations
 
 import sys
-from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping, Sequence
+from bisect import bisect_right
+from collections.abc import Iterator, Mapping
+from functools import cache
+from itertools import accumulate
+from math import prod
 from typing import Any
 
 import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
+from dmtl.peer.names import Choice, matching, of_module, sharded, statistics
 
-__all__ = ["Model", "TorchModel", "model_of", "shared_tensors"]
+__all__ = ["Model", "Signature", "is_module", "model_of"]
 
 ALLOWED = "a torch.nn.Module, an array or tensor, or a list or dictionary of these"
+_FLOAT32, _FLOAT64 = np.dtype(np.float32), np.dtype(np.float64)
+_TILE = 2**16
+
+Signature = tuple[tuple[str, tuple[int, ...]], ...]
+"""name and shape of each tensor, in the order of the vector"""
 
 
-class Model(ABC):
-    """The parameters of a model, in a fixed order."""
+class Model:
+    """Tensors by their names, in the order of these. It knows the tensors of one moment, and is made for each use."""
 
-    size: int
-    """length d of the vector"""
-    dtype: np.dtype[Any]
-    whole: Vec | None = None
-    """(d,) the memory of the model, if it is one array"""
+    __slots__ = ("_ends", "_given", "_staged", "dtype", "narrow", "signature", "size", "tensors")
 
-    @abstractmethod
-    def read(self, vector: Vec) -> None:
-        """Write all parameters into ``vector`` (d,)."""
+    def __init__(self, named: Mapping[str, Any], given: Any = None, ordered: bool = False) -> None:
+        """``given`` is what holds the tensors. ``ordered``: they keep the order that they have."""
+        names = list(named) if ordered else sorted(named)
+        self.tensors = [named[name] for name in names]
+        self.signature: Signature = tuple([(name, tuple(named[name].shape)) for name in names])
+        self._ends = list(accumulate([prod(shape) for _, shape in self.signature]))
+        self.size = self._ends[-1] if names else 0
+        """length d of the vector"""
+        kinds = {_kind(type(tensor), tensor.dtype) for tensor in self.tensors}
+        self.dtype: np.dtype[Any] = _FLOAT64 if "float64" in kinds else _FLOAT32
+        self.narrow = kinds.pop() if kinds in ({"bfloat16"}, {"float16"}) else ""
+        """the format of 16 bits that all tensors have; empty: none"""
+        self._given = given
+        self._staged: dict[int, Any] = {}
+        """place -> flat copy of a tensor that has gaps or cannot be changed"""
 
-    @abstractmethod
-    def write(self, vector: Vec) -> Any:
-        """Write ``vector`` (d,) into the parameters; return the model, a new one if its arrays cannot be changed."""
+    def vector(self) -> Vec:
+        """Return a copy (d,) of all tensors."""
+        return self.read(np.empty(self.size, self.dtype))
 
-    @abstractmethod
-    def add(self, vector: Vec) -> Any:
-        """Add ``vector`` (d,) to the parameters; return the model, as ``write``."""
+    def norm(self) -> float:
+        """Return the Euclidean norm of the vector."""
+        room = np.empty(min(self.size, _TILE))
+        pieces = (self.read(room[: self.size - first], first) for first in range(0, self.size, _TILE))
+        return float(np.sqrt(sum(piece.dot(piece) for piece in pieces)))
 
-    def empty(self) -> Vec:
-        """Return room for a vector."""
-        return np.empty(self.size, self.dtype)
+    def read(self, piece: Vec, first: int = 0) -> Vec:
+        """Fill ``piece`` with the numbers from ``first`` on, and return it."""
+        for place, inside, part in self._spans(piece, first):
+            flat = self._flat(place, writes=False)[inside]
+            if isinstance(flat, np.ndarray):
+                part[...] = flat
+            else:
+                sys.modules["torch"].from_numpy(part).copy_(flat)
+        return piece
+
+    def write(self, piece: Vec, first: int = 0) -> None:
+        """Give the numbers from ``first`` on the values of ``piece``; a tensor is written from its beginning on."""
+        for place, inside, part in self._spans(piece, first):
+            flat, tensor = self._flat(place, writes=True), self.tensors[place]
+            if isinstance(flat, np.ndarray):
+                flat[inside] = part
+            else:
+                flat[inside].copy_(sys.modules["torch"].from_numpy(np.require(part, requirements="W")))
+            if place in self._staged and inside.stop == len(flat) and _changeable(tensor):
+                whole = tensor if isinstance(tensor, np.ndarray) else tensor.detach()
+                whole[...] = self._staged.pop(place).reshape(tensor.shape)
+
+    def room(self, first: int, length: int) -> Vec | None:
+        """Return the memory of these numbers, if they are in one array that has the type of the vector."""
+        place = bisect_right(self._ends, first)
+        if first + length > self._ends[place]:
+            return None
+        flat = self._flat(place, writes=True)
+        if place in self._staged or not isinstance(flat, np.ndarray) or flat.dtype != self.dtype:
+            return None
+        start = first - self._ends[place] + len(flat)
+        return flat[start : start + length]
+
+    def result(self) -> Any:
+        """Return what was given; anew, with new arrays, where it has arrays that cannot be changed."""
+        if not self._staged:
+            return self._given
+        staged = ((self.tensors[place], flat) for place, flat in self._staged.items())
+        new = {id(old): flat.reshape(old.shape) for old, flat in staged if not _changeable(old)}
+        return _rebuilt(self._given, new) if new else self._given
+
+    def parts(self, vector: Vec) -> list[Any]:
+        """Return a vector (d,) as tensors of PyTorch beside those of the model; views where these are in its memory."""
+        import torch
+
+        parts = torch.split(torch.from_numpy(vector), [tensor.numel() for tensor in self.tensors])
+        return [part.view(one.shape).to(one.device) for part, one in zip(parts, self.tensors, strict=True)]
+
+    def _spans(self, piece: Vec, first: int) -> Iterator[tuple[int, slice, Vec]]:
+        """Yield the place of each tensor that a piece meets, where it does so, and that part of the piece."""
+        at, last = first, first + len(piece)
+        while at < last:
+            place = bisect_right(self._ends, at)
+            start, end = self._ends[place - 1] if place else 0, min(self._ends[place], last)
+            yield place, slice(at - start, end - start), piece[at - first : end - first]
+            at = end
+
+    def _flat(self, place: int, writes: bool) -> Any:
+        """Return a tensor with one axis: its own memory, as an array of numpy where it can be one, or a copy."""
+        tensor = self.tensors[place]
+        if place in self._staged:
+            return self._staged[place]
+        if hasattr(tensor, "is_contiguous"):
+            if tensor.is_contiguous():
+                plain = tensor.is_cpu and tensor.itemsize >= 4
+                return tensor.detach().numpy().reshape(-1) if plain else tensor.detach().view(-1)
+            return self._staged.setdefault(place, tensor.detach().flatten().clone())
+        array = tensor if isinstance(tensor, np.ndarray) else np.from_dlpack(tensor)
+        if array.flags.c_contiguous and (_changeable(tensor) or not writes):
+            return array.reshape(-1)
+        return self._staged.setdefault(place, array.flatten())
 
 
-def model_of(given: Any, private: Sequence[str] = (), buffers: bool = True) -> Model:
-    """Return the parameters of a model.
+def _changeable(tensor: Any) -> bool:
+    return bool(tensor.flags.writeable) if isinstance(tensor, np.ndarray) else hasattr(tensor, "is_contiguous")
 
-    Of a module those under a name in ``private`` stay out, and running statistics without ``buffers``.
-    Raises ConfigError for something else than a model.
-    """
+
+@cache
+def _kind(holder: type, dtype: Any) -> str:
+    """Return the name of a type of numbers; raise ConfigError for tensors that cannot be averaged."""
+    if holder.__name__ in ("DTensor", "ShardedTensor", "FlatParameter"):
+        raise sharded()
+    name = str(dtype).removeprefix("torch.")
+    if not name.startswith(("float", "bfloat")):
+        raise ConfigError(f"a model holds {dtype}. Average floating-point numbers.")
+    return "float64" if name == "float128" else name
+
+
+def is_module(given: Any) -> bool:
+    """Return whether something is a module of PyTorch."""
     torch = sys.modules.get("torch")
-    if torch and isinstance(given, torch.nn.Module):
-        return TorchModel(given, shared_tensors(given, private, buffers))
-    if private:
-        raise ConfigError("private= names layers of a torch.nn.Module. Leave private arrays out of what you average.")
-    leaves = list(_leaves(given))
-    if not leaves:
-        raise ConfigError("there is nothing to average: the model has no parameters.")
-    if torch and all(isinstance(leaf, torch.Tensor) for leaf in leaves):
-        return TorchModel(given, leaves)
-    return ArrayModel(given, leaves)
+    return torch is not None and isinstance(given, torch.nn.Module)
 
 
-def _leaves(given: Any) -> Iterator[Any]:
-    """Yield the arrays in lists and dictionaries, in their order."""
-    if isinstance(given, Mapping):
-        for value in given.values():
-            yield from _leaves(value)
-    elif isinstance(given, list | tuple):
-        for value in given:
-            yield from _leaves(value)
-    elif hasattr(given, "__dlpack__") and hasattr(given, "dtype"):
-        yield given
+def model_of(given: Any, choice: Choice = Choice(), buffers: bool = True) -> Model:  # noqa: B008  # immutable
+    """Return the shared tensors of a model; without ``buffers`` no running statistics.
+
+    Raises ConfigError for something else than a model, and for one that shares nothing.
+    """
+    if is_module(given):
+        named = of_module(given, choice) | (statistics(given, choice) if buffers else {})
+    else:
+        named = _without_copies(dict(_leaves(given, "")), choice)
+    model = Model(named, given)
+    if not model.size:
+        raise ConfigError("there is nothing to average: the model has no shared parameters.")
+    return model
+
+
+def _without_copies(named: dict[str, Any], choice: Choice) -> dict[str, Any]:
+    """Return each array once, without private ones and without frozen parameters beside trainable ones."""
+    try:
+        private = matching(tuple(named), choice.private)
+    except ConfigError:
+        if choice.strict:
+            raise
+        private = frozenset()
+    if len(named) == 1 and not private:
+        return named
+    trains = any(getattr(leaf, "requires_grad", False) for leaf in named.values())
+    places = {name: _place(leaf) for name, leaf in named.items()}
+    kept = {places[name] for name in private}
+    first = {places[name]: name for name in sorted(named, reverse=True) if places[name] not in kept}
+    leaves = ((name, named[name]) for name in first.values())
+    return {name: leaf for name, leaf in leaves if not (trains and _frozen(leaf))}
+
+
+def _frozen(leaf: Any) -> bool:
+    return type(leaf).__name__ == "Parameter" and not leaf.requires_grad
+
+
+def _place(leaf: Any) -> Any:
+    """Return what tied tensors have in common."""
+    plain = type(leaf).__name__ in ("Tensor", "Parameter")
+    return (leaf.data_ptr(), leaf.shape, leaf.stride()) if plain else id(leaf)
+
+
+def _leaves(given: Any, name: str) -> Iterator[tuple[str, Any]]:
+    """Yield the arrays in lists and dictionaries, with their keys and places as names."""
+    if hasattr(given, "__dlpack__") and hasattr(given, "dtype"):
+        yield name, given
+    elif isinstance(given, Mapping | list | tuple):
+        for key, value in given.items() if isinstance(given, Mapping) else enumerate(given):
+            yield from _leaves(value, f"{name}.{key}" if name else str(key))
     else:
         raise ConfigError(f"a model holds {type(given).__name__}. Average {ALLOWED}.")
 
 
-def shared_tensors(module: Any, private: Sequence[str], buffers: bool) -> list[Any]:
-    """Return the shared parameters and running statistics of a module."""
-    named = dict(module.named_parameters())
-    if buffers:
-        named |= {name: buffer for name, buffer in module.named_buffers() if buffer.is_floating_point()}
-    for layer in private:
-        if not any(f"{name}.".startswith(f"{layer}.") for name in named):
-            layers = ", ".join(name for name, _ in module.named_children())
-            raise ConfigError(f"private={layer!r} is no layer of the module. It has: {layers}.")
-    kept = [part for name, part in named.items() if not any(f"{name}.".startswith(f"{layer}.") for layer in private)]
-    if not kept:
-        raise ConfigError("there is nothing to average: the module has no shared parameters.")
-    return kept
-
-
-class TorchModel(Model):
-    """Tensors on any device."""
-
-    def __init__(self, given: Any, tensors: Sequence[Any]) -> None:
-        import torch
-
-        self._given, self._tensors = given, tensors
-        kinds = {tensor.dtype for tensor in tensors}
-        if wrong := next((kind for kind in kinds if not kind.is_floating_point), None):
-            raise ConfigError(f"a model holds {wrong}. Average floating-point numbers.")
-        self._kind = torch.float64 if torch.float64 in kinds else torch.float32
-        self.dtype = np.dtype(str(self._kind).removeprefix("torch."))
-        self.size = sum(tensor.numel() for tensor in tensors)
-        self._pinned = any(tensor.is_cuda for tensor in tensors)
-        if len(tensors) == 1 and tensors[0].device.type == "cpu" and tensors[0].dtype == self._kind:
-            self.whole = tensors[0].detach().view(-1).numpy() if tensors[0].is_contiguous() else None
-
-    def empty(self) -> Vec:
-        """Return room for a vector, which a GPU can copy to directly."""
-        import torch
-
-        room: Vec = torch.empty(self.size, dtype=self._kind, pin_memory=self._pinned).numpy()
-        return room
-
-    def read(self, vector: Vec) -> None:
-        """Write all parameters into ``vector`` (d,)."""
-        import torch
-
-        with torch.no_grad():
-            torch._foreach_copy_(self.parts(vector), [tensor.detach() for tensor in self._tensors])
-
-    def write(self, vector: Vec) -> Any:
-        """Write ``vector`` (d,) into the parameters."""
-        import torch
-
-        with torch.no_grad():
-            torch._foreach_copy_([tensor.detach() for tensor in self._tensors], self.parts(vector))
-        return self._given
-
-    def add(self, vector: Vec) -> Any:
-        """Add ``vector`` (d,) to the parameters."""
-        import torch
-
-        with torch.no_grad():
-            for tensor, part in zip(self._tensors, self.parts(vector), strict=True):
-                tensor += part.to(tensor.device, tensor.dtype)
-        return self._given
-
-    def parts(self, vector: Vec) -> list[Any]:
-        """Return views of a vector in the shapes of the tensors."""
-        import torch
-
-        parts = torch.split(torch.from_numpy(vector), [tensor.numel() for tensor in self._tensors])
-        return [part.view(tensor.shape) for part, tensor in zip(parts, self._tensors, strict=True)]
-
-
-class ArrayModel(Model):
-    """Arrays of numpy, or of any library that shares memory by DLPack."""
-
-    def __init__(self, given: Any, leaves: Sequence[Any]) -> None:
-        self._given = given
-        self._views = [leaf if isinstance(leaf, np.ndarray) else np.from_dlpack(leaf) for leaf in leaves]
-        if wrong := next((view.dtype for view in self._views if view.dtype.kind != "f"), None):
-            raise ConfigError(f"a model holds {wrong}. Average floating-point numbers.")
-        self.dtype = np.dtype(np.float64 if any(view.dtype.itemsize > 4 for view in self._views) else np.float32)
-        self.size = sum(view.size for view in self._views)
-        only: Any = self._views[0]
-        if len(self._views) == 1 and only.flags.c_contiguous and only.flags.writeable and only.dtype == self.dtype:
-            self.whole = only.reshape(-1)
-
-    def read(self, vector: Vec) -> None:
-        """Write all arrays into ``vector`` (d,)."""
-        for view, part in zip(self._views, self._parts(vector), strict=True):
-            part[...] = view
-
-    def write(self, vector: Vec) -> Any:
-        """Write ``vector`` (d,) into the arrays; return new ones of a library whose arrays do not change."""
-        parts = self._parts(vector)
-        if all(view.flags.writeable for view in self._views):
-            for view, part in zip(self._views, parts, strict=True):
-                view[...] = part
-            return self._given
-        return _rebuilt(self._given, iter(parts))
-
-    def add(self, vector: Vec) -> Any:
-        """Add ``vector`` (d,) to the arrays; return new ones of a library whose arrays do not change."""
-        current = self.empty()
-        self.read(current)
-        return self.write(current + vector)
-
-    def _parts(self, vector: Vec) -> list[Vec]:
-        ends = np.cumsum([view.size for view in self._views])[:-1]
-        return [part.reshape(view.shape) for part, view in zip(np.split(vector, ends), self._views, strict=True)]
-
-
-def _rebuilt(given: Any, parts: Iterator[Vec]) -> Any:
-    """Return lists and dictionaries with new arrays of the same library in place of the old ones."""
+def _rebuilt(given: Any, new: Mapping[int, Any]) -> Any:
+    """Return lists and dictionaries with new arrays of the same library in place of the old ones, by their ids."""
     if isinstance(given, Mapping):
-        return {key: _rebuilt(value, parts) for key, value in given.items()}
+        return {key: _rebuilt(value, new) for key, value in given.items()}
     if isinstance(given, list | tuple):
-        return type(given)(_rebuilt(value, parts) for value in given)
-    part = next(parts).astype(given.dtype)
-    return part if isinstance(given, np.ndarray) else given.__array_namespace__().asarray(part)
+        parts = [_rebuilt(value, new) for value in given]
+        return type(given)(*parts) if hasattr(given, "_fields") else type(given)(parts)
+    if id(given) not in new:
+        return given
+    return new[id(given)] if isinstance(given, np.ndarray) else given.__array_namespace__().asarray(new[id(given)])

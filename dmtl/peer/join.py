@@ -8,13 +8,16 @@ import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
+from dmtl.algorithms.coupled.in_a_loop import Coupling, has_form
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.experiment.settings import combine, gathered, spelled
-from dmtl.peer.peer import Alone, Peer, Turns
-from dmtl.peer.pieces import Loop
+from dmtl.core.types import Method
+from dmtl.experiment.settings import combine, gathered, piece, spelled
+from dmtl.peer.peer import Peer
+from dmtl.peer.pieces import Loop, coupling_of
+from dmtl.peer.turns import Alone, Turns
 from dmtl.runtime.observers import warn
 
 __all__ = [
@@ -42,16 +45,18 @@ _INNER = {"step_size", "optimizer", "weight_decay", "epochs", "smoothness", "eps
 """settings of a method that are up to the user's optimiser"""
 
 place = threading.local()
-"""``place.turns`` makes the network of a thread of ``dmtl.spawn`` from the settings"""
+"""``place.turns`` makes the network of a thread of ``dmtl.spawn`` from the settings; ``place.peers`` are its peers"""
 
 
 def join(
     *,
     topology: Any = None,
     screen: Any = None,
-    method: str | InnerOuter = AVERAGE,
+    method: str | Method = AVERAGE,
     private: str | Sequence[str] = (),
-    buffers: bool = True,
+    buffers: bool | str | Sequence[str] = True,
+    start: Literal["common", "own"] = "common",
+    weight_limit: float | None = None,
     **settings: Any,
 ) -> Peer:
     """Join the network as one of its ranks, with a training loop of your own.
@@ -69,43 +74,60 @@ def join(
     and the default screen the average. What follows ``--dmtl`` on the command line overrides them:
     ``python train.py --dmtl --screen median``.
 
-    ``method`` is one that trains by local steps, as "local-tracking" or "local-gossip:momentum=0.8": those of the
-    optimiser that ``Peer.optimizer`` is given.
-    ``private`` names layers of a module that are not averaged, and without ``buffers`` running statistics stay too.
+    ``method`` is "average", one that keeps a model for each site, as "auto" or "laplacian", or one that trains a common
+    model by local steps, as "local-gossip:momentum=0.8". ``dmtl list algorithms`` marks all of them.
+    ``private`` are names or patterns of layers that are not shared. Without ``buffers`` running statistics stay too;
+    names or patterns there are those of further buffers to share. With ``start="own"`` ranks keep their different first
+    parameters. No neighbour counts for more than ``weight_limit`` times the own or the median weight: by default 3 with
+    the plain average, and 1 with a screen.
     ``out`` is the folder for the files of the run, for ``dmtl report`` and ``dmtl watch``.
     Raises ConfigError for wrong settings, and TransportError where MPI cannot be loaded.
     """
+    if start not in ("common", "own"):
+        raise ConfigError(f"start is {start!r}. It is 'common' or 'own'.")
+    if weight_limit is not None and not weight_limit >= 1:
+        raise ConfigError(f"weight_limit is {weight_limit}. It is a factor, at least 1.")
     chosen = method_of(method)
     given = settings_of({"topology": topology, "screen": screen} | settings, chosen)
     loop = Loop()
     make: Callable[[dict[str, Any], Loop], Turns] = getattr(place, "turns", _of_process)
     turns = make(given, loop)
-    if chosen is not None:
+    if isinstance(chosen, InnerOuter):
         chosen = chosen.for_links(turns.plain_links)
-    peer = Peer(turns, loop, [private] if isinstance(private, str) else private, buffers, chosen)
+    private, buffers = (
+        [private] if isinstance(private, str) else private,
+        [buffers] if isinstance(buffers, str) else buffers,
+    )
+    peer = Peer(turns, loop, private, buffers, chosen, start, weight_limit)
     if make is _of_process:
         atexit.register(peer.close)
+    else:
+        place.peers.append(peer)
     return peer
 
 
-def method_of(method: str | InnerOuter) -> InnerOuter | None:
-    """Return the method of a text; None for the average. Raise ConfigError for one that does not take local steps."""
+def method_of(method: str | Method) -> InnerOuter | Coupling | None:
+    """Return the method of a text; None for the average. Raise ConfigError for one that has no form for a loop."""
     from dmtl.experiment.registry import find, names
-    from dmtl.experiment.specs import make, parse
+    from dmtl.experiment.specs import make
 
     if method == AVERAGE or isinstance(method, InnerOuter):
         return None if isinstance(method, str) else method
-    spec = parse(method, "method")
-    if not issubclass(find("algorithm", spec["name"]), InnerOuter):
-        local = [name for name in names("algorithm") if issubclass(find("algorithm", name), InnerOuter)]
-        raise ConfigError(f"method is {method!r}. Allowed: {', '.join([AVERAGE, *local])}.")
+    spec = piece("algorithm", method, "method")
+    kind = find("algorithm", spec["name"]) if isinstance(method, str) else type(method)
+    if has_form(kind):
+        return coupling_of(method)
+    if not issubclass(kind, InnerOuter):
+        kinds = {name: find("algorithm", name) for name in names("algorithm")}
+        allowed = [name for name, kind in kinds.items() if issubclass(kind, InnerOuter) or has_form(kind)]
+        raise ConfigError(f"method is {method!r}. Allowed: {', '.join([AVERAGE, *allowed])}.")
     if own := _INNER & spec.keys():
         raise ConfigError(f"method is {method!r}, and {min(own)} is up to your optimiser. Leave it out.")
     made: InnerOuter = make("algorithm", spec)
     return made
 
 
-def settings_of(flags: Mapping[str, Any], method: InnerOuter | None = None) -> dict[str, Any]:
+def settings_of(flags: Mapping[str, Any], method: InnerOuter | Coupling | None = None) -> dict[str, Any]:
     """Return the settings of a run, with what follows ``--dmtl`` on the command line."""
     from dmtl.experiment.config import OPEN_END, load
     from dmtl.experiment.specs import make, make_screen
@@ -119,7 +141,9 @@ def settings_of(flags: Mapping[str, Any], method: InnerOuter | None = None) -> d
         raw = combine(below, typed, typed.pop("assignments", ()))
     raw = _checked(raw)
     average: dict[str, Any] = {"name": f"{PIECES}:OwnLoop"}
-    if method is not None:
+    if isinstance(method, Coupling):
+        average |= {"coupling": method.name}
+    elif method is not None:
         average |= {"vectors": method.outer().vectors, "renormalises": method.renormalises}
         average |= {"needs_plain_links": method.needs_plain_links, "stable_between": method.stable_between}
     config = load(raw)

@@ -1,24 +1,23 @@
-"""The rounds of an MPI rank, asked for one by one."""
+"""The place of an MPI rank in the network of a user's own loop."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime
 from typing import Any
 
-import numpy as np
-
 from dmtl.core.node import NodeState
-from dmtl.core.types import Inbox, Vec
-from dmtl.experiment.config import load
-from dmtl.peer.network import folder_at, graph_at, never_averages
-from dmtl.peer.peer import Average
+from dmtl.experiment.config import Config, load
+from dmtl.peer.network import check_judge, folder_at, graph_at, hops, never_averages
 from dmtl.peer.pieces import Loop, loops
+from dmtl.peer.records import Recorded
+from dmtl.peer.turns import Opened
 from dmtl.runtime.abilities import OWN_LOOP
 from dmtl.runtime.backend import AgreedError
+from dmtl.runtime.links.failures import fault_tolerant
 from dmtl.runtime.memory import keep_pages
-from dmtl.runtime.mpi.backend import MpiBackend
+from dmtl.runtime.mpi.loop_backend import LoopBackend
 from dmtl.runtime.observers import Warner, warn
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
@@ -26,114 +25,96 @@ from dmtl.runtime.runner import Runner
 __all__ = ["MpiTurns"]
 
 _ALONE = (
-    "no rank has averaged its model: each has learnt alone, and nothing is logged. "
+    "no rank has averaged its model: each has learnt alone. "
     "Call peer.average, or give peer.optimizer an every below the number of steps."
 )
+_UNABLE, _ABLE, _EXCHANGES = range(3)
 
 
 class MpiTurns:
     """The network of the ranks that mpirun has started."""
 
-    _state: NodeState
-
     def __init__(self, given: dict[str, Any], loop: Loop) -> None:
         """Collective: all ranks join together."""
         keep_pages()  # first, because it concerns later allocations only
-        self._backend = MpiBackend()
+        self._backend = LoopBackend()
         self.rank, self.size = self._backend.comm.rank, self._backend.comm.size
         self.neighbours, self.plain_links = graph_at(given, self.size, self.rank)
         now = self._backend.gather([int(datetime.now().timestamp())])[0][0]
         if not given.get("out"):
             given["out"] = folder_at(datetime.fromtimestamp(now))
-        self._given: Mapping[str, Any] = given
+        self.given, self.folder = given, str(given["out"])
+        self._loop = loops[self.rank] = loop
         self._runner: Runner | None = None
-        self.rooms: tuple[Vec, ...] = ()
-        """where the next message may be written, so that it need not be copied; empty: anywhere else"""
-        self._early: Inbox | None = None
-        """the messages that a rushing attacker has received before it sent"""
         self._helper: ThreadPoolExecutor | None = None
-        self._messages: Future[Inbox] | None = None
-        self._restored = False
-        loops[self.rank] = loop
-        self.folder = str(given["out"])
+        self._asked = False
 
     def common(self, found: Sequence[int]) -> Sequence[Sequence[int]]:
         """Return the numbers that each rank has; collective."""
         return self._backend.gather(found)
 
-    def begin_after(self, averages: int) -> None:
-        """Write the files of what follows into a folder of their own."""
-        self._given = {**self._given, "out": f"{self.folder}/from-{averages}"}
-        self._restored = True
+    def open(self, dtype: str, check: Callable[[], None]) -> Opened:
+        """Plan the run and connect; collective."""
+        if not self._asked:
+            self._ask(_EXCHANGES)
 
-    def send(self, vectors: tuple[Vec, ...], ahead: bool) -> None:
-        """Send f vectors (d,), and receive in another thread if ``ahead``."""
-        if self._runner is None:
-            self._begin(vectors[0].dtype.name)
-        backend, node = self._backend, self._backend.nodes[0]
-        state = backend.stop.state = self._state._replace(model=self._state.model._replace(sent=vectors))
-        with np.errstate(over="ignore", invalid="ignore"):  # as in ``loop.run``
-            if node.rushing:
-                self._early = backend.exchange.receive()
-            outbox, self._state = node.send(state, self._early)
-            backend.exchange.send(outbox)
-        if ahead:
-            self._helper = self._helper or ThreadPoolExecutor(1, "dmtl")
-            self._messages = self._helper.submit(self._received)
+        def settings() -> Config:
+            check_judge(self.given, self._loop)
+            return load({**self.given, "dtype": dtype})
 
-    def _received(self) -> Inbox:
-        """Wait for this round's messages; any thread may do so."""
-        messages, self._early = self._early, None
-        return self._backend.exchange.receive() if messages is None else messages
-
-    def receive(self, out: Vec | None = None) -> Average:
-        """Wait for the messages of the neighbours, and average."""
-        assert self._runner is not None
-        messages = self._messages.result() if self._messages else self._received()
-        self._messages, node = None, self._backend.nodes[0]
-        with np.errstate(over="ignore", invalid="ignore"):
-            state = self._state = node.step(self._state._replace(model=self._state.model._replace(out=out)), messages)
-        if node.task.has_news:
-            self._runner.evaluate([state])
-        if not self.rooms and node.channel is None:
-            mailbox = getattr(self._backend.exchange, "mailbox", None)  # exchanges around another one have none
-            self.rooms = mailbox.rooms if mailbox else ()
-        return Average(state.model.merged, state.view.trust)
-
-    def leave(self, error: BaseException | None) -> None:
-        """Take leave of the neighbours; after an error only the files are closed, or this process ends."""
-        if self._messages and not error:
-            self._messages.result()
-        if self._helper:
-            self._helper.shutdown(wait=False)
-        if self._runner is None:
-            if not (error or self._compare(False) or self._restored or self.rank):
-                warn([_ALONE])
-        elif error:
-            self._runner.__exit__(type(error), error, error.__traceback__)
-        else:
-            with self._runner as runner:
-                runner.states = [self._state]
-                runner.evaluate(runner.states)  # what was logged since the last average
-                runner.finish()
-
-    def _begin(self, dtype: str) -> None:
-        self._compare(True)
+        backend = self._backend
         try:
-            job = self._backend.plan(lambda: load({**self._given, "dtype": dtype}), ways=[OWN_LOOP])
-            runner = Runner(job, self._backend, [Warner()], files=RunFiles(job), progress=False)
+            backend.together(check)
+            job = backend.plan(settings, ways=[OWN_LOOP])
+            (node,) = backend.nodes
+            backend.nodes = [Recorded(node, self._loop)]
+            runner = Runner(job, backend, [Warner()], files=RunFiles(job), progress=False)
             runner.open()
         except AgreedError as error:
             error.exit()
         self._runner = runner
-        self._state = runner.states[0]
+        farthest = min(self.size - 1, hops(job) * (1 + fault_tolerant()))  # paths grow where ranks die
+        return Opened(job, node, backend.exchange if job.config.asynchronous else backend.wire, farthest)
 
-    def _compare(self, averages: bool) -> bool:
-        """Tell all ranks whether this one averages at all; return whether any does.
+    def is_needed(self, able: bool) -> bool:
+        """Return whether other ranks exchange; collective."""
+        needed = not self._asked and self._ask(_ABLE if able else _UNABLE)
+        if not (needed or self.rank) and self.given["out"] == self.folder:  # else the run was restored
+            warn([_ALONE])
+        return needed and able
 
-        Raises ConfigError if this one does and another does not.
+    def note(self, state: NodeState) -> None:
+        """Write what the loop has logged since the last exchange."""
+        assert self._runner is not None
+        self._runner.states = [state]
+        if self._loop.has_news:
+            self._runner.evaluate([state])
+
+    def ahead(self, work: Callable[[], None]) -> Future[None]:
+        """Do the work in another thread."""
+        self._helper = self._helper or ThreadPoolExecutor(1, "dmtl")
+        return self._helper.submit(work)
+
+    def leave(self, error: BaseException | None) -> None:
+        """Take leave of the neighbours; after an error only the files are closed, or this process ends."""
+        if self._helper:
+            self._helper.shutdown(wait=False)
+        if self._runner and error:
+            self._runner.__exit__(type(error), error, error.__traceback__)
+        elif self._runner:
+            with self._runner as runner:
+                runner.evaluate(runner.states)  # what was logged since the last average
+                runner.finish()
+            if not (runner.round or self.rank) and self.given["out"] == self.folder:
+                warn([_ALONE])
+
+    def _ask(self, own: int) -> bool:
+        """Tell all ranks what this one does; return whether any exchanges.
+
+        Raises ConfigError if this one takes part and another cannot.
         """
-        found = [bool(answer[0]) for answer in self._backend.gather([averages])]
-        if averages and not all(found):
-            raise never_averages(found.index(False))
-        return any(found)
+        self._asked = True
+        found = [answer[0] for answer in self._backend.gather([own])]
+        if own != _UNABLE and _EXCHANGES in found and _UNABLE in found:
+            raise never_averages(found.index(_UNABLE))
+        return _EXCHANGES in found

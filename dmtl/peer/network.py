@@ -10,9 +10,12 @@ from typing import Any
 
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.config import load
+from dmtl.experiment.plan import Plan
+from dmtl.experiment.specs import make_screen
 from dmtl.experiment.stages.network import network_of
+from dmtl.peer.pieces import Loop
 
-__all__ = ["folder_at", "graph_at", "never_averages"]
+__all__ = ["check_judge", "folder_at", "graph_at", "hops", "never_averages"]
 
 
 def graph_at(given: Mapping[str, Any], size: int, rank: int) -> tuple[tuple[int, ...], bool]:
@@ -24,9 +27,29 @@ def graph_at(given: Mapping[str, Any], size: int, rank: int) -> tuple[tuple[int,
     return network.topology.sources(rank), network.plain_links
 
 
+def hops(job: Plan) -> int:
+    """Return a bound on the number of edges between two ranks, whatever their direction."""
+    return job.topology.size - 1 if job.topology.directed else job.info.diameter
+
+
+def check_judge(given: Mapping[str, Any], loop: Loop) -> None:
+    """Raise ConfigError for a screen that needs what the loop has not given."""
+    config = load(given)
+    if config.screen[-1] == {"name": "auto"} or config.force:
+        return
+    screen, name = make_screen(config.screen), config.screen[-1]["name"]
+    if screen.needs_held_out and not loop.subject.rows:
+        raise ConfigError(
+            "the screen judges neighbours on held-out rows. Give average or optimizer judge=, a function that returns "
+            "the model's loss on each of them."
+        )
+    if screen.anchored and not config.algorithm.get("coupling"):
+        raise ConfigError(f"{name!r} keeps each rank near its own model. Use it with a method such as 'laplacian'.")
+
+
 def never_averages(rank: int) -> ConfigError:
     """Return the error where one rank never averages."""
-    return ConfigError(f"rank {rank} never averages, and others do. Average equally often on all ranks.")
+    return ConfigError(f"rank {rank} never averages, and others do. Average on all ranks.")
 
 
 def folder_at(time: datetime) -> str:

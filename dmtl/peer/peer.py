@@ -2,103 +2,38 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, NamedTuple, Protocol, Self, TypeVar
+from typing import Any, Literal, Self, TypeVar
 
-import numpy as np
-
+from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
-from dmtl.core.errors import ConfigError
+from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Vec
-from dmtl.peer.arrays import Model, model_of
+from dmtl.peer.averages import Averages
+from dmtl.peer.judging import Judge
+from dmtl.peer.meetings import Meetings
+from dmtl.peer.names import Choice
+from dmtl.peer.optimizers import Optimizers
 from dmtl.peer.pieces import Loop
+from dmtl.peer.sharing import Vectors
+from dmtl.peer.states import with_arrays
+from dmtl.peer.turns import Turns
+from dmtl.peer.weights import checked_weight
 
-__all__ = ["Alone", "Average", "Peer", "Turns"]
+__all__ = ["Peer"]
 
 D = TypeVar("D")
 M = TypeVar("M")
 Optimizer = TypeVar("Optimizer")
 
 
-class Average(NamedTuple):
-    """What an exchange results in."""
-
-    vectors: tuple[Vec, ...]
-    """f screened averages (d,)"""
-    trust: Vec
-    """(k,) the share of each neighbour's message that the screen has used"""
-
-
-class Turns(Protocol):
-    """The network as a peer sees it: each exchange is a ``send`` and a ``receive``."""
-
-    rank: int
-    size: int
-    neighbours: tuple[int, ...]
-    """ranks whose models arrive here"""
-    plain_links: bool
-    """whether all links go both ways, are active in every round, and have no coarse compressor"""
-
-    @property
-    def rooms(self) -> tuple[Vec, ...]:
-        """Where the next message may be written, so that it need not be copied; empty: anywhere."""
-
-    def send(self, vectors: tuple[Vec, ...], ahead: bool) -> None:
-        """Send f vectors (d,); ``ahead``: let the messages travel while this process computes."""
-
-    def receive(self, out: Vec | None = None) -> Average:
-        """Wait for the messages of the neighbours; the average may be written into ``out`` (d,)."""
-
-    def leave(self, error: BaseException | None) -> None:
-        """Take leave of the neighbours, after an error in the loop if there is one."""
-
-    folder: str
-    """for the files of the run; empty: there is none"""
-
-    def common(self, found: Sequence[int]) -> Sequence[Sequence[int]]:
-        """Return the numbers that each rank has; all ranks call it."""
-
-    def begin_after(self, averages: int) -> None:
-        """Begin after that many averages, in a folder of its own."""
-
-
-class Alone:
-    """A network of one rank."""
-
-    rank, size = 0, 1
-    neighbours: tuple[int, ...] = ()
-    plain_links = True
-    rooms: tuple[Vec, ...] = ()
-
-    def __init__(self, folder: str) -> None:
-        self.folder = folder
-        self._sent: tuple[Vec, ...] = ()
-
-    def common(self, found: Sequence[int]) -> Sequence[Sequence[int]]:
-        """Return the numbers of the only rank."""
-        return [found]
-
-    def begin_after(self, averages: int) -> None:
-        """Do nothing: there are no files of a run."""
-
-    def send(self, vectors: tuple[Vec, ...], ahead: bool) -> None:
-        """Keep the vectors."""
-        self._sent = vectors
-
-    def receive(self, out: Vec | None = None) -> Average:
-        """Return what was sent."""
-        return Average(self._sent, np.zeros(0))
-
-    def leave(self, error: BaseException | None) -> None:
-        """Do nothing."""
-
-
 class Peer:
-    """One rank of the network: it trains by itself and averages its model with its neighbours.
+    """One rank of the network: it trains by itself and exchanges its model with its neighbours.
 
-    A context manager, which takes leave of the neighbours at its end. Made by ``dmtl.join``.
+    A context manager. At its end the rank stays in the exchange until all ranks have finished, and then takes leave.
+    Made by ``dmtl.join``.
     """
 
     def __init__(
@@ -106,20 +41,29 @@ class Peer:
         turns: Turns,
         loop: Loop,
         private: Sequence[str] = (),
-        buffers: bool = True,
-        method: InnerOuter | None = None,
+        buffers: bool | Sequence[str] = True,
+        method: InnerOuter | Coupling | None = None,
+        start: Literal["common", "own"] = "common",
+        weight_limit: float | None = None,
     ) -> None:
-        """``method`` takes outer steps between those of an optimiser; None: models are averaged."""
-        self._turns, self._loop = turns, loop
-        self._private, self._buffers, self._method = tuple(private), buffers, method
-        self._model: tuple[Any, Model] | None = None
-        self._own_rooms: tuple[Vec, ...] = ()
-        self._sent: tuple[Vec, ...] = ()
-        self._trust: Vec = np.zeros(0)
-        self._left = False
+        """``method`` None: models are averaged. The rest as for ``dmtl.join``."""
+        self._turns, self._loop, self._method = turns, loop, method
+        choice = Choice(tuple(private), buffers if isinstance(buffers, bool) else tuple(buffers))
+        self._meetings = meetings = Meetings(turns, loop, weight_limit)
+        meetings.on_open = self._open
+        self._averages = Averages(meetings, choice, method if isinstance(method, Coupling) else None)
+        self._optimizers = Optimizers(meetings, choice, method, moves=start == "common")
+        self._sent: Vectors | None = None
         self._last: list[Callable[[], None]] = []
-        self.averages = 0
-        """how often this rank has averaged"""
+
+    @property
+    def averages(self) -> int:
+        """How often this rank has exchanged."""
+        return self._meetings.averages
+
+    @averages.setter
+    def averages(self, number: int) -> None:
+        self._meetings.averages = number
 
     @property
     def rank(self) -> int:
@@ -138,52 +82,63 @@ class Peer:
 
     @property
     def trust(self) -> dict[int, float]:
-        """The share of each neighbour's last model that the screen has used."""
-        return dict(zip(self.neighbours, self._trust.tolist(), strict=False))
+        """The share of each neighbour's last model that the screen and the method have used."""
+        heard = self._meetings.heard
+        return dict(zip(self.neighbours, heard.trust.tolist(), strict=True)) if heard else {}
 
-    def average(self, model: M) -> M:
-        """Exchange ``model`` with the neighbours, and replace it by the screened average.
+    @property
+    def lost(self) -> frozenset[int]:
+        """The neighbours that have died or were given up."""
+        return self._meetings.lost
+
+    def average(self, model: M, weight: float | None = None, judge: Callable[[], Any] | None = None) -> M:
+        """Exchange ``model`` with the neighbours, and replace it by the screened average, or take the method's step.
 
         A ``torch.nn.Module``, an array or tensor, or a list or dictionary of these. It is changed in place and
-        returned; arrays that cannot be changed, as those of JAX, are returned anew. All ranks call this equally often.
-        Raises ConfigError if the model is none, or has another size than before.
+        returned; arrays that cannot be changed, as those of JAX, are returned anew. ``weight`` is how much this site
+        counts, such as its rows. ``judge`` returns the loss of the model as it is on held-out rows, or one for each.
+        Raises ConfigError if the model is none, or has other names or shapes than those of the other ranks.
         """
-        carrier = self._post(model, ahead=False)
-        merged = self._received(carrier.whole)[0]
-        found: M = model if merged is carrier.whole else carrier.write(merged)
+        self._check_free("average")
+        found: M = self._averages.average(model, self._weight(weight), judge)
         return found
 
-    def begin(self, model: Any) -> None:
+    def begin(self, model: Any, weight: float | None = None) -> None:
         """Send ``model`` to the neighbours, and return while the messages travel; ``finish`` ends the exchange."""
-        self._post(model, ahead=True)
+        self._check_free("begin")
+        self._averages.begin(model, self._weight(weight))
 
     def finish(self, model: M) -> M:
         """Replace ``model`` by the screened average plus what it has learnt since ``begin``."""
-        if not self._sent:
-            raise ConfigError("finish is called without begin.")
-        carrier, sent = self._carrier(model), self._sent[0]
-        found: M = carrier.add(self._received()[0] - sent)
+        found: M = self._averages.finish(model)
         return found
 
-    def optimizer(self, optimizer: Optimizer, every: int | None = None, model: Any = None) -> Optimizer:
+    def agree(self, model: M) -> M:
+        """Give the shared tensors of ``model`` the values that one of the ranks has; all call it before they train."""
+        found: M = self._averages.agree(model)
+        return found
+
+    def optimizer(
+        self,
+        optimizer: Optimizer,
+        every: int | None = None,
+        model: Any = None,
+        weight: float | None = None,
+        judge: Callable[[], Any] | None = None,
+    ) -> Optimizer:
         """Exchange after each ``every`` steps of a ``torch.optim`` optimiser, which is returned.
 
         Nothing else in the loop changes: its steps are the local ones of the method that ``join`` was given. Without
-        one the parameters are averaged. ``every`` is by default the method's ``steps``, and 1 without a method.
-        ``model`` is the module, whose names tell which layers are ``private``; needed only if some are.
+        one the parameters are averaged. ``every`` is by default 1 without a method, else its ``steps`` or 10.
+        ``model`` is the module, which has the names and the running statistics. ``weight`` and ``judge`` as for
+        ``average``. Ranks whose parameters differ before the first step take those of one of them, and say so.
         """
-        from dmtl.peer.hooks import average_after, shared_by, take_outer_steps
-
-        if every is None:
-            every = getattr(self._method, "steps", None) or 1
-        if every < 1:
-            raise ConfigError(f"every is {every}. Average after a number of steps, at least 1.")
-        tensors = shared_by(optimizer, self._private, model)
-        if self._method is None:
-            average_after(self, optimizer, every, tensors)
-        else:
-            take_outer_steps(self, optimizer, every, tensors, self._method.outer())
+        self._optimizers.add(optimizer, every, model, self._weight(weight), judge and Judge(judge, model))
         return optimizer
+
+    def settle(self) -> None:
+        """Stay in the exchanges of the other ranks until all of them have called this, or have ended."""
+        self._meetings.settle()
 
     def shard(self, data: D) -> D:
         """Return this rank's part of the rows: as many for each rank, every ``size``-th one.
@@ -194,6 +149,44 @@ class Peer:
 
         part: D = shard(data, self.rank, self.size)
         return part
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return all that the next exchanges depend on, as arrays and plain values in lists and dictionaries.
+
+        What a method of local steps remembers is in the state of its optimiser.
+        """
+        meetings = self._meetings
+        meetings.wait()
+        lanes = {**meetings.saved, **{key: lane.state_dict() for key, lane in meetings.lanes.items()}}
+        parts = {"models": self._averages.state_dict(), "optimizers": self._optimizers.state_dict()}
+        return {"averages": self.averages, "lanes": {str(key): dict(lane) for key, lane in lanes.items()}, **parts}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Go on from a ``state_dict``, before the first exchange. The log of what follows has a folder of its own."""
+        if self._meetings.opened:
+            raise ConfigError("a state is loaded after an exchange. Load it before the first one.")
+        saved = with_arrays(state)
+        self.averages = int(saved["averages"])
+        self._meetings.saved = {int(key): lane for key, lane in saved.get("lanes", {}).items()}
+        self._averages.load_state_dict(saved.get("models", {}))
+        self._optimizers.load_state_dict(saved.get("optimizers", []))
+        if self.folder:
+            self.begin_in(f"{self.folder}/from-{self.averages}")
+
+    @property
+    def folder(self) -> str:
+        """The folder of the run; empty: there is none."""
+        return self._turns.folder
+
+    def begin_in(self, folder: str) -> None:
+        """Write the log into another folder; before the first exchange."""
+        self._turns.given["out"] = folder
+
+    def gather(self, numbers: Sequence[int]) -> Sequence[Sequence[int]]:
+        """Return the numbers of each rank, up to 256 of at least 0; all ranks call it, before the first exchange."""
+        if self._meetings.opened:
+            raise ConfigError("gather comes after an exchange, when ranks hear their neighbours only. Call it before.")
+        return self._turns.common(numbers)
 
     def save(self, **parts: Any) -> None:
         """Save the states of models, optimisers and arrays, and plain values, in the folder ``out``.
@@ -213,9 +206,9 @@ class Peer:
 
         if self.averages:
             raise ConfigError("restore comes after an average. Call it before the first one.")
-        self.averages, values = restore(self._folder, self.rank, self._turns.common, parts)
-        if self.averages:
-            self._turns.begin_after(self.averages)
+        averages, values = restore(self._folder, self.rank, self._turns.common, parts)
+        if averages:
+            self.load_state_dict({"averages": averages})
         return values
 
     @property
@@ -231,23 +224,30 @@ class Peer:
 
     def exchange(self, vectors: tuple[Vec, ...]) -> tuple[Vec, ...]:
         """Send f vectors (d,), and return their screened averages."""
-        self._send(vectors, ahead=False)
-        return self._received()
+        self._check_free("exchange")
+        part = Vectors(self._meetings, vectors)
+        self._meetings.meet(part)
+        return part.averages
 
     def send(self, vectors: tuple[Vec, ...]) -> None:
         """Send f vectors (d,), and return while they travel; ``receive`` ends the exchange."""
-        self._send(vectors, ahead=True)
+        self._check_free("send")
+        part = Vectors(self._meetings, vectors)
+        self._meetings.meet(part, ahead=True)
+        self._sent = part
 
     def receive(self) -> tuple[Vec, ...]:
         """Return the screened averages of what was sent last."""
         if not self._sent:
             raise ConfigError("receive is called without send.")
-        return self._received()
+        part, self._sent = self._sent, None
+        self._meetings.wait()
+        return part.averages
 
     @property
     def waits(self) -> bool:
         """Whether an exchange is under way."""
-        return bool(self._sent)
+        return self._sent is not None or self._averages.waits
 
     def before_leaving(self, action: Callable[[], None]) -> None:
         """Call ``action`` when the loop has ended without an error, before this rank leaves."""
@@ -261,56 +261,36 @@ class Peer:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
-        self._leave(error)
+        self._leave(None if isinstance(error, SystemExit) and not error.code else error)
 
     def _leave(self, error: BaseException | None) -> None:
-        if self._left:
+        meetings = self._meetings
+        if meetings.left:
             return
-        self._left = True
         try:
-            for action in self._last if error is None else ():
-                action()
+            if error is None:
+                self._optimizers.follow()
+                meetings.settle()
+                self._optimizers.end()
+                for action in self._last:
+                    action()
+        except BaseException as raised:
+            error = raised
+            raise
         finally:
+            meetings.left = True
             self._turns.leave(error)
 
-    def _post(self, model: Any, ahead: bool) -> Model:
-        """Send the parameters of a model."""
-        if self._method is not None:
+    def _open(self) -> None:
+        """Do what comes once before the first exchange of a network of several ranks."""
+
+    def _check_free(self, call: str) -> None:
+        if isinstance(self._method, InnerOuter) and call in ("average", "begin") and not self._optimizers.hooks:
             raise ConfigError("the method counts the steps of an optimiser: it exchanges by peer.optimizer(optimizer).")
-        carrier = self._carrier(model)
-        if not self._own_rooms:
-            self._own_rooms = (carrier.empty(),)
-        rooms = self._turns.rooms or self._own_rooms
-        carrier.read(rooms[0])
-        self._send(rooms, ahead)
-        return carrier
-
-    def _carrier(self, model: Any) -> Model:
-        """Return the parameters of a model; those of the last one are known."""
-        if self._model is not None and self._model[0] is model:
-            return self._model[1]
-        carrier = model if isinstance(model, Model) else model_of(model, self._private, self._buffers)
-        if self._model is not None and (carrier.size, carrier.dtype) != (self._model[1].size, self._model[1].dtype):
-            before = self._model[1]
-            raise ConfigError(
-                f"rank {self.rank} averages {carrier.size} numbers of {carrier.dtype}, and before it were "
-                f"{before.size} of {before.dtype}. Average the same model each time."
-            )
-        self._model = model, carrier
-        return carrier
-
-    def _send(self, vectors: tuple[Vec, ...], ahead: bool) -> None:
-        if self._left:
-            raise ConfigError(f"rank {self.rank} has left the network. Average inside the with block.")
-        if self._sent:
+        if self.waits:
             raise ConfigError("an exchange is under way. Call finish before the next one.")
-        if not self._loop.first:
-            self._loop.first = vectors
-        self._sent = vectors
-        self._turns.send(vectors, ahead)
 
-    def _received(self, out: Vec | None = None) -> tuple[Vec, ...]:
-        merged, self._trust = self._turns.receive(out)
-        self._sent = ()
-        self.averages += 1
-        return merged
+    def _weight(self, weight: float | None) -> float:
+        if weight is not None and self._turns.given.get("transport") == "async":
+            raise CompatibilityError("weights need ranks that wait for each other. Leave out transport='async'.")
+        return checked_weight(weight)

@@ -6,31 +6,52 @@ A run is made from settings alone, so these pieces have names like all others; w
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
-from typing import ClassVar, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.errors import CompatibilityError
+from dmtl.algorithms.coupled.in_a_loop import FORMS, Coupling
+from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, TaskSettings
-from dmtl.core.types import Algorithm, Inbox, Mix, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mat, Method, Mix, Needs, Vec, View
 from dmtl.data.pool import Data, Dataset, Partition, Pool
+from dmtl.experiment.registry import find
+from dmtl.experiment.settings import piece
+from dmtl.experiment.specs import make, settings
 
-__all__ = ["Loop", "NoData", "OwnLoop", "OwnModel", "OwnRows", "OwnTask", "State", "loops"]
+__all__ = ["Loop", "NoData", "OwnLoop", "OwnModel", "OwnRows", "OwnTask", "State", "Subject", "coupling_of", "loops"]
+
+
+@dataclass(slots=True)
+class Subject:
+    """The list of tensors that a rank is exchanging, as screens, attacks and methods see it."""
+
+    dim: int
+    model: Callable[[], Vec]
+    """returns its values (d,)"""
+    judge: Callable[[Mat], Mat] | None = None
+    """models (m, d) -> their losses (m, rows) on the user's batch"""
+    rows: int = 0
+    trained: Vec | None = None
+    """(d,) where the loop's training has ended, for a multi-task method"""
+    gradient: Vec | None = None
+    """(d,) that with which one step of the method would have gone there"""
 
 
 class Loop:
     """What the network knows of a rank's own loop."""
 
     def __init__(self) -> None:
-        self.first: tuple[Vec, ...] = ()
-        """f vectors (d,): the first message, the trained model first"""
+        self.subject = Subject(0, lambda: np.zeros(0))
         self.metrics: dict[str, float] = {}
         """the last numbers that were logged"""
         self.has_news = True
         """whether there are new ones since the last evaluation"""
+        self.bytes = 0
+        """of all models that it has sent"""
 
 
 loops: dict[int, Loop] = {}
@@ -74,7 +95,7 @@ class OwnModel(TaskSettings):
 
 
 class OwnTask(Task):
-    """The task of a rank that trains by itself: it knows the numbers that the loop has logged, and no gradient."""
+    """The task of a rank that trains by itself: what its last training and its judge tell of the present subject."""
 
     def __init__(self, loop: Loop) -> None:
         self.loop = loop
@@ -82,47 +103,49 @@ class OwnTask(Task):
     @property
     def dim(self) -> int:
         """Length d of the parameter vector."""
-        return len(self.loop.first[0])
+        return self.loop.subject.dim
 
     @property
-    def has_news(self) -> bool:
-        """Whether the loop has logged something since the last evaluation."""
-        return self.loop.has_news
+    def held_out_rows(self) -> int:
+        """Number of losses that the judge returns."""
+        return self.loop.subject.rows
 
     def start(self, rng: np.random.Generator) -> Vec:
-        """Return the first trained model."""
-        return self.loop.first[0]
+        """Return the model as it is."""
+        return self.loop.subject.model()
+
+    def held_out_losses(self, models: Mat) -> Mat:
+        """Return what the judge says."""
+        judge = self.loop.subject.judge
+        return judge(models) if judge else np.zeros((len(models), 0))
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
-        """Return the last loss that was logged; NaN if none was."""
+        """Return the judge's loss; else half the squared distance from the trained model, or the last loss logged."""
+        subject = self.loop.subject
+        if subject.judge:
+            return float(subject.judge(w[None]).mean())
+        if subject.trained is not None:
+            return float(np.square(w - subject.trained).sum()) / 2
         return self.loop.metrics.get("loss", np.nan)
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
-        """Return 0: nothing is trained here."""
-        return np.zeros_like(w)
-
-    def evaluate(self, w: Vec) -> Mapping[str, float]:
-        """Return what was logged."""
-        self.loop.has_news = False
-        return {name: value for name, value in self.loop.metrics.items() if name != "loss"}
+        """Return the gradient that stands for the last training, at any ``w``; 0 where models are just averaged."""
+        gradient = self.loop.subject.gradient
+        return np.zeros_like(w) if gradient is None else gradient
 
 
 class State(NamedTuple):
-    """The last average, and the next message."""
+    """A message, or the averages that have replaced it."""
 
     x: Vec
-    """(d,) the average"""
-    merged: tuple[Vec, ...]
-    """f averages (d,), of which x is the first"""
-    sent: tuple[Vec, ...]
-    """f vectors (d,): what the loop has made of them"""
-    out: Vec | None = None
-    """(d,) where the next average may be written"""
+    """(d,) the first of the vectors"""
+    vectors: tuple[Vec, ...] = ()
+    """f vectors (d,)"""
 
 
 @dataclass(frozen=True, slots=True)
 class OwnLoop(Algorithm[State]):
-    r"""The averages between which the user's own loop trains.
+    r"""The averages between which the user's own loop trains; for the checks of a run it stands for any method.
 
     Update: x_k+ = sum_l a_lk psi_l, psi_k what the loop has made of x_k. The screen computes the sum.
 
@@ -134,28 +157,54 @@ class OwnLoop(Algorithm[State]):
     renormalises: bool = False
     needs_plain_links: bool = False
     stable_between: tuple[float, float] = (-1.0, 1.0)
-
-    consensus: ClassVar[bool] = True
+    coupling: str = ""
+    """the name of the multi-task method; empty: all ranks learn one model"""
 
     def __str__(self) -> str:
         return "the training loop"  # in messages about a model that is not finite
+
+    @property
+    def consensus(self) -> bool:
+        """Whether all ranks learn one model."""
+        return not self.coupling
+
+    @property
+    def needs(self) -> Needs:
+        """Those of the multi-task method."""
+        return coupling_of(self.coupling).algorithm.needs if self.coupling else Needs.NOTHING
+
+    def exposure(self) -> str:
+        """Return that of the multi-task method."""
+        return coupling_of(self.coupling).algorithm.exposure() if self.coupling else ""
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (f, d)."""
         return self.vectors, task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Begin with the first trained model."""
-        first = task.loop.first  # type: ignore[attr-defined]
-        return State(x0, first, first)
+        """Begin without a message: the loop puts one into the state before each round."""
+        return State(x0[:0].copy())
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the trained model."""
-        return state.sent
+        return state.vectors
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Average; the driver puts the next trained model in its place."""
-        if state.out is not None:
-            mix.into(state.out)
+        """Average."""
         merged = tuple([mix(row) for row in range(self.vectors)])
-        return State(merged[0], merged, merged)
+        return State(merged[0], merged)
+
+
+def coupling_of(method: Any) -> Coupling:
+    """Return a multi-task method for a loop, from any spelling; raise ConfigError for wrong settings."""
+    spec = piece("algorithm", method, "method")
+    name, given = spec["name"], {key: value for key, value in spec.items() if key != "name"}
+    kind = type(method) if isinstance(method, Method) else find("algorithm", name)
+    if isinstance(method, Method):  # of an object only that is known to be given which is not the default
+        given = {key: getattr(method, key) for key in given if getattr(method, key) != getattr(kind(), key)}
+    form, known = FORMS[kind], list(settings("algorithm", name))
+    given = {"strength" if key == "" and "strength" in form.settings else key or known[0]: given[key] for key in given}
+    if wrong := sorted(given.keys() - form.settings):
+        raise ConfigError(f"in your own loop {name!r} has no setting {wrong[0]}. It has: {', '.join(form.settings)}.")
+    made = make("algorithm", {"name": f"{form.kind.__module__}:{form.kind.__name__}", **form.defaults, **given})
+    return Coupling(name, made, tuple(sorted(given)), form)

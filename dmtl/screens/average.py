@@ -38,6 +38,7 @@ class Average(Screen):
     """
 
     linear = True
+    by_coordinate = True
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
         return None if byzantine else Bound(neighbour_weight(weights))

@@ -33,6 +33,8 @@ class Meamed(Budgeted):
     f: int = 1
     """number of Byzantine neighbours to withstand"""
 
+    by_coordinate = True
+
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         return 3 * sqrt(d)
 

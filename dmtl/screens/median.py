@@ -29,6 +29,8 @@ class Median(Screen):
     and Information Processing over Networks 8, 2022.
     """
 
+    by_coordinate = True
+
     def capacity(self, neighbours: int) -> int:
         """Return half of them, rounded down."""
         return neighbours // 2

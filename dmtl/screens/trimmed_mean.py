@@ -42,6 +42,7 @@ class TrimmedMean(Budgeted):
     letter = "b"
     extra = 1
     example = MappingProxyType({"b": 1})
+    by_coordinate = True
 
     def reach(self, weights: Vec, byzantine: int, d: int) -> float:
         return sqrt(d)

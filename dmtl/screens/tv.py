@@ -44,6 +44,7 @@ class TV(Screen):
 
     units = MappingProxyType({"lam": "coordinate"})
     example = MappingProxyType({"lam": 0.35})
+    by_coordinate = True
 
     def __post_init__(self) -> None:
         if not 0 <= self.lam < np.inf:

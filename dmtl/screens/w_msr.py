@@ -43,6 +43,7 @@ class WMSR(Budgeted):
     """number of Byzantine neighbours to withstand"""
 
     extra = 1
+    by_coordinate = True
 
     def capacity(self, neighbours: int) -> int:
         """Return f for any number of neighbours: with too few, the local value stays."""

@@ -100,11 +100,11 @@ print("rank", peer.rank, "ends")
 @pytest.mark.parametrize(
     ("kind", "code", "words"),
     [
-        ("more", 0, "rank 1 goes on without rank 0 from round 3 on: it has left after 3 rounds"),
+        ("more", 0, ""),
         ("none", 0, "no rank has averaged its model: each has learnt alone"),
         ("never", None, "rank 2 never averages, and others do"),
         ("error", 1, "ValueError: no more data"),
-        ("shape", 2, "rank 3 would send messages of 4 numbers and rank 0 of 3"),
+        ("shape", 2, "rank 3 shares no tensor of shape (3,), unlike rank 0"),
     ],
 )
 def test_a_mistake_on_one_rank_is_named_and_leaves_none_waiting(mpirun, ulfm, tmp_path, kind, code, words):
@@ -113,6 +113,7 @@ def test_a_mistake_on_one_rank_is_named_and_leaves_none_waiting(mpirun, ulfm, tm
     for flags in (ulfm, ()):
         done = mpirun(4, str(script), kind, str(tmp_path / f"{len(flags)}"), launcher=flags, timeout=60)
         assert words in done.stderr
+        assert "goes on without" not in done.stderr
         assert done.returncode == code if code is not None else done.returncode
         assert done.stdout.count("ends") == (4 if kind in ("more", "none") else kind == "never")
 

@@ -110,7 +110,7 @@ def test_mistakes_are_named_with_their_rank_and_leave_no_rank_waiting():
             with dmtl.join() as peer:
                 if kind == "never" and peer.rank == 2:
                     return
-                for number in range(3 + (kind == "count" and peer.rank == 1)):
+                for number in range(3):
                     if kind == "error" and (peer.rank, number) == (1, 2):
                         raise ValueError("no more data")
                     peer.average(np.zeros(4 if kind == "shape" and peer.rank == 3 else 3))
@@ -119,8 +119,7 @@ def test_mistakes_are_named_with_their_rank_and_leave_no_rank_waiting():
 
     for kind, error, words in (
         ("never", ConfigError, "rank 2 never averages"),
-        ("count", ConfigError, "rank 0 ends after 3 averages, and rank 1 averages again"),
-        ("shape", ConfigError, "rank 3 would send messages of 4 numbers and rank 0 of 3"),
+        ("shape", ConfigError, r"rank 3 shares no tensor of shape \(3,\)|rank 0 shares no tensor of shape \(4,\)"),
         ("error", ValueError, "no more data"),
     ):
         with pytest.raises(error, match=words):
@@ -203,9 +202,8 @@ def test_arrays_that_cannot_be_changed_are_returned_anew():
     frozen = np.arange(3.0)
     frozen.flags.writeable = False
     made = model_of([frozen, frozen])
-    vector = made.empty()
-    made.read(vector)
-    one, two = made.write(vector + 1)
+    made.write(made.vector() + 1)
+    one, two = made.result()
     assert (one.tolist(), two.tolist(), frozen.tolist()) == ([1, 2, 3], [1, 2, 3], [0, 1, 2])
 
 

@@ -57,6 +57,11 @@ class Nesterov(Outer[Velocity]):
         return 1 + self.adapts
 
     @property
+    def by_coordinate(self) -> bool:
+        """Whether a message has the whole model, which stays as it is until the step."""
+        return self.parts == 1 and not self.overlaps
+
+    @property
     def stable_between(self) -> tuple[float, float]:
         """The eigenvalues around 0 with which a correction is stable on quadratic losses; all without one."""
         if not self.corrected:

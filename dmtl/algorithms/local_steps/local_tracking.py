@@ -30,6 +30,7 @@ class Tracking(Outer[Correction]):
 
     vectors: ClassVar[int] = 2
     tracks: ClassVar[bool] = True
+    by_coordinate: ClassVar[bool] = True
 
     def start(self, x: Vec, steps: int) -> Correction:
         """Start without a correction."""

@@ -62,6 +62,11 @@ class Outer(ABC, Generic[M]):
         return 1
 
     @property
+    def by_coordinate(self) -> bool:
+        """Whether ``message`` and ``step`` may be given the same slice of all vectors, one slice after the other."""
+        return False
+
+    @property
     def adapts(self) -> bool:
         """Whether ranks have the mean squares of Adam in common."""
         return False
