@@ -17,7 +17,7 @@ from tests.support.stacks import compare, lattice, linear_tasks
 STACKED = (
     *("auto", "collaborative", "cross-stitch", "diffusion", "diffusion:momentum=0.5", "exact-diffusion", "extra"),
     *("gradient-tracking", "laplacian", "laplacian-diffusion", "local", "mean-regularised", "model-propagation"),
-    *("network-lasso", "nids", "pdmm", "pg-extra"),
+    *("network-lasso", "nids", "pdmm", "pg-extra", "dada"),
 )
 """methods that take no round on single nodes"""
 STACKED_SCREENS = (

@@ -12,6 +12,7 @@ from dmtl.algorithms.coupled._edge_weights import best_weights
 from dmtl.algorithms.coupled._last_messages import check_peers, confidence
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.stacked import each
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["Dada", "State"]
@@ -122,7 +123,7 @@ class Dada(Algorithm[State]):
 
     def _state(self, x: Vec, weights: Vec, task: Task, round: int) -> State:
         loss = confidence(task, self.full_rows) * task.loss(x) if self._updates_graph(round) else 0.0
-        return State(x, weights, np.array([loss], x.dtype))
+        return State(x, weights, np.array([loss], x.dtype, like=x))
 
     def _model(self, state: State, inbox: Inbox, task: Task, view: View) -> Vec:
         """Return the model (d,) after a gradient step; the local model replaces missing ones."""
@@ -144,7 +145,7 @@ class Dada(Algorithm[State]):
         difference = received[:, :-3] - local[:-3]
         cost = received[:, -3] + local[-3] + self.strength / 2 * np.vecdot(difference, difference)
         here, there = np.maximum(local[-2] - old, 0), np.maximum(received[:, -2] - old, 0)
-        best = best_weights(cost, here, there, self.barrier, self.spread)
+        best = each(best_weights, cost, here, there, self.barrier, self.spread)
         weights[valid] = old + (best - old) / np.maximum(np.maximum(received[:, -1], local[-1]), 1)
         return weights
 
@@ -152,5 +153,5 @@ class Dada(Algorithm[State]):
 def _message(state: State) -> Vec:
     """Return (x, c f(x), d, number of neighbours)."""
     weights = state.weights
-    degrees = np.array([weights.sum(), len(weights)], state.x.dtype)
+    degrees = np.array([weights.sum(), len(weights)], state.x.dtype, like=weights)
     return np.concatenate((state.x, state.loss, degrees))
