@@ -8,6 +8,9 @@ round all ranks must have reached (``guaranteed_round``): it has ended a round o
 which therefore have reached that round, and so on. All ranks have then saved every round before it, so the last of
 these is kept, and every later one.
 
+After a death the survivors save rounds that the dead rank lacks. A resumed run then counts on from the round that most
+ranks have, and each rank takes its newest state, whether that is earlier or later.
+
 A checkpoint holds what the next round needs and nothing of the transport, and the run and the rank that it is of
 (``Origin``): copied between folders or renamed, it is refused. Those of format 1 lack this; if their round was
 evaluated, the loss of the model must be the one in the rank's events. What is incomplete or damaged is ignored.
@@ -21,11 +24,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from math import isclose, isfinite, nan
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 import msgspec
 import numpy as np
 
+from dmtl.algorithms.wrappers import regrouped
 from dmtl.core.errors import ResultsError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
@@ -232,15 +236,17 @@ class Saved:
         """Return the rounds from which a rank can resume, the latest first."""
         return sorted(self.places(rank), reverse=True)
 
-    def load(self, node: Node, round: int, job: Plan | None = None) -> NodeState:
+    def load(self, node: Node, round: int, job: Plan | None = None, newest: bool = False) -> NodeState:
         """Return the state before ``round``; on a rank that lacks it, its last state before that, or its start.
+
+        ``newest``: its last state takes the place of that before ``round``, even if it is a later one.
 
         Raises ResultsError for the state of another rank, method, size or precision, of a newer format, or of another
         run than ``job``.
         """
         start, folder = node.start(), self._folder
-        files = {known: place for known, place in self.places(node.view.rank).items() if known <= round}
-        if node.channel and node.channel.feedback and round not in files:
+        files = {known: place for known, place in self.places(node.view.rank).items() if newest or known <= round}
+        if node.channel and node.channel.feedback and round != max(files, default=None):
             raise ResultsError(
                 f"{folder}: a compressor with feedback needs the same copies on both ends of a link, and rank "
                 f"{node.view.rank} has not saved round {round}, from which the others resume. Start a new run."
@@ -255,10 +261,29 @@ class Saved:
                 arrays, lambda x: flatten(checkpoint(start if x is None else node.start(x))), job, node
             )
             _check_origin(folder, node, arrays, job)
-            saved: Checkpoint = unflatten(checkpoint(start), today)
+            saved = _unpacked(start, today)
         except ResultsError as error:
             raise ResultsError(f"{place}, rank {node.view.rank}, round {max(files)}: {error}") from None
         return _restored(node, start, saved, round)
+
+
+def _unpacked(start: NodeState, arrays: Mapping[str, Any]) -> Checkpoint:
+    """Return the checkpoint in ``arrays``, of a rank whose state before round 0 is ``start``.
+
+    A resumed run has all ranks. So of a rank that had regrouped without some of them only the model is of use.
+    """
+    like, view = checkpoint(start), start.view
+    if "model.census.changed" not in arrays:
+        return cast(Checkpoint, unflatten(like, arrays))
+    bare = regrouped.interrupted(None, view, start.x)
+    if np.shape(arrays.get("model.running.silent", 0)) == (0,):
+        running = regrouped.interrupted(start.model, view).kept
+        model = unflatten(bare._replace(kept=None, running=running), arrays, "model")
+        model = model._replace(kept=bare.kept if "model.kept.rank" in arrays else None)
+    else:
+        before = view._replace(round=unflatten(0, arrays, "round"))
+        model = regrouped.interrupted(None, before, unflatten(start.x, arrays, "model.x"))
+    return cast(Checkpoint, unflatten(like._replace(model=None), arrays))._replace(model=model)
 
 
 def _restored(node: Node, start: NodeState, saved: Checkpoint, round: int) -> NodeState:
@@ -275,25 +300,24 @@ def _restored(node: Node, start: NodeState, saved: Checkpoint, round: int) -> No
     return state
 
 
-def resume_round(rounds: Sequence[Sequence[int]]) -> int:
+def resume_round(rounds: Sequence[Sequence[int]], since: int = 0) -> int:
     """Return the latest round that all ranks have saved; else the one that most have saved, else 0.
 
-    ``rounds[r]`` are those of rank r. Ranks without that round resume from their own last state before it.
+    ``rounds[r]`` are those of rank r; those before ``since`` do not count.
     """
-    counts = Counter(round for saved in rounds for round in saved)
-    shared = [round for round, count in counts.items() if count == len(rounds)]
-    if shared:
-        return max(shared)
-    return max(counts, key=lambda round: (counts[round], round)) if counts else 0
+    counts = Counter(round for saved in rounds for round in saved if round >= since)
+    return max(counts, key=lambda round: (counts[round], round), default=0)
 
 
-def ranks_behind(rounds: Sequence[Sequence[int]]) -> Mapping[int, int]:
-    """Return the ranks that lack the common ``resume_round``, with the round of the state that they resume from.
+def ranks_behind(rounds: Sequence[Sequence[int]], since: int = 0) -> Mapping[int, int]:
+    """Return the ranks that resume from another state than that of ``resume_round``, with the round of that state.
 
-    ``rounds[r]`` are those that rank r has saved.
+    Unless all ranks have that round, each takes its newest state, which may also be a later one.
     """
-    start = resume_round(rounds)
-    last = {rank: max((known for known in saved if known <= start), default=0) for rank, saved in enumerate(rounds)}
+    start = resume_round(rounds, since)
+    if all(start in saved for saved in rounds):
+        return {}
+    last = {rank: max(saved, default=0) for rank, saved in enumerate(rounds)}
     return {rank: round for rank, round in last.items() if round != start}
 
 

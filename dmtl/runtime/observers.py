@@ -11,14 +11,15 @@ from typing import Any, Literal, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core.errors import TransportError
 from dmtl.core.node import NodeState
 from dmtl.runtime.evaluation import Evaluation
 
 __all__ = ["History", "Message", "Observer", "Outcome", "Reason", "RunWarning", "Warner", "warn"]
 
-Reason = Literal["rounds", "goal", "time", "signal", "left"]
+Reason = Literal["rounds", "goal", "time", "signal", "left", "death"]
 """why a run has ended: all rounds are done, its method has terminated, its seconds are over, a signal has stopped it,
-or all neighbours have left"""
+all neighbours have left, or it cannot go on without a rank that has died"""
 
 
 class RunWarning(UserWarning):
@@ -107,11 +108,13 @@ class Outcome(NamedTuple):
     @property
     def stopped(self) -> bool:
         """Whether the run was stopped before its end."""
-        return self.reason in ("signal", "left")
+        return self.reason in ("signal", "left", "death")
 
     @property
     def exit_code(self) -> int:
         """What the command line returns."""
+        if self.reason == "death":
+            return TransportError.exit_code
         return 128 + self.signal if self.stopped else 0
 
     def warn(self, unsettled: type[Warning] = RunWarning) -> None:

@@ -7,12 +7,14 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
+from dmtl.core.errors import ResultsError
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
+from dmtl.experiment.recovery import handling
 from dmtl.formats.host_files import HostFiles, last_run
 from dmtl.results.checkpoints import Checkpointer, Saved, check_identity, check_same, ranks_behind, resume_round
 from dmtl.results.claim import check_claim, claim, last_start
-from dmtl.results.folder import check_free, prepare, run_folder
+from dmtl.results.folder import check_free, is_first, prepare, run_folder
 from dmtl.results.recorder import Recorder, begin_all, finish_all, record_all
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.evaluation import Evaluation
@@ -33,6 +35,8 @@ class RunFiles(Observer):
         """of this start"""
         self._resumed: int | None = None
         """the round from which this process resumes"""
+        self.uneven = False
+        """whether the ranks go on from states of different rounds"""
         self._run = 0
         """number of the run's first start; 0 before the claim"""
         self._recorders: dict[int, Recorder] = {}
@@ -51,9 +55,22 @@ class RunFiles(Observer):
             sorted(set.intersection(*(set(self._saved.rounds(rank)) for rank in ranks)), reverse=True)
             for ranks in backend.ranks
         ]
-        found = backend.gather([last, *own[0]])
+        found = backend.gather([last, int((self.folder / _lost(last_run(self.folder))).exists()), *own[0]])
         self._number = 1 + max(last for last, *_ in found)
-        return self._goes_on([known for _, *known in found] if len(own) == 1 else own, own[0], run)
+        rounds = [known for _, _, *known in found] if len(own) == 1 else own
+        since = self._since(rounds, backend) if any(lost for _, lost, *_ in found) else 0
+        return self._goes_on(rounds, own[0], since, run)
+
+    def _since(self, rounds: list[list[int]], backend: Backend) -> int:
+        """Return the first round to resume from, in a run that has lost a rank.
+
+        The last checkpoint of all ranks gives the models of an undisturbed run. But it is of no use where the survivors
+        have come far since, and can take the others back.
+        """
+        job, shared = self._job, resume_round(rounds)
+        later = shared + job.config.checkpoint_every + job.topology.size
+        node = backend.nodes[0] if backend.nodes else job.node(0)
+        return later if 0 < resume_round(rounds, later) < job.config.rounds and not handling(job, node).obstacle else 0
 
     def _last_start(self) -> int:
         last = last_start(self.folder)  # first: a run that begins from here on is found below or by its claim
@@ -64,27 +81,42 @@ class RunFiles(Observer):
             check_identity(self.resume, self._job)
         return last
 
-    def _goes_on(self, rounds: list[list[int]], own: list[int], run: Run) -> bool:
+    def _goes_on(self, rounds: list[list[int]], own: list[int], since: int, run: Run) -> bool:
         """Choose the round to resume from; a crash may have left ranks with different saved ``rounds``."""
         config = self._job.config
         if config.asynchronous:  # each rank resumes from its own round
             first, late, self._resumed = min(max(saved, default=0) for saved in rounds), {}, max(own, default=0)
         else:
-            first = self._resumed = resume_round(rounds)
-            late = dict(ranks_behind(rounds))
+            first = self._resumed = resume_round(rounds, since)
+            late = dict(ranks_behind(rounds, since))
+        self.uneven = bool(late)
         if first >= config.rounds:
-            lost = f"; {listed(late)} died on the way, start a new run to have all" if late else ""
+            dead = [rank for rank, round in late.items() if round < first]
+            lost = f"; {listed(dead)} died on the way, start a new run to have all" if dead else ""
             run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{lost}")
             return False
         run.tell(f"{self.folder} goes on from round {first}")
         if late:
             starts = ", ".join(f"rank {rank} from its own round {round}" for rank, round in late.items())
-            run.tell(f"no round was saved by all ranks: {starts}", warning=True)
+            run.tell(f"no {'recent ' * bool(since)}round was saved by all ranks: {starts}", warning=True)
         return True
 
     def load(self, nodes: Sequence[Node]) -> list[NodeState]:
-        """Return the states to resume from; empty before round 0."""
-        return [self._saved.load(node, self._resumed, self._job) for node in nodes] if self._resumed else []
+        """Return the states to resume from; empty before round 0.
+
+        Raises ResultsError if they are of different rounds, and the method would end at wrong models.
+        """
+        job = self._job
+        if not self._resumed:
+            return []
+        # Beside Byzantine ranks the run has warned of a broken sum already.
+        accepted = job.config.force or (job.byzantine and job.algorithm.broken_sum())
+        if self.uneven and not accepted and (obstacle := handling(job, nodes[0]).obstacle):
+            raise ResultsError(
+                f"--resume {self.folder}: no round was saved by all ranks, and {obstacle}. "
+                f"Start a new run with --checkpoint-every, or go on at the risk of wrong models: --force."
+            )
+        return [self._saved.load(node, self._resumed, job, newest=self.uneven) for node in nodes]
 
     def claim(self, backend: Backend) -> None:
         """Take the folder; a full disk or missing write access shows only now, and perhaps on one machine only."""
@@ -129,6 +161,14 @@ class RunFiles(Observer):
             for rank in recorder.neighbours.intersection(about or ()):
                 recorder.note(event, neighbour=rank, **values)
 
+    def lose(self) -> None:
+        """Leave word for a resumed run that ranks may have gone on without another one."""
+        is_first(self.folder, _lost(self._run))
+
+    def is_first(self, topic: str) -> bool:
+        """Return whether this process is the first of this start to speak of a topic."""
+        return is_first(self.folder, f".{topic}.{self._number}")
+
     def save(self, states: States) -> None:
         """Write a checkpoint of all nodes."""
         self._checkpoints.save(*states)
@@ -149,8 +189,12 @@ class RunningFiles(RunFiles):
     def __init__(self, job: Plan, begin: int) -> None:
         super().__init__(job)
         self._number, self._resumed = last_start(self.folder), begin
-        self._run = last_run(self.folder) or self._number
+        self._run, self.uneven = last_run(self.folder) or self._number, True
 
     def check(self, backend: Backend, run: Run) -> bool:
         """Check nothing: the neighbours have compared the run with theirs."""
         return True
+
+
+def _lost(run: int) -> str:
+    return f".lost.{run}"

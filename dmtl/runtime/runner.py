@@ -27,6 +27,7 @@ from dmtl.experiment.plan import Plan
 from dmtl.results.earlier.corrections import correction
 from dmtl.runtime.abilities import NO_FOLDER, VIRTUAL_CLOCK, Way, check
 from dmtl.runtime.backend import Backend, States, minimises
+from dmtl.runtime.deaths import Deaths
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import History, Message, Observer, Outcome, Reason
@@ -144,7 +145,8 @@ class Runner:
         for observer in self._observers:
             self._stack.callback(observer.close)
         self._connected = True
-        self.states = given or started(self.nodes)
+        self._deaths = Deaths(job, backend, files)
+        self.states = self._deaths.prepared(given or started(self.nodes))
         backend.connect(self, self.states, self._stack)
         if self._signals and backend.handles_signals:
             self._stack.enter_context(backend.signals)
@@ -168,10 +170,10 @@ class Runner:
     def advance(self, until: int) -> None:
         """Play rounds until that many are done, the method terminates, or the run is stopped."""
         backend, every = self.backend, self.job.config.checkpoint_every
-        while self.round < until and not backend.signal:
+        while self.round < until and not (backend.signal or self._deaths.stops):
             end = next_checkpoint(self.round, every, until)
             backend.signals.set_stop(end)
-            self.states = backend.play(self.states)
+            self.states = self._deaths.sound(backend.play(self.states))
             if every and self.round % every == 0:
                 self.save(self.states)
             if self.round < end or terminated(self.nodes, self.states):
@@ -181,16 +183,19 @@ class Runner:
         """Write the last files, take leave of the other processes, and return the outcome."""
         backend, files = self.backend, self.files
         if self._reason() == "signal":
-            self.states = backend.stop_together(self.states)
+            self.states = self._deaths.sound(backend.stop_together(self.states))
         reason, ending = self._reason(), ""
         if events := backend.timeline():
             self.note("timeline", **events)
         if reason in ("signal", "left"):
             self._stop(Signals(backend.signal).name if backend.signal else "")
         else:
+            if self._deaths.stops:
+                self._evaluate(self.states)
+            self._deaths.report(self, self.states)
             if files:
                 files.finish(self.states)
-            ending = self._ending()
+            ending = "" if reason == "death" else self._ending()
         backend.leave(self.states)
         missed = ending if self.job.config.stop and reason != "goal" else ""
         history = self._history.arrays() if self._history else {}
@@ -199,7 +204,14 @@ class Runner:
             self.states, history, tuple(self.warnings), reason, self.round, ending, missed, backend.signal, folder
         )
 
+    @property
+    def halted(self) -> bool:
+        """Whether the run cannot go on without a rank that it has lost."""
+        return self._reason() == "death"
+
     def _reason(self) -> Reason:
+        if not self.backend.signal and self._deaths.halted(self.states):
+            return "death"
         if terminated(self.nodes, self.states):
             return "goal"
         if self.round >= self.job.config.rounds:
@@ -257,6 +269,10 @@ class Runner:
 
     def evaluate(self, states: States) -> None:
         """Pass the models of some nodes to the observers; raise DivergedError if a loss grows without bound."""
+        if not self._deaths.stops:  # else they are of a round in which a message was missing
+            self._evaluate(states)
+
+    def _evaluate(self, states: States) -> None:
         nodes = self.nodes if len(states) == len(self.nodes) else [self._nodes[state.view.rank] for state in states]
         if self._growth and not all(node.task.has_news for node in nodes):  # a user's loop has logged nothing
             states = [state for node, state in zip(nodes, states, strict=True) if node.task.has_news]
@@ -290,6 +306,8 @@ class Runner:
 
     def note(self, event: str, about: Collection[int] | None = None, **values: Any) -> None:
         """Write an event, if there is a folder; see ``Run.note``."""
+        if event == "lost":
+            self._deaths.lose(about or [values["neighbour"]], values["round"])
         if self.files:
             self.files.note(event, about, **values)
 

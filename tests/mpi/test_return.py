@@ -39,7 +39,7 @@ def kill_and_join(process: subprocess.Popen[str], place: Path, victim: int) -> N
 
 @pytest.mark.parametrize(
     "flags",
-    [("--algorithm", "gradient-tracking", "--checkpoint-every", "30"), ("--algorithm", "laplacian")],
+    [("--algorithm", "diffusion", "--checkpoint-every", "30"), ("--algorithm", "laplacian")],
     ids=["from its checkpoint", "from its neighbours' models"],
 )
 def test_a_dead_rank_returns_and_all_models_are_those_of_a_silent_interval(mpirun, ulfm, tmp_path, flags):

@@ -145,9 +145,9 @@ def test_all_ranks_resume_from_the_latest_round_that_all_or_most_have_saved(roun
     shared = set(rounds[0]).intersection(*rounds)
     count = [sum(round in saved for saved in rounds) for round in range(10)]
     assert start == max(shared or {round for round in range(10) if count[round] == max(count) > 0}, default=0)
-    assert set(behind) == {rank for rank, saved in enumerate(rounds) if start and start not in saved}
-    for rank, round in behind.items():
-        assert round == max((saved for saved in rounds[rank] if saved < start), default=0)
+    for rank, saved in enumerate(rounds):  # without a common round no rank gives up its newest state
+        assert behind.get(rank, start) == (start if shared else max(saved, default=0))
+    assert start not in behind.values()
     order = random.sample(range(len(rounds)), len(rounds))  # the numbers of the ranks have no influence
     moved = [random.sample(rounds[old], len(rounds[old])) for old in order]
     assert resume_round(moved) == start

@@ -14,6 +14,7 @@ from numpy.typing import NDArray
 from dmtl.algorithms.consensus.roots import averaging_roots
 from dmtl.core.types import Algorithm, Method, Task, Vec
 from dmtl.network.spectrum import Laplacian
+from dmtl.network.survivors import Survivors
 from dmtl.network.topology import Topology
 from dmtl.network.weights import Graph, couplings_of, eccentricity, metropolis
 
@@ -37,6 +38,11 @@ class GraphInfo:
     def ranks(self) -> int:
         """Number of ranks."""
         return self.topology.size
+
+    @property
+    def members(self) -> Sequence[int]:
+        """The numbers that its ranks have in the run: others than here, if they are the survivors of a death."""
+        return self.topology.members.tolist() if isinstance(self.topology, Survivors) else range(self.ranks)
 
     @cached_property
     def diameter(self) -> int:

@@ -11,7 +11,7 @@ from dmtl.algorithms.coupled._last_messages import check_peers, confidence
 from dmtl.algorithms.one_model.pairwise_gossip import proposal
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable
-from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["Collaborative", "State"]
 
@@ -67,6 +67,7 @@ class Collaborative(Algorithm[State]):
 
     needs: ClassVar[Needs] = Needs.PROX | Needs.EDGEWISE | Needs.UNSCREENED | Needs.UNDIRECTED | Needs.FRESH
     tolerates_loss: ClassVar[bool] = True
+    recovery: ClassVar[Recovery] = Recovery.RESTARTS
 
     def __post_init__(self) -> None:
         check_peers("collaborative", self.strength, self.full_rows)

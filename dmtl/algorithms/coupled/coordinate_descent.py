@@ -19,7 +19,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
 from dmtl.core.schedules import Schedule, check_schedule, rate
 from dmtl.core.task import Clipping, Smooth
-from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["PrivateCoordinateDescent", "State"]
 
@@ -101,6 +101,11 @@ class PrivateCoordinateDescent(Algorithm[State]):
             raise ConfigError(f"'{name}' has updates={self.updates}. It is a number of updates, or 0 for no limit.")
         if self.epsilon is not None:
             self._check_privacy(name, self.epsilon)
+
+    @property
+    def recovery(self) -> Recovery:
+        """To start again would spend the privacy budget twice."""
+        return Recovery.RESTARTS if self.epsilon is None else Recovery.STOPS
 
     def _check_privacy(self, name: str, epsilon: float) -> None:
         if not (math.isfinite(epsilon) and epsilon > 0):

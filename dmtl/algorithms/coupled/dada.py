@@ -13,7 +13,7 @@ from dmtl.algorithms.coupled._last_messages import check_peers, confidence
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.stacked import each
-from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["Dada", "State"]
 
@@ -78,6 +78,7 @@ class Dada(Algorithm[State]):
     """step of the models; default: a, from the Lipschitz constant of the task's gradient"""
 
     needs: ClassVar[Needs] = Needs.EDGEWISE | Needs.UNSCREENED | Needs.UNDIRECTED | Needs.FRESH
+    recovery: ClassVar[Recovery] = Recovery.RESTARTS
     example: ClassVar[Mapping[str, Any]] = {"pace": 1, "warm_up": 2}
 
     @property

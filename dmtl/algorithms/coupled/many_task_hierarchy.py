@@ -13,7 +13,7 @@ from dmtl.algorithms.coupled._last_messages import LastMessages, none_received, 
 from dmtl.algorithms.local_steps.steps import check_training, descent, near
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
-from dmtl.core.types import Algorithm, Inbox, Mask, Mix, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mask, Mix, Recovery, Task, Vec, View
 
 __all__ = ["ManyTaskHierarchy", "State"]
 
@@ -76,6 +76,11 @@ class ManyTaskHierarchy(Algorithm[State]):
             "screens earlier neighbours only, and a rank with a single one has no other model to compare with. Add "
             "links so that each rank has several, or use 'laplacian' and a screen."
         )
+
+    @property
+    def recovery(self) -> Recovery:
+        """An order names ranks, and survivors are numbered anew."""
+        return Recovery.STOPS if self.order else Recovery.RESTARTS
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` without a model of any neighbour."""

@@ -14,7 +14,7 @@ from dmtl.algorithms.coupled._last_messages import (
     updated,
 )
 from dmtl.core.schedules import Schedule, check_schedule, step_size
-from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["ModelPropagation", "State"]
 
@@ -62,6 +62,7 @@ class ModelPropagation(Algorithm[State]):
     """step of local learning; default: 1 / L, L the Lipschitz constant of the task's gradient"""
 
     needs: ClassVar[Needs] = Needs.UNDIRECTED
+    recovery: ClassVar[Recovery] = Recovery.RESTARTS
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'model-propagation' step_size")

@@ -16,7 +16,7 @@ from dmtl.algorithms.coupled._couplings import largest
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.task import Layer
-from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["OnGraph", "RelationshipNetwork", "State"]
 
@@ -117,6 +117,8 @@ class OnGraph(Algorithm[State]):
     info: GraphInfo = field(repr=False)
 
     needs: ClassVar[Needs] = NEEDS
+    recovery: ClassVar[Recovery] = Recovery.STOPS
+    """on a sparser graph its messages would have to be longer"""
     restless: ClassVar[bool] = True
 
     @property

@@ -15,7 +15,7 @@ from dmtl.algorithms.lifts.lift import Lift, Pair
 from dmtl.algorithms.penalties.penalty import columns
 from dmtl.core.piece import Piece
 from dmtl.core.task import Smooth
-from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["NEEDS", "Engine", "Lifted", "Local", "State"]
 
@@ -84,6 +84,7 @@ class Lifted(Algorithm[State]):
     info: GraphInfo = field(repr=False)
 
     needs: ClassVar[Needs] = NEEDS
+    recovery: ClassVar[Recovery] = Recovery.RESTARTS
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, q)."""

@@ -13,7 +13,7 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, rate, step_size
-from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["GradientTracking", "State"]
 
@@ -107,6 +107,11 @@ class GradientTracking(Algorithm[State], GraphMethod):
         if self.step_size is not None or self.cap is not None:
             return self
         return CommonStep(self, info)
+
+    @property
+    def recovery(self) -> Recovery:
+        """A leak repairs the sum of the trackers."""
+        return Recovery.GOES_ON if self.leak else Recovery.RESTARTS
 
     def exposure(self) -> str:
         """Return the weakness of a leak without a cap; without a leak ``broken_sum`` has the warning."""

@@ -12,7 +12,7 @@ from dmtl.algorithms.common.forces import Capped, radii
 from dmtl.core.errors import ConfigError
 from dmtl.core.stacked import either
 from dmtl.core.task import Proximable
-from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["PDMM", "State"]
 
@@ -71,6 +71,8 @@ class PDMM(Algorithm[State], Capped):
     """whether a screen's trust scales the cap; false: a screen has no effect"""
 
     tolerates_loss: ClassVar[bool] = True
+
+    recovery: ClassVar[Recovery] = Recovery.RESTARTS
 
     def __post_init__(self) -> None:
         if not self.rho > 0:

@@ -13,7 +13,7 @@ from dmtl.algorithms.lifts.lifted import NEEDS, Lifted
 from dmtl.algorithms.penalties.symmetric import length, square, triangle
 from dmtl.algorithms.regularised._pulled import ROUNDING, has_hessian, pulled, pulled_hessian, pulled_loss
 from dmtl.core.task import Curved, Proximable
-from dmtl.core.types import Inbox, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Inbox, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["Eliminated", "State"]
 
@@ -56,6 +56,7 @@ class Eliminated(Brisk[Any]):
     lifted: Lifted
 
     needs: ClassVar[Needs] = NEEDS
+    recovery: ClassVar[Recovery] = Recovery.RESTARTS
     first_question: ClassVar[int] = 2
 
     def message_shape(self, task: Task) -> tuple[int, int]:

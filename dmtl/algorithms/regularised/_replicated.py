@@ -15,10 +15,11 @@ from dmtl.algorithms.penalties.gathered import gathered
 from dmtl.algorithms.penalties.intercepts import free
 from dmtl.algorithms.penalties.momentum import momentum
 from dmtl.algorithms.penalties.penalty import Linked, Penalty, Placed, Summed, columns
+from dmtl.algorithms.penalties.tree import Rooted
 from dmtl.algorithms.wrappers.certified import Certified
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Smooth
-from dmtl.core.types import Inbox, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Inbox, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["NEEDS", "Replicated", "State", "replicated"]
 
@@ -67,6 +68,12 @@ class Replicated(Certified[State]):
     fast: bool = True
 
     needs: ClassVar[Needs] = NEEDS
+
+    @property
+    def recovery(self) -> Recovery:
+        """Groups of a hierarchy name ranks, and survivors are numbered anew."""
+        grouped = isinstance(self.penalty, Rooted) and self.penalty.finest.any()
+        return Recovery.STOPS if grouped else Recovery.RESTARTS
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, q + 1), for a summary and the restart criterion."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Literal, NamedTuple, cast
+from typing import ClassVar, Literal, NamedTuple, cast
 
 import numpy as np
 
@@ -13,7 +13,7 @@ from dmtl.algorithms.regularised._precision import Coupled, check_precision, las
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Dual
-from dmtl.core.types import Inbox, Mat, Mix, Task, Vec, View
+from dmtl.core.types import Inbox, Mat, Mix, Recovery, Task, Vec, View
 
 __all__ = ["DMTRL", "State"]
 
@@ -78,6 +78,8 @@ class DMTRL(Coupled[State], GraphMethod):
     """dual step, above 0; any value converges"""
     relations: Literal["graph", "learned"] = "graph"
     """precision of the tasks: that of the graph, or learned with the models"""
+
+    recovery: ClassVar[Recovery] = Recovery.RESTARTS
 
     def __post_init__(self) -> None:
         check_precision("dmtrl", self.strength, self.delta)

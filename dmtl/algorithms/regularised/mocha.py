@@ -16,7 +16,7 @@ from dmtl.algorithms.regularised._precision import Coupled, check_precision, las
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
 from dmtl.core.task import Dual
-from dmtl.core.types import Inbox, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["MOCHA", "State"]
 
@@ -94,6 +94,7 @@ class MOCHA(Coupled[State], Capped):
     """whether a screen's trust scales the cap; false: a screen has no effect"""
 
     uses_rank_numbers: ClassVar[bool] = True
+    recovery: ClassVar[Recovery] = Recovery.RESTARTS
 
     def __post_init__(self) -> None:
         check_precision("mocha", self.strength, self.delta)

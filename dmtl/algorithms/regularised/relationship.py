@@ -19,7 +19,7 @@ from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised._replicated import State as Inner
 from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, formed
 from dmtl.algorithms.wrappers.certified import Certified
-from dmtl.core.types import Inbox, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
 __all__ = ["Related", "Relationship", "State"]
 
@@ -98,6 +98,7 @@ class Related(Certified[State], Brisk[State]):
     method: Replicated = field(repr=False)
 
     needs: ClassVar[Needs] = REPLICATED
+    recovery: ClassVar[Recovery] = Recovery.RESTARTS
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, q + d), for the replicated method's message and the model."""

@@ -13,7 +13,7 @@ import numpy as np
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.extrema import Largest
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.core.types import Algorithm, Block, Inbox, Mix, Needs, S, Task, Vec, View
+from dmtl.core.types import Algorithm, Block, Inbox, Mix, Needs, Recovery, S, Task, Vec, View
 
 __all__ = ["Certified", "CertifiedStop", "State"]
 
@@ -111,6 +111,11 @@ class CertifiedStop(Algorithm[State]):
     def needs(self) -> Needs:
         """The method's needs and those of an exact average."""
         return self.inner.needs | _EXACT
+
+    @property
+    def recovery(self) -> Recovery:
+        """That of the method, but the bound is a sum over all ranks."""
+        return Recovery.RESTARTS if self.inner.recovery is Recovery.GOES_ON else self.inner.recovery
 
     def lacks(self, task: Task) -> str:
         """Return what the bound would need that this task does not have."""

@@ -11,6 +11,9 @@ all of them at the same time to take it in, and learns the first round of each e
 these: from its newest state, or without one from the median of its neighbours' models. Until an edge begins, that
 neighbour is silent to it, and it to that neighbour.
 
+Where ranks regroup (``experiment.recovery``) its first messages make all of them start again. It is refused where they
+would have to and cannot, or have too few rounds left.
+
 A rank that all neighbours have left before the last round saves its state and leaves as well, because a signal has
 stopped the run.
 """
@@ -32,7 +35,9 @@ from dmtl.core.types import Exchange, LostEdge, Vec
 from dmtl.data.collective import Recalled
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.recovery import handling, rounds_needed
 from dmtl.results.checkpoints import Saved
+from dmtl.results.files import list_ranks
 from dmtl.results.folder import is_first, read_answers, run_folder
 from dmtl.runtime.abilities import TCP, Way
 from dmtl.runtime.backend import States, disagreement, minimises
@@ -104,7 +109,8 @@ class _Tcp(Connected):
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
         self.run.note("lost", neighbour=neighbour, round=loss.round, why=loss.why)
         if loss.why == DIED and is_first(self.folder, f".rank-{neighbour:04d}.died"):
-            self.run.tell(f"rank {neighbour} died in round {loss.round}; the others went on without it.", True, True)
+            others = "" if handling(self.job, self.nodes[0]).stops else "; the others went on without it"
+            self.run.tell(f"rank {neighbour} died in round {loss.round}{others}.", warning=True, urgent=True)
         elif loss.why not in (DIED, LEFT, SILENT):
             rank = self.unit.view.rank
             text = f"rank {rank} goes on without rank {neighbour} from round {loss.round} on: it {loss.why}."
@@ -216,7 +222,20 @@ class Rejoining(_Tcp):
                 "a compressor with feedback needs the same copies on both ends of a link, and a rank that joins has "
                 "none. Resume the run as a whole."
             )
+        handled = handling(job, node)
+        if handled.obstacle and (rank not in job.conditions.later or rank in list_ranks(folder)):
+            raise CompatibilityError(
+                f"rank {rank} cannot return: {handled.obstacle}. Resume the run as a whole once it has ended."
+            )
         self._neighbours, self.address = find_running(folder, node, job.run_identity, config.patience)
+        last = max(edge.first for edge in self._neighbours.values())
+        if handled.regroups and rounds_needed(job, last) > config.rounds:
+            for edge in self._neighbours.values():  # before its first message, so the others have seen no change
+                edge.link.close()
+            raise CompatibilityError(
+                f"rank {rank} is too late: all ranks would start again, and round {last} of {config.rounds} has come. "
+                f"Once they have ended: dmtl run --resume {folder} --rounds {rounds_needed(job, config.rounds)}"
+            )
         self._saved = Saved(folder)
         self.state = self._state(node, min(edge.first for edge in self._neighbours.values()))
 
