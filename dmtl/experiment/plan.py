@@ -45,6 +45,7 @@ from dmtl.experiment.config import Config, identity
 from dmtl.experiment.datasets import Datasets
 from dmtl.experiment.nodes import NodeFactory, lipschitz
 from dmtl.experiment.placement import by_rows
+from dmtl.experiment.rough import rough_rows, rough_text
 from dmtl.experiment.specs import describe, explicit, make, optional
 from dmtl.experiment.stages.data import NATURAL, GivenTasks, given_rows, read_rows, with_scales
 from dmtl.experiment.stages.method import learning, on_graph
@@ -156,9 +157,21 @@ class Plan:
 
     @cached_property
     def data_identity(self) -> str:
-        """Hash of all data, the graph, its schedule and the user's code, as hexadecimal digits."""
-        found = hashlib.sha256(self.topology.text.encode())
-        found.update("".join(self._data.digests()).encode())
+        """Hash of all data, the graph, its schedule and the user's code, as hexadecimal digits.
+
+        It is the same on all kinds of processors: of numbers that may have been computed it takes the first digits.
+        """
+        read = self.apart or isinstance(self.task, GivenTasks) or make("data", self.config.data).own
+        rows = "".join(self._data.digests()) if read else rough_rows(self.pool, self.rows)
+        return self._identity(rough_text(self.topology.text), rows)
+
+    @cached_property
+    def exact_identity(self) -> str:
+        """The same of all bits, by which the runs of earlier versions know their data."""
+        return self._identity(self.topology.text, "".join(self._data.digests()))
+
+    def _identity(self, graph: str, rows: str) -> str:
+        found = hashlib.sha256((graph + rows).encode())
         schedule = (self.config.time_varying or {}).get("path")
         for file in ([schedule] if schedule else []) + files(msgspec.to_builtins(self.config)):
             found.update(Path(file).read_bytes())
@@ -168,6 +181,14 @@ class Plan:
     def run_identity(self) -> str:
         """Hash of what a run has in common with those that resume it: all that changes a state."""
         settings = {**identity(self.config), "rounds": 0, "eval_every": 0, "ranks": self.topology.size}
+        return hashlib.sha256(msgspec.json.encode((settings, self.data_identity), order="deterministic")).hexdigest()
+
+    @property
+    def job_identity(self) -> str:
+        """Hash of what the processes of one job must have in common; each may have its own copy of the data."""
+        settings = identity(self.config)
+        if self.config.out and "path" in settings["data"]:  # else the name of the folder depends on it
+            settings["data"] = {**settings["data"], "path": ""}
         return hashlib.sha256(msgspec.json.encode((settings, self.data_identity), order="deterministic")).hexdigest()
 
     @property

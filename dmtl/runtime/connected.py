@@ -16,7 +16,7 @@ from dmtl.core.loop import Stop, run
 from dmtl.core.node import Node
 from dmtl.core.types import Exchange
 from dmtl.data.collective import Collective
-from dmtl.experiment.config import Config, digest
+from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan, plan
 from dmtl.network.conditions import ANY_TIME
 from dmtl.results.checkpoints import guaranteed_round
@@ -67,8 +67,7 @@ class Connected(Backend):
             raise
         shape = self.unit.message_shape
         parts = (
-            digest(job.config),
-            job.data_identity,
+            job.job_identity,
             repr(shape),
             __version__,
             order_of_sums(self.nodes[0], job.config.sums),

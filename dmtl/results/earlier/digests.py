@@ -20,7 +20,9 @@ __all__ = ["has_data", "run_identity_as_stored"]
 
 def has_data(job: Plan, stored: str) -> bool:
     """Return whether ``stored`` is the digest of a plan's data and graph, in the format of its settings or today's."""
-    return stored == job.data_identity or (job.config.format == 1 and stored in _digests_of_format_1(job))
+    if stored == job.data_identity:
+        return True
+    return stored == job.exact_identity or (job.config.format == 1 and stored in _digests_of_format_1(job))
 
 
 def _digests_of_format_1(job: Plan) -> set[str]:
@@ -42,4 +44,4 @@ def _digests_of_format_1(job: Plan) -> set[str]:
 def run_identity_as_stored(job: Plan, stored: Mapping[str, Any]) -> str:
     """Return ``Plan.run_identity`` as it was when its pieces had only the ``stored`` settings."""
     settings = {**identity(load(stored)), "rounds": 0, "eval_every": 0, "ranks": job.topology.size}
-    return hashlib.sha256(msgspec.json.encode((settings, job.data_identity), order="deterministic")).hexdigest()
+    return hashlib.sha256(msgspec.json.encode((settings, job.exact_identity), order="deterministic")).hexdigest()

@@ -84,10 +84,11 @@ def _tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
     """Return each rank's task without the ridge, on the rows that it has had."""
     from dmtl.experiment.config import load
     from dmtl.experiment.plan import plan
+    from dmtl.results.earlier.digests import has_data
 
     job = plan(load({**run.config, "force": True}), run.size)
     known = {str(rank.start.get("identity")) for rank in run.ranks if rank.start.get("identity")}
-    if known - {job.data_identity}:
+    if not all(has_data(job, stored) for stored in known):
         raise ValueError("they differ from those of the run")
     bound: Any = job.task
     names = {field.name for field in fields(bound)}
