@@ -132,7 +132,7 @@ class Incoming:
             return None
         if self._comm.Iprobe(self._source):  # a second one, although the first has not been received yet
             self._violation = FLOODS
-        elif status.Get_tag() or status.Get_count(MPI.BYTE) != self._frame.buffer.nbytes:
+        elif status.Get_tag() or status.Get_elements(MPI.BYTE) != self._frame.buffer.nbytes:
             self._violation = "sent a message of another size or kind"
         else:
             return message.Irecv(self._frame.buffer)

@@ -31,7 +31,8 @@ tag, or two ahead, is a flood, and what MPI has buffered of it is received and d
 *Length.* A receive must end where its buffer ends, whoever sends. Open MPI 5.0 does not ensure that for a contiguous
 buffer: a message that is too long and arrives by a remote read or write is written in full, over whatever lies behind.
 Into a buffer with a gap it unpacks within bounds, so every receive has a spare byte elsewhere. That would take several
-times longer for long messages; they are matched first, and received only if their size is right.
+times longer for long messages; they are matched first, and received only if their size is right. That size comes from
+MPI_Get_elements, which counts beyond 2 GiB; MPI_Get_count does not.
 
 *Not covered.* A rank that calls MPI_Abort, one that writes into shared memory, one whose every message is almost too
 late, and a sender on a one-way link, which may be any number of messages ahead.
@@ -352,7 +353,7 @@ class Connections:
             message = self._comm.Improbe(source, tag, status)
             if message is not None:
                 del batch.unmatched[source]
-                if status.Get_count(MPI.BYTE) > self._mailbox.sent.nbytes:
+                if status.Get_elements(MPI.BYTE) > self._mailbox.sent.nbytes:
                     self._give_up(source, TOO_LONG)
                 else:
                     batch.add(source, message.Irecv(self._rows[source]))
@@ -393,7 +394,7 @@ class Connections:
         if self._patience:
             self._check_patience(batch, now)
         for source, request in receives:
-            if source in self.lost and source not in before:
+            if source in self.lost and source not in before and not _complete(request):
                 request.Cancel()  # or a late message would still be written into its row
         return batch.without(self.lost)
 
@@ -497,7 +498,7 @@ class Discard:
                 message = self._comm.Improbe(source, tag, status)
                 if message is None:
                     return count, beginning
-                size = status.Get_count(MPI.BYTE)
+                size = status.Get_elements(MPI.BYTE)
                 if size <= LARGEST_DISCARDED and len(self._open) < OPEN_DISCARDS:
                     buffer = bytearray(size)
                     request = message.Irecv(buffer)
