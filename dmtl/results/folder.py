@@ -58,7 +58,8 @@ def check_free(config: Config) -> Path:
     folder = run_folder(config)
     if folder.exists() and not folder.is_dir():
         raise ResultsError(f"{folder} is a file, and results need a folder. Give another --out.")
-    if not config.overwrite and folder.is_dir() and any(folder.iterdir()):
+    # A loop of the user's own may have saved before its first exchange.
+    if not config.overwrite and folder.is_dir() and any(not at.name.startswith("saved-") for at in folder.iterdir()):
         raise ResultsError(f"{folder} has results already. Give --overwrite, or another --name or --out.")
     return folder
 
