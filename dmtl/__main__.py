@@ -50,10 +50,10 @@ def _fail(error: BaseException) -> int:
     import click
 
     from dmtl.core.errors import DmtlError, RevokedError
-    from dmtl.runtime.mpi.world import launcher, started
+    from dmtl.runtime.mpi.world import is_awaited, started
 
     if isinstance(error, click.ClickException | DmtlError) and not started():
-        if launcher().parallel:
+        if is_awaited(sys.argv[1:]):
             return _fail_together(error)
         if isinstance(error, DmtlError):
             _say(f"error: {error}")
@@ -80,7 +80,7 @@ def _fail_together(error: click.ClickException | DmtlError) -> int:
         text, code = "", expected.exit_code
         if not isinstance(error, TransportError):
             code, text = agree(world(), "", expected)
-        elif launcher().rank == 0:
+        elif launcher().rank <= (launcher().size == 0):  # where the size is unknown, rank 0 sees no mismatch
             text = f"error: {error}"
         else:
             time.sleep(1)  # MPI cannot be used, and the launcher ends the job when the first rank exits

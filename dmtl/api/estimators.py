@@ -28,7 +28,7 @@ from dmtl.experiment.termination import describe_unsettled
 from dmtl.results.model_file import model_of
 from dmtl.results.trained import Trained, linear_form
 from dmtl.runtime.backend import AgreedError, Backend
-from dmtl.runtime.mpi.world import launcher
+from dmtl.runtime.mpi.world import is_rank
 from dmtl.runtime.observers import Outcome
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
@@ -83,7 +83,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
 
     def _fit(self, data: Arrays) -> Self:
         """Run the network on these rows and keep its models."""
-        runner, outcome = self._run_on_mpi(data) if launcher().parallel else _run(plan(self._config(data)))
+        runner, outcome = self._run_on_mpi(data) if self._is_rank() else _run(plan(self._config(data)))
         job, history = runner.job, outcome.history
         pairs = zip(runner.nodes, outcome.states, strict=True)
         models = {model.facts.label: model for pair in pairs if (model := model_of(job, *pair))}
@@ -98,6 +98,9 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         outcome._replace(unsettled=outcome.unsettled or _unsettled(job, outcome)).warn(ConvergenceWarning)
         return self
 
+    def _is_rank(self) -> bool:
+        return is_rank(gathered(self.settings or {}).get("transport"))
+
     def _config(self, data: Arrays) -> Config:
         """Return the configuration of a run on these data."""
         own = {"algorithm": self.algorithm, "topology": self.topology, "screen": self.screen, "task": self.loss}
@@ -107,7 +110,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
             raise CompatibilityError(f"settings has {wrong!r}, and fit takes the rows as they are. Leave it out.")
         given = overridden(gathered(own), others | {"data": Given({"name": "arrays"}, data)})
         config = load(given)
-        if len(data.tasks) > 1 or config.partition != NATURAL or launcher().parallel:
+        if len(data.tasks) > 1 or config.partition != NATURAL or self._is_rank():
             return config
         # There is nobody to learn with, but a wrong name should not wait for other data to show.
         make("algorithm", config.algorithm), make("topology", config.topology)
@@ -118,7 +121,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         """Run the ranks of this process in an MPI job."""
         from dmtl.runtime.mpi.backend import MpiBackend
 
-        backend = MpiBackend()
+        backend = MpiBackend(settings=gathered(self.settings or {}))
         try:
             return _run(backend.plan(lambda: self._config(data)), backend)
         except AgreedError as error:

@@ -23,11 +23,14 @@ from dmtl.cli.check import cores
 from dmtl.core.errors import TransportError
 from dmtl.legacy.keys import in_doctor
 from dmtl.results.folder import installed_version
-from dmtl.runtime.mpi.world import Launch, find_mpirun, launcher, world
+from dmtl.runtime.mpi.launchers import is_child
+from dmtl.runtime.mpi.world import Launch, find_mpirun, launcher, machine, started, world
 
 __all__ = ["examine", "extras", "load_separately", "packages_check", "print_doctor"]
 
 _LOAD = "from mpi4py import MPI; print(MPI.COMM_WORLD.size); print(MPI.Get_library_version())"
+_ONLY_LOAD = "import mpi4py; mpi4py.rc.initialize = False; " + _LOAD.replace("MPI.COMM_WORLD.size", "1")
+"""for a child of a rank: MPI would start as that rank"""
 
 _SKIPPED = ("dev", "mpi")
 """extras that are not reported; MPI may be installed in other ways"""
@@ -38,7 +41,7 @@ def print_doctor(as_json: bool) -> int:
     launched = launcher()
     checks = examine(launched, os.environ)
     problems = sum(check.status == "problem" for check in checks)
-    if launched.rank == 0:
+    if _rank(launched) == 0:
         if as_json:
             print_json({"problems": problems, "checks": [in_doctor(check._asdict()) for check in checks]})
         else:
@@ -49,13 +52,15 @@ def print_doctor(as_json: bool) -> int:
 def examine(launched: Launch, environment: Mapping[str, str]) -> list[Check]:
     """Return all checks; ranks other than 0 only load MPI, which all ranks have to do together."""
     loaded = _load_here() if launched.parallel else load_separately()
+    if not launched.size:  # only MPI knows
+        launched = launched._replace(size=max(loaded.size, launched.rank + 1))
     library = diagnosis.library_check(launched, loaded)
-    if launched.rank:
+    ranks, available = machine() if started() else (diagnosis.local_ranks(environment), cores())
+    if _rank(launched):
         return [library]
     mpirun, srun = find_mpirun(), shutil.which("srun") or ""
     version = output([mpirun, "--version"]) if mpirun else ""
     info = ompi_info(mpirun, version)
-    ranks, available = diagnosis.local_ranks(environment), cores()
     works = launched.parallel and library.status == "ok"
     return [
         diagnosis.versions_check({"Python": sys.version.split()[0], **_versions(("dmtl", "numpy", "mpi4py"))}),
@@ -71,10 +76,10 @@ def examine(launched: Launch, environment: Mapping[str, str]) -> list[Check]:
     ]
 
 
-def load_separately(command: Sequence[str] = (sys.executable, "-c", _LOAD), limit: float = LIMIT) -> Loaded:
+def load_separately(command: Sequence[str] = (), limit: float = LIMIT) -> Loaded:
     """Load MPI in another process, because it may crash or hang."""
     try:
-        done = run_program(command, limit)
+        done = run_program(command or (sys.executable, "-c", _ONLY_LOAD if is_child() else _LOAD), limit)
     except subprocess.TimeoutExpired:
         return Loaded("", 0, f"it took longer than {limit:g} s")
     except OSError as error:
@@ -128,6 +133,10 @@ def _load_here() -> Loaded:
     if module is None:
         return Loaded("", 0, reason)
     return Loaded(module.Get_library_version().strip("\0\n "), module.COMM_WORLD.size)
+
+
+def _rank(launched: Launch) -> int:
+    return world().rank if started() else launched.rank
 
 
 def _versions(names: Iterable[str]) -> dict[str, str]:

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from dmtl.core.errors import DmtlError
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan, plan
 from dmtl.runtime.backend import AgreedError, Backend
@@ -21,12 +22,14 @@ from dmtl.runtime.local.backend import Local
 from dmtl.runtime.local.forked import Forked, processes_for
 from dmtl.runtime.memory import keep_pages
 from dmtl.runtime.mpi.backend import MpiBackend
-from dmtl.runtime.mpi.world import launcher
+from dmtl.runtime.mpi.world import is_rank, simulator_named
 from dmtl.runtime.observers import Message, Observer
 from dmtl.runtime.run_files import RunFiles, RunningFiles
 from dmtl.runtime.runner import Runner
 
 __all__ = ["Console", "rejoin", "say", "start"]
+
+Settings = Callable[[], Mapping[str, Any]]
 
 SECONDS = 5.0
 """between lines of progress in a batch log"""
@@ -56,7 +59,7 @@ class Console(Observer):
             say(f"round {evaluation.round}{self._of}, loss {evaluation.losses[0]:.4g}")
 
 
-def start(settings: Callable[[], Mapping[str, Any]], quiet: bool = False, resume: str = "") -> int:
+def start(settings: Settings, quiet: bool = False, resume: str = "") -> int:
     """Run what ``settings`` returns and return the exit code; messages go to standard error.
 
     ``resume`` is the folder of the run to resume, empty for a new one. Raises DmtlError where this process runs alone;
@@ -69,12 +72,14 @@ def start(settings: Callable[[], Mapping[str, Any]], quiet: bool = False, resume
         from dmtl.runtime.tcp.meeting import RankAssignment
 
         backend = Launched(msgspec.json.decode(os.environ.pop(SEAT), type=RankAssignment))  # not for children
-    elif launcher().parallel or (raw := settings()).get("transport") in ("sync", "async"):
-        backend = MpiBackend(finalize=True)
     else:
-        job = plan(load(raw))
-        processes = processes_for(job)
-        return _run(job, Forked(processes) if processes > 1 else Local(), quiet, resume)
+        raw, settings = _read_once(settings)
+        transport = raw.get("transport")
+        if not (is_rank(transport) or transport in ("sync", "async")):
+            job = plan(load(settings()))
+            processes = processes_for(job)
+            return _run(job, Forked(processes) if processes > 1 else Local(), quiet, resume)
+        backend = MpiBackend(True, raw)
     try:
         code = _run(backend.plan(lambda: load(settings())), backend, quiet, resume)
     except AgreedError as error:
@@ -83,6 +88,20 @@ def start(settings: Callable[[], Mapping[str, Any]], quiet: bool = False, resume
         code = error.exit_code
     backend.exit(code)
     return code
+
+
+def _read_once(settings: Settings) -> tuple[Mapping[str, Any], Settings]:
+    """Return the settings, or none if they have an error; and what returns them again, or raises that error."""
+    try:
+        raw = settings()
+    except DmtlError as error:
+        failure = error
+
+        def failed() -> Mapping[str, Any]:
+            raise failure
+
+        return {"transport": simulator_named(sys.argv)}, failed
+    return raw, lambda: raw
 
 
 def _run(job: Plan, backend: Backend, quiet: bool, resume: str) -> int:

@@ -95,6 +95,9 @@ def print_study(
         runs[key], chosen[key] = raw, values
     done = {key: found for key, found in known(place).items() if key in runs}
     here, (first, count) = launcher(), _part(part)
+    if not here.size and here.rank and not part:
+        raise ConfigError(f"{here.name} does not say how many processes share the study. Start each with --part K/N.")
+    here = here if here.size else here._replace(rank=0, size=1)
     first, count = first * here.size + here.rank, count * here.size
     silent = quiet or here.rank > 0
     mine = set(list(runs)[first::count])

@@ -37,7 +37,7 @@ class MpiTurns:
     def __init__(self, given: dict[str, Any], loop: Loop) -> None:
         """Collective: all ranks join together."""
         keep_pages()  # first, because it concerns later allocations only
-        self._backend = LoopBackend()
+        self._backend = LoopBackend(settings=given)
         self.rank, self.size = self._backend.comm.rank, self._backend.comm.size
         self.neighbours, self.plain_links = graph_at(given, self.size, self.rank)
         now = self._backend.gather([int(datetime.now().timestamp())])[0][0]
@@ -90,17 +90,23 @@ class MpiTurns:
         if self._loop.has_news:
             self._runner.evaluate([state])
 
-    def ahead(self, work: Callable[[], None]) -> Future[None]:
-        """Do the work in another thread."""
+    def ahead(self, work: Callable[[], None]) -> Future[None] | None:
+        """Do the work in another thread; at once, if MPI was started for one thread only."""
+        if not self._backend.threads:
+            work()
+            return None
         self._helper = self._helper or ThreadPoolExecutor(1, "dmtl")
         return self._helper.submit(work)
 
     def leave(self, error: BaseException | None) -> None:
-        """Take leave of the neighbours; after an error only the files are closed, or this process ends."""
+        """Take leave of the neighbours; after an error the files are closed, and no rank waits for this one."""
         if self._helper:
             self._helper.shutdown(wait=False)
         if self._runner and error:
             self._runner.__exit__(type(error), error, error.__traceback__)
+        elif error:
+            if not self._asked:  # else the others know what this rank does
+                self._backend.fail(error)
         elif self._runner:
             with self._runner as runner:
                 runner.evaluate(runner.states)  # what was logged since the last average

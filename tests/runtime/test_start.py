@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
+
 import pytest
 
 from dmtl import load, plan
@@ -65,3 +69,59 @@ def test_launchers_are_known_by_their_environment():
     assert launcher({"SLURM_PROCID": "0", "SLURM_STEP_NUM_TASKS": "2"}).parallel
     assert local_rank({"OMPI_COMM_WORLD_LOCAL_RANK": "2"}) == 2
     assert local_rank({"PMI_RANK": "3", "PMI_SIZE": "4"}) == 3
+
+
+@pytest.mark.parametrize(
+    ("variables", "rank", "size"),
+    [
+        ({"PMIX_RANK": "2", "PMIX_NAMESPACE": "job"}, 2, 0),
+        ({"PMI_PORT": "host:1", "PMI_ID": "2"}, 2, 0),
+        ({"PMI_RANK": "2"}, 2, 0),
+        ({"PMI_FD": "9"}, 0, 0),
+        ({"PALS_RANKID": "2"}, 2, 0),
+        ({"FLUX_TASK_RANK": "2", "FLUX_JOB_SIZE": "3"}, 2, 3),
+        (
+            {"PMIX_RANK": "2", "PMIX_NAMESPACE": "slurm.pmix.7.0", "SLURM_PROCID": "2", "SLURM_STEP_NUM_TASKS": "3"},
+            2,
+            3,
+        ),
+        ({"PMI_ID": "5", "SLURM_PROCID": "0", "SLURM_STEP_NUM_TASKS": "1"}, 5, 0),  # Slurm has started the launcher
+        ({"PMI_RANK": "", "PMI_SIZE": "many"}, 0, 0),
+    ],
+)
+def test_any_hint_of_a_launcher_counts(variables, rank, size):
+    found = launcher(variables)
+    assert (found.parallel, found.rank, found.size) == (True, rank, size)
+
+
+SHELL = {"SLURM_PROCID": "0", "SLURM_STEP_NUM_TASKS": "8"}
+"""that of 'srun -n 8 --pty bash'"""
+SMALL = ("run", "--data", DATA["data"], "--ranks", "3", "--rounds", "2")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code"),
+    [
+        ((*SMALL, "--transport", "simulated"), 0),
+        ((*SMALL, "--transport=simulated", "--rounds", "many"), 2),
+        ((*SMALL, "--transport", "simulated", "--config", "none.toml"), 2),
+        (("run", "--config", "simulated.toml", "--screen", "nothing"), 2),
+        (("show", "nothing"), 2),
+    ],
+)
+def test_the_simulator_and_other_commands_leave_mpi_alone_even_after_an_error(tmp_path, arguments, code):
+    (tmp_path / "simulated.toml").write_text('transport = "simulated"')
+    program = "import atexit, sys; atexit.register(lambda: print('mpi4py.MPI' in sys.modules)); import dmtl.__main__"
+    command = [sys.executable, "-c", f"{program}; dmtl.__main__.main()", *arguments]
+    done = subprocess.run(command, env=os.environ | SHELL, cwd=tmp_path, capture_output=True, text=True, timeout=100)
+    assert (done.returncode, done.stdout.strip()) == (code, "False"), done.stderr
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize(
+    ("rank", "code", "words"), [("0", 0, "3 ranks in this one process"), ("1", 4, "PALS started several")]
+)
+def test_a_hint_that_mpi_does_not_confirm_is_an_error_where_it_shows_several_processes(tmp_path, rank, code, words):
+    command, variables = [sys.executable, "-m", "dmtl", *SMALL], os.environ | {"PALS_RANKID": rank}
+    done = subprocess.run(command, env=variables, cwd=tmp_path, capture_output=True, text=True, timeout=100)
+    assert (done.returncode, words in done.stderr) == (code, True), done.stderr

@@ -12,7 +12,8 @@ which the exchange calls while it waits. Where only a few have got one, these le
 than ``SOON``, because a rank is slow or dead, each rank therefore saves the state before its present round at once and
 goes on waiting for the vote. After SIGUSR1 there is time, and only the state at the stop round is saved.
 
-*Asynchronous ranks* need no common round: each stops at once and resumes from its own state.
+*Asynchronous ranks* need no common round: each stops at once and resumes from its own state. They vote all the same,
+because the exit code says whether the run has stopped or one rank has left it.
 
 *A failed rank* ends the whole job, or with ``--on-failure continue`` only its own process: it kills itself, because MPI
 takes an orderly exit for a failure of the job, and its neighbours then lose it as they lose any dead rank.
@@ -27,12 +28,12 @@ import logging
 import os
 import signal
 import traceback
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from math import inf
 from pathlib import Path
 from time import monotonic
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from dmtl.core.errors import DmtlError
 from dmtl.core.node import Node
@@ -46,7 +47,7 @@ from dmtl.runtime.connected import Connected
 from dmtl.runtime.groups import Group
 from dmtl.runtime.links.failures import DIED, FLOODS, fault_tolerant
 from dmtl.runtime.links.trace import TracedComm, Write
-from dmtl.runtime.mpi import watchdog
+from dmtl.runtime.mpi import departure, stalls, watchdog
 from dmtl.runtime.mpi.collective import ElsewhereError, MpiCollective
 from dmtl.runtime.mpi.handshake import agree, gather_rounds
 from dmtl.runtime.mpi.world import local_rank, world
@@ -66,13 +67,22 @@ class MpiBackend(Connected):
     command = "mpirun -n {size} dmtl run"
     collective: MpiCollective
 
-    def __init__(self, finalize: bool | None = None) -> None:
-        """Start MPI; ``finalize`` as for ``world``, by default unless MPI_Finalize might wait for dead ranks."""
+    def __init__(self, finalize: bool | None = None, settings: Mapping[str, Any] | None = None) -> None:
+        """Start MPI; ``finalize`` as for ``world``, by default unless MPI_Finalize might wait for dead ranks.
+
+        The ``settings`` of the run, which need not be checked, bound the waits before round 0.
+        """
+        departure.announce()  # from an earlier run
+        stalls.set_limits(settings or {})
         self.comm = world(not fault_tolerant() if finalize is None else finalize)
         super().__init__(MpiCollective(self.comm), local_rank())
         self.launcher = f"mpirun -n {self.comm.size} "
         self.alone = False
         """whether this rank stops and others go on"""
+        self.threads = stalls.many_threads()
+        """whether another thread than the main one may call the exchange"""
+        self._awaited = True
+        """whether the next thing that other ranks do with this one is ``gather``"""
         self._finalises = True
         self._save_at = inf
         """when to save without a vote, by a monotonic clock"""
@@ -87,6 +97,7 @@ class MpiBackend(Connected):
 
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
         """Compare this process with all others, and let none wait for the answers of one that has failed."""
+        self._awaited = False
         self.collective.close(failed=True)
         code, text = agree(self.comm, identity, None if isinstance(error, ElsewhereError) else error, shape)
         if code:
@@ -94,14 +105,17 @@ class MpiBackend(Connected):
 
     def gather(self, numbers: Sequence[int]) -> list[list[int]]:
         """Return the ``numbers`` of each process."""
-        return gather_rounds(self.comm, numbers)
+        awaited, self._awaited = self._awaited, False  # after an error all ranks know of it
+        found = gather_rounds(self.comm, numbers)
+        self._awaited = awaited
+        return found
 
     def open(self, job: Plan) -> None:
         """Take the plan that ``plan`` has returned."""
         super().open(job)
         unit = self.unit
         self.admits = fault_tolerant() and isinstance(unit, Node) and not (unit.channel and unit.channel.feedback)
-        self.says_stop = job.config.asynchronous
+        self.says_stop = False
         self._neighbours = {rank for rank in (*unit.view.sources, *unit.view.targets) if rank < self.comm.size}
         """those in this job"""
 
@@ -131,7 +145,7 @@ class MpiBackend(Connected):
 
     def on_signal(self, round: int, number: int) -> None:
         """Note when to save."""
-        if self._killed_soon and not self.job.config.asynchronous:
+        if self._killed_soon:
             self._save_at = monotonic() + SOON
 
     def stop_together(self, states: States) -> States:
@@ -139,8 +153,6 @@ class MpiBackend(Connected):
         from dmtl.runtime.mpi.shutdown import stop_round
 
         config = self.job.config
-        if config.asynchronous:
-            return states
         soon = min(SOON, max(0.0, self._save_at - monotonic()))
         self._save_at = inf
         self._vote()
@@ -152,18 +164,43 @@ class MpiBackend(Connected):
         if found is not None:
             last, together = found
             self.alone = not together
-            self.stop.round = min(last, config.rounds)
-            states = self.play(states)
+            if not config.asynchronous:
+                self.stop.round = min(last, config.rounds)
+                states = self.play(states)
             if states[0].view.round < config.rounds:
                 self._tell_stop(states[0].view.round)
         return states
 
     def fail(self, error: BaseException) -> None:
-        """With ``--on-failure continue`` log the error and kill this process, so that the others see a dead rank."""
-        if self.job.config.on_failure == "continue" and isinstance(error, Exception):
+        """Leave by an exception, at any time; no rank waits for this one, whoever catches the exception.
+
+        With ``--on-failure continue`` log the error and kill this process, so that the others see a dead rank.
+        """
+        if not hasattr(self, "exchange"):
+            if self._awaited:
+                departure.plan(lambda: gather_rounds(self.comm, None))
+            self._awaited = False
+        else:
+            self._depart()
+        if hasattr(self, "job") and self.job.config.on_failure == "continue" and isinstance(error, Exception):
             why = f" {error}" if isinstance(error, DmtlError) else f"\n{''.join(traceback.format_exception(error))}"
             logging.getLogger("dmtl").error("dmtl: rank %d gives up:%s", self.comm.rank, why)
             os.kill(os.getpid(), signal.SIGKILL)  # an orderly exit without MPI_Finalize would end the whole job
+
+    def _depart(self) -> None:
+        """Have the others go on without this rank, which is somewhere inside a round."""
+        from dmtl.runtime.mpi.notices import Notice, Status
+        from dmtl.runtime.mpi.shutdown import farewell
+
+        notices, config = self.notices, self.job.config
+        notice = Notice(Status.FAILED, self.stop.state.view.round if self.stop.state else self.begin)
+        if notices.mine.status < Status.FINISHED:
+            # Without fault tolerance MPI_Finalize waits for the others; with it they may not have taken the notice.
+            ranks = self._neighbours if fault_tolerant() else ()
+            departure.plan(
+                lambda: notices.say(notice, notices.others),
+                lambda: farewell(notices, ranks, config.patience, self.exchange),
+            )
 
     def exit(self, code: int) -> None:
         """Finalise MPI with all ranks, or end this process: MPI_Finalize would wait for those that have gone."""
@@ -181,7 +218,7 @@ class MpiBackend(Connected):
         self._finalises = self._farewell(states[0].view.round)
 
     def _farewell(self, round: int) -> bool:
-        """Return whether all ranks finalise MPI together."""
+        """Return whether this rank finalises MPI with the others."""
         from dmtl.runtime.mpi.malformed import protocol_attack
         from dmtl.runtime.mpi.notices import Notice, Status
         from dmtl.runtime.mpi.shutdown import farewell
@@ -207,7 +244,7 @@ class MpiBackend(Connected):
         if together and all(notice.status == Status.FINISHED for notice in (notices.mine, *notices.heard.values())):
             exchange.close()
             notices.close()
-        return together
+        return True  # a silent rank may only be late, and ``finalize`` has a limit
 
     def _report_dead(self) -> None:
         """Tell which neighbours have died, unless another rank has."""
@@ -246,7 +283,7 @@ class MpiBackend(Connected):
             self.exchange.give_up(rank, f"has left after {self.notices.heard[rank].round} rounds")
         if heard and not self.signals.number and (number := majority_signal(self.notices)):
             signal.raise_signal(number)  # it takes the same way as a signal from outside
-        if self.signals.number and not self.job.config.asynchronous:
+        if self.signals.number:
             self._vote()
         if monotonic() > self._save_at:
             self._save_at = inf
@@ -256,9 +293,11 @@ class MpiBackend(Connected):
         """Return the neighbours that have finished before the present round: they send nothing more."""
         from dmtl.runtime.mpi.notices import Status
 
-        if self.stop.state is None or self.job.config.asynchronous:
+        if self.stop.state is None:
             return []
         round, known = self.stop.state.view.round, self.notices.heard.items()
+        if self.job.config.asynchronous:  # its last message says that it has finished, unless it has left by an error
+            return [rank for rank, notice in known if notice.status == Status.FAILED]
         gone = [rank for rank, notice in known if notice.status >= Status.FINISHED and notice.round <= round]
         return [rank for rank in gone if rank in self._neighbours and rank not in self.exchange.lost]
 

@@ -7,7 +7,7 @@ let the others wait for ever. All ranks exchange records of a fixed size with on
 table, and so all continue or all leave with the same exit code. One rank prints for all that have the same error.
 
 ``agree`` and ``gather_rounds`` are collective: every rank calls them in the same order, an error or not. They wait for
-the slowest rank without limit; a rank that dies meanwhile is reported by ``shutdown.collective_setup``. Once the loop
+the slowest rank; one that dies or hangs meanwhile is reported by ``shutdown.collective_setup``. Once the loop
 has begun no such comparison takes place, and a rank knows of its neighbours only.
 """
 
@@ -19,8 +19,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.errors import DmtlError
+from dmtl.core.errors import DmtlError, TransportError
 from dmtl.runtime.backend import disagreement
+from dmtl.runtime.links.failures import listed
+from dmtl.runtime.mpi import departure
 
 if TYPE_CHECKING:
     from mpi4py import MPI
@@ -30,6 +32,7 @@ __all__ = ["Agreement", "agree", "gather_rounds"]
 _DIGEST = 64
 _RECORD = 1024
 _ROUNDS = 256
+_NONE, _LEFT = -1, -2
 
 
 class Agreement(NamedTuple):
@@ -60,12 +63,21 @@ def agree(comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tupl
     return Agreement(2 * bool(message), f"error: {message}" if message and comm.rank == 0 else "")
 
 
-def gather_rounds(comm: MPI.Intracomm, rounds: Sequence[int]) -> list[list[int]]:
-    """Return every rank's ``rounds``, the first 256 of each; collective over ``comm``."""
-    mine = np.full(_ROUNDS, -1, np.int64)
-    mine[: len(rounds)] = rounds[:_ROUNDS]
+def gather_rounds(comm: MPI.Intracomm, rounds: Sequence[int] | None) -> list[list[int]]:
+    """Return every rank's ``rounds``, the first 256 of each; collective over ``comm``.
+
+    None says that this rank has left. The others then raise TransportError.
+    """
+    mine = np.full(_ROUNDS, _NONE, np.int64)
+    told = [_LEFT] if rounds is None else rounds[:_ROUNDS]
+    mine[: len(told)] = told
     table = np.empty((comm.size, _ROUNDS), np.int64)
     _allgather(comm, mine, table)
+    if rounds is not None and len(left := np.flatnonzero(table[:, 0] == _LEFT)):
+        departure.seen.set()
+        raise TransportError(
+            f"{listed(left[:8])} left before round 0, by an exception or sys.exit. A network begins with all its ranks."
+        )
     return [row[row >= 0].tolist() for row in table]
 
 

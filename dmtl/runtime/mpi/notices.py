@@ -59,6 +59,8 @@ class Status(IntEnum):
     FINISHED = 2
     FINISHED_WITH_LOSS = 3
     """it has given up an edge, so MPI cannot free everything"""
+    FAILED = 4
+    """it has left by an exception, inside a round"""
 
 
 class Notice(NamedTuple):

@@ -19,7 +19,7 @@ ranks tell each other by ``notices`` what they do, and every wait has a bound.
   kills the others. So a rank waits for all others, and all finalise together. A dead rank ends the job anyhow.
 
 *Finalize* holds Python's global lock when mpi4py calls it. ``finalize`` does not, so a thread can end the process where
-MPI waits for too long.
+MPI waits for too long. The process must then end in the ordinary way: MPICH takes leave of its launcher only there.
 
 *Failure of one rank.* MPI_Abort ends the job, but with fault tolerance it ends the calling rank only and leaves the
 others waiting. There ``bring_down`` revokes the communicators, and every other rank finds out at its next call.
@@ -43,7 +43,7 @@ from mpi4py import MPI
 from dmtl.core.errors import RevokedError
 from dmtl.core.types import Exchange
 from dmtl.runtime.links.failures import failed_ranks, fault_tolerant
-from dmtl.runtime.mpi import watchdog
+from dmtl.runtime.mpi import departure, stalls, watchdog
 from dmtl.runtime.mpi.notices import Notices, Status
 from dmtl.runtime.signals import SIGNALS
 
@@ -74,22 +74,24 @@ def revocable(comm: MPI.Intracomm) -> None:
 
 def bring_down(code: int) -> None:
     """End the job for all ranks; the caller has printed why, and leaves with ``code``."""
+    departure.cancel()
     watchdog.is_first("end")  # or those who miss this rank would print that it died
     if not fault_tolerant():
         MPI.COMM_WORLD.Abort(code)
     # All of them, because each rank notices only on the communicator that it uses.
     for comm in (*_revocable, MPI.COMM_WORLD):
         comm.Revoke()
-    if failed_ranks(MPI.COMM_WORLD):
+    if departure.seen.is_set() or failed_ranks(MPI.COMM_WORLD):
         leave_at_once(code)
     finalize(code)
 
 
 @contextmanager
 def collective_setup(comm: MPI.Intracomm) -> Iterator[None]:
-    """Leave with one message for all ranks if one dies during collective calls before round 0."""
+    """Leave with one message for all ranks if one dies or hangs during collective calls before round 0."""
     try:
-        yield
+        with stalls.waiting():
+            yield
     except MPI.Exception:
         if not fault_tolerant():
             raise

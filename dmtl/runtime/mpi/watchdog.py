@@ -12,9 +12,9 @@ children, which are the ranks or the shells around them. A rank is dead
 * or if a child was never there and no other one has come for ``LOOKS`` looks. On a busy machine a look takes longer
   too.
 
-The death of a rank on another machine is noticed by MPI after MPI_Init; in there only ``LONGEST`` bounds the wait, and
-``WHOLE`` times that the whole start. The first rank of a machine to notice a death prints it and leaves with the
-exit code. The others leave with 0, because MPI reports no process that ends with another one.
+The death of a rank on another machine is noticed by MPI after MPI_Init; in there only ``stalls`` bounds the wait. The
+first rank of a machine to notice a death prints it and leaves with the exit code. The others leave with 0, because MPI
+reports no process that ends with another one.
 """
 
 from __future__ import annotations
@@ -23,38 +23,28 @@ import logging
 import os
 import select
 from collections.abc import Iterable
-from contextlib import suppress
 from pathlib import Path
 from threading import Event, Thread
-from time import monotonic
 from typing import NoReturn
 
 from dmtl.core.errors import TransportError
 from dmtl.runtime.links.failures import fault_tolerant, handle_of, listed
+from dmtl.runtime.mpi.launchers import parent_of, program_of, variables_of
 
-__all__ = ["Siblings", "arm", "disarm", "give_up", "is_first", "mpi_has_started"]
+__all__ = ["Siblings", "arm", "disarm", "give_up", "is_first"]
 
 PAUSE = 0.25
 """Seconds between two looks."""
 LOOKS = 20
 """Looks without a new process after which a rank that was never there is dead."""
-LONGEST = 600.0
-"""Seconds that MPI_Init may take; the environment variable DMTL_START_LIMIT sets another number."""
-WHOLE = 24
-"""The same until round 0, in multiples of it: ranks read their data there, and wait for the slowest."""
 
-_over, _mpi_started = Event(), Event()
+_over = Event()
 
 
 def arm() -> None:
     """Begin to watch, where the launcher would not end the job by itself."""
     if fault_tolerant() and not _over.is_set():
         Thread(target=_watch, daemon=True).start()
-
-
-def mpi_has_started() -> None:
-    """Note the end of MPI_Init, from which on MPI notices the deaths on other machines."""
-    _mpi_started.set()
 
 
 def disarm() -> None:
@@ -89,20 +79,13 @@ def _leave(reason: str) -> NoReturn:
 
 
 def _watch() -> None:
-    siblings, since = Siblings(), monotonic()
-    limit = float(os.environ.get("DMTL_START_LIMIT", LONGEST))
-    suspects: set[int] = set()
+    siblings, suspects = Siblings(), set[int]()
     while not _over.wait(PAUSE):
         # Twice, because this rank may be the last one to learn that round 0 has begun.
         dead = siblings.dead()
         if dead & suspects:
             give_up(dead)
         suspects = dead
-        if monotonic() - since > (WHOLE * limit if _mpi_started.is_set() else limit):
-            _leave(
-                f"round 0 has not begun within {monotonic() - since:.0f} s: a rank hangs, or one on another machine "
-                f"has died. Start the job again; DMTL_START_LIMIT=SECONDS sets how long MPI may take to start."
-            )
     siblings.close()
 
 
@@ -110,13 +93,13 @@ class Siblings:
     """The ranks of this machine, as children of their launcher."""
 
     def __init__(self) -> None:
-        self._job = os.environ.get("PMIX_NAMESPACE", "").encode()
+        self._job = os.environ.get("PMIX_NAMESPACE", "")
         self._number = int(os.environ.get("OMPI_COMM_WORLD_LOCAL_SIZE", 0))
         self._all = set(range(int(os.environ.get("OMPI_COMM_WORLD_SIZE", 0))))
         self._launcher = os.getpid()
-        while self._launcher and _rank(_variables(self._launcher), self._job) is not None:
-            self._launcher = _parent(self._launcher)
-        self._program = _program(self._launcher)
+        while self._launcher and _rank(variables_of(self._launcher), self._job) is not None:
+            self._launcher = parent_of(self._launcher)
+        self._program = program_of(self._launcher)
         self._seen: dict[int, int] = {}
         """handle of a process -> its rank"""
         self._ends = select.poll()
@@ -148,9 +131,9 @@ class Siblings:
         self._others &= pids
         found = False
         for pid in pids - self._others:
-            if _parent(pid) == self._launcher:
-                variables = _variables(pid)
-                if not variables or _program(pid) == self._program:
+            if parent_of(pid) == self._launcher:
+                variables = variables_of(pid)
+                if not variables or program_of(pid) == self._program:
                     found = True  # its own program has not begun yet
                     continue
                 rank = _rank(variables, self._job)
@@ -162,28 +145,6 @@ class Siblings:
         return found
 
 
-def _program(pid: int) -> str:
-    """Return the file that a process runs; empty if that is secret."""
-    with suppress(OSError):
-        return os.readlink(f"/proc/{pid}/exe")
-    return ""
-
-
-def _parent(pid: int) -> int:
-    """Return the parent of a process; 0 if there is none."""
-    with suppress(OSError):
-        # The name of the program comes first and may hold anything.
-        return int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1])
-    return 0
-
-
-def _variables(pid: int) -> dict[bytes, bytes]:
-    """Return the environment that a process was started with; empty if it is secret or not there yet."""
-    with suppress(OSError):
-        return dict(line.partition(b"=")[::2] for line in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"))
-    return {}
-
-
-def _rank(variables: dict[bytes, bytes], job: bytes) -> int | None:
+def _rank(variables: dict[str, str], job: str) -> int | None:
     """Return the rank that these variables make of a process; None if it is no part of the job."""
-    return int(variables.get(b"PMIX_RANK", -1)) if variables.get(b"PMIX_NAMESPACE") == job else None
+    return int(variables.get("PMIX_RANK", -1)) if variables.get("PMIX_NAMESPACE") == job else None

@@ -1,22 +1,24 @@
-"""Start MPI: which launcher started this process, and the communicator of all ranks."""
+"""Start MPI: whether this process is a rank, and the communicator of all ranks."""
 
 from __future__ import annotations
 
 import ctypes
 import logging
 import os
+import re
 import shutil
 import socket
 import sys
 import traceback
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 from dmtl.core.errors import DmtlError, RevokedError, TransportError
 from dmtl.legacy import former_names
-from dmtl.runtime.mpi import watchdog
+from dmtl.runtime.mpi import stalls, watchdog
+from dmtl.runtime.mpi.launchers import Launch, is_child, launcher, local_rank, mark_rank
 
 if TYPE_CHECKING:
     from mpi4py import MPI
@@ -25,57 +27,54 @@ __all__ = [
     "Launch",
     "find_mpirun",
     "guard",
+    "is_awaited",
+    "is_rank",
     "launcher",
     "local_rank",
+    "machine",
     "mismatch",
+    "simulator_named",
     "started",
     "without_fabrics",
     "world",
 ]
 
-_LAUNCHERS = (
-    ("Open MPI", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE"),
-    ("MPICH or Intel MPI", "PMI_RANK", "PMI_SIZE"),
-    ("MVAPICH", "MV2_COMM_WORLD_RANK", "MV2_COMM_WORLD_SIZE"),
-    ("Slurm", "SLURM_PROCID", "SLURM_STEP_NUM_TASKS"),
-)
-
-_LOCAL = (
-    "OMPI_COMM_WORLD_LOCAL_RANK",
-    "MPI_LOCALRANKID",
-    "PMI_LOCAL_RANK",
-    "MV2_COMM_WORLD_LOCAL_RANK",
-    "SLURM_LOCALID",
-)
+_never = False
+"""whether the user has asked for the simulator"""
 
 
-class Launch(NamedTuple):
-    """How this process was started, as far as the environment shows."""
+def is_rank(transport: object = "auto") -> bool:
+    """Return whether this process is to run as a rank of an MPI job: the one rule of all entry points.
 
-    name: str
-    """the launcher; empty where there is none"""
-    rank: int
-    size: int
+    It is if MPI has connected it to others, or a launcher has started it. Where the environment only hints at one, MPI
+    is started and asked. With a ``transport`` of the simulator, and in a child of a rank, it is not, and MPI is left
+    alone. Raises TransportError as ``world`` does.
+    """
+    global _never
+    launched = launcher()
+    _never = str(transport).startswith("simulated")
+    if _never:
+        if launched.rank == 1:  # the first that shows that there are several
+            logging.getLogger("dmtl").warning(
+                "dmtl: warning: with --transport %s each process that %s has started runs by itself.",
+                *(transport, launched.name),
+            )
+        return False
+    if started():
+        return True
+    return launched.parallel if launched.size else world().size > 1
 
-    @property
-    def parallel(self) -> bool:
-        """Whether this is a job of MPI ranks; the single step of a batch script itself is none."""
-        return self.size > 1 or self.name not in ("", "Slurm")
+
+def simulator_named(arguments: Sequence[str]) -> str:
+    """Return the simulator's transport that a command line names, however wrong the rest is; empty if it names none."""
+    found = re.search(r"transport[ =](simulated\S*)", " ".join(arguments))
+    return found[1] if found else ""
 
 
-def launcher(environment: Mapping[str, str] = os.environ) -> Launch:
-    """Return the launcher that the environment shows, without importing MPI."""
-    # A job inside a batch script has the variables of both; MPI's own launcher decides.
-    for name, rank, size in _LAUNCHERS:
-        if rank in environment and size in environment:
-            return Launch(name, int(environment[rank]), int(environment[size]))
-    return Launch("", 0, 1)
-
-
-def local_rank(environment: Mapping[str, str] = os.environ) -> int:
-    """Return the number of this process among the ranks of its machine; its rank where the launcher does not set it."""
-    number = next((environment[name] for name in _LOCAL if name in environment), "")
-    return int(number) if number.isdecimal() else launcher(environment).rank
+def is_awaited(arguments: Sequence[str]) -> bool:
+    """Return whether other processes may wait for this one to start MPI, given the ``arguments`` of ``dmtl``."""
+    runs = list(arguments[:1]) == ["run"] and "--print-config" not in arguments
+    return runs and not (_never or simulator_named(arguments)) and launcher().parallel
 
 
 def without_fabrics(environment: Mapping[str, str] = os.environ) -> dict[str, str]:
@@ -93,7 +92,9 @@ def without_fabrics(environment: Mapping[str, str] = os.environ) -> dict[str, st
 def started() -> bool:
     """Return whether this process is one of several that MPI has connected; imports nothing."""
     module = sys.modules.get("mpi4py.MPI")
-    return bool(module and module.Is_initialized() and not module.Is_finalized() and module.COMM_WORLD.size > 1)
+    if not (module and module.Is_initialized()) or module.Is_finalized():
+        return False
+    return module.COMM_WORLD.size > 1 and not is_child()  # which may have a copy of its parent's memory
 
 
 def find_mpirun() -> str:
@@ -105,8 +106,14 @@ def world(finalize: bool = True) -> MPI.Intracomm:
     """Start MPI and return the communicator of all ranks; an uncaught exception then ends the whole job.
 
     ``finalize``: whether MPI is finalised at the end of the process; with fault tolerance it never needs to be.
-    Raises TransportError where MPI cannot be loaded, or where the launcher is of another MPI than the one loaded.
+    Raises TransportError where MPI cannot be loaded, or where the launcher is of another MPI than the one loaded,
+    and in a child of a rank.
     """
+    if is_child():
+        raise TransportError(
+            "an MPI rank has started this process, which cannot be a rank too. Use --transport simulated, "
+            "or start it with an mpirun of its own."
+        )
     watchdog.arm()
     try:
         _load(finalize)
@@ -120,7 +127,7 @@ def world(finalize: bool = True) -> MPI.Intracomm:
     comm = MPI.COMM_WORLD
     launched = launcher()
     # Each process would run the whole network by itself, and all would write the same files.
-    if launched.size > 1 and comm.size == 1:
+    if (launched.size > 1 or launched.rank) and comm.size == 1:
         raise TransportError(mismatch(launched, MPI.Get_library_version()))
     guard()
     return comm
@@ -138,11 +145,25 @@ def _load(finalize: bool) -> None:
 
     if not MPI.Is_initialized():
         library = ctypes.CDLL(MPI.__file__)
-        if library.MPI_Init_thread(None, None, MPI.THREAD_MULTIPLE, ctypes.byref(ctypes.c_int())):
-            raise RuntimeError("MPI_Init_thread failed")
+        with stalls.waiting(starts=True):
+            # What MPI grants may be less: ``stalls.many_threads`` asks before another thread calls it.
+            if library.MPI_Init_thread(None, None, MPI.THREAD_MULTIPLE, ctypes.byref(ctypes.c_int())):
+                raise RuntimeError("MPI_Init_thread failed")
         for comm in (MPI.COMM_SELF, MPI.COMM_WORLD):  # as mpi4py does
             comm.Set_errhandler(MPI.ERRORS_RETURN)
-    watchdog.mpi_has_started()
+    if launcher().parallel:
+        mark_rank()
+
+
+def machine() -> tuple[int, int]:
+    """Return the number of ranks on this machine, and of the cores that any of them may use; collective."""
+    from mpi4py import MPI
+
+    here = world().Split_type(MPI.COMM_TYPE_SHARED)
+    own = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else set(range(os.cpu_count() or 1))
+    found = here.size, len(set().union(*here.allgather(own)))
+    here.Free()
+    return found
 
 
 def guard() -> None:
@@ -155,9 +176,9 @@ def mismatch(launched: Launch, library: str) -> str:
     """Return the error message for a launcher of another MPI, under which every process sees itself as rank 0 of 1."""
     loaded = library.split(",")[0].strip().splitlines()[0]
     return (
-        f"{launched.name} started {launched.size} processes, but the MPI library that was loaded is {loaded} and "
-        f"sees 1 rank in each. Start with that library's own mpirun, or install the MPI that your launcher belongs to; "
-        f"'dmtl doctor' shows both."
+        f"{launched.name} started {launched.size or 'several'} processes, but the MPI library that was loaded is "
+        f"{loaded} and sees 1 rank in each. Start with that library's own mpirun, or install the MPI that your "
+        f"launcher belongs to; 'dmtl doctor' shows both. One process by itself runs with --transport simulated."
     )
 
 
@@ -167,6 +188,9 @@ def _abort_job(kind: type[BaseException], error: BaseException, trace: Traceback
 
     from dmtl.runtime.mpi.shutdown import bring_down
 
+    if not started():
+        sys.__excepthook__(kind, error, trace)
+        return
     rank = MPI.COMM_WORLD.rank
     code = 1
     if isinstance(error, RevokedError):

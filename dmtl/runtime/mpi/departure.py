@@ -1,0 +1,70 @@
+"""A rank that leaves a run by an exception while its process lives on.
+
+Theory of operation
+-------------------
+An exception that nobody catches ends the job (``world.guard``). But SystemExit passes no hook, a script may catch the
+exception, and a framework may have a hook of its own. The other ranks must not wait for such a rank, and must not be
+killed either: all of them may be about to leave in the same way, after they have saved.
+
+Where the exception leaves the run, it is not known yet which of these it will be. So the rank tells the others after
+``DELAY`` seconds, at the end of the process, or before it joins the next run, whichever comes first; an uncaught
+exception has ended the job by then.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from threading import Event, Lock, Timer
+
+from dmtl.core.errors import DmtlError
+from dmtl.runtime.mpi.stalls import many_threads
+
+__all__ = ["announce", "cancel", "plan", "seen"]
+
+DELAY = 1.0
+"""Seconds in which an uncaught exception reaches the top of a program."""
+
+seen = Event()
+"""Set where another rank has left before round 0: it may never finalise MPI."""
+
+_pending: list[Callable[[], object]] = []
+_exits: list[Callable[[], None]] = []
+_lock = Lock()
+
+
+def plan(tell: Callable[[], object], wait: Callable[[], object] | None = None) -> None:
+    """Have ``tell`` called once, soon, and ``wait`` after it at the end of the process."""
+    process = os.getpid()
+
+    def at_exit() -> None:
+        if os.getpid() == process:  # and not a copy of it
+            announce()
+            if wait:
+                with suppress(DmtlError, RuntimeError):
+                    wait()
+
+    _pending.append(tell)
+    _exits.append(at_exit)
+    atexit.register(at_exit)
+    if many_threads():
+        timer = Timer(DELAY, announce)
+        timer.daemon = True
+        timer.start()
+
+
+def announce() -> None:
+    """Tell the other ranks now what is still to be told."""
+    with _lock:
+        while _pending:
+            with suppress(DmtlError, RuntimeError):  # of MPI: the job has ended, and its reason is printed
+                _pending.pop()()
+
+
+def cancel() -> None:
+    """Tell nothing and wait for nobody: the job ends."""
+    _pending.clear()
+    while _exits:
+        atexit.unregister(_exits.pop())

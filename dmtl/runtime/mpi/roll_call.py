@@ -1,0 +1,69 @@
+"""Which ranks a collective call before round 0 waits for.
+
+Theory of operation
+-------------------
+A collective call does not say who is missing. So the thread of ``stalls`` asks, while the main thread is in the
+call, and the threads of other ranks answer while theirs is in one too. A rank that is busy, hangs or is frozen does not
+answer. Each rank asks only the ``ASKED`` ranks before it, and names those between itself and the first that answers: so
+the messages of a rank do not grow with the job, and each missing rank is named by one rank only.
+
+Nothing is sent unless a wait is long. What is left over after round 0 is discarded by ``notices``.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import takewhile
+
+from mpi4py import MPI
+
+__all__ = ["RollCall"]
+
+ASKED = 8
+"""Ranks that each one asks."""
+_QUESTION, _ANSWER = 32766, 32767
+"""Tags on the communicator of all ranks: the last that every MPI has."""
+_MOST = 1000
+"""Messages that are received at a time."""
+
+
+class RollCall:
+    """The questions and answers of one rank; needs MPI_THREAD_MULTIPLE."""
+
+    def __init__(self) -> None:
+        self._comm = comm = MPI.COMM_WORLD
+        self._before = [(comm.rank - step) % comm.size for step in range(1, min(comm.size, ASKED + 1))]
+        self._answered: set[int] = set()
+
+    def ask(self) -> None:
+        """Ask the ranks before this one whether they wait too."""
+        self.listen()
+        self._answered.clear()
+        for rank in self._before:
+            self._send(rank, _QUESTION)
+
+    def listen(self) -> None:
+        """Answer questions and note answers; call it while this rank waits."""
+        self._answered.update(self._senders(_ANSWER))
+        for rank in self._senders(_QUESTION):
+            self._send(rank, _ANSWER)
+
+    def missing(self) -> list[int]:
+        """Return the ranks that this one has to name, ascending."""
+        return sorted(takewhile(lambda rank: rank not in self._answered, self._before))
+
+    def _send(self, rank: int, tag: int) -> None:
+        with suppress(MPI.Exception):  # it is dead, which the collective call will report
+            self._comm.Isend(b"", rank, tag).Free()
+
+    def _senders(self, tag: int) -> set[int]:
+        senders, status = set[int](), MPI.Status()
+        with suppress(MPI.Exception):
+            for _ in range(_MOST):
+                message = self._comm.Improbe(MPI.ANY_SOURCE, tag, status)
+                if message is None:
+                    break
+                if not status.Get_elements(MPI.BYTE):  # a longer one is never received: it might not fit
+                    message.Recv(bytearray())
+                    senders.add(status.Get_source())
+        return senders

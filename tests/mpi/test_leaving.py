@@ -1,0 +1,116 @@
+"""A rank that leaves its loop in any way, or hangs before round 0, lets no other wait for ever."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
+
+LEAVES = """
+import os, sys, time, numpy as np, dmtl
+way, when, out = sys.argv[1], int(sys.argv[2]), sys.argv[3]
+try:
+    with dmtl.join(topology="complete", out=out) as peer:
+        for round in range(5):
+            if round == when and (peer.rank == 1 or way == "all"):
+                if way == "all":
+                    time.sleep(peer.rank)  # while it saves
+                    print("saved\\n", end="", flush=True)
+                    sys.exit(7)
+                sys.excepthook = sys.__excepthook__  # as a framework may
+                raise {"exit": SystemExit(7), "exit-0": SystemExit(0), "caught": KeyError(), "hook": OSError()}[way]
+            peer.average(np.ones(3))
+except KeyError:
+    while len([name for name in os.listdir(os.path.dirname(out)) if name.startswith("done")]) < 2:
+        time.sleep(0.05)  # the script goes on, for as long as the others need
+else:
+    open(f"{os.path.dirname(out)}/done-{peer.rank}", "w").close()
+"""
+FROZEN = """
+import os, signal, sys
+from dmtl.runtime.mpi import stalls
+stalls.LEAST_PATIENCE = 0.0
+
+class Frozen:
+    def __init__(self, data):
+        self.dim = 1
+        if os.environ.get("OMPI_COMM_WORLD_RANK", os.environ.get("PMI_RANK")) == "1":
+            os.kill(os.getpid(), signal.SIGSTOP)
+    def loss(self, w, rng=None): return float(w @ w)
+    def grad(self, w, rng=None): return 2 * w
+    def evaluate(self, w): return {}
+"""
+FUNNELED = """
+import sys, threading, mpi4py
+mpi4py.rc.thread_level = sys.argv[1]
+from mpi4py import MPI
+import numpy as np, dmtl
+from dmtl.runtime.mpi.requests import Connections
+
+threads, wait = set(), Connections.wait
+Connections.wait = lambda *given: (threads.add(threading.current_thread()), wait(*given))[1]
+with dmtl.join(topology="complete", out=sys.argv[2]) as peer:
+    w = np.full(2, float(peer.rank))
+    peer.begin(w)
+    peer.finish(w)
+print(f"{w[0]:g} {MPI.Query_thread() == MPI.THREAD_MULTIPLE or threads == {threading.main_thread()}}\\n", end="")
+"""
+
+
+@pytest.fixture(params=["plain", "ulfm"])
+def flags(request) -> tuple[str, ...]:
+    return request.getfixturevalue("ulfm") if request.param == "ulfm" else ()
+
+
+@pytest.mark.parametrize(
+    ("way", "code"),
+    [("exit", 7), ("caught", 0), *(pytest.param(*one, marks=pytest.mark.slow) for one in [("exit-0", 0), ("hook", 1)])],
+)
+def test_the_others_go_on_without_a_rank_that_leaves_its_block(mpirun, flags, tmp_path, way, code):
+    done = mpirun(3, "-c", LEAVES, way, "2", str(tmp_path / "out"), launcher=flags, timeout=60)
+    assert sorted(path.name for path in tmp_path.glob("done-*")) == ["done-0", "done-2"], done.stderr
+    assert done.returncode == code, done.stderr
+    assert way == "exit-0" or "rank 0 goes on without rank 1 from round" in done.stderr, done.stderr
+
+
+def test_a_rank_that_leaves_before_round_0_ends_the_job(mpirun, flags, tmp_path):
+    done = mpirun(3, "-c", LEAVES, "exit", "0", str(tmp_path / "out"), launcher=flags, timeout=60)
+    assert done.returncode, done.stderr
+    assert "rank 1 left before round 0" in done.stderr
+
+
+@pytest.mark.parametrize("when", [pytest.param("0", marks=pytest.mark.slow), "2"])
+def test_ranks_that_all_exit_do_not_kill_those_that_still_save(mpirun, flags, tmp_path, when):
+    done = mpirun(3, "-c", LEAVES, "all", when, str(tmp_path / "out"), launcher=flags, timeout=60)
+    assert (done.returncode, done.stdout.count("saved")) == (7, 3), done.stdout + done.stderr
+
+
+def test_a_rank_that_freezes_before_round_0_is_named_and_the_job_ends(mpirun, flags, tmp_path):
+    (tmp_path / "frozen.py").write_text(FROZEN)
+    run = ("-m", "dmtl", "run", "--task", f"{tmp_path}/frozen.py:Frozen", "--algorithm", "diffusion:step_size=0.1")
+    limits = ("--rounds", "5", "--stall-warn", "1", "--patience", "4", "--out", str(tmp_path / "out"))
+    done = mpirun(3, *run, *limits, launcher=flags, timeout=60)
+    assert done.returncode == 4, done.stderr
+    assert re.search(r"rank 2 has waited \d+ s for rank 1 before round 0\.\n", done.stderr), done.stderr
+    assert len(re.findall(r"for rank 1 before round 0, and the job ends.*--patience", done.stderr)) == 1, done.stderr
+
+
+def test_a_rank_that_never_starts_mpi_is_waited_for_with_a_warning_and_a_limit(mpirun, flags, tmp_path, monkeypatch):
+    monkeypatch.setenv("DMTL_START_LIMIT", "3")
+    late = (
+        "import os, time; time.sleep(100 * (os.environ.get('OMPI_COMM_WORLD_RANK', os.environ.get('PMI_RANK')) == '1'))"
+    )
+    run = f"{late}; from dmtl.__main__ import main; main()"
+    done = mpirun(2, "-c", run, "run", "--stall-warn", "1", "--out", str(tmp_path), launcher=flags, timeout=60)
+    assert done.returncode, done.stderr
+    assert re.search(r"rank 0 has waited \d+ s for other ranks to start MPI before round 0\.\n", done.stderr), (
+        done.stderr
+    )
+    assert "DMTL_START_LIMIT=SECONDS" in done.stderr
+
+
+def test_no_other_thread_calls_an_mpi_that_was_started_for_one(mpirun, tmp_path):
+    done = mpirun(2, "-c", FUNNELED, "funneled", str(tmp_path), timeout=60)
+    assert done.stdout.splitlines() == ["0.5 True"] * 2, done.stderr
