@@ -1,19 +1,20 @@
-# make          print this list
-# make test     install into .venv and run the tests of CI, MPI included
-# make test-all run all tests, the slow ones too
-# make check    run the linter, the formatter and the type checker, as CI does
-# make format   apply the linter's and the formatter's changes
-# make docs     build the documentation site into build/site
-# make dist     build wheel and source archive, and try the wheel in an empty environment
-# make release  add this version to the surfaces and stored runs that tests hold
-# make bench    compare a round with bare MPI
-# make clean    delete .venv, build results and caches
+# make           print this list
+# make test      install into .venv and run the tests of CI, MPI included
+# make test-all  run all tests, the slow ones too
+# make test-mpis run the tests of real ranks with MPICH, Intel MPI, Open MPI 4.1 and the lowest versions
+# make check     run the linter, the formatter and the type checker, as CI does
+# make format    apply the linter's and the formatter's changes
+# make docs      build the documentation site into build/site
+# make dist      build wheel and source archive, and try the wheel in an empty environment
+# make release   add this version to the surfaces and stored runs that tests hold
+# make bench     compare a round with bare MPI
+# make clean     delete .venv, build results and caches
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 unexport PYTHONDONTWRITEBYTECODE # with it each rank of each test would compile all modules
 
-.PHONY: help setup test test-all check format docs dist release bench clean
+.PHONY: help setup test test-all test-mpis check format docs dist release bench clean
 
 help:
 	@sed -n 's/^# //p' Makefile
@@ -28,6 +29,9 @@ test: setup
 test-all: setup
 	$(BIN)/python -m pytest -m "not mpi" --numprocesses auto --dist worksteal
 	$(BIN)/python -m pytest -m mpi
+
+test-mpis: setup
+	.ci/mpis $(MPIS)
 
 check: setup
 	$(BIN)/ruff check .

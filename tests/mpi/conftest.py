@@ -28,9 +28,12 @@ class Mpirun(NamedTuple):
     flags: tuple[str, ...]
     fault_tolerant: bool
     """whether its jobs can outlive their ranks"""
+    open_mpi: bool = True
 
     def __call__(self, n: int, *arguments: str, timeout: float = 120, wait: bool = True, launcher=(), before=()) -> Any:
         """``launcher``: more flags of mpirun; ``before``: what precedes the command; ``wait=False``: it still runs."""
+        if "--mca" in launcher and not self.open_mpi:
+            pytest.skip("these are options of Open MPI")
         command = [*before, self.program, *self.flags, *launcher, "-n", str(n), sys.executable, *arguments]
         path = os.pathsep.join(filter(None, (os.environ.get("PYTHONPATH"), _ROOT)))
         pipes: dict[str, Any] = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
@@ -48,8 +51,10 @@ def mpirun() -> Mpirun:
         pytest.skip("there is no mpirun: pip install 'dmtl[mpi]'")
     version = subprocess.run([program, "--version"], capture_output=True, text=True, timeout=60).stdout
     info = Path(program).with_name("ompi_info")
+    if "Intel" in version:  # its mpirun is a script around this program, and passes no signal on
+        program = str(Path(program).with_name("mpiexec.hydra"))
     if "Open MPI" not in version or not info.exists():
-        return Mpirun(program, (), False)
+        return Mpirun(program, (), False, "Open MPI" in version)
     facts = subprocess.run([info], capture_output=True, text=True, timeout=60).stdout
     return Mpirun(program, ("--oversubscribe",), "FT MPI support: yes" in facts)
 

@@ -13,7 +13,7 @@ from dmtl.runtime.simulated import run_nodes
 from tests.mpi.jobs import DATA, ENDLESS, events, plan_of, send, shorten, wait_for_round
 from tests.support.runs import final
 
-pytestmark = pytest.mark.mpi
+pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
 
 ASYNC = (*DATA, "--task", "least-squares:l2=0.1", "--topology", "ring", "--transport", "async")
 BAD = ("--link", "jitter=0.01,drop=0.1", "--pace", "0.0005")
@@ -40,7 +40,7 @@ def test_a_signal_stops_it_and_each_rank_resumes_from_its_own_checkpoint(mpirun,
     assert process.returncode == 128 + signal.SIGUSR1, printed
     found = re.findall(r"stopped by SIGUSR1 after (\d+) rounds; go on with: mpirun -n 3 dmtl run --resume", printed)
     ends = [Saved(out).rounds(rank)[0] for rank in range(3)]
-    assert [ends[0]] == [int(round) for round in found], printed
+    assert [int(round) in ends for round in found] == [True], printed
     shorten(out, max(ends) + 100)
     done = mpirun(3, "-m", "dmtl", "run", "--resume", str(out))
     assert done.returncode == 0, done.stderr

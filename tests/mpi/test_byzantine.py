@@ -16,7 +16,7 @@ from dmtl.runtime.simulated import run_nodes
 from tests.mpi.worker_byzantine import GRAPH, HONEST_ROUNDS, INTEGERS, Quadratic, honest_message
 from tests.support.networks import network
 
-pytestmark = pytest.mark.mpi
+pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
 
 SYNC = str(Path(__file__).with_name("worker_byzantine.py"))
 ASYNC = str(Path(__file__).with_name("worker_byzantine_async.py"))

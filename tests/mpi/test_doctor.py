@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-pytestmark = pytest.mark.mpi
+pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
 
 
 def test_under_mpirun_the_doctor_prints_one_report_and_finds_two_ranks(mpirun):

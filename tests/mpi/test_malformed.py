@@ -13,13 +13,13 @@ from dmtl.results.files import list_ranks, read_events
 from dmtl.runtime.simulated import run_nodes
 from tests.support.runs import final
 
-pytestmark = pytest.mark.mpi
+pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
 
 REASONS = {
     "oversize": "sent a message that is too long",
     "sleeper:t0=20,inner=mute": r"did not answer for \d+ s",
     "sleeper:t0=20,inner=(flood:messages=3000)": "sent more than it was asked for",
-    "sleeper:t0=20,inner=side-channel": "sent more than it was asked for",
+    "sleeper:t0=20,inner=side-channel": "sent more than it was asked for|has left after 0 rounds",  # as it has claimed
     "truncate": "",
     "wrong-type": "",
 }

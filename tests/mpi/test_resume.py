@@ -13,7 +13,7 @@ from dmtl.results.checkpoints import Saved
 from tests.mpi.jobs import DATA, ENDLESS, check_as_if_never_stopped, events, send, shorten, wait_for_round
 from tests.support.runs import unpacked
 
-pytestmark = pytest.mark.mpi
+pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
 
 RANKS = range(4)
 COMMAND = (
@@ -101,5 +101,6 @@ def test_a_job_that_lost_a_rank_while_it_wrote_resumes_from_its_checkpoints(mpir
     place = tmp_path / "out"
     code, printed = stopped(mpirun, place, lambda job: send(place, signal.SIGKILL, 2), "--checkpoint-every", "1")
     assert code != 0
-    assert printed.count(f"go on with: mpirun -n 4 dmtl run --resume {place}") == 1, printed
+    # Other launchers kill the other ranks without a warning.
+    assert printed.count(f"go on with: mpirun -n 4 dmtl run --resume {place}") == mpirun.open_mpi, printed
     resume_in_one_process(place)

@@ -226,9 +226,7 @@ def leave() -> None:
     """Without fault tolerance all finalise; with it a finalize might wait for ever."""
     from dmtl.runtime.mpi.shutdown import finalize, leave_at_once
 
-    if not FAULT_TOLERANT:
-        finalize(0, LIMIT)
-    leave_at_once(0)
+    leave_at_once(0) if FAULT_TOLERANT else finalize(0, LIMIT)
 
 
 def main() -> None:

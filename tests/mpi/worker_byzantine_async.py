@@ -117,7 +117,8 @@ def be_byzantine(mode: str, d: int, way: str) -> None:
     private.Alltoall(np.zeros(private.size, np.int64), np.empty(private.size, np.int64))
     if way == "shared":
         node = private.Split_type(MPI.COMM_TYPE_SHARED)
-        window = MPI.Win.Allocate_shared(64 * (2 + d // 4), 1, MPI.INFO_NULL, node)
+        info = MPI.Info.Create({"alloc_shared_noncontig": "true"})  # MPICH needs the same on all ranks
+        window = MPI.Win.Allocate_shared(64 * (2 + d // 4), 1, info, node)
         header = np.asarray(window.Shared_query(node.rank)[0]).view(np.int64)
         header[:] = 0
         header[3:5] = (0 if mode == "layout" else 1), os.getpid()  # rows of a slot, number of the process
