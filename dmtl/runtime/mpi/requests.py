@@ -295,7 +295,8 @@ class Connections:
             self._check_floods(monotonic())
             if self._poll:
                 self._poll()
-        if silent:  # last of all, because any call of MPI may still write a part of a message into such a row
+        # Last of all, because any call of MPI may still write a part of a message into such a row.
+        if silent and self._mailbox.sent.size:
             self._mailbox.forget(silent)
 
     def give_up(self, rank: int, why: str) -> None:
