@@ -96,7 +96,17 @@ OPEN_DISCARDS = 16
 start: Callable[[list[MPI.Request]], None] = MPI.Prequest.Startall  # type: ignore[assignment]
 """Start requests all of which are persistent."""
 
-_test = MPI.Request.Testall
+
+def _test_statuses(requests: Sequence[MPI.Request], statuses: list[MPI.Status]) -> bool:
+    """Test all requests; Open MPI 4 tells of the error of a persistent one in its status alone."""
+    done = MPI.Request.Testall(requests, statuses)
+    if done and any(status.Get_error() for status in statuses):
+        raise MPI.Exception(MPI.ERR_IN_STATUS)
+    return done
+
+
+_vendor, _version = MPI.get_vendor()
+_test = _test_statuses if _vendor == "Open MPI" and _version < (5,) else MPI.Request.Testall
 _Pair = tuple[MPI.Prequest, MPI.Prequest]
 """The same request with tags 0 and 1."""
 _spare = np.zeros(1, np.uint8)
