@@ -24,9 +24,9 @@ import numpy as np
 from numpy.lib import format as npy
 
 from dmtl.core.errors import ResultsError
-from dmtl.core.files import LARGEST, open_regular, read_text
+from dmtl.core.files import open_regular, read_text
 from dmtl.formats.events import upgraded_event
-from dmtl.formats.host_files import Place, event_files
+from dmtl.formats.host_files import LARGEST, Place, event_files
 from dmtl.formats.numbers import refuse_newer
 from dmtl.formats.settings import completed, format_of, numbered
 
