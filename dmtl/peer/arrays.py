@@ -39,7 +39,7 @@ class Model:
         self._ends = list(accumulate([prod(shape) for _, shape in self.signature]))
         self.size = self._ends[-1] if names else 0
         """length d of the vector"""
-        kinds = {_kind(type(tensor), tensor.dtype) for tensor in self.tensors}
+        kinds = {_kind(type(tensor).__name__, tensor.dtype) for tensor in self.tensors}
         self.dtype: np.dtype[Any] = _FLOAT64 if "float64" in kinds else _FLOAT32
         self.narrow = kinds.pop() if kinds in ({"bfloat16"}, {"float16"}) else ""
         """the format of 16 bits that all tensors have; empty: none"""
@@ -135,9 +135,9 @@ def _changeable(tensor: Any) -> bool:
 
 
 @cache
-def _kind(holder: type, dtype: Any) -> str:
+def _kind(holder: str, dtype: Any) -> str:
     """Return the name of a type of numbers; raise ConfigError for tensors that cannot be averaged."""
-    if holder.__name__ in ("DTensor", "ShardedTensor", "FlatParameter"):
+    if holder in ("DTensor", "ShardedTensor", "FlatParameter"):
         raise sharded()
     name = str(dtype).removeprefix("torch.")
     if not name.startswith(("float", "bfloat")):

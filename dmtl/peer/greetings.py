@@ -94,7 +94,7 @@ class Greeter:
     def _hear(self, ranks: Sequence[int]) -> dict[int, Greeting]:
         heard, lengths = {}, self.wire.collect({rank: self._rooms[rank] for rank in ranks}, flush=False)
         for rank in filter(lengths.__contains__, ranks):
-            turn, early, key, weight = _HEAD.unpack_from(self._rooms[rank])
+            turn, early, key, weight = _HEAD.unpack_from(self._rooms[rank].data)
             count, rest = divmod(lengths[rank] - _HEAD.size, 4)
             if count < 0 or rest or turn != self.turn & 0xFFFF:
                 self.wire.give_up(rank, _GARBLED)

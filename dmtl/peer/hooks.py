@@ -108,7 +108,6 @@ class Hooks:
             self.part.before_step()
         elif isinstance(self.part, Coupled):
             self.part.begin()
-            self.part.steps = self.every
             self.part.step_size += _step_size(self.optimizer)
 
     def _after_step(self, *_: Any) -> None:

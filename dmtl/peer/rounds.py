@@ -12,7 +12,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.peer.arrays import Model
 from dmtl.peer.greetings import Edges
-from dmtl.peer.lanes import Access, Lane, of_vectors
+from dmtl.peer.lanes import Access, Lane, cuts, of_vectors
 from dmtl.peer.meetings import Meetings
 from dmtl.peer.sharing import Listed
 
@@ -101,7 +101,7 @@ class Rounds(Listed):
             self._write(self.start, self.outer.squares(memory) if self.outer.adapts else inner.squares)
             self._remember(memory)
             return lane
-        lane = self._by_pieces(edges) if self.meetings.opened else self._alone()
+        lane = self._by_pieces(edges)
         self._remember(self.memory)
         return lane
 
@@ -193,18 +193,17 @@ class Rounds(Listed):
 
         return Access(read, write)
 
-    def _by_pieces(self, edges: Edges | None) -> Lane:
-        lane = self._lane(edges)
-        lane.average(self.subject, self._access(), edges)
-        return lane
+    def _by_pieces(self, edges: Edges | None) -> Lane | None:
+        access = self._access()
+        if self.meetings.opened:
+            (lane := self._lane()).average(self.subject, access, edges)
+            return lane
+        for first, length in cuts(self.model.size):  # without a network the averages are the messages
+            access.read(rows := np.empty((self.outer.vectors, length), self.dtype), first)
+            access.write(list(rows), first)
+        return None
 
-    def _alone(self) -> None:
-        """Take the outer step of a rank without a network, whose averages are its messages."""
-        access, rows = self._access(), np.empty((self.outer.vectors, self.model.size), self.dtype)
-        access.read(rows, 0)
-        access.write(list(rows), 0)
-
-    def _lane(self, edges: Edges | None) -> Lane:
+    def _lane(self) -> Lane:
         if self.weight and not self.outer.renormalises:
             raise ConfigError(
                 "the method keeps a sum over all ranks, which weights would break. Leave out weight, or use "
@@ -218,7 +217,7 @@ class Rounds(Listed):
         """Replace vectors by their averages."""
         if not self.meetings.opened:
             return None
-        lane = self._lane(edges)
+        lane = self._lane()
         lane.average(self.subject, of_vectors(vectors, vectors), edges)
         return lane
 

@@ -37,8 +37,9 @@ class Listed(Part):
         """Make this the list that is exchanged next."""
         before, self.model, self.signature, self.dtype = self.key, model, model.signature, model.dtype
         self.key = key_of(self.tag, model.signature, model.dtype.char, model.narrow) if model.size else 0
-        judge = self.judge
-        self.subject = Subject(model.size, model.vector, judge and partial(judge, model), judge.rows() if judge else 0)
+        self.subject = Subject(model.size, model.vector)
+        if self.judge:
+            self.subject.judge, self.subject.rows = partial(self.judge, model), self.judge.rows()
         if before and before != self.key:
             self.meetings.forget(before)
 
@@ -121,8 +122,6 @@ class Coupled(Listed):
         self._coupling = coupling
         self.start: Vec | None = None
         """(d,) the list after the last exchange; None before the first one"""
-        self.steps = 0
-        """of the optimiser between two exchanges; 0: unknown"""
         self.step_size = 0.0
         """sum of the step sizes of plain gradient descent since the last exchange; 0: unknown"""
         self._length = 0.0
@@ -183,6 +182,6 @@ class Coupled(Listed):
             warn([f"{text}without a way to compute it. Give judge=, a function that returns the loss on a batch."])
         view = lane.node.view
         degree = int(np.diff(job.topology.mixing.links.start).max())
-        pace = Pace(lane.view.round, self.steps, self.step_size, self._length, degree, float(view.couplings.max()))
+        pace = Pace(lane.view.round, self.step_size, self._length, degree, float(view.couplings.max()))
         lane.node.algorithm, step = self._coupling.in_round(pace)
         return lane, lane.begun(self.subject, start).model, step

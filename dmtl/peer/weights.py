@@ -20,7 +20,7 @@ def checked_weight(weight: float | None) -> float:
     """Return a weight as a number, 0 for none; raise ConfigError for one that is not above 0."""
     if weight is None:
         return 0.0
-    if isinstance(weight, str) or not hasattr(weight, "__float__") or not 0 < float(weight) < inf:
+    if not hasattr(weight, "__float__") or not 0 < float(weight) < inf:
         raise ConfigError(f"weight is {weight!r}. Give a finite number above 0, such as the rows of this site.")
     return float(weight)
 

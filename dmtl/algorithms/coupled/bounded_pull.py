@@ -17,12 +17,15 @@ RADIUS = 2.0
 """in lengths of the rank's own path: two ranks that go opposite ways are that far apart"""
 BEYOND = 2.0
 """times the radius from which on a message is not used at all"""
-FADING = 0.7
-"""share of the judge's earlier verdicts in its present one"""
+ERRORS, CLEAR, _ROWS = 2.0, 0.05, 8
+"""a loss is clearly higher by so many standard errors; by that share of it where there are fewer than so many rows"""
+HALVINGS = 3
+"""of s in a round, at most: ranks that stop pulling drift apart, and then every pull does harm"""
+_WORST = 1e100
 
 
 class State(NamedTuple):
-    """The model before and after the last training, and what the rank has learnt of itself and of its neighbours."""
+    """The model before and after the last training, and what the last round has used."""
 
     x: Vec
     """(d,) the model"""
@@ -32,10 +35,6 @@ class State(NamedTuple):
     """(d,) e, the own updates that the pull has not undone"""
     trust: Vec
     """(k,) the share of each difference that was used"""
-    harm: Vec
-    """(k,) by how much a step towards each neighbour has raised the judge's loss, summed with fading weights"""
-    parabola: Vec
-    """(2,) slope and curvature of that loss along the pull, summed likewise"""
     share: float
     """s of the last round"""
 
@@ -52,8 +51,9 @@ class BoundedPull(Algorithm[State]):
     screen multiplies it.
     Byzantine ranks: whatever neighbours send, a round moves the model by at most s R_k, and R_k follows from the rank's
     own updates. Nothing depends on the scale of the loss, of the model or of its updates.
-    With held-out rows the rank drops neighbours towards which its loss rises much more than towards the others, and
-    takes for s the minimum of a parabola through its losses along the pull.
+    With held-out rows the rank drops neighbours towards which its loss rises clearly more than towards the others, and
+    halves s up to three times while that clearly lowers its loss. It does not take the s with the lowest loss: that
+    ignores what the next training makes of the pull, and is too small.
 
     Message: psi, f = 1.
     Ours. The bounded duals are those of 'network-lasso'.
@@ -62,7 +62,7 @@ class BoundedPull(Algorithm[State]):
     strength: float = 0.5
     """s, the share of the way in one round, between 0 and 1"""
     adapts: bool = True
-    """whether held-out rows choose s, where there are some"""
+    """whether held-out rows may lower s, where there are some"""
 
     needs: ClassVar[Needs] = Needs.EDGEWISE
 
@@ -72,8 +72,7 @@ class BoundedPull(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``."""
-        k = len(view.sources)
-        return State(x0, x0, np.zeros_like(x0), np.ones(k), np.zeros(k), np.zeros(2), self.strength)
+        return State(x0, x0, np.zeros_like(x0), np.ones(len(view.sources)), self.strength)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the trained model."""
@@ -90,33 +89,18 @@ class BoundedPull(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Go towards the neighbours."""
         psi, path, rows = state.psi, _path(state), inbox.messages[:, 0]
-        trust = (mix.trust() * inbox.valid * (view.weights[1:] > 0)).astype(np.float64)
+        trust: Vec = (mix.trust() * inbox.valid * (view.weights[1:] > 0)).astype(np.float64)
         distances = np.where(trust > 0, _distances(rows, psi), np.inf)
         near = np.sort(distances[trust > 0])
         radius = min(RADIUS * float(np.linalg.norm(path)), near[(len(near) - 1) // 2] if len(near) else 0.0)
         trust *= _trust(distances, radius)
-        state = state._replace(path=path)
-        if task.held_out_rows and trust.any():
-            state, trust = self._judged(state, rows, trust, task)
+        judges = bool(task.held_out_rows and trust.any())
+        trust = _without_harm(psi, rows, trust, task) if judges else trust
         pull = np.zeros_like(psi)
         for row in np.flatnonzero(trust):
-            pull += psi.dtype.type(view.weights[1 + row] * trust[row]) * (rows[row] - psi)
-        if task.held_out_rows and self.adapts and trust.any():
-            state = _with_share(state, pull, task)
-        else:
-            state = state._replace(share=self.strength)
-        return state._replace(x=psi + psi.dtype.type(state.share) * pull, trust=trust)
-
-    def _judged(self, state: State, rows: Mat, trust: Vec, task: Task) -> tuple[State, Vec]:
-        """Return the state with this round's harm, and the trust without the neighbours that do harm."""
-        used, psi = np.flatnonzero(trust), state.psi
-        own = _loss(psi, task)
-        found = np.array([_loss(psi + psi.dtype.type(trust[row] / 2) * (rows[row] - psi), task) for row in used]) - own
-        harm = FADING * state.harm
-        harm[used] += np.minimum(found, abs(own))
-        typical = np.sort(harm[used])[(len(used) - 1) // 2]
-        allowed = max(3 * typical, 0.0) + 0.01 * abs(own)
-        return state._replace(harm=harm), trust * (harm <= allowed)
+            pull += float(view.weights[1 + row] * trust[row]) * (rows[row] - psi)
+        share = _share(psi, pull, self.strength, task) if judges and self.adapts else self.strength
+        return State(psi + share * pull, psi, path, trust, share)
 
 
 def _path(state: State) -> Vec:
@@ -136,17 +120,34 @@ def _trust(distances: Vec, radius: float) -> Vec:
     return found
 
 
-def _loss(model: Vec, task: Task) -> float:
-    loss = float(task.held_out_losses(model[None]).mean())
-    return loss if np.isfinite(loss) else 1e300
+def _losses(model: Vec, task: Task) -> Vec:
+    """Return the losses (rows,) of a model on the held-out rows, all of them finite."""
+    losses: Vec = np.nan_to_num(task.held_out_losses(model[None])[0], nan=_WORST, posinf=_WORST).clip(max=_WORST)
+    return losses
 
 
-def _with_share(state: State, pull: Vec, task: Task) -> State:
-    """Return the state with the share at which the parabola through the losses along the pull is lowest."""
-    here, half, whole = (_loss(state.psi + pull.dtype.type(share) * pull, task) for share in (0.0, 0.5, 1.0))
-    if max(here, half, whole) >= 1e300:
-        return state._replace(share=0.0)
-    bend = 2 * (here + whole - 2 * half)
-    slope, bend = parabola = FADING * state.parabola + (whole - here - bend, bend)
-    share = float(np.clip(-slope / (2 * bend), 0.0, 1.0)) if bend > 0 else float(slope + bend < 0)
-    return state._replace(parabola=parabola, share=share)
+def _worse(losses: Vec, others: Vec) -> bool:
+    """Return whether ``losses`` (rows,) are clearly above ``others``."""
+    rise = losses - others
+    doubt = ERRORS * rise.std(ddof=1) / np.sqrt(len(rise)) if len(rise) >= _ROWS else CLEAR * abs(others.mean())
+    return bool(rise.mean() > min(doubt, abs(others.mean())))
+
+
+def _without_harm(psi: Vec, rows: Mat, trust: Vec, task: Task) -> Vec:
+    """Return the trust without the neighbours halfway to which the loss is clearly higher than here and for most."""
+    own, used = _losses(psi, task), np.flatnonzero(trust)
+    found = [_losses(psi + float(trust[row] / 2) * (rows[row] - psi), task) for row in used]
+    typical, kept = sorted(found, key=np.mean)[(len(found) - 1) // 2], trust.copy()
+    kept[used] *= [not (_worse(losses, own) and _worse(losses, typical)) for losses in found]
+    return kept
+
+
+def _share(psi: Vec, pull: Vec, share: float, task: Task) -> float:
+    """Return a share that is halved for as long as that clearly lowers the loss, a few times at most."""
+    losses = _losses(psi + share * pull, task)
+    for _ in range(HALVINGS):
+        nearer = _losses(psi + share / 2 * pull, task)
+        if not _worse(losses, nearer):
+            break
+        share, losses = share / 2, nearer
+    return share

@@ -40,16 +40,16 @@ __all__ = ["FORMS", "STEPS", "Coupling", "Form", "Pace", "has_form"]
 
 STEPS = 10
 """of an optimiser between two exchanges, by default"""
-SHARE, MOST = 0.2, 0.5
-"""of a distance that is taken away in so many steps by default, and the most in one exchange: messages are old"""
+SHARE = 0.5
+"""of a distance that one exchange takes away, by default and at most: messages are a round old"""
+_SIGMA = 0.2
+"""dual step of 'network-lasso', times the degree and mu"""
 
 
 class Pace(NamedTuple):
     """What is known of the training between two exchanges."""
 
     round: int
-    steps: int
-    """of the optimiser; 0: unknown"""
     step_size: float
     """sum of the step sizes of plain gradient descent; 0: unknown"""
     length: float
@@ -58,11 +58,6 @@ class Pace(NamedTuple):
     """most neighbours of any rank"""
     coupling: float
     """largest edge weight of this rank"""
-
-    @property
-    def share(self) -> float:
-        """The default share of a distance that one exchange takes away."""
-        return float(1 - (1 - SHARE) ** ((self.steps or STEPS) / STEPS))
 
 
 class Round(NamedTuple):
@@ -75,30 +70,36 @@ class Round(NamedTuple):
     given: tuple[str, ...]
 
 
+def _strength(method: Any, now: Round, default: float) -> float:
+    """Return the strength that is given, or that of a run where mu is known; else the ``default``."""
+    return float(method.strength) if "strength" in now.given or now.known else default
+
+
 def _pulled(method: Any, now: Round) -> dict[str, Any]:
     """Return a strength, and a step that is short enough for it."""
-    strength = method.strength if "strength" in now.given or now.known else min(now.pace.share, MOST)
-    return {"strength": strength, "step_size": now.mu / max(1.0, now.mu * strength * now.pace.coupling / MOST)}
+    strength = _strength(method, now, SHARE / now.pace.coupling)
+    return {"strength": strength, "step_size": now.mu / max(1.0, now.mu * strength * now.pace.coupling / SHARE)}
 
 
-def _near(method: Any, now: Round) -> dict[str, Any]:
+def _near(method: Any, now: Round, default: float = SHARE / (1 - SHARE)) -> dict[str, Any]:
     """Return the settings of a method that shortens its steps by itself."""
-    share = min(now.pace.share, MOST)
-    strength = method.strength if "strength" in now.given or now.known else share / (1 - share)
-    return {"strength": strength, "step_size": now.mu, "steps": 1}
+    return {"strength": _strength(method, now, default), "step_size": now.mu, "steps": 1}
+
+
+def _mixed(method: Any, now: Round) -> dict[str, Any]:
+    """Return those of one whose model is a mixture with the shared one, and needs little pull besides."""
+    return _near(method, now, 0.25)
 
 
 def _fused(method: Any, now: Round) -> dict[str, Any]:
     """Return the radius of the duals, and a dual step with which they are stable."""
-    pace = now.pace
-    strength = method.strength if "strength" in now.given or now.known else 0.5
-    sigma = method.sigma if "sigma" in now.given else min(pace.share, 0.2) / (now.mu * pace.degree)
-    return {"strength": strength * (1 if now.known else pace.length / pace.degree), "sigma": sigma, "step_size": now.mu}
+    unit = 1.0 if now.known else now.pace.length / now.pace.degree
+    sigma = method.sigma if "sigma" in now.given else _SIGMA / (now.mu * now.pace.degree)
+    return {"strength": _strength(method, now, 1.0) * unit, "sigma": sigma, "step_size": now.mu}
 
 
 def _automatic(method: Any, now: Round) -> dict[str, Any]:
-    given = "strength" in now.given
-    return {"adapts": not given}
+    return {"adapts": "strength" not in now.given}
 
 
 class Form(NamedTuple):
@@ -127,9 +128,9 @@ FORMS: Mapping[type, Form] = MappingProxyType(
         # The shared model of 'ditto' moves by the mean of the personal gradients, and so is the mean of the models.
         MeanRegularised: Form(Ditto, _near, defaults={"strength": 1.0}),
         Ditto: Form(Ditto, _near),
-        APFL: Form(APFL, _near, ("strength", "share", "step_size")),
+        APFL: Form(APFL, _mixed, ("strength", "share", "step_size")),
         PFedMe: Form(PFedMe, _pulled, ("strength", "share", "step_size"), {"share": 1.0, "steps": 1}),
-        FedALA: Form(FedALA, _near, model="psi"),
+        FedALA: Form(FedALA, _mixed, model="psi"),
         ResilientMTL: Form(
             *(ResilientMTL, lambda *_: {}, ("rule", "gamma", "warm_up", "start", "worst", "guard", "f")),
             defaults={"gamma": 0.5, "warm_up": 0, "guard": 0.0, "step_size": 1.0},
