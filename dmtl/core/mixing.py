@@ -22,6 +22,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.mailbox import CAP, inbox_of, restrict, weighted_sum
+from dmtl.core.spent import only
 from dmtl.core.stacked import number
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Mixed, Screen, Task, Vec, View
 
@@ -154,7 +155,7 @@ class Mixer(Mix):
         """Reject invalid messages and let the screen combine the rest."""
         rule, rows, view, valid = self.rule, self.inbox.rows[row], self.view, self.inbox.valid
         if not valid.all():
-            rows, view = rows[np.concatenate(([True], valid))], restrict(view, valid, rule.renormalises)
+            rows, view = only(rows, np.concatenate(([True], valid))), restrict(view, valid, rule.renormalises)
         if own is not None:
             # A copy: the rows are the transport's buffers.
             rows = np.concatenate((own[None], rows[1:]))

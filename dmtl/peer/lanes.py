@@ -14,6 +14,7 @@ be neighbours, except that a rushing attacker sends nothing before it has all pi
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from functools import cached_property
 from math import inf
 from typing import Any, NamedTuple, cast
@@ -26,6 +27,7 @@ from dmtl.core.errors import DivergedError
 from dmtl.core.mailbox import Mailbox, inbox_of, silent_rows
 from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node, NodeState
+from dmtl.core.spent import spent
 from dmtl.core.types import Algorithm, Block, Exchange, Inbox, Mat, Outbox, ProtocolAttack, Vec, View
 from dmtl.peer.greetings import PIECE, Edges
 from dmtl.peer.pieces import Loop, OwnLoop, State, Subject
@@ -167,15 +169,26 @@ class Lane:
             cast(Exchange, self._wire).send(outbox)
             inbox = early or cast(Exchange, self._wire).receive()
             self._loop.bytes += node.message_bytes * len(node.view.targets)
-        self.state = state = node.step(state, inbox)
+        # What an attacker or a method with a state of its own has received is read again.
+        spends = isinstance(model, State) and len(model.vectors) == 1 and not (node.attack or node.channel)
+        heard = Heard.of(inbox, self._loop.has_news) if spends else None
+        with spent(self._rows) if spends and edges else nullcontext():
+            self.state = state = node.step(state, inbox)
         self.view = self.view._replace(round=state.view.round, trust=state.view.trust)
         shown = node.algorithm.metrics(state.model, state.view).get("trust", state.view.trust)
-        self.heard = Heard.of(state, shown, self._loop.has_news)
+        self.heard = (heard or Heard.of(state.inbox, self._loop.has_news))._replace(trust=shown, status=state.status)
         return state.model
 
     @cached_property
+    def _rows(self) -> Mat:
+        """(1 + k, f d) the memory of the mailbox."""
+        (f, d), dtype = self.node.message_format
+        return np.zeros((1 + len(self.view.sources), f * d), dtype)
+
+    @cached_property
     def _mailbox(self) -> Mailbox:
-        return self.node.mailbox()
+        shape, dtype = self.node.message_format
+        return Mailbox(self.view, shape, dtype, self._rows.reshape(len(self._rows), *shape))
 
     def _view(self, edges: Edges | None) -> View:
         """Return the view of this round, with the weights that the sites have stated."""

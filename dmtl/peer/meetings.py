@@ -128,7 +128,9 @@ class Meetings:
         if self.opened or self.turns.size == 1:
             return
         self.on_open()
-        self.loop.subject = part.subject
+        # The plan calls the task once. Zeros that nobody reads take no memory, and a copy of the model would.
+        dim = part.subject.dim
+        self.loop.subject = Subject(dim, lambda: np.zeros(dim, part.dtype), rows=part.subject.rows)
         self.opened = opened = self.turns.open(part.dtype.name, lambda: self._compare(part))
         view = opened.node.view
         if not opened.job.config.asynchronous:

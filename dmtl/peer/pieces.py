@@ -131,7 +131,7 @@ class OwnTask(Task):
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient that stands for the last training, at any ``w``; 0 where models are just averaged."""
         gradient = self.loop.subject.gradient
-        return np.zeros_like(w) if gradient is None else gradient
+        return np.zeros(w.shape, w.dtype) if gradient is None else gradient
 
 
 class State(NamedTuple):

@@ -12,7 +12,7 @@ from dmtl.core.mailbox import inbox_of
 from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import Task
-from dmtl.core.types import Mat, Vec, View
+from dmtl.core.types import Inbox, Mat, Vec, View
 from dmtl.peer.pieces import Loop, State
 
 __all__ = ["Heard", "Recorded", "squared_distances"]
@@ -48,12 +48,10 @@ class Heard(NamedTuple):
         return cls(view.trust, np.full(len(view.sources), -1))
 
     @classmethod
-    def of(cls, state: NodeState, trust: Vec, measures: bool) -> Heard:
-        """Return what a node's state says; distances only if it ``measures``."""
-        inbox = state.inbox
-        if not measures:
-            return cls(trust, inbox.age, None if trust.all() else ~inbox.valid, state.status)
-        return cls(trust, inbox.age, ~inbox.valid, state.status, squared_distances(inbox.rows[0]))
+    def of(cls, inbox: Inbox, measures: bool) -> Heard:
+        """Return what an inbox says before any screen has judged it; distances only if it ``measures``."""
+        squares = squared_distances(inbox.rows[0]) if measures else None
+        return cls(np.ones(len(inbox.age)), inbox.age, ~inbox.valid, squares=squares)
 
     @classmethod
     def of_pieces(cls, mixers: Sequence[tuple[float, Mixer]], squares: Vec | None) -> Heard:

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
+from dmtl.core.spent import answer, changeable, row_of
 from dmtl.core.stacked import number
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens import compiled
@@ -158,9 +159,11 @@ def clipped_average(rows: Mat, weights: Vec, share: NDArray[np.float64]) -> Mixe
 
 def clipped_rows(rows: Mat, distance: NDArray[np.float64], tau: float) -> Mat:
     """Return the vectors (1 + k, d) pulled into the ball of radius ``tau`` around the local one."""
-    share, pulled = clip_shares(distance, tau), rows.copy()
+    share, pulled = clip_shares(distance, tau), changeable(rows)
     for row in np.flatnonzero(share < 1):
-        pulled[1 + row] = rows[0] + share[row].astype(rows.dtype) * (rows[1 + row] - rows[0])
+        for tile in tiles(rows.shape[1]):
+            own = rows[0, tile]
+            pulled[1 + row, tile] = own + share[row].astype(rows.dtype) * (rows[1 + row, tile] - own)
     return pulled
 
 
@@ -177,5 +180,5 @@ def combined(rows: Mat, factors: Vec, share: NDArray[np.float64]) -> Mixed:
 
     A neighbour with a share below 1 has the status FAR.
     """
-    value = weighted_sum(factors.astype(rows.dtype), rows)[0] if share.any() else rows[0].copy()
+    value = weighted_sum(factors.astype(rows.dtype), rows, answer(rows))[0] if share.any() else row_of(rows)
     return Mixed(value, share, (), codes(share, Status.FAR))

@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
+from dmtl.core.spent import answer, row_of
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens import compiled
 from dmtl.screens._distances import TILE
@@ -122,6 +123,5 @@ def combined(rows: Mat, factors: NDArray[np.float64]) -> Vec:
     """Return ``factors`` (m,), which sum to one, times ``rows`` (m, d); a single row is copied bit for bit."""
     used = np.flatnonzero(factors)
     if len(used) == 1:
-        only: Vec = rows[used[0]].copy()
-        return only
-    return weighted_sum(factors.astype(rows.dtype), rows)[0]
+        return row_of(rows, used[0])
+    return weighted_sum(factors.astype(rows.dtype), rows, answer(rows))[0]

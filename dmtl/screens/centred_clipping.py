@@ -11,8 +11,9 @@ import numpy as np
 from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
+from dmtl.core.spent import overwritable
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
-from dmtl.screens._distances import clip_shares, lengths
+from dmtl.screens._distances import clip_shares, lengths, tiles
 from dmtl.screens._status import codes
 
 __all__ = ["CentredClipping"]
@@ -78,5 +79,10 @@ class CentredClipping(Screen):
                 share = clip_shares(lengths(rows, centre), self.tau)
                 used = weights * share
                 rest = np.sum(weights - used).astype(rows.dtype)
-                centre = weighted_sum(used.astype(rows.dtype), rows)[0] + rest * centre
+                if overwritable(rows) is None:
+                    centre = weighted_sum(used.astype(rows.dtype), rows)[0] + rest * centre
+                    continue
+                for tile in tiles(len(centre)):  # the last state is spent too
+                    memory.value[tile] = used.astype(rows.dtype) @ rows[:, tile] + rest * centre[tile]
+                centre = memory.value
         return Mixed(centre, share[1:], Last(centre, True), codes(share[1:], Status.FAR))

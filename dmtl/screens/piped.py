@@ -10,9 +10,13 @@ from typing import Any
 import numpy as np
 
 from dmtl.core.message_status import Status
+from dmtl.core.spent import overwritable
 from dmtl.core.types import Bound, Mask, Mat, Mixed, PreScreen, Screen, Task, Vec, View
+from dmtl.screens._distances import tiles
 
 __all__ = ["Piped"]
+
+_PIECE = 2**17
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,16 +107,36 @@ class Piped(Screen):
         origin = np.arange(len(rows) - 1)  # the row into which each neighbour went
         gone = np.zeros(len(rows) - 1, dtype=np.bool_)
         for part in self.pre:
+            same = None if overwritable(rows) is None else _local(rows)
             before, rows = rows, part(rows, weights, task, view)
             into = part.groups(len(before) - 1, view)
             if into is not None:
                 merged = np.bincount(into, weights[1:], len(rows) - 1)
                 weights, origin = np.concatenate((weights[:1], merged.astype(weights.dtype))), into[origin]
             else:
-                gone |= _replaced(before, rows)[origin]
-        mixed = self.screen(rows, weights, memory, task, view)
+                gone |= (_replaced(before, rows) if same is None else _local(rows) & ~same)[origin]
+        own = overwritable(rows) if self.screen.by_coordinate else None
+        mixed = (
+            self.screen(rows, weights, memory, task, view) if own is None else self._in_place(own, weights, task, view)
+        )
         status = None if mixed.status is None else np.where(gone, np.int8(Status.FAR), mixed.status[origin])
         return mixed._replace(trust=np.where(gone, 0.0, mixed.trust[origin]), status=status)
+
+    def _in_place(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mixed:
+        """Apply a screen that works coordinate by coordinate to spent rows, with the answer in the first of them."""
+        d, trust = rows.shape[1], np.zeros(len(rows) - 1)
+        for first in range(0, d, _PIECE):
+            piece = np.ascontiguousarray(rows[:, first : first + _PIECE])
+            mixed = self.screen(piece, weights, (), task, view)
+            rows[0, first : first + _PIECE] = mixed.value
+            trust += mixed.trust * piece.shape[1]
+        return Mixed(rows[0], trust / d, (), mixed.status)
+
+
+def _local(rows: Mat) -> Mask:
+    """Return (k,) which of the neighbours' rows equal the local one."""
+    cuts = list(tiles(rows.shape[1]))
+    return np.array([all(np.array_equal(row[tile], rows[0, tile]) for tile in cuts) for row in rows[1:]], np.bool_)
 
 
 def _replaced(received: Mat, mapped: Mat) -> Mask:
