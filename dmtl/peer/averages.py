@@ -19,6 +19,7 @@ from dmtl.peer.names import Choice, Constants
 from dmtl.peer.pieces import Subject
 from dmtl.peer.sharing import Averaged, Coupled
 from dmtl.peer.starts import Start
+from dmtl.runtime.observers import warn
 
 __all__ = ["Averages"]
 
@@ -84,6 +85,7 @@ class Averages:
         if self._meetings.opened and not self._meetings.greets:
             raise ConfigError("ranks that do not wait for each other cannot agree. Give all the same seed.")
         self._meetings.meet(start)
+        warn(start.warning(self._meetings.turns.rank))
         return model.result()
 
     def state_dict(self) -> dict[str, Any]:

@@ -27,11 +27,13 @@ from numpy.typing import NDArray
 
 from dmtl.peer.turns import Wire
 
-__all__ = ["MOST_KEYS", "PIECE", "Edges", "Greeter", "Greeting"]
+__all__ = ["MOST_KEYS", "PAUSE", "PIECE", "Edges", "Greeter", "Greeting"]
 
 PIECE = 2**18
 """most numbers in one message"""
 MOST_KEYS = 32
+PAUSE = 2**32 - 1
+"""the key of no list, which says that a rank will go on after its wait"""
 _HEAD = Struct("<HHId")
 _GARBLED = "sends something else than a greeting"
 
@@ -66,10 +68,15 @@ class Greeter:
             self.wire.post(self.targets, message)
         return self._hear(self.around)
 
-    def carried(self, own: Greeting, heard: Mapping[int, Greeting]) -> tuple[dict[int, list[int]], bool]:
-        """Return for each key the neighbours with which its list is exchanged, and whether any rank wants one."""
+    def carried(
+        self, own: Greeting, heard: Mapping[int, Greeting], pauses: bool = False
+    ) -> tuple[dict[int, list[int]], set[int]]:
+        """Return for each key the neighbours with which its list is exchanged, and the keys that any rank wants.
+
+        Among these is ``PAUSE`` if a rank that waits ``pauses``.
+        """
         wanted = {rank: {own.key, other.key} for rank, other in heard.items()}
-        known = {own.key, *(other.key for other in heard.values())} - {0}
+        known = {own.key, PAUSE * pauses, *(other.key for other in heard.values())} - {0}
         waiting = [] if own.key else [rank for rank, other in heard.items() if not other.key]
         for _ in range(self.hops if waiting else 0):
             told = sorted(known, key=lambda key: (key not in own.serves, key))[:MOST_KEYS]
@@ -85,7 +92,7 @@ class Greeter:
             if other.early and other.key not in keys and rank in self.sources:
                 for _ in range(other.early):
                     self.wire.collect({rank: np.empty(PIECE)}, flush=False)
-        return edges, bool(known)
+        return edges, known
 
     def _say(self, own: Greeting, ranks: Sequence[int]) -> None:
         head = _HEAD.pack(self.turn & 0xFFFF, own.early, own.key, own.weight)

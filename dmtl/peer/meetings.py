@@ -25,7 +25,7 @@ import numpy as np
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Algorithm
 from dmtl.peer.arrays import Signature
-from dmtl.peer.greetings import MOST_KEYS, Edges, Greeter, Greeting
+from dmtl.peer.greetings import MOST_KEYS, PAUSE, Edges, Greeter, Greeting
 from dmtl.peer.lanes import Lane
 from dmtl.peer.pieces import Loop, Subject
 from dmtl.peer.records import Heard
@@ -164,8 +164,8 @@ class Meetings:
             under_way.result()
         self._note()
 
-    def settle(self) -> None:
-        """Serve the exchanges of the other ranks until all of them settle."""
+    def settle(self, ends: bool = False) -> None:
+        """Serve the exchanges of the other ranks until all of them settle; if this one ``ends``, until all end."""
         self.wait()
         if not self._greeter:
             return
@@ -174,7 +174,7 @@ class Meetings:
         going = [True]
 
         def turn() -> None:
-            going[0] = self._turn(None)
+            going[0] = bool(self._turn(None, pauses=not ends) - {0 if ends else PAUSE})
 
         for _ in range(most := max(STAYS * self._own, STAYS_AT_LEAST)):
             self._play(turn)
@@ -187,14 +187,14 @@ class Meetings:
         with np.errstate(over="ignore", invalid="ignore"):  # malicious messages may hold anything
             self._greeter.wire.play(work) if self._greeter else work()
 
-    def _turn(self, part: Part | None, alone: bool = False) -> bool:
-        """Take one turn for a part, or as a rank that waits; return whether any rank has wanted an exchange."""
+    def _turn(self, part: Part | None, alone: bool = False, pauses: bool = False) -> set[int]:
+        """Take one turn for a part, or as a rank that waits; return the keys that ranks are known to have wanted."""
         greeter = self._greeter
         if greeter is None:
             assert part is not None
             self._done(part, part.exchange(None))
-            return True
-        others = () if alone else self.parts[-(MOST_KEYS - 1) :]
+            return {part.key}
+        others = () if alone else self.parts[-(MOST_KEYS - 2) :]
         served = {one.key: one for one in others if one.key and (one.standing or part is None)}
         if part:
             served[part.key] = part
@@ -203,9 +203,9 @@ class Meetings:
             edges = Edges(greeter, own)
             self._done(part, part.exchange(edges))
             self._check(part, edges)
-            return True
+            return {part.key}
         heard = greeter.greet(own)
-        carried, wanted = greeter.carried(own, heard)
+        carried, wanted = greeter.carried(own, heard, pauses)
         for key in sorted({*carried, own.key} - {0}):
             edges = Edges(greeter, own).take(heard, carried.get(key, ()))
             if part and key == part.key:

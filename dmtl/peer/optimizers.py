@@ -103,6 +103,7 @@ class Optimizers:
         meetings.meet(start)
         for one in self.hooks if first else ():
             one.part.refresh()
-        if start.changed:
+        warn(start.warning(meetings.turns.rank))
+        if start.changed and not start.apart:
             text = "ranks start from different weights, and all take those of one of them. Seed the shared layers "
             warn([f"{text}alike on all ranks, or give join start='own'."])

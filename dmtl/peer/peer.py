@@ -270,7 +270,7 @@ class Peer:
         try:
             if error is None:
                 self._optimizers.follow()
-                meetings.settle()
+                meetings.settle(ends=True)
                 self._optimizers.end()
                 for action in self._last:
                     action()

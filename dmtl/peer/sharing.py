@@ -21,6 +21,7 @@ from dmtl.runtime.observers import warn
 
 __all__ = ["Averaged", "Coupled", "Listed", "Vectors"]
 
+_IDLE = 10
 _LEFT, _MANY = 0.8, 256
 """share of its norm below which a first average has shrunk a model of so many numbers: starts were drawn apart"""
 
@@ -125,6 +126,8 @@ class Coupled(Listed):
         self.step_size = 0.0
         """sum of the step sizes of plain gradient descent since the last exchange; 0: unknown"""
         self._length = 0.0
+        self._unused = 0
+        """exchanges in a row in which no neighbour was used; -1: the user has been told"""
         self._known = 0
         """the key of the list that ``start`` and ``_length`` belong to"""
 
@@ -157,6 +160,13 @@ class Coupled(Listed):
         self.model.write(self._coupling.model(lane.play(self._coupling.before(state, trained), edges)))
         self.subject.trained = self.subject.gradient = None
         self.start, self.step_size = self.model.vector(), 0.0  # as the tensors have rounded it
+        self._unused = (
+            self._unused + 1 if length and not lane.heard.trust.any() and self._unused >= 0 else min(self._unused, 0)
+        )
+        if self._unused == _IDLE and not self._coupling.judges:
+            self._unused = -1
+            text = f"rank {lane.view.rank} has used no neighbour in {_IDLE} exchanges, and learns alone. "
+            warn([f"{text}Sites need one start and a similar learning rate, and a screen needs enough neighbours."])
         return lane
 
     def serve(self, edges: Edges) -> Lane:

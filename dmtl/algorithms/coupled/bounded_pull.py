@@ -35,20 +35,21 @@ class State(NamedTuple):
     """(d,) e, the own updates that the pull has not undone"""
     trust: Vec
     """(k,) the share of each difference that was used"""
-    share: float
-    """s of the last round"""
+    undone: float
+    """u, the share of the way to its neighbours that the rank has gone in the last round"""
 
 
 @dataclass(frozen=True, slots=True)
 class BoundedPull(Algorithm[State]):
     r"""Each rank keeps its own model, and goes a share of the way to its neighbours with a force that it bounds itself.
 
-    Update, psi_k being x_k after local training: e_k+ = (1 - s) e_k + psi_k - x_k;  R_k = 2 |e_k+|;
-    y_kl = P(psi_l - psi_k);  x_k+ = psi_k + s sum_l w_kl t_kl y_kl.
+    Update, psi_k being x_k after local training: e_k+ = (1 - u_k) e_k + psi_k - x_k;  R_k = 2 |e_k+|;
+    y_kl = P(psi_l - psi_k);  x_k+ = psi_k + s sum_l w_kl t_kl y_kl;  u_k is the share of the way that this has gone.
     y_kl is the dual of a Huber penalty on the edge, and P projects it on a ball. Among honest ranks x_k - x_l is about
     e_k - e_l, so R_k is the distance of two ranks whose updates are opposite. The ball has the radius R_k or the median
     distance of the neighbours, whichever is less. The trust t_kl falls to 0 between one and two radii, and that of a
-    screen multiplies it.
+    screen multiplies it. A rank that has seen no update yet, because its first model is a trained one, starts with
+    e_k = psi_k.
     Byzantine ranks: whatever neighbours send, a round moves the model by at most s R_k, and R_k follows from the rank's
     own updates. Nothing depends on the scale of the loss, of the model or of its updates.
     With held-out rows the rank drops neighbours towards which its loss rises clearly more than towards the others, and
@@ -72,7 +73,7 @@ class BoundedPull(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``."""
-        return State(x0, x0, np.zeros_like(x0), np.ones(len(view.sources)), self.strength)
+        return State(x0, x0, np.zeros_like(x0), np.ones(len(view.sources)), 0.0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the trained model."""
@@ -100,11 +101,12 @@ class BoundedPull(Algorithm[State]):
         for row in np.flatnonzero(trust):
             pull += float(view.weights[1 + row] * trust[row]) * (rows[row] - psi)
         share = _share(psi, pull, self.strength, task) if judges and self.adapts else self.strength
-        return State(psi + share * pull, psi, path, trust, share)
+        return State(psi + share * pull, psi, path, trust, share * float(view.weights[1:] @ trust))
 
 
 def _path(state: State) -> Vec:
-    return state.path.dtype.type(1 - state.share) * state.path + (state.psi - state.x)
+    path = (1 - state.undone) * state.path + (state.psi - state.x)
+    return path if path.any() else state.psi
 
 
 def _distances(rows: Mat, psi: Vec) -> Vec:
