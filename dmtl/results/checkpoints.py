@@ -57,6 +57,7 @@ __all__ = [
     "checkpoint",
     "flatten",
     "guaranteed_round",
+    "loss_marker",
     "packed",
     "ranks_behind",
     "resume_round",
@@ -298,6 +299,11 @@ def _restored(node: Node, start: NodeState, saved: Checkpoint, round: int) -> No
         box.sent[:], box.received[:] = flat[0].reshape(box.sent.shape), flat[1:].reshape(box.received.shape)
         state = state._replace(inbox=box.open(age))
     return state
+
+
+def loss_marker(run: int) -> str:
+    """Return the name of the empty file by which a folder says that this run has lost a rank."""
+    return f".lost.{run}"
 
 
 def resume_round(rounds: Sequence[Sequence[int]], since: int = 0) -> int:

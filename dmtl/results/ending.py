@@ -10,8 +10,10 @@ from typing import Any, NamedTuple
 from dmtl.core.errors import ResultsError
 from dmtl.core.files import open_regular
 from dmtl.experiment.termination import describe_unsettled
+from dmtl.formats.host_files import last_run, members
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results.baseline import better_baseline
+from dmtl.results.checkpoints import loss_marker
 from dmtl.results.files import LARGEST_EVENTS, list_events, owner, parse_event, read_settings
 from dmtl.results.report.formatting import number
 from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_rise
@@ -61,12 +63,13 @@ def read_ending(
     ``judged``: whether the method lowers the training loss, so that its course may be a reason for a warning.
     """
     config = read_settings(folder)
-    first, last = (_honest(folder, ranks, byzantine, final) for final in (False, True))
+    dead = _unfinished(folder, ranks)
+    first, last = (_honest(folder, ranks, {*byzantine, *dead}, final) for final in (False, True))
     # A method that has ended by itself says how near it came.
     whole = bool(last_third) and any(line.get("round") == config.get("rounds") for line in last.values())
     before = _honest(folder, ranks, byzantine, True, last_third) if whole else {}
     losses = [{rank: line.get("loss") for rank, line in each.items()} for each in (first, before, last)]
-    error = _describe_error(_errors(last), folder, config, ranks, byzantine)
+    error = _describe_error(_errors(last), folder, config, ranks, byzantine, dead)
     return (judge_losses(config, losses[0], losses[1], losses[2], whole) if judged else Ending())._replace(error=error)
 
 
@@ -80,6 +83,17 @@ def judge_losses(config: Mapping[str, Any], first: Losses, before: Losses, last:
     return Ending(unsettled=describe_unsettled(config["rounds"], _losses(first, before, last)) if settles else "")
 
 
+def _unfinished(folder: Path, ranks: int) -> set[int]:
+    """Return the ranks without a final state, in a run that has lost one: their last evaluation is no result."""
+    try:
+        if not (folder / loss_marker(last_run(folder))).exists():
+            return set()
+        finished = members(folder)
+    except (OSError, ResultsError):
+        return set()
+    return {rank for rank in range(ranks) if f"rank-{rank:04d}.npz" not in finished}
+
+
 def _losses(*evaluations: Losses) -> list[Any]:
     """Return the losses in some evaluations, of each rank that has all."""
     found = [tuple(each.get(rank) for each in evaluations) for rank in evaluations[0]]
@@ -87,7 +101,7 @@ def _losses(*evaluations: Losses) -> list[Any]:
 
 
 def _describe_error(
-    ours: _Errors, folder: Path, config: Mapping[str, Any], ranks: int, byzantine: Collection[int]
+    ours: _Errors, folder: Path, config: Mapping[str, Any], ranks: int, byzantine: Collection[int], dead: set[int]
 ) -> str:
     """Return the mean test error of the honest ranks; empty if it is not known.
 
@@ -104,7 +118,7 @@ def _describe_error(
     for other in (
         () if alone else sorted(_baselines(folder, config), key=lambda path: better_baseline(read_settings(path)))
     ):
-        theirs = _errors(_honest(other, ranks, byzantine, final=True))
+        theirs = _errors(_honest(other, ranks, {*byzantine, *dead}, final=True))
         if (theirs.metric, len(theirs.values)) == (ours.metric, len(ours.values)):
             better = better_baseline(read_settings(other))
             return f"{text}; each alone: {theirs} ({other})" + f"; a fairer baseline is {better}" * bool(better)

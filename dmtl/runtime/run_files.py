@@ -12,7 +12,15 @@ from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.recovery import handling
 from dmtl.formats.host_files import HostFiles, last_run
-from dmtl.results.checkpoints import Checkpointer, Saved, check_identity, check_same, ranks_behind, resume_round
+from dmtl.results.checkpoints import (
+    Checkpointer,
+    Saved,
+    check_identity,
+    check_same,
+    loss_marker,
+    ranks_behind,
+    resume_round,
+)
 from dmtl.results.claim import check_claim, claim, last_start
 from dmtl.results.folder import check_free, is_first, prepare, run_folder
 from dmtl.results.recorder import Recorder, begin_all, finish_all, record_all
@@ -55,7 +63,7 @@ class RunFiles(Observer):
             sorted(set.intersection(*(set(self._saved.rounds(rank)) for rank in ranks)), reverse=True)
             for ranks in backend.ranks
         ]
-        found = backend.gather([last, int((self.folder / _lost(last_run(self.folder))).exists()), *own[0]])
+        found = backend.gather([last, int((self.folder / loss_marker(last_run(self.folder))).exists()), *own[0]])
         self._number = 1 + max(last for last, *_ in found)
         rounds = [known for _, _, *known in found] if len(own) == 1 else own
         since = self._since(rounds, backend) if any(lost for _, lost, *_ in found) else 0
@@ -163,7 +171,7 @@ class RunFiles(Observer):
 
     def lose(self) -> None:
         """Leave word for a resumed run that ranks may have gone on without another one."""
-        is_first(self.folder, _lost(self._run))
+        is_first(self.folder, loss_marker(self._run))
 
     def is_first(self, topic: str) -> bool:
         """Return whether this process is the first of this start to speak of a topic."""
@@ -194,7 +202,3 @@ class RunningFiles(RunFiles):
     def check(self, backend: Backend, run: Run) -> bool:
         """Check nothing: the neighbours have compared the run with theirs."""
         return True
-
-
-def _lost(run: int) -> str:
-    return f".lost.{run}"
