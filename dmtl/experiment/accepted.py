@@ -12,11 +12,12 @@ from types import MappingProxyType
 from dmtl.algorithms.coupled.in_a_loop import has_form
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import DmtlError
+from dmtl.core.types import Recovery
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.registry import find
 
-__all__ = ["OPTIONS", "OWN_LOOP", "accepted"]
+__all__ = ["OPTIONS", "OWN_LOOP", "accepted", "recovery_of"]
 
 OPTIONS: Mapping[str, Mapping[str, str]] = MappingProxyType(
     {"screen": {"screen": "median"}, "compression": {"compressor": "bfloat16"}, "lossy links": {"link": "drop=0.1"}}
@@ -39,6 +40,12 @@ def accepted(method: str) -> list[str] | None:
     found = [option for option, run in tried.items() if run and set(run.warnings) <= set(plain.warnings)]
     kind = find("algorithm", method)
     return found + [OWN_LOOP] * (issubclass(kind, InnerOuter) or has_form(kind))
+
+
+def recovery_of(method: str) -> Recovery | None:
+    """Return what the survivors of a death do; None if the method sends nothing, or cannot be planned."""
+    plain = _planned(method, {})
+    return plain.algorithm.recovery if plain and plain.node(0).message_shape[0] else None
 
 
 def _planned(method: str, settings: Mapping[str, str]) -> Plan | None:
