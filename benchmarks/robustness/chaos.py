@@ -263,7 +263,9 @@ def judged(case: Case, code: int | None, printed: str, place: Path, hit: bool) -
     """Return the kind of a job's fault and its description; for a good one, "" and how it went."""
     if code is None:
         return "hang", "it has not ended"
-    if printed.count("Traceback") > printed.count("Exception ignored"):  # of Python, where a signal comes in an import
+    # Python prints its own where a signal comes in an import, or before it has loaded any of dmtl.
+    ours = case.act != "SIGINT" or f"{os.sep}dmtl{os.sep}" in printed
+    if ours and printed.count("Traceback") > printed.count("Exception ignored"):
         return "traceback", "see below"
     both = [events(place, rank) for rank in range(case.ranks)]
     files, found = [own for own, _ in both], members(place) if place.exists() else {}
