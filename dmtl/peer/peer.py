@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
+from functools import cached_property
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar
 
@@ -17,6 +17,8 @@ from dmtl.peer.meetings import Meetings
 from dmtl.peer.names import Choice
 from dmtl.peer.optimizers import Optimizers
 from dmtl.peer.pieces import Loop
+from dmtl.peer.process_groups import refuse_ddp
+from dmtl.peer.saved import Checkpoints
 from dmtl.peer.sharing import Vectors
 from dmtl.peer.states import with_arrays
 from dmtl.peer.turns import Turns
@@ -189,33 +191,29 @@ class Peer:
         return self._turns.common(numbers)
 
     def save(self, **parts: Any) -> None:
-        """Save the states of models, optimisers and arrays, and plain values, in the folder ``out``.
+        """Save models, optimisers, arrays and plain values in the folder ``out``, with all that the network remembers.
 
-        All ranks call it after the same average. ``restore`` reads the last checkpoint that all of them have.
+        All ranks call it equally often, and wait for each other. ``step`` or ``epoch`` among the values names the file.
+        The global random generators are saved too. Raises ConfigError for a value that ``restore`` could not return.
         """
-        from dmtl.peer.saved import save
-
-        save(self._folder, self.rank, self.averages, parts)
+        checkpoints = self._checkpoints
+        if not self._meetings.left:
+            self.settle()
+        checkpoints.save(parts, settled=self.size == 1 or bool(self._meetings.opened))
 
     def restore(self, **parts: Any) -> dict[str, Any]:
-        """Give ``parts`` the states that ``save`` has written under these names; return the plain values.
+        """Give ``parts`` the states that ``save`` has written under these names; return all other values.
 
-        All ranks call it, before their first average. The answer is empty if nothing was saved.
+        All ranks call it, before their first step or average. The answer is empty if nothing was saved.
+        Raises ResultsError if there are checkpoints and none can be used.
         """
-        from dmtl.peer.saved import restore
+        if self.averages or self._meetings.opened:
+            raise ConfigError("restore comes after an average or a step. Call it before the first one.")
+        return self._checkpoints.restore(parts)
 
-        if self.averages:
-            raise ConfigError("restore comes after an average. Call it before the first one.")
-        averages, values = restore(self._folder, self.rank, self._turns.common, parts)
-        if averages:
-            self.load_state_dict({"averages": averages})
-        return values
-
-    @property
-    def _folder(self) -> Path:
-        if not self._turns.folder:
-            raise ConfigError("there is no folder to save in. Give join one: out=FOLDER.")
-        return Path(self._turns.folder)
+    @cached_property
+    def _checkpoints(self) -> Checkpoints:
+        return Checkpoints(self, bool(self._turns.given.get("overwrite")))
 
     def log(self, **metrics: float) -> None:
         """Note numbers such as ``loss`` and ``test_error`` for the files of the run, which ``dmtl report`` reads."""
@@ -283,6 +281,7 @@ class Peer:
 
     def _open(self) -> None:
         """Do what comes once before the first exchange of a network of several ranks."""
+        refuse_ddp(self.size)
 
     def _check_free(self, call: str) -> None:
         if isinstance(self._method, InnerOuter) and call in ("average", "begin") and not self._optimizers.hooks:

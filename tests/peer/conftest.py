@@ -1,0 +1,3 @@
+from tests.mpi.conftest import mpirun, ulfm
+
+__all__ = ["mpirun", "ulfm"]
