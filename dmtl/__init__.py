@@ -7,6 +7,7 @@ thousand ranks import it from one file system at the same time. Pieces are in th
 
 from __future__ import annotations
 
+import sys as _sys
 from typing import TYPE_CHECKING
 
 from dmtl.core.lazy import lazy
@@ -44,6 +45,8 @@ if TYPE_CHECKING:
     from dmtl.experiment.plan import Plan as Plan
     from dmtl.experiment.plan import plan as plan
     from dmtl.network.topology import Topology as Topology
+    from dmtl.peer.callbacks import lightning_callback as lightning_callback
+    from dmtl.peer.callbacks import trainer_callback as trainer_callback
     from dmtl.peer.join import join as join
     from dmtl.peer.local_mpi import launch as launch
     from dmtl.peer.peer import Peer as Peer
@@ -81,6 +84,7 @@ else:
             "experiment.config": ["Config"],
             "experiment.plan": ["Plan", "plan"],
             "network.topology": ["Topology"],
+            "peer.callbacks": ["lightning_callback", "trainer_callback"],
             "peer.join": ["join"],
             "peer.local_mpi": ["launch"],
             "peer.peer": ["Peer"],
@@ -92,3 +96,7 @@ else:
     )
     __getattr__ = _with_former(__getattr__)
     _install()
+    if "--dmtl" in _sys.argv[1:]:  # now, because a script parses its arguments before it joins
+        from dmtl.peer.options import take_from_command_line as _take
+
+        _take()

@@ -15,8 +15,10 @@ from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Method
 from dmtl.experiment.settings import combine, gathered, piece, spelled
+from dmtl.peer.options import MARK, typed
 from dmtl.peer.peer import Peer
 from dmtl.peer.pieces import Loop, coupling_of
+from dmtl.peer.process_groups import keep_apart
 from dmtl.peer.turns import Alone, Turns
 from dmtl.runtime.observers import warn
 
@@ -29,8 +31,6 @@ __all__ = [
     "settings_of",
 ]
 
-MARK = "--dmtl"
-"""what follows it on the command line are options of ``dmtl run``"""
 PATIENCE = 3600.0
 """seconds that a neighbour may train between two averages, unless ``patience`` is given"""
 PIECES = "dmtl.peer.pieces"
@@ -71,8 +71,8 @@ def join(
     Started by ``mpirun`` there is one peer for each MPI rank; started alone, a network of one. All ranks give the same
     settings: the options of ``dmtl run`` by their names (``byzantine="2", attack="alie"``, ``config="settings.toml"``),
     besides those of data and method. Pieces may be objects, and the graph one of networkx. The default graph is a ring,
-    and the default screen the average. What follows ``--dmtl`` on the command line overrides them:
-    ``python train.py --dmtl --screen median``.
+    and the default screen the average. Options in the variable ``DMTL_OPTIONS`` override them, and last
+    what follows ``--dmtl`` on the command line: ``python train.py --dmtl --method auto --screen median``.
 
     ``method`` is "average", one that keeps a model for each site, as "auto" or "laplacian", or one that trains a common
     model by local steps, as "local-gossip:momentum=0.8". ``dmtl list algorithms`` marks all of them.
@@ -87,6 +87,8 @@ def join(
         raise ConfigError(f"start is {start!r}. It is 'common' or 'own'.")
     if weight_limit is not None and not weight_limit >= 1:
         raise ConfigError(f"weight_limit is {weight_limit}. It is a factor, at least 1.")
+    for options in typed():
+        method = options.get("method", method)
     chosen = method_of(method)
     given = settings_of({"topology": topology, "screen": screen} | settings, chosen)
     loop = Loop()
@@ -128,17 +130,16 @@ def method_of(method: str | Method) -> InnerOuter | Coupling | None:
 
 
 def settings_of(flags: Mapping[str, Any], method: InnerOuter | Coupling | None = None) -> dict[str, Any]:
-    """Return the settings of a run, with what follows ``--dmtl`` on the command line."""
+    """Return the settings of a run, with the options of the environment and the command line."""
     from dmtl.experiment.config import OPEN_END, load
     from dmtl.experiment.specs import make, make_screen
 
-    raw = gathered(flags)
-    if MARK in sys.argv:
-        from dmtl.experiment.options import parsed
-
-        typed = parsed(sys.argv[sys.argv.index(MARK) + 1 :], MARK)
-        below = gathered({**flags, "config": typed.pop("config")}) if "config" in typed else raw
-        raw = combine(below, typed, typed.pop("assignments", ()))
+    changes = typed()
+    files = [options["config"] for options in changes if "config" in options]
+    raw = gathered({**flags, "config": files[-1]} if files else flags)
+    for options in changes:
+        plain = {key: value for key, value in options.items() if key not in ("config", "assignments", "method")}
+        raw = combine(raw, plain, options.get("assignments", ()))
     raw = _checked(raw)
     average: dict[str, Any] = {"name": f"{PIECES}:OwnLoop"}
     if isinstance(method, Coupling):
@@ -193,4 +194,6 @@ def _of_process(given: dict[str, Any], loop: Loop) -> Turns:
         return Alone(str(given.get("out", "")))
     from dmtl.peer.mpi import MpiTurns
 
-    return MpiTurns(given, loop)
+    turns = MpiTurns(given, loop)
+    keep_apart()
+    return turns

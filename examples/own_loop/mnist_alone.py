@@ -9,7 +9,7 @@ from torch import nn
 
 flags = argparse.ArgumentParser()
 flags.add_argument("--epochs", type=int, default=10)
-epochs = flags.parse_known_args()[0].epochs
+epochs = flags.parse_args().epochs
 
 torch.manual_seed(0)
 x, y = mnist_data()

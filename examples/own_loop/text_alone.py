@@ -8,7 +8,7 @@ from torch import nn
 
 flags = argparse.ArgumentParser()
 flags.add_argument("--steps", type=int, default=400)
-steps = flags.parse_known_args()[0].steps
+steps = flags.parse_args().steps
 
 torch.manual_seed(0)
 text = "".join(topics[name] for name in sorted(topics))
