@@ -186,11 +186,14 @@ def _checked(raw: Mapping[str, Any]) -> dict[str, Any]:
 def _of_process(given: dict[str, Any], loop: Loop) -> Turns:
     """Return the network of the ranks that a launcher has started."""
     from dmtl.runtime.links.arrivals import SEAT
+    from dmtl.runtime.mpi.launchers import is_child
     from dmtl.runtime.mpi.world import is_rank
 
     if SEAT in os.environ:
         raise CompatibilityError("a loop of your own needs MPI. Start it with mpirun in place of 'dmtl launch'.")
     if not is_rank(given.get("transport")):
+        if is_child():
+            warn(["an MPI rank has started this process, so it learns alone. Call dmtl.join in the rank itself."])
         return Alone(str(given.get("out", "")))
     from dmtl.peer.mpi import MpiTurns
 

@@ -65,6 +65,9 @@ if __name__ == "__main__":
         assert done.returncode == 4 and "an MPI rank has started this process" in done.stderr, done.stderr
     import dmtl
     with dmtl.join(topology="complete", out=sys.argv[1] + "-loop") as peer:
+        if first:
+            done = command("-c", "import dmtl; print(dmtl.join().size)")
+            assert done.stdout == "1\\n" and "so it learns alone" in done.stderr, done.stderr
         print(f"{peer.size} ranks\\n", end="")
 """
 

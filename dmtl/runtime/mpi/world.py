@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.errors import DmtlError, RevokedError, TransportError
 from dmtl.legacy import former_names
+from dmtl.runtime.links.failures import fault_tolerant
 from dmtl.runtime.mpi import stalls, watchdog
 from dmtl.runtime.mpi.launchers import Launch, is_child, launcher, local_rank, mark_rank
 
@@ -62,7 +63,7 @@ def is_rank(transport: object = "auto") -> bool:
         return False
     if started():
         return True
-    return launched.parallel if launched.size else world().size > 1
+    return launched.parallel if launched.size else world(not fault_tolerant()).size > 1
 
 
 def simulator_named(arguments: Sequence[str]) -> str:
