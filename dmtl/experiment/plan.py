@@ -282,6 +282,10 @@ class Plan:
     def _made(self) -> _Made:
         return _Made(Builder(bool(self.config.tune)))
 
+    def among(self, info: GraphInfo) -> Plan:
+        """Return the same run on another graph of some of its ranks; it asks no process anything new."""
+        return self._like(info=info, algorithm=on_graph(self.method, self.config, info))
+
     def _like(self, **changes: Any) -> Plan:
         """Return a plan with these changes and the same rows."""
         other = replace(self, **changes)

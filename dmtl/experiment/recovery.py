@@ -137,7 +137,7 @@ class _Network:
             info, part = self.info(rank, silent), int(graph.part[rank])
             assert isinstance(info.topology, Survivors)
             if part not in graph.plans:
-                graph.plans[part] = job._like(info=info, algorithm=on_graph(job.method, job.config, info))
+                graph.plans[part] = job.among(info)
             node = self._alone(graph.plans[part], rank) if info.ranks == 1 else None
             graph.nodes[rank] = node or graph.plans[part].node(rank), info.topology.rows(rank)
         return graph.nodes[rank]

@@ -60,6 +60,10 @@ class Run(Protocol):
     def writes(self) -> bool:
         """Whether the run has a folder."""
 
+    @property
+    def halted(self) -> bool:
+        """Whether the run cannot go on without a rank that it has lost."""
+
     def claim(self) -> None:
         """Take the run folder, if there is one."""
 

@@ -262,7 +262,7 @@ class MpiBackend(Connected):
             and (not self.run.writes or is_first(self.folder, f".rank-{rank:04d}.died"))
         }
         if new:
-            self.run.tell(_describe(new), warning=True, urgent=True)
+            self.run.tell(_describe(new, self.run.halted), warning=True, urgent=True)
 
     def _vote(self) -> None:
         """Tell all ranks before which round this one can stop."""
@@ -332,12 +332,13 @@ class MpiBackend(Connected):
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
         """Note an edge that was given up; dead ranks are reported at the end, by one rank for all."""
         self.run.note("lost", self._ranks(neighbour), round=loss.round, why=loss.why)
-        if loss.why != DIED:
+        if loss.why != DIED and not self.run.halted:
             text = f"rank {self.comm.rank} goes on without rank {neighbour} from round {loss.round} on: it {loss.why}."
             self.run.tell(text, warning=True, urgent=True)
 
 
-def _describe(dead: dict[int, int]) -> str:
+def _describe(dead: dict[int, int], halted: bool) -> str:
     """Describe the dead ranks, given the round in which each was missed first."""
     ranks = [f"rank {rank} died" + (f" in round {round}" if round >= 0 else "") for rank, round in sorted(dead.items())]
-    return f"{', '.join(ranks)}; the others went on without {'it' if len(dead) == 1 else 'them'}."
+    after = "" if halted else f"; the others went on without {'it' if len(dead) == 1 else 'them'}"
+    return f"{', '.join(ranks)}{after}."
