@@ -221,7 +221,7 @@ class MpiBackend(Connected):
         """Return whether this rank finalises MPI with the others."""
         from dmtl.runtime.mpi.malformed import protocol_attack
         from dmtl.runtime.mpi.notices import Notice, Status
-        from dmtl.runtime.mpi.shutdown import farewell
+        from dmtl.runtime.mpi.shutdown import LONGEST, farewell
 
         if self.alone:  # the others may not finish for long
             return False
@@ -241,10 +241,12 @@ class MpiBackend(Connected):
         if config.asynchronous and not lost:
             patience = 0.0  # others may finish long after this rank
         together = farewell(notices, notices.others, patience, exchange, with_lost=True)
-        if together and all(notice.status == Status.FINISHED for notice in (notices.mine, *notices.heard.values())):
+        statuses = {notice.status for notice in (notices.mine, *notices.heard.values())}
+        if together and statuses == {Status.FINISHED}:
             exchange.close()
             notices.close()
-        return True  # a silent rank may only be late, and ``finalize`` has a limit
+            return True
+        return Status.FAILED in statuses or notices.meet(LONGEST, exchange.drain)  # one that has failed does not come
 
     def _report_dead(self) -> None:
         """Tell which neighbours have died, unless another rank has."""

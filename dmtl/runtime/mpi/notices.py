@@ -13,8 +13,8 @@ the last one of each rank counts, and none is needed twice. Nothing is sent whil
   ``longest`` seconds, for a Byzantine rank may answer for ever.
 
 Everything that arrives is matched before it is received, into as much room as it needs, and bounded in number
-(``Discard``). What is no notice is dropped. Nothing is collective: a Byzantine rank could call a collective operation
-with more data than the others expect, and MPI might write that over their memory.
+(``Discard``). What is no notice is dropped. Nothing is collective but ``meet``, which has no buffer: a Byzantine rank
+could call a collective operation with more data than the others expect, and MPI might write that over their memory.
 
 Notices are sent in synchronous mode, so their sender knows whether they have been taken. MPI may refuse to deliver what
 a process has sent before its end.
@@ -170,6 +170,20 @@ class Notices:
             if progress:
                 progress()
             sleep(PAUSE if now - since > PAUSE else 0.0)  # the others may still need this core
+
+    def meet(self, longest: float, progress: Callable[[], None]) -> bool:
+        """Take what others still send until all have come here, for ``longest`` seconds; return whether they have.
+
+        A rank may have said that it has finished and go on sending, and MPICH cannot finalise with such a backlog.
+        """
+        since, barrier = monotonic(), self._comm.Ibarrier()
+        while not ended(barrier):
+            if monotonic() - since > longest:
+                return False
+            self.read()
+            progress()
+            sleep(PAUSE)
+        return True
 
     def dead(self) -> set[int]:
         """Return the ranks that have ended without a word."""

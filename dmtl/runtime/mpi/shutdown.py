@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-Inside the loop no rank needs the others' consent for anything, and after round 0 has begun nothing here is collective:
+Inside the loop no rank needs the others' consent for anything, and after round 0 has begun no data travel collectively:
 ranks tell each other by ``notices`` what they do, and every wait has a bound.
 
 * *A signal.* Each rank that has got one says before which round it can stop (``stop_round``). If all living ranks say
