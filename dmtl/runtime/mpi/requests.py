@@ -98,7 +98,7 @@ start: Callable[[list[MPI.Request]], None] = MPI.Prequest.Startall  # type: igno
 
 
 def _test_statuses(requests: Sequence[MPI.Request], statuses: list[MPI.Status]) -> bool:
-    """Test all requests; Open MPI 4 tells of the error of a persistent one in its status alone."""
+    """Test all requests; Open MPI 4.1 and 5.0.8 tell of the error of a persistent one in its status alone."""
     done = MPI.Request.Testall(requests, statuses)
     if done and any(status.Get_error() for status in statuses):
         raise MPI.Exception(MPI.ERR_IN_STATUS)
@@ -106,7 +106,7 @@ def _test_statuses(requests: Sequence[MPI.Request], statuses: list[MPI.Status]) 
 
 
 _vendor, _version = MPI.get_vendor()
-_test = _test_statuses if _vendor == "Open MPI" and _version < (5,) else MPI.Request.Testall
+_test = _test_statuses if _vendor == "Open MPI" and _version < (5, 0, 11) else MPI.Request.Testall
 _Pair = tuple[MPI.Prequest, MPI.Prequest]
 """The same request with tags 0 and 1."""
 _spare = np.zeros(1, np.uint8)
