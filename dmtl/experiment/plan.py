@@ -221,7 +221,7 @@ class Plan:
             if key not in known:
                 told = self._told(function.__name__, lambda rank: [function(self._bound_task(rank))])
                 known[key] = [found for (found,) in told]
-            return known[key]
+            return [known[key][rank] for rank in self.info.members]
 
         return in_numbers(self.method, of_all, self._robust)
 
