@@ -91,7 +91,7 @@ class Deaths:
                 f"a rank went missing in round {changed} of {job.config.rounds}, and {name} cannot start again "
                 f"with the rounds and ranks that are left"
             )
-            resume = resume and f"{resume} --rounds {max(rounds_needed(job, round), job.config.rounds)}"
+            resume = resume and f"{resume} --rounds {max(rounds_needed(job, round), round + job.config.rounds)}"
         advice = f" Go on with: {self._backend.launcher}{resume}" if resume else ""
         run.tell(f"the run has stopped with its last sound models: {why}.{advice}", warning=True, urgent=True)
 

@@ -182,7 +182,7 @@ class Runner:
     def finish(self) -> Outcome:
         """Write the last files, take leave of the other processes, and return the outcome."""
         backend, files = self.backend, self.files
-        if self._reason() == "signal":
+        if self._reason() == "signal" and not self._deaths.stops:
             self.states = self._deaths.sound(backend.stop_together(self.states))
         reason, ending = self._reason(), ""
         if events := backend.timeline():

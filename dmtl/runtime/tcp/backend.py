@@ -225,7 +225,8 @@ class Rejoining(_Tcp):
         handled = handling(job, node)
         if handled.obstacle and (rank not in job.conditions.later or rank in list_ranks(folder)):
             raise CompatibilityError(
-                f"rank {rank} cannot return: {handled.obstacle}. Resume the run as a whole once it has ended."
+                f"rank {rank} cannot return: {handled.obstacle}. Once the run has ended, resume it as a whole from "
+                f"the last checkpoint of all ranks, or start a new one."
             )
         self._neighbours, self.address = find_running(folder, node, job.run_identity, config.patience)
         last = max(edge.first for edge in self._neighbours.values())

@@ -103,3 +103,11 @@ def test_ranks_regroup_only_where_they_trust_each_other_and_silence_means_death(
     job = planned(**settings)
     found = handling(job, job.node(0))
     assert (found.regroups, found.stops, not found.obstacle) == (regroups, stops, returns)
+
+
+def test_a_relative_strength_is_that_of_the_survivors_tasks():
+    """At 100 % all slopes of the survivors are just 0, and below it they are not."""
+    for strength, zero in (("100.1%", True), ("99%", False)):
+        ended = with_deaths(planned(algorithm=f"trace-norm:strength={strength}"), [Death(0, 3), Death(1, 3)])
+        slopes = [ended.states[rank].x[:3] for rank in ended.alive]
+        assert (np.abs(slopes).max() < 1e-8) == zero
