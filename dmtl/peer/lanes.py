@@ -5,10 +5,10 @@ Theory of operation
 Each list has a node of its own, with the screen, the attack and the links of the run. Its f vectors always travel as
 the same sequence of messages: piece by piece, and within a piece vector by vector. An empty message is silence.
 
-A rank whose screen works coordinate by coordinate *streams*: it reads a piece of the model, exchanges, screens and
-writes it, and holds nothing but pieces. A message that is not finite is then rejected in its bad pieces only. Every
-other rank has a mailbox with one row for each neighbour, and plays a round of its node as in any run. The two kinds can
-be neighbours, except that a rushing attacker sends nothing before it has all pieces: its neighbours do not stream.
+A rank whose screen works coordinate by coordinate *streams*: it sends a copy of some pieces, and receives, screens
+and writes them one by one. A message that is not finite is then rejected in its bad pieces only.
+Every other rank has a mailbox with one row for each neighbour, and plays a round of its node as in any run. The two
+kinds can be neighbours, but a rushing attacker sends nothing before it has all pieces: its neighbours do not stream.
 """
 
 from __future__ import annotations
@@ -39,6 +39,8 @@ from dmtl.screens.compiled import use_sums
 
 __all__ = ["Access", "Lane", "cuts", "of_vectors"]
 
+_WINDOW = 64
+"""most pieces that are sent at once; they are never more than one copy of the list"""
 _NOTHING = np.zeros(0, np.uint8)
 
 
@@ -112,6 +114,7 @@ class Lane:
         self.saved: Mapping[str, Any] = {}
         """what the state takes from a checkpoint when it is made"""
         self.heard = Heard.nothing(self.view)
+        self._all_ends = {rank: row for row, rank in enumerate(view.sources)}, list(view.targets), list[int]()
         self.weighs = True
         """whether the weights that neighbours state count"""
 
@@ -200,52 +203,74 @@ class Lane:
 
     def _ends(self, edges: Edges) -> tuple[dict[int, int], list[int], list[int]]:
         """Return the row of each source, the targets, and those of them whose links are inactive in this round."""
-        view, active = self.view, self.node.active(self.view.round)[1]
+        view = self.view
+        if not self.node.channel and len(edges.ranks) == len(edges.greeter.around):
+            return self._all_ends
+        active = self.node.active(view.round)[1]
         rows = {rank: row for row, rank in enumerate(view.sources) if rank in edges.ranks}
         targets = [rank for rank in view.targets if rank in edges.ranks]
         return rows, [rank for rank in targets if rank in active], [rank for rank in targets if rank not in active]
 
     def _stream(self, access: Access, edges: Edges) -> None:
-        """Average piece by piece."""
-        node, wire, measures = self.node, cast(Wire, self._wire), self._loop.has_news
-        k, (f, d) = len(self.view.sources), node.message_shape
-        mixers: list[tuple[float, Mixer]] = []
-        squares = np.zeros(k) if measures else None
-        for first, length in self._cuts:
-            block, inbox = self._block(length)
-            access.read(block[0], first)
-            messages = [self._packed(row) for row in block[0]]
-            sent = edges.open(() if first or node.channel else messages)
-            if not first:
+        """Average piece by piece. A window of pieces is sent at once, so that ranks rarely wait for each other."""
+        wire, (f, d) = cast(Wire, self._wire), self.node.message_shape
+        squares = np.zeros(len(self.view.sources)) if self._loop.has_news else None
+        heard: list[tuple[float, Heard]] = []
+        for window in self._windows:
+            messages = []
+            for first, _, sent in window:
+                access.read(sent, first)
+                messages += [self._packed(row) for row in sent]
+            early = edges.open(() if heard or self.node.channel else messages)
+            if not heard:
                 view, (rows, targets, idle) = self._view(edges), self._ends(edges)
-            for message in () if sent else messages:
-                wire.post(targets, message)
-                wire.post(idle, _NOTHING)
-            self._loop.bytes += f * messages[0].nbytes * len(targets)
-            there = self._collected(block[1:], rows, [(0, length)])
-            if len(there) < k:
-                inbox = inbox._replace(age=np.array([-(rank not in there) for rank in view.sources]))
-            mixer = Mixer(node.rule, view, None, ((),) * f, inbox)
-            mixer.linear &= len(there) == k
-            room = access.room(first, length) if access.room and mixer.linear else None
-            if room is not None:
-                mixer.into(room)
-            means = [mixer(row) for row in range(f)]
-            if means[0] is not mixer.sound and not means[0].dot(means[0]) < inf:
-                raise DivergedError(
-                    f"rank {view.rank} diverged in round {view.round}: the training loop made a model that is not "
-                    f"finite. Lower the step size, or scale the features."
-                )
-            if means[0] is not room:
-                access.write(means, first)
-            if squares is not None:
-                squares += squared_distances(inbox.rows[0])
-            mixer.sound = mixer.sums = None  # or all averages would stay in memory
-            mixers.append((length / d, mixer))
-            if not mixer.linear or mixer.trusted is not node.rule.ones:
-                mixer.inbox = inbox._replace(age=np.where(inbox.valid, 0, np.where(inbox.age < 0, -1, 1)))
-        self.heard = Heard.of_pieces(mixers, squares)
+            for message in messages:
+                self._loop.bytes += message.nbytes * len(targets)
+                if not early:
+                    wire.post(targets, message)
+                    wire.post(idle, _NOTHING)
+            for first, length, sent in window:
+                block, inbox = self._block(length)
+                there = self._collected(block[1:], rows, [(0, length)], flush=first == window[-1][0])
+                if len(self._cuts) > 1:
+                    block[0] = sent
+                if len(there) < len(view.sources):
+                    inbox = inbox._replace(age=np.array([-(rank not in there) for rank in view.sources]))
+                mixer = Mixer(self.node.rule, view, None, ((),) * f, inbox)
+                mixer.linear &= len(there) == len(view.sources)
+                heard.append((length / d, self._screen(mixer, access, first, length)))
+                if squares is not None:
+                    squares += squared_distances(inbox.rows[0])
+        self.heard = Heard.of_pieces(heard, squares)
         self.view = self.view._replace(round=view.round + 1)
+
+    def _screen(self, mixer: Mixer, access: Access, first: int, length: int) -> Heard:
+        """Write the screened averages of one piece."""
+        room = access.room(first, length) if access.room and mixer.linear else None
+        if room is not None:
+            mixer.into(room)
+        means = [mixer(row) for row in range(mixer.rule.vectors)]
+        if means[0] is not mixer.sound and not means[0].dot(means[0]) < inf:
+            raise DivergedError(
+                f"rank {self.view.rank} diverged in round {self.view.round}: the training loop made a model that is "
+                f"not finite. Lower the step size, or scale the features."
+            )
+        if means[0] is not room:
+            access.write(means, first)
+        if mixer.trusted is mixer.rule.ones:
+            return Heard(mixer.trusted, mixer.inbox.age)
+        return Heard(mixer.trusted, mixer.inbox.age, None if mixer.trusted.all() else ~mixer.inbox.valid, mixer.status)
+
+    @cached_property
+    def _windows(self) -> list[list[tuple[int, int, Mat]]]:
+        """The place and the length of each piece, and the memory (f, n) from which it is sent, window by window."""
+        f, longest = self.node.message_shape[0], self._cuts[0][1]
+        if len(self._cuts) == 1:
+            return [[(0, longest, self._block(longest)[0][0])]]
+        count = max(min(len(self._cuts), _WINDOW) // f, 1)
+        memory = np.empty((count, f, longest), self.node.dtype)
+        pieces = [(first, length, memory[at % count, :, :length]) for at, (first, length) in enumerate(self._cuts)]
+        return [pieces[at : at + count] for at in range(0, len(pieces), count)]
 
     def _block(self, length: int) -> tuple[Block, Inbox]:
         """Return the rows for a piece of that length, and these as an inbox in which all have arrived."""
@@ -263,14 +288,16 @@ class Lane:
             return (piece.view(np.uint32) >> 16).astype(np.uint16)
         return piece.astype(np.float16) if self._narrow else piece
 
-    def _collected(self, received: Block, rows: Mapping[int, int], pieces: Sequence[tuple[int, int]]) -> set[int]:
+    def _collected(
+        self, received: Block, rows: Mapping[int, int], pieces: Sequence[tuple[int, int]], flush: bool = True
+    ) -> set[int]:
         """Receive pieces into the ``rows`` of ``received`` (k, f, d); return the sources of which all have arrived."""
         wire, there, f = cast(Wire, self._wire), set(rows), received.shape[1]
         for first, length in pieces:
             for vector in range(f):
                 places = {rank: received[row, vector, first : first + length] for rank, row in rows.items()}
                 rooms = {rank: np.empty(length, np.uint16) for rank in rows} if self._narrow else places
-                lengths = wire.collect(rooms, flush=(first, vector) == (pieces[-1][0], f - 1))
+                lengths = wire.collect(rooms, flush=flush and (first, vector) == (pieces[-1][0], f - 1))
                 there = {rank for rank in there if lengths.get(rank) == rooms[rank].nbytes}
                 for rank in there if self._narrow else ():
                     if self._narrow == "bfloat16":

@@ -91,7 +91,7 @@ class Meetings:
         self._under_way: Future[None] | None = None
         self._noted = self._own = self._resumed = self._behind = 0
         self._warned: set[int] = set()
-        self._last = 0
+        self._last, self._ahead = 0, False
 
     @property
     def greets(self) -> bool:
@@ -152,6 +152,7 @@ class Meetings:
                 )
             self._last = part.key
         if ahead:
+            self._ahead = True
             self._under_way = self.turns.ahead(lambda: self._play(lambda: self._turn(part, alone=True)))
         else:
             self._play(lambda: self._turn(part))
@@ -162,11 +163,14 @@ class Meetings:
         under_way, self._under_way = self._under_way, None
         if under_way:
             under_way.result()
-        self._note()
+        if self._ahead:
+            self._ahead = False
+            self._note()
 
     def settle(self, ends: bool = False) -> None:
         """Serve the exchanges of the other ranks until all of them settle; if this one ``ends``, until all end."""
         self.wait()
+        self._note(ends)
         if not self._greeter:
             return
         for part in self.parts:
@@ -178,7 +182,7 @@ class Meetings:
 
         for _ in range(most := max(STAYS * self._own, STAYS_AT_LEAST)):
             self._play(turn)
-            self._note()
+            self._note(ends)
             if not going[0]:
                 return
         warn([f"rank {self.turns.rank} has served {most:,} exchanges of other ranks, and waits for them no longer."])
@@ -222,9 +226,9 @@ class Meetings:
             self.averages += 1
             self.heard = lane.heard if lane else None
 
-    def _note(self) -> None:
-        """Tell the files of the exchanges since the last call."""
-        if self.opened and self.heard and self._noted < self.averages:
+    def _note(self, always: bool = False) -> None:
+        """Tell the files of the last exchange, if the loop has logged something before it."""
+        if (always or self.loop.has_news) and self.opened and self.heard and self._noted < self.averages:
             self._noted = self.averages
             self.turns.note(self.heard.state(self.opened.node.view, self.averages - self._resumed))
 

@@ -9,7 +9,6 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.mailbox import inbox_of
-from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import Task
 from dmtl.core.types import Inbox, Mat, Vec, View
@@ -54,14 +53,14 @@ class Heard(NamedTuple):
         return cls(np.ones(len(inbox.age)), inbox.age, ~inbox.valid, squares=squares)
 
     @classmethod
-    def of_pieces(cls, mixers: Sequence[tuple[float, Mixer]], squares: Vec | None) -> Heard:
-        """Return the mean over the pieces, given with their shares; an age of 1 marks an invalid piece."""
-        last = mixers[-1][1]
-        if all(mixer.trusted is mixer.rule.ones for _, mixer in mixers):
-            return cls(last.trusted, last.inbox.age, squares=squares)
-        ages = np.array([mixer.inbox.age for _, mixer in mixers])
-        trust = np.average([mixer.trusted for _, mixer in mixers], axis=0, weights=[share for share, _ in mixers])
-        return cls(trust, np.minimum(ages.min(axis=0), 0), np.asarray(ages.any(axis=0)), last.status, squares)
+    def of_pieces(cls, pieces: Sequence[tuple[float, Heard]], squares: Vec | None) -> Heard:
+        """Return the mean over the pieces, given with their shares."""
+        trust, age, invalid, status, _ = pieces[-1][1]
+        if any(piece.trust is not trust for _, piece in pieces):
+            trust = np.average([piece.trust for _, piece in pieces], axis=0, weights=[share for share, _ in pieces])
+            marks = [piece.invalid for _, piece in pieces if piece.invalid is not None]
+            invalid = np.logical_or.reduce(marks) if marks else None
+        return cls(trust, age, invalid, status, squares)
 
     def state(self, view: View, round: int) -> NodeState:
         """Return the state of a ``Recorded`` node after that many exchanges: each message is its distance."""
