@@ -5,7 +5,8 @@
 Six sites on a complete graph have 100 rows each. Their targets come from one random network whose last layer differs
 from site to site by ``--apart`` times its size. Adam takes 300 steps, with an exchange after every ten. Each cell is
 the mean squared error of the sites 0 to 4 on new rows; under an attack site 5 is Byzantine. ``+judge`` gives a method
-the losses of 32 further rows.
+the losses of 32 further rows. The last line is for a frozen first layer with factors B A of rank 4: by how much the
+product of the averaged factors misses the mean of the products, as a share of that mean.
 """
 
 from __future__ import annotations
@@ -65,6 +66,31 @@ def error(method: str, attack: str, seed: int, apart: float, rate: float, steps:
         return mean(dmtl.spawn(train, ranks=SITES)[:-1])
 
 
+def missed(seed: int, apart: float, rate: float, steps: int) -> list[float]:
+    """Return that share in each exchange."""
+
+    def train() -> torch.Tensor:
+        torch.manual_seed(seed)
+        first, last = torch.nn.Linear(FEATURES, HIDDEN).requires_grad_(False), torch.nn.Linear(HIDDEN, 1)
+        a, b = torch.nn.Parameter(torch.randn(4, FEATURES) / FEATURES**0.5), torch.nn.Parameter(torch.zeros(HIDDEN, 4))
+        optimizer, found = torch.optim.Adam(trained := [a, b, *last.parameters()], lr=rate), []
+        with dmtl.join(topology="complete") as peer:
+            (x, y), *_ = rows(seed, peer.rank, apart)
+            for step, batch in enumerate(torch.randint(len(x), (steps, 32)), 1):
+                optimizer.zero_grad()
+                (last((first(x[batch]) + x[batch] @ (b @ a).T).relu()) - y[batch]).square().mean().backward()
+                optimizer.step()
+                if not step % 10:
+                    own = (b @ a).detach()
+                    peer.average(trained)
+                    found.append(torch.stack([own, (b @ a).detach()]))
+        return torch.stack(found)
+
+    wanted, made = torch.stack(dmtl.spawn(train, ranks=SITES)).mean(0).unbind(1)
+    shares: list[float] = ((made - wanted).flatten(1).norm(dim=1) / wanted.flatten(1).norm(dim=1)).tolist()
+    return shares
+
+
 def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("--methods", nargs="+", default=METHODS)
@@ -84,6 +110,8 @@ def main() -> None:
 
     lines = [[method, *(cell(method, *column) for column in columns)] for method in given.methods]
     print(table(["method", *(f"apart {apart}, attack {attack}" for attack, apart in columns)], lines))
+    shares = torch.tensor([missed(seed, given.apart[0], given.rate, given.steps) for seed in seeds]).mean(0)
+    print(f"\nproducts of averaged factors miss by {shares[0]:.1%} in the first exchange, {shares[-1]:.1%} in the last")
 
 
 if __name__ == "__main__":

@@ -100,7 +100,9 @@ class Averages:
 
     def _part(self, given: Any, weight: float | None, closure: Callable[[], Any] | None) -> Averaged | Coupled:
         """Return the part for a model, with the tensors that it has now."""
-        coupling = None if any(part.standing for part in self._meetings.parts) else self._coupling
+        # Beside an optimiser or a module, arrays are numbers such as a loss, which no method couples.
+        beside = not is_module(given) and any(map(is_module, self._given.values()))
+        coupling = None if beside or any(part.standing for part in self._meetings.parts) else self._coupling
         model = self._model(given, coupling)
         part = self._parts.get(model.signature) or self._new(given, model.signature, coupling)
         self._given[model.signature] = given
@@ -115,7 +117,6 @@ class Averages:
         return part
 
     def _model(self, given: Any, coupling: Coupling | None) -> Model:
-        # Beside a module, arrays are numbers such as a loss, which have no private layers.
         choice = self._choice if is_module(given) or not self._meetings.parts else self._choice._replace(strict=False)
         return model_of(given, choice, buffers=coupling is None)
 

@@ -67,7 +67,8 @@ class Optimizers:
 
     def follow(self) -> None:
         """At the end of a loop that has taken no step, join the other ranks if they have."""
-        if not self._meetings.opened and self._meetings.turns.is_needed(able=bool(self.hooks)):
+        turns = self._meetings.turns
+        if not self._meetings.opened and turns.is_needed(bool(self.hooks) and turns.given.get("transport") != "async"):
             self._agree(self.hooks[0], {})
 
     def end(self) -> None:

@@ -40,6 +40,7 @@ class Rounds(Listed):
         """the steps whose result is on its way, if others go on meanwhile"""
         self.arrived: tuple[Vec, ...] = ()
         """their averages; empty while they have not been sent"""
+        self._saved: dict[str, Any] = {}
         self._known = 0
         """the key of the list that the memory belongs to"""
 
@@ -52,6 +53,9 @@ class Rounds(Listed):
         """Begin the first round of a new list, and correct the gradients."""
         import torch
 
+        if self._saved:
+            self.load_state_dict(self._saved)
+            self._saved = {}
         if self._known != self.key:
             self._begin()
         if self.travelling and not self.arrived:  # after a checkpoint that has no messages
@@ -137,9 +141,10 @@ class Rounds(Listed):
         return {**state, **kept, "key": self._known}
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
-        """Go on from a ``state_dict``, unless that is of another list."""
+        """Go on from a ``state_dict``; if that is of another list, once the loop has made the list that one."""
         self.take(self.look())
-        if "start" not in saved or saved.get("key", self.key) != self.key:
+        self._saved = {} if saved.get("key", self.key) == self.key else saved
+        if self._saved or "start" not in saved:
             return
         self.start, self._known = _plain([saved["start"]])[0], self.key
         self._remember(type(self.outer.start(self.start[:0], self.every))(*_plain(saved["memory"])))

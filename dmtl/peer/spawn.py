@@ -73,6 +73,7 @@ class _Network:
         self.runner: Runner | None = None
         self.nodes: Sequence[Node] = ()
         self.states: list[NodeState] = []
+        self._loops: Sequence[Loop] = ()
         self.gathered: dict[int, dict[int, Any]] = defaultdict(dict)
         """number of a collective call -> rank -> what it has given"""
 
@@ -84,14 +85,18 @@ class _Network:
             if not sum(member.go_on() for member in running):
                 ended = next((member for member in self.members if not member.running), running[-1])
                 raise never_averages(ended.rank)
+        self._finish()
+
+    def _finish(self) -> None:
         if self.runner:
             self.runner.states = self.states
             for state in self.states:  # what was logged since the last average
                 self.note(state)
             self.runner.finish()
+            self.stack.close()
 
     def open(self) -> None:
-        """Plan the run, unless another rank has; all have come to their first exchange."""
+        """Plan the run, unless another rank has; all have come to their first exchange since they joined."""
         from dmtl.experiment.config import load
         from dmtl.experiment.plan import plan
         from dmtl.runtime.abilities import OWN_LOOP
@@ -99,8 +104,10 @@ class _Network:
         from dmtl.runtime.run_files import RunFiles
         from dmtl.runtime.runner import Runner
 
-        if self.runner:
+        if self._loops and self._loops[0] is loops[0]:
             return
+        self._finish()
+        self._loops = [loops[member.rank] for member in self.members]
         given, now = self.members[0].given, datetime.now()
         for member in self.members:
             if member.given != given:
@@ -121,10 +128,9 @@ class _Network:
         from dmtl.runtime.run_files import RunFiles
 
         assert self.runner is not None
-        runner, loop = self.runner, loops[state.view.rank]
+        runner, here, loop = self.runner, self._loops, self._loops[state.view.rank]
         self.states[state.view.rank] = state
         if loop.metrics and not runner.writes:
-            here = [loops[member.rank] for member in self.members]
             logged = [one.metrics for one in here]
             for one in here:  # nothing was known at the start
                 one.metrics = {}
@@ -162,8 +168,8 @@ class _Member:
 
     def joined(self, given: dict[str, Any], loop: Loop) -> _Member:
         """Return the network for a peer with these settings."""
-        if self.left and self._network.runner:
-            raise ConfigError("train calls dmtl.join a second time. Give each network a dmtl.spawn of its own.")
+        self.lost.clear()
+        self._queues.clear()
         self.given, self.left, self._asked = overridden(given, self._overriding), False, False
         if self.size > 1:
             self.neighbours, self.plain_links = graph_at(self.given, self.size, self.rank)

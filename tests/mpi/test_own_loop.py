@@ -82,6 +82,33 @@ def test_steps_of_an_optimiser_that_overlap_with_messages_have_the_bits_of_one_p
     assert ranks == dmtl.spawn(optimised(tmp_path / "one"), ranks=4)
 
 
+def sites(folder):
+    """Return a loop that joins several networks of uneven sites, with models of many pieces."""
+
+    def train():
+        import dmtl.peer.lanes
+
+        found = []
+        attacks = ("oversize", "flood", "truncate", "wrong-type", "alie")
+        cases = [{"screen": "median", "byzantine": "1,", "attack": attack} for attack in attacks]
+        cases += [{"method": "auto"}, {"screen": "cs-plus", "compressor": "bfloat16"}, {"time_varying": "matching"}]
+        for number, settings in enumerate(cases):
+            with dmtl.join(topology="complete", out=f"{folder}/{number}", **settings) as peer:
+                own = np.random.default_rng(peer.rank).standard_normal(2 * dmtl.peer.lanes.PIECE + 1, np.float32)
+                for _ in range(2 if "attack" in settings else 1 + peer.rank % 3):
+                    own[::2] += 1
+                    peer.average(own, weight=1 + peer.rank)
+            found.append(peer.rank == 1 or own[::9999].tobytes())
+        return found
+
+    return train
+
+
+def test_uneven_sites_and_attacks_on_the_pieces_leave_the_bits_of_one_process(mpirun, tmp_path):
+    pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
+    assert dmtl.launch(sites(tmp_path / "run"), ranks=4, timeout=200) == dmtl.spawn(sites(tmp_path / "one"), ranks=4)
+
+
 FAULTY = """
 import sys, numpy as np, dmtl
 kind = sys.argv[1]

@@ -87,6 +87,16 @@ def test_the_automatic_screen_withstands_as_many_byzantine_ranks_as_there_are(co
     assert max(dmtl.spawn(train, ranks=7)) < 1e-12
 
 
+def test_a_loop_may_join_one_network_after_the_other():
+    def train():
+        for topology in ("ring", "complete"):
+            with dmtl.join(topology=topology) as peer:
+                own = peer.average(np.array([float(peer.rank)]))
+        return own[0]
+
+    assert dmtl.spawn(train, ranks=4) == [1.5] * 4
+
+
 def test_each_rank_has_its_own_global_random_numbers():
     def train():
         random.seed(1)
