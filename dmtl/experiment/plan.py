@@ -161,7 +161,8 @@ class Plan:
 
         It is the same on all kinds of processors: of numbers that may have been computed it takes the first digits.
         """
-        read = self.apart or isinstance(self.task, GivenTasks) or make("data", self.config.data).own
+        # Not by ``apart``: the hash must not depend on how the ranks are divided among processes.
+        read = isinstance(self.task, GivenTasks) or (source := make("data", self.config.data)).own or source.splits
         rows = "".join(self._data.digests()) if read else rough_rows(self.pool, self.rows)
         return self._identity(rough_text(self.topology.text), rows)
 
