@@ -36,7 +36,7 @@ def test_an_attack_on_the_protocol_costs_its_neighbours_one_edge_at_most(mpirun,
         "algorithm": "laplacian",
         "topology": "ring",
         "rounds": 300,
-        "patience": 1 if mpirun.open_mpi else 4,  # other ranks do not yield a core that they share
+        "patience": 2 if mpirun.open_mpi else 4,  # other ranks do not yield a core that they share
         "byzantine": [{"ranks": [3 * place], "attack": attack} for place, attack in enumerate(attacks)],
         "out": str(tmp_path / "out"),
     }
