@@ -28,6 +28,7 @@ ELSEWHERE = {
     "--transport async": "tests/mpi/test_async_run.py",
     "--timeline": "ranks that wait for each other: docs/tutorials/cluster.md",
     "timeline timed": "the same",
+    "-- python train.py": "a script of the user: tests/cli/test_batch.py",
     "@any": "a rank that joins a running network: tests/mpi/test_return.py",
     "dmtl rejoin": "the same",
     "dmtl launch": "ranks connected by TCP: tests/mpi/test_hosts.py",
