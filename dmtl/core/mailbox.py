@@ -74,7 +74,7 @@ def weighted_sum(weights: Vec, rows: Mat, out: Vec | None = None) -> tuple[Vec, 
 
     The squared norm costs little and spares a search for NaN in all rows.
     """
-    if rows.shape[1] >= _LONG:
+    if rows.shape[1] >= _LONG or (out is not None and rows.size > _SMALL):
         return _blockwise(weights, rows, np.empty(rows.shape[1], rows.dtype) if out is None else out)
     value = weights.dot(rows) if rows.size <= _SMALL else np.matmul(weights, rows)
     return value, value.dot(value)
