@@ -113,7 +113,8 @@ def _text(
     as_markdown: bool,
 ) -> str:
     """Return all tables, with what a reader has to know of them."""
-    parts = ["\n".join(map(folded, (f"{study.title}: {study.numbers}.", f"In brackets: {study.paper}.")))]
+    source = "In brackets" if any(figure.published for figure in figures) else "Setting"
+    parts = ["\n".join(map(folded, (f"{study.title}: {study.numbers}.", f"{source}: {study.paper}.")))]
     for table in dict.fromkeys(figure.table for figure in figures):
         mine = {(figure.row, figure.column): place for place, figure in enumerate(figures) if figure.table == table}
         columns = dict.fromkeys(column for _, column in mine)

@@ -30,7 +30,7 @@ class Figure(NamedTuple):
     row: str
     column: str
     published: str
-    """as the authors give it; empty if they do not"""
+    """as the source in ``Published.paper`` gives it; empty where dmtl quotes none"""
     settings: Mapping[str, Any]
     """of the run behind it; JSON"""
     metric: str

@@ -19,16 +19,16 @@ __all__ = ["STUDY"]
 TASKS, QUICK_TASKS, ROUNDS = 300, 60, 200
 TRUE = "true components"
 METHODS = {
-    "local": ("path", 0.1, 5e-4, "65.7", "58.4"),
-    "diffusion": ("complete", 10.0, 5e-4, "68.2", "58.9"),
-    "ifca": ("erdos-renyi:p=0.5", 3.0, 5e-4, "", ""),
-    "fedspd": ("erdos-renyi:p=0.5", 0.3, 5e-4, "", ""),
-    "fedem, ring": ("ring", 0.3, 0.0, "", ""),
-    "fedem, random graph": ("erdos-renyi:p=0.5", 30.0, 0.0, "", ""),
-    "fedem": ("complete", 30.0, 0.0, "74.7", "66.7"),
-    TRUE: ("", 0.0, 0.0, "", ""),
+    "local": ("path", 0.1, 5e-4),
+    "diffusion": ("complete", 10.0, 5e-4),
+    "ifca": ("erdos-renyi:p=0.5", 3.0, 5e-4),
+    "fedspd": ("erdos-renyi:p=0.5", 0.3, 5e-4),
+    "fedem, ring": ("ring", 0.3, 0.0),
+    "fedem, random graph": ("erdos-renyi:p=0.5", 30.0, 0.0),
+    "fedem": ("complete", 30.0, 0.0),
+    TRUE: ("", 0.0, 0.0),
 }
-"""method -> graph, step size and ridge (both chosen on held-out rows of 60 tasks), published mean and worst tenth"""
+"""method -> graph, step size and ridge (both chosen on held-out rows of 60 tasks)"""
 
 
 def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
@@ -37,7 +37,7 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
     if given["method"] == TRUE:
         return _numbers(_bound(tasks, seed))
     method = given["method"].partition(",")[0]
-    graph, step, l2, *_ = METHODS[given["method"]]
+    graph, step, l2 = METHODS[given["method"]]
     settings = {
         "data": "mixture",
         "task": {"name": "logistic", "l2": l2, "batch": 128},
@@ -82,15 +82,15 @@ STUDY = Published(
     "2021",
     "test accuracy in %: mean over tasks, and over the worst tenth of them",
     [
-        Figure("", f"{method} ({graph})" if graph else method, column, published, {"method": method}, column)
-        for method, (graph, _, _, *figures) in METHODS.items()
-        for column, published in zip(("mean", "worst tenth"), figures, strict=True)
+        Figure("", f"{method} ({graph})" if graph else method, column, "", {"method": method}, column)
+        for method, (graph, *_) in METHODS.items()
+        for column in ("mean", "worst tenth")
     ],
     _run,
     15.0,
     lambda figure: True,
     (
-        "No server. The published figures of diffusion are those of FedAvg.",
+        "No server: diffusion stands for FedAvg.",
         "1,000 test rows a task, published: 5,000; the paper gives no step size for these data.",
         "The true components, with shares fitted to each task's training rows, are a bound for every method.",
     ),

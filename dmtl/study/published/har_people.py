@@ -86,7 +86,7 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
 STUDY = Published(
     "Thirty people, six activities, linear models",
     "Dinh, Vu, Tran, Dao and Zhang, A new look and convergence rate of federated multi-task learning with Laplacian "
-    "regularization, IEEE TNNLS 2022",
+    "regularization, IEEE TNNLS 2022 (table of the authors' program)",
     "test accuracy in %: mean over people, and the lowest",
     [
         Figure(

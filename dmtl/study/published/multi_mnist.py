@@ -18,15 +18,15 @@ EPOCHS, QUICK_EPOCHS, BATCH, IMAGES = 2, 0.2, 64, 60000
 LAST = 0.05
 """last step size relative to the first"""
 SIDES = ("left", "right")
-METHODS: Mapping[str, tuple[str, float, tuple[str, str]]] = {
-    "single task": ("local", 0.3, ("97.23", "95.90")),
-    "uniform weights": ("diffusion", 0.5, ("96.46", "94.99")),
-    "MGDA-UB": ("mgda-ub:smooth=0.9", 0.5, ("97.26", "95.90")),
-    "FAMO": ("famo", 0.3, ("", "")),
-    "UPGrad": ("upgrad", 0.3, ("", "")),
-    "Nash-MTL": ("nash-mtl", 0.3, ("", "")),
+METHODS: Mapping[str, tuple[str, float]] = {
+    "single task": ("local", 0.3),
+    "uniform weights": ("diffusion", 0.5),
+    "MGDA-UB": ("mgda-ub:smooth=0.9", 0.5),
+    "FAMO": ("famo", 0.3),
+    "UPGrad": ("upgrad", 0.3),
+    "Nash-MTL": ("nash-mtl", 0.3),
 }
-"""row -> method, the chosen first step size, and the published accuracies of both digits"""
+"""row -> method, and the chosen first step size"""
 TWO_ROUNDS = ("mgda-ub", "upgrad", "cagrad", "nash-mtl", "aligned-mtl")
 """methods that need two rounds for a step: they exchange gradients in one and average in the other"""
 
@@ -37,7 +37,7 @@ def _settings(method: str, step_size: float) -> dict[str, Any]:
 
 CANDIDATES = {
     row: [{**_settings(method, size), "held_out": True} for size in (0.1, 0.2, 0.3, 0.5)]
-    for row, (method, *_) in METHODS.items()
+    for row, (method, _) in METHODS.items()
 }
 
 
@@ -86,9 +86,9 @@ STUDY = Published(
     "Sener and Koltun, Multi-task learning as multi-objective optimization, NeurIPS 2018",
     "test accuracy in %",
     [
-        Figure("", row, side, published, _settings(method, size), side)
-        for row, (method, size, numbers) in METHODS.items()
-        for side, published in zip(SIDES, numbers, strict=True)
+        Figure("", row, side, "", _settings(method, size), side)
+        for row, (method, size) in METHODS.items()
+        for side in SIDES
     ],
     _run,
     25.0,

@@ -212,8 +212,7 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
 
 STUDY = Published(
     "A character-level transformer on eight ranks, on the manual of Python",
-    "the setting is that of Douillard et al., DiLoCo: distributed low-communication training of language models, 2023; "
-    "the tables are ours",
+    "Douillard et al., DiLoCo: distributed low-communication training of language models, 2023",
     "perplexity of a character on test rows, mean over honest ranks, and megabytes that a rank sends",
     [
         Figure(table, row, column, "", _settings(*found), column)
