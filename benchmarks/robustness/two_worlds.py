@@ -19,8 +19,8 @@ alie        from the mean by standard deviations of all honest vectors, up or do
 drift       the same, always up: less harm in a round, but the harm to all targets adds up
 
 An entry is the mean over honest ranks of |x_i - mean at the start|^2 over its value at the start: the remaining
-disagreement, and the displacement of the mean; * where most of it is the second. In brackets the values of an earlier
-program with a start of its own, where there are any. No rule withstands b = 8 or more, half of mu_2 = 16.
+disagreement, and the displacement of the mean; * where most of it is the second. No rule withstands b = 8 or more,
+half of mu_2 = 16.
 """
 
 from __future__ import annotations
@@ -47,33 +47,6 @@ COARSE, ZOOMS, FINE = 16, 2, 8
 """lengths tried in each direction at first; number of refinements, and lengths in each"""
 LOST = 1e30
 """size of a vector beyond which a run counts as diverged"""
-
-BEFORE = {
-    "spectral": {
-        "cs-plus": (7e-6, 1e-5, 2e-5, 0.50, 0.61, 0.70, 0.79, 0.88, 1.4, 1.3),
-        "gts": (6e-5, 7e-5, 1e-4, 5e-5, 8e3, 4e12, math.inf, math.inf, math.inf, math.inf),
-        "cs-he": (1e-7, 2e-7, 4e-7, 5e-7, 6e-7, 1e-6, 1e-3, 1.0, 2e9, math.inf),
-        "trimmed-mean": (1e-4, 2e-4, 3e-4, 4e-4, 4e-4, 5e-4, 8e-4, 0.86, 0.94, 1.0),
-        "median": (0.66, 0.68, 0.73, 0.77, 0.80, 0.83, 0.89, 0.96, 1.1, 1.4),
-        "ios": (7e-5, 2e-4, 7e-4, 3e-4, 2e-3, 3e13, math.inf, math.inf, math.inf, math.inf),
-    },
-    "dissensus": {
-        "cs-plus": (7e-6, 2e-5, 2e-5, 0.39, 0.50, 0.59, 0.69, 0.83, 1.5, 1.5),
-        "gts": (1e-4, 7e-5, 1e-4, 3e-3, 2e5, 4e13, math.inf, math.inf, math.inf, math.inf),
-        "cs-he": (3e-6, 8e-6, 1e-5, 2e-5, 3e-5, 4e-5, 5e-4, 0.16, 8e4, 2e10),
-        "trimmed-mean": (4e-5, 1e-4, 4e-4, 9e-4, 2e-3, 4e-3, 9e-3, 0.87, 0.98, 1.1),
-        "ios": (7e-5, 2e-4, 3e-4, 5e-4, 0.44, 2e10, math.inf, math.inf, math.inf, math.inf),
-    },
-    "alie": {
-        "cs-plus": (7e-6, 1e-5, 2e-5, 0.49, 0.59, 0.68, 0.77, 0.86, 1.4, 1.3),
-        "gts": (6e-5, 8e-5, 1e-4, 5e-5, 8e3, 4e12, math.inf, math.inf, math.inf, math.inf),
-        "cs-he": (0.06, 0.14, 0.04, 0.24, 0.08, 0.40, 0.86, 1.3, 2e9, math.inf),
-        "trimmed-mean": (8e-5, 7e-5, 8e-5, 2e-5, 2e-4, 3e-4, 5e-4, 0.86, 0.92, 1.0),
-        "median": (0.66, 0.68, 0.72, 0.77, 0.80, 4e5, 4e10, math.inf, math.inf, math.inf),
-        "ios": (8e-5, 2e-4, 5e-4, 2e-4, 0.02, 2e2, math.inf, 31.0, math.inf, math.inf),
-    },
-}
-"""attack -> rule -> values for ``BYZANTINE``"""
 
 
 @cache
@@ -234,11 +207,9 @@ def ready(rule: str, byzantine: int) -> Screen:
 
 
 def cell(asked: tuple[str, str, int, int, int]) -> str:
-    """Return the entry of one run, with the earlier value."""
+    """Return the entry of one run."""
     attack, rule, byzantine, seed, rounds = asked
-    found = str(average(attack, ready(rule, byzantine), byzantine, seed, rounds))
-    earlier = BEFORE.get(attack, {}).get(rule)
-    return f"{found} ({earlier[BYZANTINE.index(byzantine)]:.0e})" if earlier and byzantine in BYZANTINE else found
+    return str(average(attack, ready(rule, byzantine), byzantine, seed, rounds))
 
 
 def usable(rules: list[str]) -> list[str]:
