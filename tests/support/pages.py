@@ -23,7 +23,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-__all__ = ["CHINESE", "ROOT", "TUTORIALS", "Block", "blocks", "differences", "follow", "pictures"]
+__all__ = ["CHINESE", "ROOT", "TUTORIALS", "Block", "blocks", "differences", "follow", "pictures", "typed"]
 
 ROOT = Path(__file__).parents[2]
 TUTORIALS = [path for path in sorted((ROOT / "docs/tutorials").glob("*.md")) if path.name != "README.md"]
@@ -66,8 +66,11 @@ def blocks(page: str) -> list[Block]:
     return [Block(found[1], found[2], found.span(2)) for found in _BLOCK.finditer(page)]
 
 
-def follow(page: str, folder: Path) -> Iterator[tuple[Block, str]]:
-    """Do in ``folder`` what the page says; yield each block of output with what was really printed."""
+def follow(page: str, folder: Path, installed: Path | None = None) -> Iterator[tuple[Block, str]]:
+    """Do in ``folder`` what the page says; yield each block of output with what was really printed.
+
+    ``installed`` is a virtual environment whose dmtl takes the place of this repository's.
+    """
     printed = ""
     found = blocks(page)
     for block, after in zip(found, [*found[1:], None], strict=True):
@@ -76,7 +79,7 @@ def follow(page: str, folder: Path) -> Iterator[tuple[Block, str]]:
             assert name, f"the first line of a file is a comment with its name:\n{block.text}"
             (folder / name[1]).write_text(block.text, "utf-8")
         elif block.kind == "sh":
-            failed, printed = _type(block.text, folder)
+            failed, printed = typed(block.text, folder, installed)
             meant = after and after.kind == "text" and "dmtl: error: " in after.text
             assert failed == bool(meant), f"{block.text}\n{printed}"
         elif block.kind == "text":
@@ -118,9 +121,9 @@ def _same(shown: str, printed: str) -> bool:
     return True
 
 
-def _type(commands: str, folder: Path) -> tuple[bool, str]:
+def typed(commands: str, folder: Path, installed: Path | None = None) -> tuple[bool, str]:
     """Return whether a command failed, and what a terminal of 80 columns shows."""
-    programs = folder / ".programs"
+    programs, python = folder / ".programs", installed / "bin" if installed else Path(sys.executable).parent
     programs.mkdir(exist_ok=True)
     (programs / "sbatch").write_text(_SBATCH)
     (programs / "sbatch").chmod(0o755)
@@ -130,9 +133,9 @@ def _type(commands: str, folder: Path) -> tuple[bool, str]:
         **mpi,
         "COLUMNS": "80",
         "OMP_NUM_THREADS": "1",
-        "PATH": os.pathsep.join((str(programs), str(Path(sys.executable).parent), os.environ["PATH"])),
+        "PATH": os.pathsep.join((str(programs), str(python), os.environ["PATH"])),
         "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",  # a job's ranks may outnumber the cores here
-        "PYTHONPATH": str(ROOT),
+        "PYTHONPATH": "" if installed else str(ROOT),
         "PYTHONUNBUFFERED": "1",  # errors and results in the order of a terminal
         "XDG_STATE_HOME": str(folder / ".state"),
     }
