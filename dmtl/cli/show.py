@@ -12,7 +12,7 @@ from dmtl.cli._docstrings import Page, Setting, fitted, kind_of, read
 from dmtl.core.errors import unknown
 from dmtl.core.piece import Piece
 from dmtl.core.types import Needs
-from dmtl.experiment.accepted import accepted
+from dmtl.experiment.accepted import accepted, recovery_of
 from dmtl.experiment.families import family_of, is_recommended
 from dmtl.experiment.registry import find, kinds, names, where
 from dmtl.experiment.user_code import is_place
@@ -135,10 +135,13 @@ def properties(page: Page) -> list[tuple[str, str]]:
 
 
 def _standing(page: Page) -> list[tuple[str, str]]:
-    """Return the family of a method, and the options that it accepts with its default settings."""
+    """Return the family of a method, and with its default settings what it accepts and does after a death."""
     found = [("family", family_of(page.kind, page.name) + "; recommended" * is_recommended(page.kind, page.name))]
-    options = accepted(page.name)
-    return found if options is None else [*found, ("accepts", ", ".join(options) or _NO_OPTION)]
+    if (options := accepted(page.name)) is not None:
+        found.append(("accepts", ", ".join(options) or _NO_OPTION))
+    if (recovery := recovery_of(page.name)) is not None:
+        found.append(("after a death", recovery.value))
+    return found
 
 
 def _capacity(page: Page) -> list[tuple[str, str]]:
