@@ -39,7 +39,7 @@ class Model:
         self._ends = list(accumulate([prod(shape) for _, shape in self.signature]))
         self.size = self._ends[-1] if names else 0
         """length d of the vector"""
-        kinds = {_kind(type(tensor).__name__, tensor.dtype) for tensor in self.tensors}
+        kinds = {_kind(_whole(tensor).dtype) for tensor in self.tensors}
         self.dtype: np.dtype[Any] = _FLOAT64 if "float64" in kinds else _FLOAT32
         self.narrow = kinds.pop() if kinds in ({"bfloat16"}, {"float16"}) else ""
         """the format of 16 bits that all tensors have; empty: none"""
@@ -70,7 +70,7 @@ class Model:
     def write(self, piece: Vec, first: int = 0) -> None:
         """Give the numbers from ``first`` on the values of ``piece``; a tensor is written from its beginning on."""
         for place, inside, part in self._spans(piece, first):
-            flat, tensor = self._flat(place, writes=True), self.tensors[place]
+            flat, tensor = self._flat(place, writes=True), _whole(self.tensors[place])
             if isinstance(flat, np.ndarray):
                 flat[inside] = part
             else:
@@ -116,7 +116,7 @@ class Model:
 
     def _flat(self, place: int, writes: bool) -> Any:
         """Return a tensor with one axis: its own memory, as an array of numpy where it can be one, or a copy."""
-        tensor = self.tensors[place]
+        tensor = _whole(self.tensors[place])
         if place in self._staged:
             return self._staged[place]
         if hasattr(tensor, "is_contiguous"):
@@ -134,11 +134,18 @@ def _changeable(tensor: Any) -> bool:
     return bool(tensor.flags.writeable) if isinstance(tensor, np.ndarray) else hasattr(tensor, "is_contiguous")
 
 
-@cache
-def _kind(holder: str, dtype: Any) -> str:
-    """Return the name of a type of numbers; raise ConfigError for tensors that cannot be averaged."""
-    if holder in ("DTensor", "ShardedTensor", "FlatParameter"):
+def _whole(tensor: Any) -> Any:
+    """Return the plain tensor that has all numbers of this one; raise ConfigError if other processes have some."""
+    if type(tensor).__name__ not in ("DTensor", "ShardedTensor", "FlatParameter"):
+        return tensor
+    if not hasattr(tensor, "device_mesh") or tensor.device_mesh.size() > 1:
         raise sharded()
+    return tensor.detach().to_local()
+
+
+@cache
+def _kind(dtype: Any) -> str:
+    """Return the name of a type of numbers; raise ConfigError for tensors that cannot be averaged."""
     name = str(dtype).removeprefix("torch.")
     if not name.startswith(("float", "bfloat")):
         raise ConfigError(f"a model holds {dtype}. Average floating-point numbers.")

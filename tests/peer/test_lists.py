@@ -1,6 +1,7 @@
 """What a loop shares is a named list of tensors, which travels in pieces."""
 
 import warnings
+from types import SimpleNamespace
 
 import networkx as nx
 import numpy as np
@@ -134,7 +135,8 @@ def test_a_buffer_that_changes_and_is_not_shared_is_named():
 
 
 def test_a_sharded_model_is_refused_in_one_sentence():
-    shard = torch.zeros(2).as_subclass(type("DTensor", (torch.Tensor,), {}))
+    mesh = SimpleNamespace(size=lambda: 2)
+    shard = torch.zeros(2).as_subclass(type("DTensor", (torch.Tensor,), {"device_mesh": mesh}))
     with dmtl.join() as peer, pytest.raises(ConfigError, match="sharded over several processes"):
         peer.average([shard])
 
