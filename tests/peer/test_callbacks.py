@@ -61,6 +61,11 @@ def test_a_trainer_resumes_from_the_last_checkpoint_that_all_have_with_equal_bit
     )
 
 
+def test_a_trainer_with_fewer_rows_ends_with_the_common_model(tmp_path):
+    models, _ = with_transformers(tmp_path, "average", rows=(2, 6, 6))
+    assert models[0] == pytest.approx(models[1], abs=1e-6)
+
+
 def with_lightning(folder, method, checkpoint=lambda rank: None, **arguments):
     """Train a line for four epochs of five steps; return it."""
     lightning = needs("lightning.pytorch", "lightning")
