@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.pages import CHINESE, ROOT, TUTORIALS, blocks, differences, follow, pictures
 
-LONG = ("byzantine-ranks", "cluster", "comparison", "own-screen", "pytorch-loop")
-"""tutorials that together take six minutes on a slow core"""
+LONG = ("byzantine-ranks", "cluster", "comparison", "lora", "own-screen", "pytorch-loop")
+"""tutorials that together take eight minutes on a slow core"""
 
 
 def marks(path):
@@ -21,6 +21,8 @@ def test_a_tutorial_prints_and_draws_what_it_shows(path, tmp_path):
     page = path.read_text("utf-8")
     if "import torch" in page:
         pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
+    if "import transformers" in page:
+        pytest.importorskip("peft", reason="PEFT is not installed: pip install 'dmtl[transformers]'")
     for block, printed in follow(page, tmp_path):
         found = differences(block.text, printed)
         assert not found, f"write the new output into the page: python -m tests.support.pages {path.relative_to(ROOT)}"
