@@ -29,8 +29,8 @@ from dmtl.peer.turns import Wire
 
 __all__ = ["MOST_KEYS", "PAUSE", "PIECE", "Edges", "Greeter", "Greeting"]
 
-PIECE = 2**18
-"""most numbers in one message"""
+PIECE = 2**19 - 1
+"""most numbers in one message: on longer ones screens load a compiler, which takes more memory than many a model"""
 MOST_KEYS = 32
 PAUSE = 2**32 - 1
 """the key of no list, which says that a rank will go on after its wait"""
