@@ -59,5 +59,11 @@ class LoopBackend(MpiBackend):
         return [self._start._replace(view=self._start.view._replace(round=self.wire.round))]
 
     def _look(self) -> None:
+        from dmtl.runtime.mpi.notices import Status
+
         (self.stop.state,) = self._now()
         self._poll()
+        # No neighbour ends a later turn than this one with this rank's messages, so such a one receives none.
+        for rank, notice in self.notices.heard.items():
+            if notice.status >= Status.FINISHED and notice.round > self.wire.round + 1:
+                self.wire.give_up(rank, "has ended without this rank's messages")
