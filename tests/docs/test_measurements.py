@@ -35,7 +35,7 @@ SHORT = {
     "speed/round_cost": "--ranks 2 --dims 10 --repeats 1 --seconds 0.01",
 }
 """script -> options that take the place of the page's and end it early"""
-APART = ("accuracy/convert", "robustness/kept_gain")
+APART = ("accuracy/convert", "accuracy/lora", "robustness/kept_gain")
 """scripts with a test of their own"""
 
 
