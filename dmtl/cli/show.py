@@ -140,7 +140,7 @@ def _standing(page: Page) -> list[tuple[str, str]]:
     if (options := accepted(page.name)) is not None:
         found.append(("accepts", ", ".join(options) or _NO_OPTION))
     if (recovery := recovery_of(page.name)) is not None:
-        found.append(("after a death", recovery.value))
+        found.append(("deaths", recovery.value))
     return found
 
 

@@ -60,7 +60,8 @@ def test_a_method_accepts_an_option_if_a_run_with_it_ends_without_a_further_warn
 
     plain = run()
     assert plain[0] == 0
-    assert [option for option, flag in FLAGS.items() if run(flag) == plain] == methods[method]["accepts"]
+    accepted = [option for option in methods[method]["accepts"] if option != "own loop"]  # which the next test tries
+    assert [option for option, flag in FLAGS.items() if run(flag) == plain] == accepted
 
 
 def test_the_methods_for_an_own_loop_are_those_that_join_takes(methods):

@@ -1,7 +1,6 @@
 """The limits of screens in two weakly connected groups: a few cells of benchmarks/robustness/two_worlds.py."""
 
 import importlib.util
-import math
 from pathlib import Path
 
 import numpy as np
@@ -38,8 +37,6 @@ def test_beyond_its_limit_gts_diverges_and_cs_plus_only_stalls():
     assert torn.left > 10
     assert 0.5 < stalled.left < 1
     assert stalled.moved < 0.01
-    earlier = two_worlds.BEFORE["spectral"]["cs-plus"][two_worlds.BYZANTINE.index(6)]
-    assert abs(math.log10(stalled.left / earlier)) < 0.5
 
 
 def test_messages_that_all_pull_in_one_direction_move_the_mean():

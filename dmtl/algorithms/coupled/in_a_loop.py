@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
-from dmtl.algorithms.coupled.bounded_pull import BoundedPull
+from dmtl.algorithms.coupled._bounded_pull import BoundedPull
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.algorithms.coupled.network_lasso import NetworkLasso
 from dmtl.algorithms.local_steps.apfl import APFL
