@@ -31,6 +31,8 @@ SHORT = {
     "robustness/multi_task": "--seeds 1 --tune 0 --attacks sign",
     "robustness/two_worlds": "--rounds 2 --byzantine 3",
     "speed/costs": "--rounds 50 --blocks Laplacian --csv costs.csv",
+    "speed/own_loop": "--ranks 3 --sizes 1000",
+    "speed/own_loop_memory": "--numbers 1000000 --screens average",
     "speed/ratios": "--parts nodes --turns 1",
     "speed/round_cost": "--ranks 2 --dims 10 --repeats 1 --seconds 0.01",
 }
@@ -91,9 +93,12 @@ def test_a_published_file_becomes_the_rows_that_the_board_reads(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "script", [pytest.param(name, marks=[pytest.mark.mpi] * name.endswith("round_cost")) for name in SHORT]
+    "script",
+    [pytest.param(name, marks=[pytest.mark.mpi] * ("round_cost" in name or "own_loop" in name)) for name in SHORT],
 )
 def test_a_long_script_prints_its_table_in_a_short_form(script, tmp_path):
+    if "own_loop" in script:
+        pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
     text = printed(script, [*SECTIONS[script][0], *shlex.split(SHORT[script])], tmp_path)
     assert rows(text)
     assert "nan" not in text

@@ -43,6 +43,8 @@ RUNS = {
 """of 23 rounds, with a checkpoint of round 14"""
 OPEN_RUNS = {"settled": f"{OWN} --algorithm laplacian", "tuned": f"{OWN} --algorithm laplacian --tune strength=0.1:1"}
 """which end by themselves; not in the first release"""
+LATER_RUNS = {"auto": f"{OWN} --algorithm auto", "auto-attacked": f"{ATTACKED} --algorithm auto --attack sign-flip"}
+"""from 0.3.0 on"""
 STUDY = f"study {DRAWN} --rounds 5 --over algorithm=local,laplacian --jobs 1 --out study -q"
 ROWS = [[0.5, -1.0], [2.0, 3.0]]
 SITES = ("s1", "s2", "s10", "s11")
@@ -134,6 +136,8 @@ def _store() -> None:
         with tempfile.TemporaryDirectory() as other, contextlib.chdir(other):
             known["loop"] = [model for _, model in dmtl.spawn(lambda: own_loop(4), ranks=2)]
         dmtl.spawn(lambda: own_loop(2), ranks=2)
+    if hasattr(dmtl, "trainer_callback"):
+        runs |= {name: _crashed(name, text) for name, text in LATER_RUNS.items()}
     Path("known.json").write_text(json.dumps({**known, "runs": runs}))
 
 

@@ -21,7 +21,7 @@ from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.specs import make
 from dmtl.formats.settings import format_of
 from dmtl.formats.table import FORMAT, SETTINGS
-from tests.releases.store import OPEN_RUNS, OWN, ROWS, RUNS, SITES, STORED, STUDY, models, own_loop
+from tests.releases.store import LATER_RUNS, OPEN_RUNS, OWN, ROWS, RUNS, SITES, STORED, STUDY, models, own_loop
 from tests.support.commands import dmtl
 
 FIRST = "ef2b844"
@@ -79,6 +79,7 @@ def assert_models(folder: str, wanted: list) -> None:
 def test_every_release_has_all_runs():
     assert set(known(FIRST)["runs"]) == set(RUNS)
     assert set(known("71b63e5")["runs"]) == {*RUNS, *OPEN_RUNS}
+    assert set(known("0.3.0")["runs"]) == {*RUNS, *OPEN_RUNS, *LATER_RUNS}
 
 
 @pytest.mark.parametrize(("release", "name"), CASES)

@@ -17,12 +17,13 @@ pytestmark = pytest.mark.filterwarnings("ignore::dmtl.legacy.FormerInterfaceWarn
 LINES = (Path(__file__).parent / "superseded.txt").read_text().splitlines()
 
 
-def test_every_break_of_a_release_is_a_choice_of_a_newer_one_or_is_listed():
+def test_every_break_of_a_release_is_a_choice_of_the_second_one_or_is_listed():
     known, now = list(releases().values()), surface(inherited=True)
     now |= {key: None for was in known for key in was if key.startswith("module ") and exists(key.split()[1])}
     found = set()
     for place, was in enumerate(known):
-        chosen = {change for newer in known[place + 1 :] for change in breaks(was, newer)}
+        # Only the first two releases contradict each other; a later one cannot excuse its own breaks.
+        chosen = {change for newer in known[place + 1 : 2] for change in breaks(was, newer)}
         found |= {change for change in breaks(was, now) if change.endswith("is gone") or change not in chosen}
     assert found == {line for line in LINES if line and not line.startswith("#")}
 
