@@ -197,8 +197,8 @@ def test_the_part_that_ends_last_writes_the_table(tmp_path, capsys, monkeypatch)
     files = [shared / f"runs-{part}.jsonl" for part in range(1, 7)]
     assert [len(file.read_text().splitlines()) for file in files] == [2, 2, 1, 1, 1, 1]
     monkeypatch.delenv("OMPI_COMM_WORLD_SIZE")
-    with pytest.raises(ConfigError, match="does not say how many processes"):
-        command(*study, str(shared))
+    command(*study, str(shared))
+    assert "does not say how many processes" in capsys.readouterr().err
     monkeypatch.delenv("OMPI_COMM_WORLD_RANK")
     capsys.readouterr()
     command(*study, str(shared))
