@@ -59,12 +59,12 @@ class MpiTurns:
             self._ask(_EXCHANGES)
 
         def settings() -> Config:
+            check()  # first, because it is collective
             check_judge(self.given, self._loop)
             return load({**self.given, "dtype": dtype})
 
         backend = self._backend
         try:
-            backend.together(check)
             job = backend.plan(settings, ways=[OWN_LOOP])
             (node,) = backend.nodes
             backend.nodes = [Recorded(node, self._loop)]

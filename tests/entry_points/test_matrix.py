@@ -15,7 +15,7 @@ from dmtl.results.checkpoints import Saved
 from dmtl.results.files import list_ranks, read_events
 from dmtl.runtime.abilities import COLUMNS, Feature, has, table
 from tests.entry_points import ways
-from tests.entry_points.ways import CASES, FEATURES, NETWORK, RANKS, Happened
+from tests.entry_points.ways import BY_ITSELF, CASES, FEATURES, NETWORK, RANKS, Happened
 from tests.mpi.conftest import mpirun  # noqa: F401
 from tests.support.commands import dmtl
 
@@ -107,9 +107,21 @@ def test_so_do_the_processes_of_mpirun(folder, job):
 
 @pytest.mark.mpi
 def test_mpirun_has_the_features_that_it_declares(folder, job):
-    for feature in FEATURES:
+    for feature in FEATURES.keys() - BY_ITSELF:
         column = "`mpirun`" if job[0] == RANKS else "several tasks a process"
         check_cell(column, feature, commanded(folder, job, feature.name), folder / f"mpirun-{job[0]}" / feature.name)
+
+
+@pytest.mark.mpi
+@pytest.mark.parametrize("feature", BY_ITSELF, ids=lambda feature: feature.name)
+def test_with_a_simulator_each_process_of_mpirun_runs_the_whole_network(folder, job, feature, tmp_path):
+    size, _, processes = job
+    known = ways.run({"rounds": 4, **FEATURES[feature]}, folder, tmp_path / "out")
+    assert len(known.models) == RANKS
+    for rank, process in enumerate(processes):
+        name = f"{feature.name}-{rank}"
+        found = ways.of_folder(*process["run", name], folder / f"mpirun-{size}" / name)
+        assert (found.code, found.models) == (0, known.models)
 
 
 @pytest.mark.mpi

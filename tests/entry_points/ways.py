@@ -185,6 +185,10 @@ def join(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
     return Happened(code, {}, dict([found] if found else ()), warnings=warned)
 
 
+BY_ITSELF = (Feature.SIMULATED, Feature.VIRTUAL_TIME)
+"""with these each process of a job runs by itself, and needs a folder of its own"""
+
+
 def _in_a_job(folder: Path) -> None:
     """Play all cases, and write what has happened in this process after each."""
     from dmtl.runtime.mpi.backend import MpiBackend
@@ -202,10 +206,10 @@ def _in_a_job(folder: Path) -> None:
     for name in cases:
         command(name, CASES[name])
     for feature, settings in FEATURES.items():
-        command(feature.name, {"rounds": 4, **settings})
+        command(feature.name + f"-{comm.rank}" * (feature in BY_ITSELF), {"rounds": 4, **settings})
     if comm.size == RANKS:
         found["join", "network"] = join(NETWORK, folder, place / "join")
-        for feature in (Feature.CHECKPOINTS, Feature.PLACE, Feature.SIMULATED, Feature.TIMELINE):
+        for feature in (Feature.CHECKPOINTS, Feature.PLACE, Feature.TIMELINE):
             found["join", feature.name] = join(FEATURES[feature], folder, place / f"join-{feature.name}")
         for name in cases[:3]:
             found["estimator", name] = estimator(CASES[name], folder, place, "abc"[comm.rank])
