@@ -1,7 +1,7 @@
 """Install dmtl into an empty environment, and follow the README, Start and the tutorials there.
 
     python benchmarks/tools/installed_manual.py dist/dmtl-VERSION-py3-none-any.whl
-    python benchmarks/tools/installed_manual.py git+file://$PWD --pages start table-of-sites
+    python benchmarks/tools/installed_manual.py git+file://localhost$PWD --pages start table-of-sites
 
 The environment gets the extras that Start names. A tutorial that imports PyTorch is followed only with --also, which
 names what else to install. A tutorial must print what it shows; the commands of the two other pages must succeed.
