@@ -49,7 +49,7 @@ class Malicious(Attack):
         return np.broadcast_to(message, outbox.shape), ()
 
 
-def check_losses(place: Path, network: str, reason: str) -> dict[int, dict[int, int]]:
+def check_losses(place: Path, network: str, reason: str, in_step: bool = True) -> dict[int, dict[int, int]]:
     """The attacker's edges are lost for this reason, or none is; return the rounds, and check the memory."""
     name = "-".join(network.split(",")[:2])
     found = {rank: json.loads((place / f"{name}-{rank}.json").read_text()) for rank in range(1, len(GRAPH))}
@@ -57,7 +57,11 @@ def check_losses(place: Path, network: str, reason: str) -> dict[int, dict[int, 
     assert {rank: set(peers) for rank, peers in lost.items()} == {
         rank: {0} if reason and rank in NEIGHBOURS else set() for rank in found
     }, f"{network}: {found}"
-    assert all(why.startswith(reason) for peers in lost.values() for why in peers.values()), f"{network}: {lost}"
+    whys = [why for peers in lost.values() for why in peers.values()]
+    # Out of step, an attacker that one neighbour has given up may wait for it, and so fall silent for the other.
+    allowed = (reason,) if in_step else (reason, "did not answer")
+    assert all(why.startswith(allowed) for why in whys), f"{network}: {lost}"
+    assert not reason or any(why.startswith(reason) for why in whys), f"{network}: {lost}"
     if "flood_large" in network:
         assert max(one["grown"] for one in found.values()) < MEMORY, network
     return {rank: {int(peer): round for peer, (round, _) in one["lost"].items()} for rank, one in found.items()}
@@ -160,4 +164,4 @@ def test_so_it_does_among_ranks_that_do_not_wait(mpirun, tmp_path, way, networks
     done = mpirun(len(GRAPH), ASYNC, str(tmp_path), way, *networks, launcher=launcher, timeout=250)
     assert done.returncode == 0, done.stdout + done.stderr
     for name, reason in networks.items():
-        check_losses(tmp_path, name, reason)
+        check_losses(tmp_path, name, reason, in_step=False)
