@@ -168,7 +168,7 @@ class Plan:
 
     @cached_property
     def exact_identity(self) -> str:
-        """The same of all bits, by which the runs of earlier versions know their data."""
+        """Like ``data_identity``, but of all bits: the hash that runs of formats 1 and 2 store."""
         return self._identity(self.topology.text, "".join(self._data.digests()))
 
     def _identity(self, graph: str, rows: str) -> str:

@@ -21,7 +21,7 @@ header. What the other ranks have written is never lost.
 The number in the names is that of the run's first start in the folder. A run that overwrites another one has other
 names, so no rank can delete what a faster one has already written, and a reader takes the latest run only.
 
-In folders of earlier versions each rank has files of its own, with the names that members have now. They are read in
+In folders of format 1 each rank has files of its own, with the names that members have now. They are read in
 the same way, and ``dmtl unpack`` makes them.
 """
 
@@ -257,7 +257,7 @@ def event_files(folder: Path) -> list[Path]:
 
 
 def members(folder: Path) -> dict[str, Place]:
-    """Return all members of the latest run by name, and the files of earlier versions; the newest of a name counts."""
+    """Return all members of the latest run by name, and the files of single ranks; the newest of a name counts."""
     found = {path.name: Place(path) for path in folder.glob("rank-*") if path.suffix in (".npz", ".safetensors")}
     for match, path in _latest(folder):
         if match["kind"] == "tar":
@@ -267,7 +267,7 @@ def members(folder: Path) -> dict[str, Place]:
 
 
 def remove_old(folder: Path, run: int) -> None:
-    """Delete the files of the runs before ``run``, and those of earlier versions; 0: none."""
+    """Delete the files of the runs before ``run``, and those of single ranks; 0: none."""
     if not run:
         return
     old = [path for found, path in _files(folder) if int(found["run"]) < run]
