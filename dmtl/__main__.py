@@ -123,7 +123,7 @@ def _fail_alone(error: BaseException) -> int:
 
 def _say(text: str) -> None:
     """Print a message, which may quote a file, without control characters."""
-    from dmtl.core.text import visible
+    from dmtl._inputs.text import visible
 
     print("dmtl: " + "\n".join(map(visible, text.split("\n"))), file=sys.stderr, flush=True)
 

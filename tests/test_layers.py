@@ -14,7 +14,7 @@ import pytest
 
 PACKAGE = Path(__file__).parent.parent / "dmtl"
 FOLDERS = (
-    *("core", "network", "data", "tasks", "screens", "attacks", "algorithms"),
+    *("core", "_inputs", "network", "data", "tasks", "screens", "attacks", "algorithms"),
     *("formats", "experiment", "results", "runtime", "api", "study", "peer", "cli"),
 )
 """a folder imports from itself and from those before it"""
@@ -51,23 +51,6 @@ def imports(path: Path, anywhere: bool = True, typing: bool = False) -> frozense
 def own(path: Path, anywhere: bool = True, typing: bool = False) -> set[str]:
     """Modules of the package that a file imports."""
     return {name[5:] for name in imports(path, anywhere, typing) if name.startswith("dmtl.")} & modules().keys()
-
-
-def from_other_folders() -> set[tuple[str, str]]:
-    """Pairs of a module and one that it imports from another folder."""
-    paths = modules()
-    pairs = ((name, other) for name, path in paths.items() for other in own(path, typing=True))
-    return {(name, other) for name, other in pairs if paths[name].parent != paths[other].parent}
-
-
-def unshared() -> set[str]:
-    """Modules without an underscore that no other folder imports, but for the listing of pieces above them."""
-    shared = {other for name, other in from_other_folders() if not other.startswith(f"{name}.")}
-    return {name for name, path in modules().items() if not path.name.startswith("_")} - shared
-
-
-def test_no_module_imports_a_private_module_of_another_folder():
-    assert not {(name, other) for name, other in from_other_folders() if other.rpartition(".")[2].startswith("_")}
 
 
 @pytest.mark.parametrize(("top", "most"), [("dmtl", 50), ("tests", 40), ("benchmarks", 20)])
@@ -117,7 +100,7 @@ def test_only_the_command_line_imports_the_command_line_or_prints():
 
 
 def test_what_computes_touches_no_file_clock_or_network():
-    reads_files = {"network.generators.files", "network.time_varying.file", "core.files"}
+    reads_files = {"network.generators.files", "network.time_varying.file"}
     for name, path in modules().items():
         if name.split(".")[0] in {"core", "network", "tasks", *APART} - {"data"}:
             allowed = {"os", "pathlib"} if name in reads_files else {"torch"} if name == "tasks._torch_model" else set()

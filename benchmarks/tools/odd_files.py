@@ -25,8 +25,8 @@ import networkx as nx
 import numpy as np
 import pandas as pd
 
+from dmtl._inputs.text import natural
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import natural
 from dmtl.data.file import File
 from dmtl.network.generators.files import File as GraphFile
 

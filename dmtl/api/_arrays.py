@@ -9,8 +9,8 @@ from typing import Any, ClassVar
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.text import name_order
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import name_order
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
 

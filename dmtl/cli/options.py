@@ -124,7 +124,7 @@ def files_with_code(run: str) -> list[Path]:
     from contextlib import suppress
     from pathlib import Path
 
-    from dmtl.core.files import read_text
+    from dmtl._inputs.files import read_text
     from dmtl.results.signature import names_code
 
     file = Path(run, "config.toml").expanduser()

@@ -10,8 +10,8 @@ from typing import Any, TextIO
 
 import numpy as np
 
+from dmtl._inputs.text import csv_cell, name_list, tidy
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import csv_cell, name_list, tidy
 from dmtl.core.types import Mat
 from dmtl.data.file import File
 from dmtl.data.sparse import stacked

@@ -13,12 +13,12 @@ from io import TextIOWrapper
 from pathlib import Path
 from typing import Any
 
+from dmtl._inputs.text import csv_cell
 from dmtl.cli._console import format_bytes, plural
 from dmtl.cli._diagnosis import local_ranks
 from dmtl.cli.check import cores
 from dmtl.cli.options import check_code, reader
 from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError, ResultsError, unknown
-from dmtl.core.text import csv_cell
 from dmtl.experiment.config import Config
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT

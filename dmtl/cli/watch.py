@@ -13,9 +13,9 @@ from math import isnan, nan
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from dmtl._inputs.files import open_regular
+from dmtl._inputs.text import visible
 from dmtl.cli._columns import Column, in_lines, tables
-from dmtl.core.files import open_regular
-from dmtl.core.text import visible
 from dmtl.experiment.config import OPEN_END
 from dmtl.results.files import LARGEST_EVENTS, LONGEST_LINE, list_events, owner, parse_event, read_config, run_size
 from dmtl.results.report.formatting import console, folded, number

@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import ClassVar, Literal
 
+from dmtl._inputs.text import name_list, name_order, tidy
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import name_list, name_order, tidy
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
 from dmtl.data.tables.formats import files_of, read, read_task

@@ -11,9 +11,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._batched.stacked import Stacked
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, streams
-from dmtl.core.stacked import Stacked
 from dmtl.core.types import Mask, Vec
 from dmtl.data.pool import Dataset, Origin, Pool
 from dmtl.data.sparse import entries, filled_with, known_means

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Generic, TypeVar
 
-from dmtl.core.stacked_task import FEWEST
+from dmtl.core._batched.stacked_task import FEWEST
 
 __all__ = ["Ahead"]
 

@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core.stacked import unstacked
+from dmtl.core._batched.stacked import unstacked
 from dmtl.core.task import TaskSettings
 from dmtl.experiment.ahead import Ahead
 from dmtl.experiment.datasets import Datasets

@@ -16,10 +16,10 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._batched.stacked import each, number, unstacked
+from dmtl.core._batched.stacked_task import FEWEST
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.random import Purpose, stream
-from dmtl.core.stacked import each, number, unstacked
-from dmtl.core.stacked_task import FEWEST
 from dmtl.core.types import Mat, Vec
 from dmtl.data.collective import ROWS, OwnRanks
 from dmtl.data.features import mapped

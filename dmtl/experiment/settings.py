@@ -23,8 +23,8 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from dmtl._inputs.files import read_input
 from dmtl.core.errors import ConfigError
-from dmtl.core.files import read_input
 from dmtl.core.types import PreScreen
 from dmtl.data.pool import Poison
 from dmtl.experiment.registry import names

@@ -43,8 +43,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
-from dmtl.core.files import open_regular
 from dmtl.formats.durable import sync, sync_path
 
 __all__ = ["HostFiles", "Place", "event_files", "host", "last_run", "members", "remove_old"]

@@ -18,8 +18,8 @@ from typing import Any
 
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.formats.durable import sync_path
-from dmtl.peer import archive
-from dmtl.peer.member import begin_anew, gather_values
+from dmtl.peer._checkpoints import archive
+from dmtl.peer._checkpoints.member import begin_anew, gather_values
 from dmtl.peer.peer import Peer
 from dmtl.peer.process_groups import refuse_ddp
 from dmtl.runtime.observers import warn

@@ -15,11 +15,11 @@ from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Method
 from dmtl.experiment.settings import combine, gathered, piece, spelled
+from dmtl.peer._exchange.backend import Alone, Turns
 from dmtl.peer.options import MARK, typed
 from dmtl.peer.peer import Peer
 from dmtl.peer.pieces import Loop, coupling_of
 from dmtl.peer.process_groups import keep_apart
-from dmtl.peer.turns import Alone, Turns
 from dmtl.runtime.observers import warn
 
 __all__ = [

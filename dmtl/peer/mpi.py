@@ -9,10 +9,10 @@ from typing import Any
 
 from dmtl.core.node import NodeState
 from dmtl.experiment.config import Config, load
+from dmtl.peer._exchange.backend import Opened
+from dmtl.peer._exchange.records import Recorded
 from dmtl.peer.network import check_judge, folder_at, graph_at, hops, never_averages
 from dmtl.peer.pieces import Loop, loops
-from dmtl.peer.records import Recorded
-from dmtl.peer.turns import Opened
 from dmtl.runtime.abilities import OWN_LOOP
 from dmtl.runtime.backend import AgreedError
 from dmtl.runtime.links.failures import fault_tolerant

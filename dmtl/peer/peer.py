@@ -11,18 +11,18 @@ from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Vec
-from dmtl.peer.averages import Averages
-from dmtl.peer.judging import Judge
-from dmtl.peer.meetings import Meetings
-from dmtl.peer.names import Choice
-from dmtl.peer.optimizers import Optimizers
+from dmtl.peer._checkpoints.saved import Checkpoints
+from dmtl.peer._exchange.backend import Turns
+from dmtl.peer._exchange.scheduler import Meetings
+from dmtl.peer._exchange.states import with_arrays
+from dmtl.peer._exchange.weights import checked_weight
+from dmtl.peer._tensors.judging import Judge
+from dmtl.peer._tensors.names import Choice
+from dmtl.peer._training.averages import Averages
+from dmtl.peer._training.optimizers import Optimizers
+from dmtl.peer._training.sharing import Vectors
 from dmtl.peer.pieces import Loop
 from dmtl.peer.process_groups import refuse_ddp
-from dmtl.peer.saved import Checkpoints
-from dmtl.peer.sharing import Vectors
-from dmtl.peer.states import with_arrays
-from dmtl.peer.turns import Turns
-from dmtl.peer.weights import checked_weight
 
 __all__ = ["Peer"]
 

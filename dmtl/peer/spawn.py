@@ -26,11 +26,11 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import LostEdge, ProtocolAttack
+from dmtl.peer._exchange.backend import Opened
+from dmtl.peer._exchange.records import Recorded
 from dmtl.peer.join import overridden, place
 from dmtl.peer.network import check_judge, folder_at, graph_at, hops, never_averages
 from dmtl.peer.pieces import Loop, loops
-from dmtl.peer.records import Recorded
-from dmtl.peer.turns import Opened
 from dmtl.runtime.observers import Warner, warn
 
 if TYPE_CHECKING:

@@ -7,8 +7,8 @@ from math import inf, isfinite
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
-from dmtl.core.files import open_regular
 from dmtl.experiment.termination import describe_unsettled
 from dmtl.formats.host_files import last_run, members
 from dmtl.formats.numbers import NewerFormatError

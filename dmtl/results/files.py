@@ -23,8 +23,8 @@ import msgspec
 import numpy as np
 from numpy.lib import format as npy
 
+from dmtl._inputs.files import open_regular, read_text
 from dmtl.core.errors import ResultsError
-from dmtl.core.files import open_regular, read_text
 from dmtl.formats.events import upgraded_event
 from dmtl.formats.host_files import LARGEST, Place, event_files
 from dmtl.formats.numbers import refuse_newer

@@ -15,9 +15,9 @@ from zlib import crc32
 import msgspec
 import numpy as np
 
+from dmtl.core._batched.stacked import Stacked, StackError, stacked
+from dmtl.core._batched.stacked_task import FEWEST
 from dmtl.core.node import Node, NodeState
-from dmtl.core.stacked import Stacked, StackError, stacked
-from dmtl.core.stacked_task import FEWEST
 from dmtl.core.types import Vec
 from dmtl.experiment.plan import Plan
 from dmtl.results.checkpoints import Origin, checkpoint, packed

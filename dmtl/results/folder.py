@@ -20,8 +20,8 @@ import msgspec
 import numpy as np
 
 from dmtl import __version__
+from dmtl._inputs.files import open_regular, open_to_write
 from dmtl.core.errors import ResultsError
-from dmtl.core.files import open_regular, open_to_write
 from dmtl.experiment.config import Config, digest, load, to_toml
 from dmtl.experiment.plan import Plan
 from dmtl.formats.durable import make_folder, sync, sync_path

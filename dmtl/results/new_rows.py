@@ -7,8 +7,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import tidy
 from dmtl.core.types import Mat
 from dmtl.data.tables.features import features
 from dmtl.data.tables.former import with_guessed_types

@@ -29,13 +29,13 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms.wrappers.tuned import Tuned
+from dmtl.core._batched.stacked import Stacked, StackError, joined, stacked, taken, unstacked
+from dmtl.core._batched.stacked_functions import rows_of
+from dmtl.core._batched.stacked_task import FEWEST, StackedTask, divided
 from dmtl.core.mailbox import CAP, inbox_of, silence
 from dmtl.core.mixing import Rule
 from dmtl.core.node import Node, NodeState
 from dmtl.core.piece import Piece
-from dmtl.core.stacked import Stacked, StackError, joined, stacked, taken, unstacked
-from dmtl.core.stacked_functions import rows_of
-from dmtl.core.stacked_task import FEWEST, StackedTask, divided
 from dmtl.core.types import Inbox, Mask, Outbox
 
 __all__ = ["Held", "Stack", "States", "of_all", "round_of", "stacks_of", "started"]

@@ -9,10 +9,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._batched.stacked import number
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
 from dmtl.core.spent import answer, changeable, row_of
-from dmtl.core.stacked import number
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens import compiled
 from dmtl.screens._status import codes

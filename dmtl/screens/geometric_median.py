@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._batched.stacked import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
 from dmtl.core.spent import row_of
-from dmtl.core.stacked import number
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
 from dmtl.screens._gram import combined, gram
 from dmtl.screens._status import codes

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import product
 from typing import Any, NamedTuple
 
+from dmtl._inputs.files import read_input
 from dmtl.core.errors import ConfigError
-from dmtl.core.files import read_input
 
 __all__ = ["Study", "combinations", "parse_over", "read_study"]
 

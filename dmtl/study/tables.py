@@ -9,7 +9,7 @@ from math import ceil, isnan
 from pathlib import Path
 from types import MappingProxyType
 
-from dmtl.core import text as texts
+from dmtl._inputs import text as texts
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
 from dmtl.results.folder import writing

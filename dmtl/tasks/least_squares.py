@@ -8,8 +8,8 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from dmtl.core._batched.stacked import number
 from dmtl.core.likelihood import Expansion, Likelihood
-from dmtl.core.stacked import number
 from dmtl.core.task import Curved, Proximable, Smooth, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset

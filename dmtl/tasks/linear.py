@@ -9,9 +9,9 @@ from typing import Any, ClassVar, Self, cast
 
 import numpy as np
 
+from dmtl.core._batched.stacked import number
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.solved import Solved
-from dmtl.core.stacked import number
 from dmtl.core.task import Clipping, Dual, Reweighting
 from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import gram, is_sparse, row_norms

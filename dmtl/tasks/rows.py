@@ -15,9 +15,9 @@ from typing import Any, NamedTuple, Self
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._batched.stacked import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.piece import default
-from dmtl.core.stacked import number
 from dmtl.core.task import Halving, TaskSettings, Weighted, Windowed
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.pool import Dataset

@@ -8,7 +8,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from dmtl.core.stacked import each, number
+from dmtl.core._batched.stacked import each, number
 from dmtl.core.task import Curved, Proximable, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset

@@ -7,8 +7,18 @@ import math
 import numpy as np
 import pytest
 
-import dmtl.core.stacked_functions  # noqa: F401
-from dmtl.core.stacked import SplitError, Stacked, StackError, compared, each, either, number, stacked, unstacked
+import dmtl.core._batched.stacked_functions  # noqa: F401
+from dmtl.core._batched.stacked import (
+    SplitError,
+    Stacked,
+    StackError,
+    compared,
+    each,
+    either,
+    number,
+    stacked,
+    unstacked,
+)
 
 N = 5
 

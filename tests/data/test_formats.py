@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 from scipy import io
 
-from dmtl.core import files
+from dmtl._inputs import files
 from dmtl.core.errors import ConfigError
 from dmtl.data import optional
 from dmtl.data.file import File

@@ -86,7 +86,7 @@ def sites(folder):
     """Return a loop that joins several networks of uneven sites, with models of many pieces."""
 
     def train():
-        import dmtl.peer.lanes
+        import dmtl.peer._exchange.channels
 
         found = []
         attacks = ("oversize", "flood", "truncate", "wrong-type", "alie")
@@ -94,7 +94,9 @@ def sites(folder):
         cases += [{"method": "auto"}, {"screen": "cs-plus", "compressor": "bfloat16"}, {"time_varying": "matching"}]
         for number, settings in enumerate(cases):
             with dmtl.join(topology="complete", out=f"{folder}/{number}", **settings) as peer:
-                own = np.random.default_rng(peer.rank).standard_normal(2 * dmtl.peer.lanes.PIECE + 1, np.float32)
+                own = np.random.default_rng(peer.rank).standard_normal(
+                    2 * dmtl.peer._exchange.channels.PIECE + 1, np.float32
+                )
                 for _ in range(2 if "attack" in settings else 1 + peer.rank % 3):
                     own[::2] += 1
                     peer.average(own, weight=1 + peer.rank)

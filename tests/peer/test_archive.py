@@ -20,8 +20,8 @@ import numpy as np
 import pytest
 
 from dmtl.core.errors import ConfigError, ResultsError
-from dmtl.peer import archive
-from dmtl.peer.parts import load_state, state_of
+from dmtl.peer._checkpoints import archive
+from dmtl.peer._checkpoints.parts import load_state, state_of
 
 
 class Colour(enum.IntEnum):

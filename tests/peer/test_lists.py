@@ -155,7 +155,7 @@ def test_pieces_give_the_averages_of_whole_models(monkeypatch, screen, attack):
             return np.concatenate([np.asarray(part).ravel() for part in model.values()])
 
     whole = dmtl.spawn(train, ranks=5)
-    monkeypatch.setattr("dmtl.peer.lanes.PIECE", 4)
+    monkeypatch.setattr("dmtl.peer._exchange.channels.PIECE", 4)
     np.testing.assert_allclose(dmtl.spawn(train, ranks=5), whole, rtol=1e-12, atol=1e-14)
 
 

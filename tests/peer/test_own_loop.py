@@ -10,7 +10,7 @@ import dmtl
 from dmtl.algorithms import FedAvgGossip
 from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError
 from dmtl.data import Dataset, Samples
-from dmtl.peer.arrays import model_of
+from dmtl.peer._tensors.arrays import model_of
 from dmtl.results.files import list_ranks, read_events
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.least_squares import LeastSquares

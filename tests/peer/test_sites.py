@@ -5,7 +5,7 @@ import pytest
 
 import dmtl
 from dmtl.core.errors import ConfigError
-from dmtl.peer.starts import _hashed
+from dmtl.peer._training.starts import _hashed
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
 
@@ -65,8 +65,8 @@ def test_ranks_far_from_the_last_one_that_trains_go_on_averaging():
 
 
 def test_a_rank_that_never_ends_keeps_nobody_for_ever(monkeypatch):
-    monkeypatch.setattr("dmtl.peer.meetings.STAYS_AT_LEAST", 5)
-    monkeypatch.setattr("dmtl.peer.meetings.STAYS", 1)
+    monkeypatch.setattr("dmtl.peer._exchange.scheduler.STAYS_AT_LEAST", 5)
+    monkeypatch.setattr("dmtl.peer._exchange.scheduler.STAYS", 1)
 
     def train():
         with dmtl.join() as peer:
@@ -117,7 +117,7 @@ def test_the_best_offer_replaces_no_common_start_and_brings_no_dead_one(monkeypa
         return bytes(16) if marks and np.array_equal(whole, marks[0]) else honest([whole])
 
     marks = []
-    monkeypatch.setattr("dmtl.peer.starts._hashed", hashed)
+    monkeypatch.setattr("dmtl.peer._training.starts._hashed", hashed)
     with pytest.warns(UserWarning, match="start"):
         before, after = started(seeds, hostile)
     assert after[:3] == (after[0],) * 3

@@ -87,7 +87,7 @@ def test_a_newer_pickle_is_refused(monkeypatch):
 
 @pytest.mark.slow
 def test_a_newer_checkpoint_of_a_loop_is_refused(monkeypatch):
-    monkeypatch.setattr("dmtl.peer.archive.FORMAT", FORMAT + 1)
+    monkeypatch.setattr("dmtl.peer._checkpoints.archive.FORMAT", FORMAT + 1)
     package.spawn(lambda: own_loop(1), ranks=2)
     with pytest.raises(package.ResultsError, match=REFUSAL):
         package.spawn(lambda: own_loop(2), ranks=2)

@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.core.text import csv_cell, latex, markdown, tidy
+from dmtl._inputs.text import csv_cell, latex, markdown, tidy
 from tests.support.commands import dmtl as command
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")

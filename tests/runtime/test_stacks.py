@@ -14,8 +14,8 @@ from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.one_model.pdmm import PDMM
 from dmtl.cli import start
+from dmtl.core._batched.stacked import Stacked
 from dmtl.core.errors import DivergedError
-from dmtl.core.stacked import Stacked
 from dmtl.experiment.config import load, to_toml
 from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import make, parse

@@ -22,7 +22,7 @@ import numpy as np
 from dmtl.algorithms.bayes._numbers import exp, larger, log
 from dmtl.algorithms.bayes._posterior import Spectrum
 from dmtl.algorithms.bayes._votes import Relation
-from dmtl.core.stacked import number
+from dmtl.core._batched.stacked import number
 from dmtl.core.types import Block, Mat, Vec
 
 __all__ = ["FORCE", "Frame", "dual_step", "informed", "primal_step", "squared_distances", "trusted"]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from dmtl.core.stacked import each
+from dmtl.core._batched.stacked import each
 
 __all__ = ["exp", "larger", "log"]
 

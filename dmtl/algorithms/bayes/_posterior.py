@@ -8,8 +8,8 @@ import numpy as np
 
 from dmtl.algorithms.bayes._numbers import exp, log
 from dmtl.algorithms.bayes._votes import Relation
+from dmtl.core._batched.stacked import number
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.stacked import number
 from dmtl.core.types import Mat, Vec
 
 __all__ = ["Posterior", "Prior", "Spectrum", "cooperating", "damped", "log_evidence_alone"]

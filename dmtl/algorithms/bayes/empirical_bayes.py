@@ -12,10 +12,10 @@ from dmtl.algorithms.bayes._common_part import Frame, dual_step, informed, prima
 from dmtl.algorithms.bayes._numbers import exp, log
 from dmtl.algorithms.bayes._posterior import Spectrum, cooperating, damped, log_evidence_alone
 from dmtl.algorithms.bayes._votes import ABSTAIN, WIDTHS, Relation, gossiped, limited, possible
+from dmtl.core._batched.stacked import each, number
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import NETWORK, Purpose, stream
-from dmtl.core.stacked import each, number
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
 
 __all__ = ["EmpiricalBayes", "State"]

@@ -11,9 +11,9 @@ import numpy as np
 
 from dmtl.algorithms.common.solvers import Accelerable, Brisk, Solver, check_solver
 from dmtl.algorithms.coupled._couplings import use_couplings
+from dmtl.core._batched.stacked import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
-from dmtl.core.stacked import number
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Inbox, Mix, Needs, Task, Vec, View
 

@@ -5,7 +5,7 @@ Theory of operation
 A round has several *inner steps* on local data and one *outer step*, an exchange. An ``Outer`` says what the outer step
 does, as pure functions of vectors: what is added to the gradients of the inner steps, what is sent, and where the rank
 goes on from. It does not know where gradients come from. So each method is written once and runs in two places:
-``InnerOuter`` takes the inner steps on a task, for ``dmtl run``, and ``dmtl.peer.hooks`` leaves them to the optimiser
+``InnerOuter`` takes the inner steps on a task, for ``dmtl run``, and ``dmtl.peer`` leaves them to the optimiser
 of a user's own loop, for ``dmtl.join``.
 """
 

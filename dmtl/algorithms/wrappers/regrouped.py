@@ -32,11 +32,11 @@ from numpy.typing import NDArray
 from dmtl.algorithms.consensus.census import Census, capacity, reports
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.wrappers.wrapped import Wrapped
+from dmtl.core._batched.stacked import Stacked, StackError
 from dmtl.core.errors import DmtlError
 from dmtl.core.mailbox import inbox_of, silence
 from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node
-from dmtl.core.stacked import Stacked, StackError
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Task, Vec, View
 
 __all__ = ["Attempt", "Network", "Regrouped", "State", "interrupted"]

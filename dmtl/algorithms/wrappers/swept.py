@@ -20,7 +20,7 @@ from dmtl.algorithms.consensus.extrema import Largest
 from dmtl.algorithms.consensus.question import VOTE
 from dmtl.algorithms.wrappers.until import Until, held_out_loss
 from dmtl.algorithms.wrappers.voted import Voted, searched
-from dmtl.core.stacked import StackError, each
+from dmtl.core._batched.stacked import StackError, each
 from dmtl.core.types import Block, Inbox, Mat, Mix, Task, Vec, View
 
 __all__ = ["State", "Swept"]

@@ -12,8 +12,8 @@ import numpy as np
 from dmtl.algorithms.consensus.question import Question, Reach
 from dmtl.algorithms.wrappers.until import asking, held_out_loss
 from dmtl.algorithms.wrappers.wrapped import Wrapped
-from dmtl.core.stacked import SplitError
-from dmtl.core.stacked_task import StackedTask
+from dmtl.core._batched.stacked import SplitError
+from dmtl.core._batched.stacked_task import StackedTask
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Task, Vec, View
 
 __all__ = ["AS_GOOD", "Choice", "Path", "State", "Tuned"]

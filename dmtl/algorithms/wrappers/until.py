@@ -32,8 +32,8 @@ import numpy as np
 from dmtl.algorithms.common.solvers import Brisk
 from dmtl.algorithms.consensus.question import Question, Reach, vote
 from dmtl.algorithms.wrappers.wrapped import Wrapped
+from dmtl.core._batched.stacked import each, number
 from dmtl.core.errors import ConfigError
-from dmtl.core.stacked import each, number
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Block, Inbox, Mix, Task, Vec, View
 

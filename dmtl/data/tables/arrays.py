@@ -13,9 +13,9 @@ from zipfile import is_zipfile
 import msgspec
 import numpy as np
 
+from dmtl._inputs.files import FEATURES, NESTING, check_nesting, check_unpacked
+from dmtl._inputs.text import folded, name_order, tidy
 from dmtl.core.errors import ConfigError
-from dmtl.core.files import FEATURES, NESTING, check_nesting, check_unpacked
-from dmtl.core.text import folded, name_order, tidy
 from dmtl.data.optional import optional_module
 from dmtl.data.sparse import compressed
 from dmtl.data.tables.streams import check_archive, check_file, open_bytes, open_text

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from dmtl.core.cells import GAPS, MARKED, NUMBERS, Kind, is_quantity, kind_of, plain
+from dmtl._inputs.cells import GAPS, MARKED, NUMBERS, Kind, is_quantity, kind_of, plain
+from dmtl._inputs.text import folded
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import folded
 from dmtl.core.types import Vec
 from dmtl.data.optional import optional_module
 from dmtl.data.tables.table import Reading, Table, Text, shown

@@ -19,10 +19,10 @@ from typing import IO, Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.cells import Kind
+from dmtl._inputs.cells import Kind
+from dmtl._inputs.files import CELL
+from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
-from dmtl.core.files import CELL
-from dmtl.core.text import tidy
 from dmtl.core.types import Mask
 from dmtl.data.optional import optional_module
 from dmtl.data.tables.layout import BLANKS, Layout, is_footer, layout_of, records_in

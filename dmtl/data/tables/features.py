@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.files import FEATURES
 from dmtl.core.errors import ConfigError
-from dmtl.core.files import FEATURES
 from dmtl.core.types import Mat
 from dmtl.data.sparse import compressed, entries, is_sparse, with_entries
 from dmtl.data.tables.columns import as_names, as_numbers, check_distinct, likeness, without_gaps

@@ -9,8 +9,8 @@ from types import MappingProxyType
 
 import numpy as np
 
+from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import tidy
 from dmtl.data.tables import former
 from dmtl.data.tables.arrays import is_libsvm, leaf_files, read_hdf5, read_leaf, read_libsvm, read_matlab, read_npz
 from dmtl.data.tables.delimited import read_delimited

@@ -7,9 +7,9 @@ from typing import Any
 
 import numpy as np
 
+from dmtl._inputs.files import CELL, COLUMNS, check_unpacked
+from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
-from dmtl.core.files import CELL, COLUMNS, check_unpacked
-from dmtl.core.text import tidy
 from dmtl.data.optional import optional_module
 from dmtl.data.tables.table import Reading, Table, Text, joined, matched, shown, unreadable
 

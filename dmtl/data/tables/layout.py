@@ -11,9 +11,9 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from dmtl.core.cells import GAPS, NUMBERS, Kind, kind_of
-from dmtl.core.files import CELL, COLUMNS
-from dmtl.core.text import folded, tidy
+from dmtl._inputs.cells import GAPS, NUMBERS, Kind, kind_of
+from dmtl._inputs.files import CELL, COLUMNS
+from dmtl._inputs.text import folded, tidy
 from dmtl.data.tables.table import Reading, matched, name_key
 
 __all__ = ["BLANKS", "TOTALS", "Layout", "is_footer", "layout_of", "records_in"]

@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 
 import numpy as np
 
+from dmtl._inputs.text import name_order, visible
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import name_order, visible
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Pool
 from dmtl.data.tables.formats import files_of, read, read_task

@@ -8,9 +8,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.cells import NUMBERS, Kind, kind_of
+from dmtl._inputs.cells import NUMBERS, Kind, kind_of
+from dmtl._inputs.text import folded, name_order
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import folded, name_order
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import stacked

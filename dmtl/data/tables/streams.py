@@ -15,8 +15,8 @@ from types import MappingProxyType
 from typing import IO, Any
 from zipfile import ZipFile
 
+from dmtl._inputs.files import BYTES, check_unpacked, encoding_of, open_regular
 from dmtl.core.errors import ConfigError
-from dmtl.core.files import BYTES, check_unpacked, encoding_of, open_regular
 from dmtl.data.tables.table import unreadable
 
 __all__ = ["OPENERS", "EncodingError", "check_archive", "check_file", "open_bytes", "open_text", "stem", "suffix"]

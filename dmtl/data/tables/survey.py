@@ -18,9 +18,9 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from dmtl.core.cells import NUMBERS, Kind, is_quantity, kind_of
+from dmtl._inputs.cells import NUMBERS, Kind, is_quantity, kind_of
+from dmtl._inputs.text import natural, visible
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import natural, visible
 from dmtl.data.sparse import is_sparse
 from dmtl.data.tables.columns import MARKS, Seen, as_names, seen, setting
 from dmtl.data.tables.features import feature_array

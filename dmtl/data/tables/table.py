@@ -12,9 +12,9 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.cells import Kind, kind_of
+from dmtl._inputs.cells import Kind, kind_of
+from dmtl._inputs.text import folded, tidy, visible
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import folded, tidy, visible
 from dmtl.core.types import Mask
 
 __all__ = [

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 import msgspec
 import numpy as np
 
+from dmtl._inputs.text import visible
 from dmtl.core.errors import ConfigError
-from dmtl.core.text import visible
 from dmtl.core.types import Vec
 from dmtl.data.tables.columns import as_names, as_numbers, check_distinct, setting
 from dmtl.data.tables.former import NO_NUMBER

@@ -11,10 +11,10 @@ from io import StringIO
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from dmtl.core.cells import Kind, kind_of
+from dmtl._inputs.cells import Kind, kind_of
+from dmtl._inputs.files import check_unpacked
+from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError, unknown
-from dmtl.core.files import check_unpacked
-from dmtl.core.text import tidy
 from dmtl.data.optional import optional_module
 from dmtl.data.tables.delimited import parsed
 from dmtl.data.tables.streams import check_archive

@@ -14,9 +14,9 @@ from typing import Any
 import networkx as nx
 import numpy as np
 
-from dmtl.core.cells import GAPS, NUMBERS, Kind, kind_of, plain
-from dmtl.core.files import CELL, NODES
-from dmtl.core.text import folded, tidy
+from dmtl._inputs.cells import GAPS, NUMBERS, Kind, kind_of, plain
+from dmtl._inputs.files import CELL, NODES
+from dmtl._inputs.text import folded, tidy
 from dmtl.core.types import Mat
 
 __all__ = ["from_rows", "from_text"]

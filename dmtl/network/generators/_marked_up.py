@@ -9,7 +9,7 @@ from xml.etree import ElementTree
 
 import networkx as nx
 
-from dmtl.core.files import NESTING, NODES, check_nesting
+from dmtl._inputs.files import NESTING, NODES, check_nesting
 
 __all__ = ["from_gexf", "from_gml", "from_graphml"]
 

@@ -14,9 +14,9 @@ from typing import Any
 
 import networkx as nx
 
+from dmtl._inputs.files import NODES, TEXT, check_nesting, check_unpacked, decoded, open_regular
+from dmtl._inputs.text import tidy, visible
 from dmtl.core.errors import ConfigError, unknown
-from dmtl.core.files import NODES, TEXT, check_nesting, check_unpacked, decoded, open_regular
-from dmtl.core.text import tidy, visible
 from dmtl.network.generators._former_links import guessed_links
 from dmtl.network.generators._link_tables import from_rows, from_text
 from dmtl.network.generators._marked_up import from_gexf, from_gml, from_graphml

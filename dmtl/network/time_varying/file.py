@@ -12,8 +12,8 @@ from typing import Annotated, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.files import TEXT, read_text
 from dmtl.core.errors import ConfigError
-from dmtl.core.files import TEXT, read_text
 from dmtl.core.types import Mask, TimeVarying
 
 __all__ = ["File"]

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Any
 
-from dmtl.core.text import visible
+from dmtl._inputs.text import visible
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure

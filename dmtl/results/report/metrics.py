@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.text import visible
+from dmtl._inputs.text import visible
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.results.baseline import better_baseline

@@ -12,8 +12,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
+from dmtl._inputs.files import read_text
 from dmtl.core.errors import ConfigError
-from dmtl.core.files import read_text
 from dmtl.results.files import LARGEST_CONFIG
 from dmtl.results.folder import replacing, writing
 from dmtl.results.report.answer import answers, baseline_advice

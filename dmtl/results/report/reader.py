@@ -11,8 +11,8 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.text import visible
 from dmtl.core.errors import ResultsError
-from dmtl.core.text import visible
 from dmtl.core.types import Vec
 from dmtl.formats.host_files import Place, members
 from dmtl.results.files import Log, list_ranks, read_arrays, read_events, read_settings, run_size

@@ -14,7 +14,7 @@ from typing import Annotated
 
 import msgspec
 
-from dmtl.core.files import read_regular
+from dmtl._inputs.files import read_regular
 from dmtl.formats.host_files import host
 from dmtl.results.folder import writing
 from dmtl.runtime.links.addresses import interfaces, is_loopback, machine, open_port

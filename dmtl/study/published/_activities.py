@@ -8,8 +8,8 @@ from typing import Any
 
 import numpy as np
 
+from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ConfigError
-from dmtl.core.files import open_regular
 from dmtl.study.published._published import Source, reading
 
 __all__ = ["ACTIVITIES", "PEOPLE"]

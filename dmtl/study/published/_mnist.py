@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ConfigError
-from dmtl.core.files import open_regular
 from dmtl.core.types import Mat, Vec
 from dmtl.study.published._published import Source, reading
 

@@ -29,12 +29,12 @@ from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node, NodeState
 from dmtl.core.spent import spent
 from dmtl.core.types import Algorithm, Block, Exchange, Inbox, Mat, Outbox, ProtocolAttack, Vec, View
-from dmtl.peer.greetings import PIECE, Edges
+from dmtl.peer._exchange.backend import Opened, Wire
+from dmtl.peer._exchange.handshake import PIECE, Edges
+from dmtl.peer._exchange.records import Heard, squared_distances
+from dmtl.peer._exchange.states import node_state, plain_state
+from dmtl.peer._exchange.weights import LIMIT, weighted
 from dmtl.peer.pieces import Loop, OwnLoop, State, Subject
-from dmtl.peer.records import Heard, squared_distances
-from dmtl.peer.states import node_state, plain_state
-from dmtl.peer.turns import Opened, Wire
-from dmtl.peer.weights import LIMIT, weighted
 from dmtl.screens.compiled import use_sums
 
 __all__ = ["Access", "Lane", "cuts", "of_vectors"]

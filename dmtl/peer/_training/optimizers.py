@@ -7,14 +7,14 @@ from typing import Any
 from dmtl.algorithms.coupled.in_a_loop import STEPS, Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import ConfigError
-from dmtl.peer.arrays import Model
-from dmtl.peer.hooks import Hooks
-from dmtl.peer.judging import Judge
-from dmtl.peer.meetings import Meetings
-from dmtl.peer.names import Choice, Constants
+from dmtl.peer._exchange.scheduler import Meetings
+from dmtl.peer._tensors.arrays import Model
+from dmtl.peer._tensors.judging import Judge
+from dmtl.peer._tensors.names import Choice, Constants
+from dmtl.peer._training.hooks import Hooks
+from dmtl.peer._training.rounds import Rounds
+from dmtl.peer._training.starts import Start
 from dmtl.peer.pieces import Subject
-from dmtl.peer.rounds import Rounds
-from dmtl.peer.starts import Start
 from dmtl.runtime.observers import warn
 
 __all__ = ["Optimizers"]

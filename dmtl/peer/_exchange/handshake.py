@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.peer.turns import Wire
+from dmtl.peer._exchange.backend import Wire
 
 __all__ = ["MOST_KEYS", "PAUSE", "PIECE", "Edges", "Greeter", "Greeting"]
 

@@ -33,7 +33,7 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.same_bits import alone, same_bits
+from dmtl.core._batched.same_bits import alone, same_bits
 
 __all__ = [
     "FUNCTIONS",

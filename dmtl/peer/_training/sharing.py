@@ -11,11 +11,11 @@ import numpy as np
 from dmtl.algorithms.coupled.in_a_loop import Coupling, Pace
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
-from dmtl.peer.arrays import Model
-from dmtl.peer.greetings import Edges
-from dmtl.peer.judging import Judge
-from dmtl.peer.lanes import Access, Lane, of_vectors
-from dmtl.peer.meetings import Meetings, Part, key_of
+from dmtl.peer._exchange.channels import Access, Lane, of_vectors
+from dmtl.peer._exchange.handshake import Edges
+from dmtl.peer._exchange.scheduler import Meetings, Part, key_of
+from dmtl.peer._tensors.arrays import Model
+from dmtl.peer._tensors.judging import Judge
 from dmtl.peer.pieces import Subject
 from dmtl.runtime.observers import warn
 

@@ -14,7 +14,7 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
-from dmtl.peer.names import Choice, matching, of_module, sharded, statistics
+from dmtl.peer._tensors.names import Choice, matching, of_module, sharded, statistics
 
 __all__ = ["Model", "Signature", "is_module", "model_of"]
 

@@ -24,12 +24,12 @@ import numpy as np
 
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Algorithm
-from dmtl.peer.arrays import Signature
-from dmtl.peer.greetings import MOST_KEYS, PAUSE, Edges, Greeter, Greeting
-from dmtl.peer.lanes import Lane
+from dmtl.peer._exchange.backend import Opened, Turns, Wire
+from dmtl.peer._exchange.channels import Lane
+from dmtl.peer._exchange.handshake import MOST_KEYS, PAUSE, Edges, Greeter, Greeting
+from dmtl.peer._exchange.records import Heard
+from dmtl.peer._tensors.arrays import Signature
 from dmtl.peer.pieces import Loop, Subject
-from dmtl.peer.records import Heard
-from dmtl.peer.turns import Opened, Turns, Wire
 from dmtl.runtime.observers import warn
 
 __all__ = ["Meetings", "Part", "key_of"]

@@ -34,9 +34,9 @@ import numpy as np
 from dmtl.core.errors import ConfigError, DmtlError, ResultsError, TransportError
 from dmtl.data.optional import optional_module
 from dmtl.formats.numbers import checked
-from dmtl.peer import archive
-from dmtl.peer.member import Member, begin_anew, gather_values
-from dmtl.peer.parts import generators, load_generators, load_state, state_of
+from dmtl.peer._checkpoints import archive
+from dmtl.peer._checkpoints.member import Member, begin_anew, gather_values
+from dmtl.peer._checkpoints.parts import generators, load_generators, load_state, state_of
 from dmtl.runtime.links.failures import listed
 from dmtl.runtime.observers import warn
 

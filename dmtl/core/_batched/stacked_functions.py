@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core.stacked import FUNCTIONS, Stacked, aligned, compared
+from dmtl.core._batched.stacked import FUNCTIONS, Stacked, aligned, compared
 
 __all__ = ["rows_of"]
 

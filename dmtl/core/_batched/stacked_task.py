@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core import stacked_functions  # noqa: F401  (gives the functions of numpy their stacked forms)
-from dmtl.core.stacked import Alike, SplitError, joined, stacked, taken, unstacked
+from dmtl.core._batched import stacked_functions  # noqa: F401  (gives the functions of numpy their stacked forms)
+from dmtl.core._batched.stacked import Alike, SplitError, joined, stacked, taken, unstacked
 
 __all__ = ["FEWEST", "StackedTask", "divided"]
 

@@ -11,14 +11,14 @@ import numpy as np
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
-from dmtl.peer.arrays import Model, Signature, is_module, model_of
-from dmtl.peer.judging import Judge
-from dmtl.peer.lanes import cuts
-from dmtl.peer.meetings import Meetings
-from dmtl.peer.names import Choice, Constants
+from dmtl.peer._exchange.channels import cuts
+from dmtl.peer._exchange.scheduler import Meetings
+from dmtl.peer._tensors.arrays import Model, Signature, is_module, model_of
+from dmtl.peer._tensors.judging import Judge
+from dmtl.peer._tensors.names import Choice, Constants
+from dmtl.peer._training.sharing import Averaged, Coupled
+from dmtl.peer._training.starts import Start
 from dmtl.peer.pieces import Subject
-from dmtl.peer.sharing import Averaged, Coupled
-from dmtl.peer.starts import Start
 from dmtl.runtime.observers import warn
 
 __all__ = ["Averages"]

@@ -21,12 +21,12 @@ from math import prod, sqrt
 import numpy as np
 
 from dmtl.core.types import Vec
-from dmtl.peer.arrays import Model
-from dmtl.peer.greetings import Edges
-from dmtl.peer.lanes import cuts
-from dmtl.peer.meetings import Part, key_of
+from dmtl.peer._exchange.backend import Wire
+from dmtl.peer._exchange.channels import cuts
+from dmtl.peer._exchange.handshake import Edges
+from dmtl.peer._exchange.scheduler import Part, key_of
+from dmtl.peer._tensors.arrays import Model
 from dmtl.peer.pieces import Subject
-from dmtl.peer.turns import Wire
 
 __all__ = ["Start"]
 

@@ -27,8 +27,8 @@ from typing import IO, Any
 
 import numpy as np
 
+from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ConfigError, DmtlError, ResultsError
-from dmtl.core.files import open_regular
 from dmtl.formats.durable import make_folder
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT

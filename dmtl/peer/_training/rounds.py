@@ -10,11 +10,11 @@ import numpy as np
 from dmtl.algorithms.local_steps.outer import Inner, Outer, merged_late
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.peer.arrays import Model
-from dmtl.peer.greetings import Edges
-from dmtl.peer.lanes import Access, Lane, cuts, of_vectors
-from dmtl.peer.meetings import Meetings
-from dmtl.peer.sharing import Listed
+from dmtl.peer._exchange.channels import Access, Lane, cuts, of_vectors
+from dmtl.peer._exchange.handshake import Edges
+from dmtl.peer._exchange.scheduler import Meetings
+from dmtl.peer._tensors.arrays import Model
+from dmtl.peer._training.sharing import Listed
 
 __all__ = ["Rounds"]
 

@@ -11,7 +11,7 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.peer.arrays import Model, is_module
+from dmtl.peer._tensors.arrays import Model, is_module
 
 __all__ = ["Judge"]
 

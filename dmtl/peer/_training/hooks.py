@@ -7,12 +7,12 @@ from typing import Any
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
-from dmtl.peer.arrays import Model
-from dmtl.peer.judging import Judge
-from dmtl.peer.meetings import Meetings
-from dmtl.peer.names import Choice, of_optimizer, statistics
-from dmtl.peer.rounds import Rounds
-from dmtl.peer.sharing import Averaged, Coupled, Listed
+from dmtl.peer._exchange.scheduler import Meetings
+from dmtl.peer._tensors.arrays import Model
+from dmtl.peer._tensors.judging import Judge
+from dmtl.peer._tensors.names import Choice, of_optimizer, statistics
+from dmtl.peer._training.rounds import Rounds
+from dmtl.peer._training.sharing import Averaged, Coupled, Listed
 
 __all__ = ["Hooks"]
 

@@ -1,0 +1,1 @@
+"""Reading the user's files and cells, and showing their text safely."""

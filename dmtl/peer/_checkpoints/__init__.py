@@ -1,0 +1,1 @@
+"""Checkpoints of a user's training loop."""

@@ -1,0 +1,1 @@
+"""The exchange of tensors between the ranks of a user's training loop."""

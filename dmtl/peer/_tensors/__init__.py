@@ -1,0 +1,1 @@
+"""The tensors that a user's training loop shares, as flat vectors."""
