@@ -12,6 +12,7 @@ from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast
 
 import numpy as np
 
+from dmtl.core._inference import Inference
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.core.messages import Inbox, View
 from dmtl.core.piece import Piece, default
@@ -303,6 +304,10 @@ class Algorithm(Method, Generic[S]):
     def predictors(self, state: S) -> tuple[Mat, Vec]:
         """The models (k, d) with which this rank predicts, and the share (k,) of each in the mean prediction."""
         return state.x[None], np.ones(1)
+
+    def _inference(self, state: S, task: Task) -> Inference | None:
+        """Return population effects and uncertainties, or None if the method estimates none."""
+        return None
 
     def evaluate(self, state: S, task: Task) -> Mapping[str, float]:
         """Metrics of what this rank predicts with, as ``Task.evaluate``."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import NamedTuple
 
+from dmtl.core._observations import Observations
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.piece import default
 from dmtl.core.task import Task
@@ -44,3 +45,7 @@ class Likelihood(Task):
     @abstractmethod
     def alone(self) -> tuple[Vec, float]:
         """The model (d,) of ``l2=auto``, and the variance of a weight that it assumes, in variances of the noise."""
+
+    def _observations(self) -> Observations | None:
+        """Return the training rows, or None if the likelihood is of no family that the mixed model knows."""
+        return None

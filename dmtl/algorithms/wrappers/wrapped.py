@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Protocol, TypeVar, cast
 
+from dmtl.core._inference import Inference
 from dmtl.core.types import Algorithm, Block, Mat, ModelState, Needs, Recovery, Task, Vec, View
 
 __all__ = ["Wrapped"]
@@ -104,6 +105,9 @@ class Wrapped(Algorithm[O]):
     def predictors(self, state: O) -> tuple[Mat, Vec]:
         """Return those of the other method."""
         return self.inner.predictors(state.inner)
+
+    def _inference(self, state: O, task: Task) -> Inference | None:
+        return self.inner._inference(state.inner, task)
 
     def evaluate(self, state: O, task: Task) -> Mapping[str, float]:
         """Return the other method's evaluation."""

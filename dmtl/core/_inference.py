@@ -1,0 +1,81 @@
+"""What a method knows beyond a rank's model: population effects, their uncertainty, and the tasks that do not fit."""
+
+from __future__ import annotations
+
+import enum
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.core.arrays import Mat, Vec
+
+__all__ = ["Flag", "Inference"]
+
+
+class Flag(enum.IntEnum):
+    """Why a task does not fit the others. The numbers are stored in model files."""
+
+    NONE = 0
+    MISSING = 1
+    """Its summary never arrived."""
+    IMPOSSIBLE = 2
+    """No rows can have its summary."""
+    EQUIVOCATING = 3
+    """It signed two different summaries of one pass."""
+    FEATURE_UNITS = 4
+    """The values of one column are of another size than at the other tasks."""
+    TARGET_UNITS = 5
+    """Its targets are of another size, or scatter far more, than those of the other tasks."""
+    SWAPPED_COLUMNS = 6
+    """It would fit if two columns changed places."""
+    OUTLYING_LEVEL = 7
+    OUTLYING_SLOPE = 8
+    COLLUDING = 9
+    """It deviates in the same way as a few others, more closely than the noise of their rows allows."""
+
+
+class Inference(NamedTuple):
+    """The mixed model as one rank has fitted it.
+
+    Everything is in the coordinates of the rank's model: standardised features and targets, and d parameters that are
+    a matrix of features by scores, row by row, with the intercepts last. Arrays of length n describe the tasks that
+    the rank has asked for, its own among them.
+    """
+
+    effects: Vec
+    """(d,) Population effects, without shrinkage."""
+    effects_covariance: Mat
+    """(d, d) Covariance of their estimate. An effect that the data do not determine has a variance above 1e4."""
+    effects_freedom: Vec
+    """(d,) Degrees of freedom of Student's t for each effect; a combination of effects takes the smallest."""
+    mean: Vec
+    """(d,) The model that predicts best for a new task: the effects, shrunk where the data say little."""
+    mean_covariance: Mat
+    """(d, d) Its posterior covariance."""
+    between: Mat
+    """(d, d) Covariance of the tasks' models around the population."""
+    noise: float
+    """Residual variance of a typical task; 1 for classes and counts."""
+    noise_freedom: float
+    """Degrees of freedom of the scaled inverse chi-squared law of the tasks' residual variances."""
+    own_covariance: Mat
+    """(d, d) Posterior covariance of the rank's own model."""
+    own_noise: float
+    """Residual variance of the rank's own task."""
+    own_freedom: float
+    """Degrees of freedom of that variance."""
+    ranks: NDArray[np.int64]
+    """(n,) Ascending."""
+    rows: NDArray[np.int64]
+    """(n,) Training rows that each task reports; 0 where no valid summary arrived."""
+    task_models: NDArray[np.float32]
+    """(n, d) The model of each task; the population's where no valid summary arrived."""
+    task_errors: NDArray[np.float32]
+    """(n, d) Posterior standard deviations of these."""
+    task_weights: NDArray[np.float32]
+    """(n,) From 0 to 1: how much of each summary the screen let into the population effects."""
+    flags: NDArray[np.int64]
+    """(n,) Values of ``Flag``."""
+    flagged_columns: NDArray[np.int64]
+    """(n, 2) The features that a flag concerns, or -1."""

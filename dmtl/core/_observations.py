@@ -1,0 +1,25 @@
+"""The training rows of a generalised linear model, as methods that summarise a likelihood read them."""
+
+from __future__ import annotations
+
+from typing import Literal, NamedTuple
+
+from dmtl.core.arrays import Mat, Vec
+
+__all__ = ["Family", "Observations"]
+
+Family = Literal["gaussian", "bernoulli", "categorical", "poisson"]
+
+
+class Observations(NamedTuple):
+    """Rows with scores ``x @ w.reshape(q, -1) + offsets``; all arrays are dense and in double precision."""
+
+    family: Family
+    x: Mat
+    """(m, q) Features, with the constant 1 last if the model has intercepts."""
+    y: Vec
+    """(m,) Numbers, counts, or classes from 0 on."""
+    weights: Vec
+    """(m,) The factor of each row's log-likelihood."""
+    offsets: Vec
+    """(m,) The logarithm of each row's exposure; zeros for other families than Poisson's."""
