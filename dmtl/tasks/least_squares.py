@@ -9,6 +9,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from dmtl.core._batched.stacked import number
+from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Expansion, Likelihood
 from dmtl.core.task import Curved, Proximable, Smooth, Weighted
 from dmtl.core.types import Mat, Vec
@@ -116,6 +117,9 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         """Return the model of l2=auto, and the variance of its prior."""
         l2, w = for_numbers(self.parts.train, self.settings.bias)
         return w, 1 / (l2 * self.training_rows)
+
+    def _observations(self) -> Observations:
+        return self._training_observations("gaussian", self.parts.train.y)
 
     def curvature(self, w: Vec) -> Mat:
         """Return X'X/m + l2 I, (d, d)."""

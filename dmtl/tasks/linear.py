@@ -10,11 +10,12 @@ from typing import Any, ClassVar, Self, cast
 import numpy as np
 
 from dmtl.core._batched.stacked import number
+from dmtl.core._observations import Family, Observations
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.solved import Solved
 from dmtl.core.task import Clipping, Dual, Reweighting
 from dmtl.core.types import Mat, Vec
-from dmtl.data.sparse import gram, is_sparse, row_norms
+from dmtl.data.sparse import dense, gram, is_sparse, row_norms
 from dmtl.tasks._classes import labels
 from dmtl.tasks.rows import Part, RidgeTask, Targets, batch_rows, draw
 
@@ -108,6 +109,13 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
     def _weighted(self, part: Part, w: Vec, weights: Vec) -> Vec:
         slopes = self._slopes(part, w).reshape(len(weights), -1)
         return (part.x.T @ (slopes * weights[:, None])).ravel() / len(weights) + self._l2 * w
+
+    def _training_observations(self, family: Family, y: Vec) -> Observations:
+        """Return the training rows with the targets ``y`` (m,), dense and in double precision."""
+        x = dense(self.parts.train.x, "a mixed model summarises dense rows")
+        return Observations(
+            family, np.asarray(x, np.float64), np.asarray(y, np.float64), np.ones(len(y)), np.zeros(len(y))
+        )
 
     def surprise(self, w: Vec) -> tuple[float, float]:
         """Return loss and error, means over the training rows."""

@@ -9,6 +9,7 @@ from typing import ClassVar
 
 import numpy as np
 
+from dmtl.core._observations import Observations
 from dmtl.core.task import Curved, Proximable, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
@@ -99,6 +100,9 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
                 return np.linalg.solve(gram(x, self._bend(p)) + diagonal, g).astype(g.dtype, copy=False)
 
         return solve
+
+    def _observations(self) -> Observations:
+        return self._training_observations("bernoulli", (self.parts.train.y + 1) / 2)
 
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
         bend = self._bend(w) * self.training_rows

@@ -9,6 +9,7 @@ from typing import ClassVar
 import numpy as np
 
 from dmtl.core._batched.stacked import each, number
+from dmtl.core._observations import Observations
 from dmtl.core.task import Curved, Proximable, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
@@ -111,6 +112,9 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
             return conjugate_gradients(lambda s: product(s) + ridge * s, g, tolerance=1e-3)
 
         return solve
+
+    def _observations(self) -> Observations:
+        return self._training_observations("categorical", self.parts.train.y.argmax(axis=1))
 
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
         share = probabilities(_scores(self.parts.train.x, w))
