@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from math import prod
 from typing import ClassVar, NamedTuple
@@ -18,7 +18,18 @@ from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.tables.schema import Schema
 
-__all__ = ["Data", "Dataset", "FeatureMap", "Origin", "Partition", "Poison", "Pool", "Shift", "check_size"]
+__all__ = [
+    "Data",
+    "Dataset",
+    "FeatureMap",
+    "Origin",
+    "Partition",
+    "Poison",
+    "Pool",
+    "RowValues",
+    "Shift",
+    "check_size",
+]
 
 MOST_NUMBERS = 10**8
 """largest pool that is drawn: each rank draws all of it, 800 MB"""
@@ -54,6 +65,15 @@ class Pool:
     """what to do if the ranks are to have different tasks and the rows have none; empty: they have"""
     schema: Schema | None = None
     """how the columns of the user's files were read"""
+    weights: Vec | None = None
+    """(m,) the factor of each row's loss, at least 0; None: 1"""
+    exposure: Vec | None = None
+    """(m,) the time or size over which each row's events were counted, above 0; None: 1"""
+
+    def take_rows(self, rows: NDArray[np.int64]) -> Pool:
+        """Return the pool of these rows, with the same tasks and classes."""
+        columns = {name: getattr(self, name) for name in ("x", "y", "task", "group", "test", "weights", "exposure")}
+        return replace(self, **{name: column[rows] for name, column in columns.items() if column is not None})
 
     @cached_property
     def task_count(self) -> int:
@@ -83,6 +103,17 @@ class Origin(NamedTuple):
     """number of natural tasks in the pool"""
 
 
+class RowValues(NamedTuple):
+    """One number for each row of a rank, such as its weight."""
+
+    train: Vec
+    """(m,) of the training rows"""
+    held: Vec
+    """(h,) of the held-out rows"""
+    test: Vec
+    """(t,) of the test rows"""
+
+
 @dataclass(frozen=True, slots=True)
 class Dataset:
     """The local data of one rank. They never leave the rank."""
@@ -109,6 +140,10 @@ class Dataset:
     level: float = 0.0
     unit: float = 1.0
     """a numeric target y stands for level + unit y in the units of the user"""
+    weights: RowValues | None = None
+    """the factor of each row's loss, at least 0; None: 1"""
+    exposure: RowValues | None = None
+    """the time or size over which each row's events were counted, above 0; None: 1"""
 
 
 class Data(Piece, ABC):

@@ -15,7 +15,7 @@ from dmtl.core._batched.stacked import Stacked
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, streams
 from dmtl.core.types import Mask, Vec
-from dmtl.data.pool import Dataset, Origin, Pool
+from dmtl.data.pool import Dataset, Origin, Pool, RowValues
 from dmtl.data.sparse import entries, filled_with, known_means
 
 __all__ = [
@@ -133,13 +133,19 @@ def divided(pool: Pool, rows: Rows, part: Rows) -> Dataset:
         truth=pool.truth[task].copy() if task is not None and pool.truth is not None else None,
         half=part[learn] == 3,
         origin=Origin(pool.task[train], pool.task[held], pool.task[tested], count) if count > 1 else None,
+        weights=_row_values(pool.weights, train, held, tested),
+        exposure=_row_values(pool.exposure, train, held, tested),
     )
+
+
+def _row_values(column: Vec | None, train: Rows, held: Rows, test: Rows) -> RowValues | None:
+    return None if column is None else RowValues(column[train], column[held], column[test])
 
 
 def divided_together(pool: Pool, rows: Rows, part: Rows) -> Dataset:
     """Return the ``Stacked`` data of n ranks whose ``rows`` (n, m) have equally many in each ``part`` (n, m).
 
-    They are dense, and lack names, truth and origin.
+    They are dense, and lack names, truth, origin, weights and exposure.
     """
     learn = part % 3 == 0
     chosen = [rows[mask].reshape(len(rows), -1) for mask in (learn, part == 1, part == 2)]
@@ -234,7 +240,9 @@ def _too_few(name: str, training: bool) -> ConfigError:
 def with_training_rows(data: Dataset, other: Dataset) -> Dataset:
     """Return ``data`` with the training rows of ``other``."""
     origin = data.origin._replace(train=other.origin.train) if data.origin and other.origin else None
-    return replace(data, x=other.x, y=other.y, half=other.half, origin=origin)
+    weights = data.weights._replace(train=other.weights.train) if data.weights and other.weights else None
+    exposure = data.exposure._replace(train=other.exposure.train) if data.exposure and other.exposure else None
+    return replace(data, x=other.x, y=other.y, half=other.half, origin=origin, weights=weights, exposure=exposure)
 
 
 def choose_tasks(pool: Pool, spec: str) -> Pool:
@@ -250,16 +258,12 @@ def reordered(pool: Pool, order: list[int]) -> Pool:
         return replace(pool, labels=labels)
     number = np.full(count, -1, dtype=np.int64)
     number[order] = np.arange(len(order))
-    rows = np.flatnonzero(number[pool.task] >= 0)
+    kept = pool.take_rows(np.flatnonzero(number[pool.task] >= 0))
     return replace(
-        pool,
-        x=pool.x[rows],
-        y=pool.y[rows],
-        task=number[pool.task[rows]],
-        group=pool.group[rows],
+        kept,
+        task=number[kept.task],
         labels=tuple(labels[task] for task in order),
         truth=None if pool.truth is None else pool.truth[order],
-        test=None if pool.test is None else pool.test[rows],
     )
 
 
@@ -292,6 +296,8 @@ def in_precision(data: Dataset, dtype: str) -> Dataset:
     floats: dict[str, Any] = {}
     for field in fields(data):
         value = getattr(data, field.name)
-        if getattr(value, "ndim", 0) and value.dtype.kind == "f" and value.dtype != dtype:
+        if isinstance(value, RowValues):
+            floats[field.name] = RowValues(*(part.astype(dtype, copy=False) for part in value))
+        elif getattr(value, "ndim", 0) and value.dtype.kind == "f" and value.dtype != dtype:
             floats[field.name] = value.astype(dtype)
     return replace(data, **floats) if floats else data

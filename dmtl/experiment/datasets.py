@@ -96,7 +96,7 @@ class Datasets:
         rows, owner = np.concatenate([self.rows[rank] for rank in ranks]), np.arange(len(ranks)).repeat(sizes)
         first, groups = groups_of(pool.group[rows], owner)
         groups -= np.searchsorted(owner[first], owner)  # each rank counts its own from 0
-        marks = () if pool.test is None else (pool.test[rows],)
+        marks = [column[rows] for column in (pool.test, pool.weights, pool.exposure) if column is not None]
         x, columns, found = pool.x[rows], (pool.y[rows], pool.task[rows], groups, *marks), []
         for start, end in pairwise([0, *sizes.cumsum().tolist()]):
             digest = hashlib.sha256()
@@ -135,7 +135,8 @@ class Datasets:
                 yield group, in_precision(self._scaled(data, group[0]), self.config.dtype)
 
     def _raw_stacks(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
-        if self.shift or not self._complete or is_sparse(self.pool.x):
+        weighted = self.pool.weights is not None or self.pool.exposure is not None
+        if self.shift or weighted or not self._complete or is_sparse(self.pool.x):
             return
         for equal in _groups(ranks, [len(self.rows[rank]) for rank in ranks]):
             rows, parts = np.array([self.rows[rank] for rank in equal]), np.array([*map(self._division, equal)])

@@ -108,11 +108,7 @@ def own_pool(
         raise ConfigError(f"{path!r} has no rows with a target for the task {lacking!r}. Leave it out with --tasks.")
     task = np.array([ranks.get(label, -1) for label in pool.labels])[pool.task]
     pool = replace(pool, task=task, labels=tuple(order), notes=(*listed(place(own.ranks[0]))[2], *pool.notes))
-    if not spare:
-        return pool
-    rows = np.flatnonzero(task >= 0)
-    test = None if pool.test is None else pool.test[rows]
-    return replace(pool, x=pool.x[rows], y=pool.y[rows], task=task[rows], group=pool.group[rows], test=test)
+    return pool.take_rows(np.flatnonzero(task >= 0)) if spare else pool
 
 
 def _tasks_in(path: Path, how: Reading) -> set[str]:
