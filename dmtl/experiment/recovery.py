@@ -150,6 +150,6 @@ class _Network:
         if job.algorithm.recovery is Recovery.GOES_ON or isinstance(job.algorithm, CertifiedStop):
             return None
         try:
-            return job._like(method=Local(), algorithm=on_graph(Local(), job.config, job.info)).node(rank)
+            return job._replace(method=Local(), algorithm=on_graph(Local(), job.config, job.info)).node(rank)
         except DmtlError:
             return None

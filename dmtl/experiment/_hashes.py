@@ -1,0 +1,48 @@
+"""The hashes by which processes, checkpoints and resumed runs recognise that they belong to the same run.
+
+Run folders store these hashes, so the bytes that go into them must not change.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from dmtl.experiment.config import Config, identity
+from dmtl.experiment.user_code import files
+
+__all__ = ["hash_inputs", "hash_job", "hash_run"]
+
+
+def hash_inputs(config: Config, graph: str, rows: str) -> str:
+    """Hash the graph and the rows, both given as text, with the graph's schedule file and the user's source files."""
+    digest = hashlib.sha256((graph + rows).encode())
+    if schedule := (config.time_varying or {}).get("path"):
+        digest.update(Path(schedule).read_bytes())
+    for path in files(msgspec.to_builtins(config)):
+        digest.update(Path(path).read_bytes())
+    return digest.hexdigest()
+
+
+def hash_run(config: Config, ranks: int, inputs_hash: str) -> str:
+    """Hash everything that affects a node's state. A resumed run may change its length and evaluation interval."""
+    settings = {**identity(config), "rounds": 0, "eval_every": 0, "ranks": ranks}
+    return _hash_settings(settings, inputs_hash)
+
+
+def hash_job(config: Config, inputs_hash: str) -> str:
+    """Hash what all processes of a job must share. Each may read its own copy of the data from another path."""
+    settings = identity(config)
+    # Without --out the name of the run folder is derived from the data path, so the paths must be equal.
+    if config.out and "path" in settings["data"]:
+        settings["data"] = {**settings["data"], "path": ""}
+    return _hash_settings(settings, inputs_hash)
+
+
+def _hash_settings(settings: Mapping[str, Any], inputs_hash: str) -> str:
+    encoded = msgspec.json.encode((settings, inputs_hash), order="deterministic")
+    return hashlib.sha256(encoded).hexdigest()

@@ -1,0 +1,109 @@
+"""The tasks of a plan's ranks, and the statistics that ranks gather about each other's tasks before round 0.
+
+In a job of several processes every ``allgather`` is a collective call: all processes must make the same calls in the
+same order. Answers are cached by topic, and stored with the run for ranks that rejoin, so a topic must not be renamed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+
+from dmtl.algorithms.common.slopes import in_numbers
+from dmtl.core.task import Task, TaskSettings
+from dmtl.core.types import Method, Vec
+from dmtl.experiment.builder import Builder
+from dmtl.experiment.checks import check_task
+from dmtl.experiment.config import Config
+from dmtl.experiment.datasets import Datasets
+from dmtl.experiment.nodes import lipschitz
+from dmtl.experiment.specs import describe
+from dmtl.experiment.stages.data import GivenTasks
+from dmtl.experiment.termination import needed
+
+__all__ = ["RankTasks", "TaskCache"]
+
+
+@dataclass
+class TaskCache:
+    """What has been computed from the rows. A plan shares it with its tuning variants."""
+
+    builder: Builder
+    datasets: dict[float, Datasets] = field(default_factory=dict)
+    """The data of all ranks, by the fraction of held-out rows."""
+    tasks: dict[int, Task] = field(default_factory=dict)
+    """The tasks by rank. Only those of one variant are kept, because each may hold a copy of its rows."""
+    variant: tuple[float, TaskSettings] | None = None
+    """The held-out fraction and the task settings to which ``tasks`` belong."""
+    gradients: dict[Any, list[Vec]] = field(default_factory=dict)
+    """The gradients by which relative strengths are scaled. They do not depend on the strength."""
+
+
+@dataclass(frozen=True)
+class RankTasks:
+    """The tasks of all ranks for one choice of task settings and held-out fraction."""
+
+    config: Config
+    settings: TaskSettings
+    data: Datasets
+    cache: TaskCache
+
+    def get(self, rank: int) -> Task:
+        """Return the task of a rank, building and checking it on first use."""
+        cache = self.cache
+        variant = (self.config.held_out, self.settings)
+        if cache.variant != variant:
+            cache.variant = variant
+            cache.tasks = {}
+        if rank not in cache.tasks:
+            if isinstance(self.settings, GivenTasks):
+                task = self.settings.build(rank)
+            else:
+                task = cache.builder.task(self.data, self.settings, rank)
+            cache.tasks[rank] = check_task(task, rank, self.config)
+        return cache.tasks[rank]
+
+    def is_stochastic(self, task: Task) -> bool:
+        """Return whether the task's gradients are taken on mini-batches."""
+        if isinstance(self.settings, GivenTasks):
+            return task.batches > 1
+        return self.settings.batch > 0
+
+    def allgather(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> Sequence[Sequence[Vec]]:
+        """Return ``statistic(rank)`` of all ranks. It must depend neither on the method's strengths nor the device."""
+        task_settings = describe("task", self.settings) | {"device": ""}
+        return self.data.told(f"{topic}, {task_settings}", statistic)
+
+    def gather_lipschitz_constants(self, method: Method) -> list[float]:
+        """Return the Lipschitz constant of each rank's gradient, multiplied by the method's gain."""
+        answers = self.allgather("curvature", lambda rank: [np.array([lipschitz(self.get(rank), method)])])
+        return [float(constant[0]) for (constant,) in answers]
+
+    def resolve_strengths(self, method: Method, members: Sequence[int]) -> Method:
+        """Return the method with relative strengths, such as ``"10%"``, converted to numbers for these ranks."""
+
+        def gather(gradient: Callable[[Task], Vec]) -> list[Vec]:
+            key = (gradient.__name__, self.config.held_out, repr(self.settings))
+            if key not in self.cache.gradients:
+                answers = self.allgather(gradient.__name__, lambda rank: [gradient(self.get(rank))])
+                self.cache.gradients[key] = [vector for (vector,) in answers]
+            return [self.cache.gradients[key][rank] for rank in members]
+
+        return in_numbers(method, gather, self.config.agreement == "robust")
+
+    def gather_rounds_needed(self, sampled: range, distributed: bool) -> list[float]:
+        """Return the steps that each sampled rank needs to converge alone. An attacker claims infinitely many."""
+
+        def count_steps(rank: int) -> list[Vec]:
+            if rank not in sampled and not distributed:
+                return [np.zeros(1)]
+            task = self.get(rank)  # Building a task gathers the common scale, so every process must take part.
+            if self.data.attacks(rank):
+                return [np.array([np.inf])]
+            return [np.array([needed(task, self.config) if rank in sampled else 0])]
+
+        answers = self.allgather("rounds", count_steps)
+        return [float(answers[rank][0][0]) for rank in sampled]

@@ -1,0 +1,110 @@
+"""The variants of a run that ``--tune`` compares, and the method that chooses among them.
+
+``tuning.py`` lists the candidate values of each hyperparameter. A variant is named by one index into each list, and
+is either a trial, which trains without the held-out rows, or the final run on all training rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import product
+from typing import Any
+
+import msgspec
+
+from dmtl.algorithms.consensus.question import Reach
+from dmtl.algorithms.coupled.local import Local
+from dmtl.algorithms.wrappers.tuned import Choice, Tuned
+from dmtl.algorithms.wrappers.voted import Voted
+from dmtl.core.node import Node
+from dmtl.core.task import TaskSettings
+from dmtl.core.types import Algorithm, Method, Needs, Screen
+from dmtl.experiment.config import Config
+from dmtl.experiment.termination import TRIAL, TRIAL_BESIDE
+from dmtl.experiment.tuning import Candidates, candidates, swept
+from dmtl.screens.compiled import use_sums
+
+__all__ = ["Indices", "TuningGrid"]
+
+Indices = tuple[int, ...]
+"""One index into the candidate values of each tuned hyperparameter."""
+
+
+@dataclass(frozen=True)
+class TuningGrid:
+    """The hyperparameter grid of a run with ``--tune``. The fields are those of ``Plan``."""
+
+    config: Config
+    method: Method
+    algorithm: Algorithm[Any]
+    task: TaskSettings
+    screen: Screen
+    has_byzantine: bool
+
+    @property
+    def _robust(self) -> bool:
+        return self.config.agreement == "robust"
+
+    @cached_property
+    def _candidates(self) -> Candidates:
+        return candidates(self.config.tune, self.method, self.task, self._robust)
+
+    @property
+    def first_indices(self) -> Indices:
+        """The point of the grid at which the search starts."""
+        return tuple(path.first for path in self._candidates.paths)
+
+    @property
+    def all_indices(self) -> list[Indices]:
+        """Every point of the grid."""
+        return list(product(*(range(len(path.labels)) for path in self._candidates.paths)))
+
+    @property
+    def rounds_per_trial(self) -> int:
+        """The fixed length of a trial where ranks distrust each other; 0 if trials run until convergence."""
+        uses_screen = not self.screen.linear and not self.algorithm.needs & (Needs.UNSCREENED | Needs.STATIC)
+        distrust = (self.has_byzantine or uses_screen) and not isinstance(self.method, Local)
+        return TRIAL_BESIDE if self._robust and distrust else 0
+
+    @property
+    def total_rounds(self) -> int:
+        """The rounds that all trials of a fixed length take, with one round each for the vote."""
+        trials = sum(len(path.labels) for path in self._candidates.paths)
+        return trials * (self.rounds_per_trial + 1)
+
+    def configure(self, indices: Indices, final: bool) -> tuple[Config, Method, TaskSettings]:
+        """Return the configuration, method and task settings of one variant.
+
+        The final run trains on the held-out rows too, unless the screen or the method validates models on them.
+        """
+        method, task = self._candidates.at(indices, self.method, self.task)
+        validates = self.screen.needs_held_out or method.needs_held_out or method.holds_out
+        held_out = 0.0 if final and not validates else self.config.held_out
+        trial_stop = "" if self.rounds_per_trial else TRIAL
+        stop = self.config.stop if final else trial_stop
+        return msgspec.structs.replace(self.config, tune="", held_out=held_out, stop=stop), method, task
+
+    def wrap_node(self, node: Node, choose: Callable[[Indices, bool], Choice], reach: Callable[[], Reach]) -> Node:
+        """Return a node that runs the trials and then the best variant.
+
+        ``node`` is the rank's node in the final run, ``choose`` returns its method and task in any variant, and
+        ``reach`` describes how ranks average over the network.
+        """
+        averages = node.message_shape[0] and not self.rounds_per_trial
+        arguments = (
+            node.algorithm,
+            self._candidates.paths,
+            choose,
+            node.message_shape,
+            reach() if averages else Reach(),
+        )
+        method: Algorithm[Any]
+        if self._robust:
+            rounds = 0 if self.config.stop else self.config.rounds
+            method = swept(Voted(*arguments, self.rounds_per_trial, rounds), self.config.tune, node.task)
+        else:
+            method = Tuned(*arguments)
+        tuned = Node(node.view, node.task, method, self.screen, node.attack, node.channel, self.config.dtype)
+        return use_sums(tuned, self.config.sums)
