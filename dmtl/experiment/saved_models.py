@@ -7,14 +7,16 @@ shares                (k,) the weight of each model in a prediction
 mean, deviation       (p,) the scale of the features: a feature is (x - mean) / deviation
 filling               (p,) replaces missing features, where the data had gaps
 statistics.0 ..       (s,) means and variances of the batch norms of a network, where it has any
+own.*, population.*   of a mixed model; see ``_stored_inference``
 
-and the metadata ``dmtl`` is ``Facts`` as JSON, and ``dmtl.format`` the number of the format.
+The metadata ``dmtl`` is ``Facts`` as JSON, ``dmtl.format`` the number of the format, and ``dmtl.tasks`` the names of
+the tasks in the population.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -24,6 +26,7 @@ import numpy as np
 from dmtl.core.errors import ResultsError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.tables.schema import Schema
+from dmtl.experiment._stored_inference import OwnPosterior, Population, read_own, read_population
 from dmtl.formats.host_files import Place, members
 from dmtl.formats.numbers import NewerFormatError, checked
 from dmtl.formats.settings import completed
@@ -66,6 +69,10 @@ class Facts(msgspec.Struct, frozen=True):
     """how the columns of files become features; None: by the names of the features"""
     chosen: bool = False
     """whether tasks of the data were left out"""
+    method: str = ""
+    """name of the method; empty in files that do not record it"""
+    ranks: int = 0
+    """number of ranks of the run; 0 in files that do not record it"""
 
 
 class Model(NamedTuple):
@@ -84,6 +91,10 @@ class Model(NamedTuple):
     """(p,)"""
     statistics: Mat = np.zeros((1, 0))
     """(k, s)"""
+    own: OwnPosterior | None = None
+    """the uncertainty of the model, where the method gives one"""
+    population: Population | None = None
+    """what the rank knows about all tasks; in a large run only a few ranks of each process store it"""
 
 
 def read_models(folder: Path, rank: int | None = None) -> dict[str, Model]:
@@ -133,7 +144,9 @@ def unpacked_model(content: bytes, place: object) -> Model:
         # The library returns the metadata for files only, and would open a pipe.
         metadata = msgspec.json.decode(content[8 : 8 + length])["__metadata__"]
         number = checked(int(metadata.get("dmtl.format", 2)), place)
-        return completed_model(_model(msgspec.json.decode(metadata["dmtl"], type=Facts), load(content)), number)
+        facts = msgspec.json.decode(metadata["dmtl"], type=Facts)
+        tasks = msgspec.json.decode(metadata.get("dmtl.tasks", "[]"), type=list[str])
+        return completed_model(_model(facts, load(content), tasks), number)
     except NewerFormatError:
         raise
     except Exception as error:  # a damaged file may raise nearly anything
@@ -141,7 +154,7 @@ def unpacked_model(content: bytes, place: object) -> Model:
         raise ResultsError(f"{place} holds no model of dmtl, or a damaged one: {why}.") from error
 
 
-def _model(facts: Facts, arrays: Mapping[str, Any]) -> Model:
+def _model(facts: Facts, arrays: Mapping[str, Any], tasks: Sequence[str]) -> Model:
     """Return the model; raise ValueError if its arrays do not fit together."""
     names = [f".{layer}" for layer in facts.layers] or [""]
     models = np.array(
@@ -153,4 +166,5 @@ def _model(facts: Facts, arrays: Mapping[str, Any]) -> Model:
     sizes = {len(found.mean), len(found.deviation), facts.columns, len(facts.features) or facts.columns}
     if len(sizes) > 1 or not np.isfinite(models).all() or not ((found.deviation > 0).all() and facts.unit > 0):
         raise ValueError("its arrays do not fit together")
-    return found
+    size = models.shape[1]
+    return found._replace(own=read_own(arrays, size), population=read_population(arrays, size, tasks))

@@ -2,16 +2,25 @@
 
 from __future__ import annotations
 
+from itertools import islice
+
 import msgspec
 import numpy as np
 
+from dmtl.core._inference import Inference
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
+from dmtl.experiment._stored_inference import own_arrays, population_arrays
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model, unpacked_model
 from dmtl.formats.table import FORMAT
 
 __all__ = ["model_of", "packed_model", "packed_predictors"]
+
+_POPULATION_BYTES = 2**22
+"""Every rank stores the population while the copies of one process stay below this size."""
+_COPIES = 3
+"""Beyond it, so many honest ranks of each process do: the population grows with the number of tasks."""
 
 
 def model_of(plan: Plan, node: Node, state: NodeState) -> Model | None:
@@ -22,10 +31,13 @@ def model_of(plan: Plan, node: Node, state: NodeState) -> Model | None:
 
 def packed_model(plan: Plan, node: Node, state: NodeState) -> bytes:
     """Return a rank's model as a file; empty if each rank's features are shifted in a way that new rows are not."""
-    return b"" if plan.config.shift else packed_predictors(plan, node, *node.algorithm.predictors(state.model))
+    if plan.config.shift:
+        return b""
+    models, shares = node.algorithm.predictors(state.model)
+    return packed_predictors(plan, node, models, shares, node.algorithm._inference(state.model, node.task))
 
 
-def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec) -> bytes:
+def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None = None) -> bytes:
     """Return the file of a rank that predicts by ``models`` (k, d), with these ``shares`` (k,)."""
     from safetensors.numpy import save
 
@@ -60,6 +72,22 @@ def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec) -> bytes
         unit=unit,
         schema=plan.pool.schema,
         chosen=bool(config.tasks) or config.data.get("least", 1) > 1,
+        method=config.algorithm["name"],
+        ranks=plan.topology.size,
     )
+    metadata = {"dmtl": msgspec.json.encode(facts).decode(), "dmtl.format": str(FORMAT)}
+    if inference is not None:
+        arrays |= own_arrays(inference)
+        population = population_arrays(inference)
+        if _stores_population(plan, rank, sum(array.nbytes for array in population.values())):
+            arrays |= population
+            metadata["dmtl.tasks"] = msgspec.json.encode([*map(plan.label, inference.ranks.tolist())]).decode()
     contents = {name: np.ascontiguousarray(array) for name, array in arrays.items()}
-    return save(contents, {"dmtl": msgspec.json.encode(facts).decode(), "dmtl.format": str(FORMAT)})
+    return save(contents, metadata)
+
+
+def _stores_population(plan: Plan, rank: int, size: int) -> bool:
+    """Return whether a rank stores a population of ``size`` bytes; the folder of every process gets one."""
+    ranks = plan.own.ranks if plan.own else range(plan.topology.size)
+    honest = (other for other in ranks if other not in plan.byzantine)
+    return len(ranks) * size <= _POPULATION_BYTES or rank in islice(honest, _COPIES)

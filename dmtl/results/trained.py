@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
-from typing import Any, overload
+from typing import TYPE_CHECKING, Any, overload
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
@@ -25,6 +25,9 @@ from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
 from dmtl.results.files import list_ranks, read_events
 from dmtl.tasks.rows import weighted_sum
+
+if TYPE_CHECKING:
+    from dmtl.results._summary import Summary
 
 __all__ = ["Trained", "linear_form", "load"]
 
@@ -151,6 +154,12 @@ class Trained:
                 raise ConfigError(f"each of the {len(self._tasks)} tasks has its own model. Name one of them: {self}.")
             raise unknown("task", task, self._tasks)
         return common
+
+    def summary(self) -> Summary:
+        """Return population effects, the deviation between tasks, and the tasks that do not fit."""
+        from dmtl.results._summarise import summarise
+
+        return summarise(self._tasks)
 
     def export(self, path: str | Path, task: str = "") -> None:
         """Write the model of a task as an ONNX file; see ``onnx_file.write_onnx``."""

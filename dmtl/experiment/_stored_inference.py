@@ -1,0 +1,111 @@
+"""What a mixed model adds to a model file: the uncertainty of the rank's own model, and the population.
+
+The arrays are named ``own.FIELD`` and ``population.FIELD``, after the fields of the two classes below.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.core._inference import Flag, Inference
+from dmtl.core.arrays import Mat, Vec
+
+__all__ = [
+    "OwnPosterior",
+    "Population",
+    "own_arrays",
+    "population_arrays",
+    "read_own",
+    "read_population",
+]
+
+
+class OwnPosterior(NamedTuple):
+    """The uncertainty of one task's model, in the coordinates of that model."""
+
+    covariance: Mat
+    """(d, d)"""
+    noise: float
+    """Residual variance; 1 for classes and counts."""
+    freedom: float
+    """Degrees of freedom of that variance."""
+
+
+class Population(NamedTuple):
+    """What one rank knows about all tasks; ``Inference`` explains the fields."""
+
+    effects: Vec
+    effects_covariance: Mat
+    effects_freedom: Vec
+    mean: Vec
+    mean_covariance: Mat
+    between: Mat
+    noise: float
+    noise_freedom: float
+    ranks: NDArray[np.int64]
+    rows: NDArray[np.int64]
+    task_models: NDArray[np.float32]
+    task_errors: NDArray[np.float32]
+    task_weights: NDArray[np.float32]
+    flags: NDArray[np.int64]
+    flagged_columns: NDArray[np.int64]
+    names: tuple[str, ...]
+    """The names of the tasks in ``ranks``."""
+
+
+_POPULATION_ARRAYS = Population._fields[:-1]
+_MAY_BE_INFINITE = ("effects_freedom", "noise_freedom", "freedom")
+
+
+def own_arrays(inference: Inference) -> dict[str, NDArray[Any]]:
+    """Return the arrays that store an ``OwnPosterior``."""
+    return {f"own.{name}": np.atleast_1d(getattr(inference, f"own_{name}")) for name in OwnPosterior._fields}
+
+
+def population_arrays(inference: Inference) -> dict[str, NDArray[Any]]:
+    """Return the arrays that store a ``Population``, but for its names."""
+    return {f"population.{name}": np.atleast_1d(getattr(inference, name)) for name in _POPULATION_ARRAYS}
+
+
+def read_own(arrays: Mapping[str, Any], size: int) -> OwnPosterior | None:
+    """Return the posterior of a model of ``size`` parameters, if there is one; raise ValueError if it is damaged."""
+    if "own.covariance" not in arrays:
+        return None
+    own = OwnPosterior(**_checked(arrays, "own", {"covariance": (size, size), "noise": (), "freedom": ()}))
+    if own.noise < 0 or own.freedom <= 0:
+        raise ValueError("its residual variance is negative or has no degrees of freedom")
+    return own
+
+
+def read_population(arrays: Mapping[str, Any], size: int, names: Sequence[str]) -> Population | None:
+    """Return the population of the tasks with these ``names``, if there is one; raise ValueError if it is damaged."""
+    if "population.effects" not in arrays:
+        return None
+    tasks = len(names)
+    shapes: dict[str, tuple[int, ...]] = {"flagged_columns": (tasks, 2)}
+    shapes |= dict.fromkeys(["noise", "noise_freedom"], ())
+    shapes |= dict.fromkeys(["effects", "effects_freedom", "mean"], (size,))
+    shapes |= dict.fromkeys(["effects_covariance", "mean_covariance", "between"], (size, size))
+    shapes |= dict.fromkeys(["ranks", "rows", "task_weights", "flags"], (tasks,))
+    shapes |= dict.fromkeys(["task_models", "task_errors"], (tasks, size))
+    population = Population(**_checked(arrays, "population", shapes), names=tuple(names))
+    if population.noise < 0 or not np.isin(population.flags, list(Flag)).all():
+        raise ValueError("its population has a negative variance or an unknown flag")
+    return population
+
+
+def _checked(arrays: Mapping[str, Any], prefix: str, shapes: Mapping[str, tuple[int, ...]]) -> dict[str, Any]:
+    """Return the arrays with these shapes by their field names, and a number where the shape is empty."""
+    fields = dict[str, Any]()
+    for name, shape in shapes.items():
+        array = arrays.get(f"{prefix}.{name}")
+        if array is None or array.shape != (shape or (1,)):
+            raise ValueError(f"its array {prefix}.{name} is missing or has the wrong shape")
+        if np.isnan(array).any() or (name not in _MAY_BE_INFINITE and np.isinf(array).any()):
+            raise ValueError(f"its array {prefix}.{name} is not finite")
+        fields[name] = array if shape else float(array[0])
+    return fields

@@ -1,0 +1,105 @@
+"""From the standardised parameters of a linear model to effects in the user's names and units.
+
+A model has an indicator for every level of a categorical column, and a softmax model a score for every class, so only
+differences between them are determined. Effects are therefore linear combinations of parameters: categories against
+their first level, classes against the first class.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl.core.arrays import Mat, Vec
+from dmtl.experiment.saved_models import Facts, Model
+
+__all__ = ["INTERCEPT", "Contrasts", "centre_contrasts", "columns_of_features", "effect_contrasts", "layout"]
+
+INTERCEPT = "intercept"
+
+
+class Contrasts(NamedTuple):
+    """Quantities ``matrix @ parameters + offsets``."""
+
+    names: tuple[str, ...]
+    matrix: Mat
+    """(k, d)"""
+    offsets: Vec
+    """(k,)"""
+
+
+def layout(model: Model) -> tuple[bool, int]:
+    """Return whether a linear model has intercepts, and its number of scores."""
+    facts = model.facts
+    return bool(facts.task.get("bias", True)), facts.classes if facts.task.get("name") == "softmax" else 1
+
+
+def columns_of_features(facts: Facts) -> dict[str, list[int]]:
+    """Return the features of each column of the user's table: one, or one for each level."""
+    if not (facts.schema and facts.schema.columns):
+        return {name: [feature] for feature, name in enumerate(_feature_names(facts))}
+    columns = dict[str, list[int]]()
+    start = 0
+    for name in facts.schema.columns:
+        width = len(facts.schema.categories.get(name, [name]))
+        columns[name] = list(range(start, start + width))
+        start += width
+    return columns
+
+
+def effect_contrasts(model: Model) -> Contrasts:
+    """Return the intercept, at zero and at the first levels, and the effect of each column and further level."""
+    facts = model.facts
+    categorical = facts.schema.categories if facts.schema else {}
+    has_intercept, _ = layout(model)
+    feature_names = _feature_names(facts)
+    slopes = np.eye(facts.columns, facts.columns + has_intercept) / model.deviation[:, None]
+    origin = np.zeros(facts.columns)
+    rows = dict[str, Vec]()
+    for column, (first, *others) in columns_of_features(facts).items():
+        if column in categorical:
+            origin[first] = 1.0
+            rows |= {feature_names[level]: slopes[level] - slopes[first] for level in others}
+        else:
+            rows[column] = slopes[first]
+    intercept = f"({INTERCEPT})" if INTERCEPT in rows else INTERCEPT
+    matrix = np.array([_standardised(model, origin), *rows.values()])
+    return _by_class(model, (intercept, *rows), matrix)
+
+
+def centre_contrasts(model: Model) -> Contrasts:
+    """Return the score of a typical row: numbers at their centre, and the levels of a column by their shares."""
+    facts = model.facts
+    centre = model.mean.copy()
+    for column, features in columns_of_features(facts).items():
+        if facts.schema and column in facts.schema.categories:
+            total = centre[features].sum()
+            centre[features] = centre[features] / total if total > 0 else 1 / len(features)
+    return _by_class(model, ("level",), _standardised(model, centre)[None])
+
+
+def _standardised(model: Model, row: Vec) -> Vec:
+    """Return a row of features as the model multiplies it."""
+    has_intercept, _ = layout(model)
+    scaled: Vec = (row - model.mean) / model.deviation
+    return np.append(scaled, 1.0) if has_intercept else scaled
+
+
+def _by_class(model: Model, names: tuple[str, ...], matrix: Mat) -> Contrasts:
+    """Return combinations of features, of which the first is a whole score, as combinations of parameters."""
+    facts = model.facts
+    _, scores = layout(model)
+    if scores == 1:
+        offsets = np.zeros(len(names))
+        offsets[0] = facts.level
+        return Contrasts(names, facts.unit * matrix, offsets)
+    classes = facts.kinds or tuple(map(str, range(scores)))
+    against_first = np.eye(scores)[1:] - np.eye(scores)[0]
+    blocks = [np.kron(matrix, difference) for difference in against_first]
+    by_class = tuple(f"{name} ({label})" for label in classes[1:] for name in names)
+    return Contrasts(by_class, np.concatenate(blocks), np.zeros(len(by_class)))
+
+
+def _feature_names(facts: Facts) -> tuple[str, ...]:
+    return facts.features or tuple(f"x{column}" for column in range(facts.columns))

@@ -1,0 +1,229 @@
+"""From stored models to their ``Summary``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import pi, sqrt
+
+import numpy as np
+from msgspec.structs import replace
+from scipy.special import ndtri, stdtrit
+
+from dmtl.core._inference import Flag
+from dmtl.core.arrays import Mat, Vec
+from dmtl.experiment._stored_inference import Population
+from dmtl.experiment.saved_models import Facts, Model
+from dmtl.results._contrasts import Contrasts, centre_contrasts, columns_of_features, effect_contrasts, layout
+from dmtl.results._summary import Between, Effect, Summary, TaskSummary, Validation
+
+__all__ = ["best_informed", "summarise", "variances"]
+
+_UPPER = 0.975
+"""The upper end of a 95 % interval."""
+_UNDETERMINED = 1e3
+"""Variance of a combination of standardised parameters, of length 1, above which the data do not determine it."""
+_LINEAR = ("least-squares", "logistic", "softmax", "poisson")
+
+_REASONS = {
+    Flag.MISSING: "its summary never arrived",
+    Flag.IMPOSSIBLE: "its summary was rejected, because no rows can have it",
+    Flag.EQUIVOCATING: "its summary was rejected, because it signed two different ones",
+    Flag.FEATURE_UNITS: "its values of {first} are of another size than elsewhere, perhaps in other units",
+    Flag.TARGET_UNITS: "its values of {target} are of another size or scatter far more, perhaps in other units",
+    Flag.SWAPPED_COLUMNS: "it would fit if the columns {first} and {second} were swapped",
+    Flag.OUTLYING_LEVEL: "its level of {target} is far from those of the other tasks",
+    Flag.OUTLYING_SLOPE: "its effect of {first} is far from those of the other tasks",
+    Flag.COLLUDING: "it deviates in the same way as a few other tasks, more closely than chance allows",
+}
+
+
+def best_informed(models: Mapping[str, Model]) -> tuple[Model, Population] | None:
+    """Return the honest model whose population rests on the most tasks, and that population; None if none has one."""
+    candidates = [(model, model.population) for model in models.values() if model.population]
+    honest = [pair for pair in candidates if not pair[0].facts.byzantine]
+    return max(honest, key=lambda pair: np.count_nonzero(pair[1].rows), default=None)
+
+
+def variances(matrix: Mat, covariance: Mat) -> Vec:
+    """Return the variance (k,) of each combination of parameters in ``matrix`` (k, d)."""
+    result: Vec = np.maximum(((matrix @ covariance) * matrix).sum(axis=1), 0.0)
+    return result
+
+
+def summarise(models: Mapping[str, Model], validation: Validation | None = None) -> Summary:
+    """Return the summary of the models of one folder, by the names of their tasks."""
+    facts = next(iter(models.values())).facts
+    categories = facts.schema.categories if facts.schema else {}
+    summary = Summary(
+        target=_target(facts),
+        task_column=facts.by,
+        method=facts.method,
+        loss=str(facts.task.get("name", "")),
+        scale=_scale(facts),
+        references={column: levels[0] for column, levels in categories.items() if levels},
+        validation=validation,
+    )
+    informed = best_informed(models)
+    if informed is None:
+        return _without_population(summary, models)
+    return _with_population(summary, models, *informed)
+
+
+def _without_population(summary: Summary, models: Mapping[str, Model]) -> Summary:
+    tasks = []
+    for name, model in models.items():
+        effects: tuple[Effect, ...] = ()
+        if _has_effects(model):
+            contrasts = effect_contrasts(model)
+            estimates = contrasts.matrix @ (model.shares @ model.models) + contrasts.offsets
+            effects = tuple(map(Effect, contrasts.names, estimates.tolist()))
+        tasks.append(TaskSummary(name, effects=effects))
+    if any(model.own for model in models.values()):
+        note = "These models lack the population, which the first honest ranks of each process store."
+    else:
+        method = f"The method {summary.method}" if summary.method else "The method of this run"
+        note = (
+            f"{method} gave no population effects, standard errors or deviation between tasks, and cannot tell which "
+            f"tasks do not fit. The method mixed-model does, which 'dmtl fit' chooses where it can."
+        )
+    return replace(summary, tasks=tuple(tasks), notes=(note,))
+
+
+def _with_population(summary: Summary, models: Mapping[str, Model], model: Model, population: Population) -> Summary:
+    notes = []
+    if len(population.names) < model.facts.ranks:
+        notes.append(
+            f"These figures rest on the {len(population.names):,} tasks nearest to {model.facts.label!r}, of "
+            f"{model.facts.ranks:,}. The setting 'nearest' of the method raises that number."
+        )
+    tasks = _flags(model.facts, population)
+    if not _has_effects(model):
+        notes.append("The model is linear in mapped features, so a column has no single effect.")
+        return replace(summary, tasks=tuple(tasks), notes=tuple(notes))
+
+    contrasts = effect_contrasts(model)
+    centre = centre_contrasts(model)
+    effects = _population_effects(contrasts, population)
+    if undetermined := [effect.name for effect in effects if effect.estimate is None]:
+        notes.append(
+            f"The data do not determine {', '.join(undetermined)}: a column is constant, or follows from other columns."
+        )
+    one_score = len(centre.names) == 1
+    task_effects = _task_effects(contrasts, population, models)
+    task_levels = _task_effects(centre, population, models)
+    for index, task in enumerate(tasks):
+        if task.rows:
+            level = task_levels[index][0] if one_score else None
+            tasks[index] = replace(task, effects=task_effects[index], level=level)
+    return replace(
+        summary,
+        effects=effects,
+        level=_population_effects(centre, population)[0] if one_score else None,
+        between=_between(model.facts, contrasts, centre, population),
+        tasks=tuple(tasks),
+        notes=tuple(notes),
+    )
+
+
+def _has_effects(model: Model) -> bool:
+    """Return whether the model is linear in the features of the data."""
+    facts = model.facts
+    has_intercept, scores = layout(model)
+    fits = model.models.shape[1] == (facts.columns + has_intercept) * scores
+    return facts.task.get("name") in _LINEAR and not facts.mapping and fits
+
+
+def _population_effects(contrasts: Contrasts, population: Population) -> tuple[Effect, ...]:
+    estimates = contrasts.matrix @ population.effects + contrasts.offsets
+    effect_variances = variances(contrasts.matrix, population.effects_covariance)
+    effects = []
+    for name, row, estimate, variance in zip(
+        contrasts.names, contrasts.matrix, estimates, effect_variances, strict=True
+    ):
+        if not row.any() or variance > _UNDETERMINED * (row @ row):
+            effects.append(Effect(name))
+            continue
+        freedom = population.effects_freedom[row != 0].min()
+        effects.append(_effect(name, float(estimate), sqrt(variance), float(stdtrit(freedom, _UPPER))))
+    return tuple(effects)
+
+
+def _task_effects(
+    contrasts: Contrasts, population: Population, models: Mapping[str, Model]
+) -> list[tuple[Effect, ...]]:
+    """Return the effects of each task in the population.
+
+    The population has the error of each parameter but not their covariances, so the error of a combination of several
+    parameters needs the model of that task.
+    """
+    matrix = contrasts.matrix
+    estimates = population.task_models @ matrix.T + contrasts.offsets
+    errors = population.task_errors @ np.abs(matrix.T)
+    errors[:, np.count_nonzero(matrix, axis=1) > 1] = np.nan
+    for index, name in enumerate(population.names):
+        if name in models and (own := models[name].own) and not models[name].facts.byzantine:
+            errors[index] = np.sqrt(variances(matrix, own.covariance))
+    quantile = float(ndtri(_UPPER))
+    return [
+        tuple(_effect(*figures, quantile) for figures in zip(contrasts.names, own_estimates, own_errors, strict=True))
+        for own_estimates, own_errors in zip(estimates.tolist(), errors.tolist(), strict=True)
+    ]
+
+
+def _effect(name: str, estimate: float, error: float, quantile: float) -> Effect:
+    if error != error:
+        return Effect(name, estimate)
+    return Effect(name, estimate, error, estimate - quantile * error, estimate + quantile * error)
+
+
+def _between(facts: Facts, contrasts: Contrasts, centre: Contrasts, population: Population) -> Between:
+    covariance = contrasts.matrix @ population.between @ contrasts.matrix.T
+    deviations = np.sqrt(np.maximum(np.diag(covariance), 0.0))
+    correlation = tuple(
+        tuple(
+            float(np.clip(covariance[row, column] / product, -1, 1)) if product > 0 else None
+            for column, product in enumerate(products)
+        )
+        for row, products in enumerate(np.outer(deviations, deviations))
+    )
+    level_variance = float(variances(centre.matrix, population.between).mean())
+    residual_sd = None
+    icc = None
+    if facts.classes:
+        icc = level_variance / (level_variance + pi**2 / 3)
+    elif facts.task.get("name") != "poisson":
+        residual_sd = facts.unit * sqrt(population.noise)
+        total = level_variance + residual_sd**2
+        icc = level_variance / total if total > 0 else None
+    sd = dict(zip(contrasts.names, deviations.tolist(), strict=True))
+    return Between(sd, correlation, sqrt(level_variance), residual_sd, icc)
+
+
+def _flags(facts: Facts, population: Population) -> list[TaskSummary]:
+    """Return each task with its rows and its flag."""
+    columns = {} if facts.mapping else columns_of_features(facts)
+    column_of = {feature: repr(column) for column, features in columns.items() for feature in features}
+    tasks = []
+    for index, name in enumerate(population.names):
+        flag = Flag(int(population.flags[index]))
+        first, second = (
+            column_of.get(feature, "some columns") for feature in population.flagged_columns[index].tolist()
+        )
+        reason = _REASONS.get(flag, "").format(first=first, second=second, target=repr(_target(facts)))
+        rows = int(population.rows[index]) or None
+        tasks.append(TaskSummary(name, rows, flag is not Flag.NONE, reason, float(population.task_weights[index])))
+    return tasks
+
+
+def _target(facts: Facts) -> str:
+    return facts.target or "y"
+
+
+def _scale(facts: Facts) -> str:
+    """Return what the scores of the model are measured in."""
+    classes = facts.kinds or tuple(map(str, range(facts.classes)))
+    if len(classes) == 2:
+        return f"log odds of {classes[1]} against {classes[0]}"
+    if classes:
+        return f"log odds of each class against {classes[0]}"
+    return f"log rate of {_target(facts)}" if facts.task.get("name") == "poisson" else f"units of {_target(facts)}"
