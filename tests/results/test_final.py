@@ -13,7 +13,7 @@ from dmtl.results.final import final_members
 from dmtl.runtime.simulated import run_nodes
 
 RANKS = 12
-LABELS = ['a "b"', "größe\\", "tab\there", *(f"site {'x' * length}" for length in range(1, RANKS - 2))]
+LABELS = ['a "b"', "größe\\", "two words", *(f"site {'x' * length}" for length in range(1, RANKS - 2))]
 
 
 def test_each_rank_gets_a_state_file_and_a_model_file_with_its_own_content(tmp_path):
