@@ -47,6 +47,9 @@ class Message(NamedTuple):
 class Observer:
     """Hears of a run; every method does nothing by default."""
 
+    def begun(self) -> None:
+        """Take note that the run has passed its checks, before any other sentence about it."""
+
     def evaluated(self, evaluation: Evaluation) -> None:
         """Take an evaluation."""
 

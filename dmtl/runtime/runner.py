@@ -135,6 +135,8 @@ class Runner:
         self._nodes = {node.view.rank: node for node in self.nodes}
         if files:
             self._open(files)
+        for observer in self._observers:
+            observer.begun()
         if backend.first and (corrected := correction(job, self.nodes[0])):
             self.tell(corrected, warning=True, urgent=True)
         *notes, why = ("", *job.pool.notes)
