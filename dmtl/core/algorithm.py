@@ -1,4 +1,8 @@
-"""The base classes of methods, their states, and what they need of a network."""
+"""The base classes of learning methods, and the requirements that a method can declare.
+
+Shapes use these letters: ``d`` parameters of a model, ``f`` vectors in a message, ``k_in`` and ``k_out`` incoming and
+outgoing neighbours.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from math import inf
-from types import MappingProxyType
 from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast
 
 import numpy as np
@@ -27,186 +30,255 @@ class ModelState(Protocol):
 
     @property
     def x(self) -> Vec:
-        """(d,)"""
+        """The current model, of shape (d,)."""
 
 
 S = TypeVar("S", bound=ModelState)
 
 
 class Needs(enum.Flag):
-    """What a method needs from task, graph and transport; checked before round 0."""
+    """The requirements of a method on the task, the graph and the transport.
+
+    A method declares them in its attribute ``needs``. They are checked before round 0, and an error message names a
+    compatible alternative.
+
+    Examples
+    --------
+    >>> from dmtl import Needs
+    >>> needs = Needs.UNDIRECTED | Needs.SMOOTH
+    >>> Needs.SMOOTH in needs
+    True
+    """
 
     NOTHING = 0
+    """No requirement."""
     PROX = enum.auto()
-    """the task is ``Proximable``"""
+    """The task has a proximal map: it is ``Proximable``."""
     FRESH = enum.auto()
-    """every message arrives in its own round: stale ones break an invariant"""
+    """Every message arrives in the round in which it was sent, because stale messages would break an invariant."""
     UNDIRECTED = enum.auto()
-    """every link goes both ways"""
+    """Every link goes both ways."""
     DOUBLY_STOCHASTIC = enum.auto()
-    """rows and columns of the weight matrix sum to one"""
+    """The rows and the columns of the mixing matrix sum to one."""
     EDGEWISE = enum.auto()
-    """reads the neighbours one by one; if it asks a screen, then for its trust and not for an average"""
+    """The method reads each neighbour's message separately. It may ask a screen for trust, but not for an average."""
     UNSCREENED = enum.auto()
-    """never asks the screen, so the choice of a screen has no effect"""
+    """The method never calls the screen, so the choice of screen has no effect."""
     SMOOTH = enum.auto()
-    """the task is ``Smooth``"""
+    """The task knows the Lipschitz constant of its gradient: it is ``Smooth``."""
     STATIC = enum.auto()
-    """every link works in every round: the method uses the spectrum of the graph"""
+    """Every link works in every round, because the method uses the spectrum of the graph."""
     CURVED = enum.auto()
-    """the task is ``Curved``"""
+    """The task has a Hessian: it is ``Curved``."""
     DUAL = enum.auto()
-    """the task is ``Dual``"""
+    """The task has a dual problem: it is ``Dual``."""
     WEIGHTED = enum.auto()
-    """the task is ``Weighted``"""
+    """The task accepts row weights and blends predictions: it is ``Weighted``."""
     CLIPPING = enum.auto()
-    """the task is ``Clipping``"""
+    """The task clips the gradient of each row: it is ``Clipping``."""
     REWEIGHTING = enum.auto()
-    """the task is ``Reweighting``"""
+    """The task weights rows by their losses: it is ``Reweighting``."""
     LIKELIHOOD = enum.auto()
-    """the task is a ``Likelihood``"""
+    """The task is the likelihood of a linear model: it is a ``Likelihood``."""
 
 
 class Recovery(enum.Enum):
-    """What the survivors do when a rank dies or returns; the value says it in the manual."""
+    """What the surviving ranks do when a rank dies or rejoins. The value is the sentence for the manual."""
 
     GOES_ON = "the survivors go on, and a rank may return"
-    """a neighbour that falls silent, or comes back with an old state, leaves no lasting error"""
+    """A neighbour that falls silent, or rejoins with an old state, leaves no lasting error."""
     RESTARTS = "the survivors start again from their models, and so do all when a rank returns"
-    """sums, duals or last messages include the dead rank; it can start from a different model on each rank"""
+    """Sums, dual variables or stored messages include the dead rank, but ranks may start from different models."""
     REPEATS = "the survivors start again from the beginning, and so do all when a rank returns"
-    """the same, but all ranks must start from one model, or it makes no use of the model at which it starts"""
+    """As ``RESTARTS``, but all ranks must start from the same model, or the method ignores its initial model."""
     STOPS = "the survivors stop with their last models, and no rank may return"
-    """it can neither go on nor start again: its settings name ranks, or it has a budget to spend"""
+    """The method can neither continue nor restart, because its settings name ranks or it has a privacy budget."""
 
 
 class Mix(ABC):
-    """The screen, bound to this round's messages: the only way in which averaging methods touch their neighbours."""
+    """The screen, bound to this round's messages. Averaging methods reach their neighbours only through it.
+
+    `Algorithm.step` receives one as its argument ``mix``.
+    """
 
     __slots__ = ()
 
     @abstractmethod
     def __call__(self, row: int = 0, own: Vec | None = None) -> Vec:
-        """Robust weighted average (d,) of vector ``row`` of all messages; ``own`` replaces what this rank sent."""
+        """Compute the robust weighted average of one vector of all messages.
+
+        Parameters
+        ----------
+        row : int, default=0
+            Which of the ``f`` vectors of a message to average.
+        own : ndarray of shape (d,), optional
+            A replacement for the vector that this rank sent.
+
+        Returns
+        -------
+        ndarray of shape (d,)
+            The average.
+        """
 
     def into(self, out: Vec) -> bool:
-        """Allow the next average to be written into ``out`` (d,); return whether it may be."""
+        """Offer a buffer for the next average, to avoid allocating a large vector.
+
+        Parameters
+        ----------
+        out : ndarray of shape (d,)
+            The buffer.
+
+        Returns
+        -------
+        bool
+            Whether the next average may be written into it.
+        """
         return False
 
     @abstractmethod
     def trust(self, row: int = 0, own: Vec | None = None) -> Vec:
-        """(k_in,) the share of each neighbour's message that the screen would use; 0 for a rejected one."""
+        """Compute how much of each neighbour's message the screen would use.
+
+        Parameters
+        ----------
+        row : int, default=0
+            Which of the ``f`` vectors of a message to judge.
+        own : ndarray of shape (d,), optional
+            A replacement for the vector that this rank sent.
+
+        Returns
+        -------
+        ndarray of shape (k_in,)
+            A fraction between 0 and 1 for each neighbour; 0 if its message was rejected.
+        """
 
     @abstractmethod
     def reject(self, rows: Mask) -> None:
-        """Treat the messages in ``rows`` (k_in,) as missing for the rest of this step."""
+        """Treat some messages as missing for the rest of this step.
+
+        Parameters
+        ----------
+        rows : ndarray of bool, of shape (k_in,)
+            True for the messages to reject.
+        """
 
     @abstractmethod
     def use(self, messages: Block, there: Mask, weights: Vec) -> None:
-        """Average ``messages`` (k_in, f, d) that are ``there`` (k_in,) with ``weights`` (1 + k_in,) from now on."""
+        """Average other messages for the rest of this step, such as the last ones received over a lossy link.
+
+        Parameters
+        ----------
+        messages : ndarray of shape (k_in, f, d)
+            The replacement messages.
+        there : ndarray of bool, of shape (k_in,)
+            True for the messages that are present.
+        weights : ndarray of shape (1 + k_in,)
+            The mixing weights, this rank's own first.
+        """
 
 
 class Method(Piece, ABC):
-    """What is known of a method from its settings alone, before there is a graph or a task."""
+    """The properties of a method that follow from its settings alone, before there is a graph or a task."""
 
     __slots__ = ()
 
-    unpenalised: ClassVar[Mapping[str, Any]] = MappingProxyType({})
-    """settings that take away its penalties, so that a rank without neighbours minimises its own loss"""
-    sublinear: ClassVar[bool] = False
-    """whether its error falls as a power of the rounds and no faster"""
-
     strengths: ClassVar[tuple[str, ...]] = ("strength",)
-    """the settings that say how strongly tasks are coupled; a method need not have them"""
+    """The names of the hyperparameters that control how strongly tasks are coupled. A method need not have them."""
     restless: ClassVar[bool] = False
-    """whether its models never come to rest: with random choices, or steps that go on for ever"""
+    """Whether its models never converge exactly, because it makes random choices or its steps do not vanish."""
     steps_anywhere: ClassVar[bool] = False
-    """whether it has a default step size for tasks without a Lipschitz constant as well"""
+    """Whether it has a default step size even for tasks without a Lipschitz constant."""
     holds_out: ClassVar[bool] = False
-    """whether it judges models on held-out rows where a rank has some, so that rows are held out by default"""
+    """Whether it validates models on held-out rows if a rank has some, so that rows are held out by default."""
     planned_rounds: ClassVar[int] = 0
-    """rounds after which it is finished, whatever ranks send; 0: it goes on until its models have settled"""
+    """The rounds after which it is finished, whatever ranks send. With 0, it runs until convergence."""
     self_contained: ClassVar[bool] = False
-    """whether it has a screen of its own and learns its own ridge, so that there is nothing to choose or to tune"""
-
-    @default
-    def uses_rank_numbers(self) -> bool:
-        """Whether it draws or orders by rank, so that other numbers for the same ranks give other models."""
-        return False
+    """Whether it has its own screen and learns its own ridge, so that there is nothing to choose or to tune."""
 
     @default
     def needs(self) -> Needs:
-        """What it needs from task, graph and transport."""
+        """Its requirements on the task, the graph and the transport."""
         return Needs.NOTHING
 
     @default
     def recovery(self) -> Recovery:
-        """What the survivors of a death do; by default what follows from ``needs``."""
+        """What the survivors do when a rank dies. The default follows from `needs`."""
         if Needs.STATIC in self.needs:
             return Recovery.REPEATS
         return Recovery.RESTARTS if Needs.DOUBLY_STOCHASTIC in self.needs else Recovery.GOES_ON
 
     @default
     def step_size(self) -> Schedule | None:
-        """Step size mu; None: 1 / L, L the Lipschitz constant of the task's gradient. 0 for a method without one."""
+        """The step size. None means 1 / L, with L the Lipschitz constant of the gradient; 0 means that it has none."""
         return 0.0
 
     @default
     def consensus(self) -> bool:
-        """Whether it averages towards one common model: damping that average slows it and keeps its limit."""
+        """Whether it averages towards one common model, so that damping the average does not change its limit."""
         return False
 
     @default
     def alternates(self) -> bool:
-        """Whether it sends another quantity in each round, so that differences from earlier messages stay large."""
+        """Whether it sends a different quantity in each round, so that differences between messages stay large."""
         return False
 
     @default
     def tolerates_loss(self) -> bool:
-        """Whether lost messages leave its limit as it is, although it needs fresh ones."""
+        """Whether lost messages leave its limit unchanged, although it cannot use stale ones."""
         return False
 
     @default
     def needs_held_out(self) -> bool:
-        """Whether it judges models on held-out rows by itself."""
+        """Whether the method itself, and not its screen, requires held-out rows to validate models."""
         return False
 
     @default
     def divides_rows(self) -> bool:
-        """Whether each vector of a message is a model for a part of the rows, as ``judging_tasks`` says."""
+        """Whether each vector of a message is a model for a subset of the rows; see ``judging_tasks``."""
         return False
 
     @default
     def renormalises(self) -> bool:
-        """Whether all other weights of an average grow in proportion where a neighbour is silent, not the own one.
+        """Whether the weight of a silent neighbour is spread over all other weights, instead of added to the own one.
 
-        Then the survivors of a death agree as before, but a rank counts less the more neighbours it has lost.
+        The survivors of a failure then still reach consensus, but a rank counts less the more neighbours it has lost.
         """
         return False
 
     @default
     def stable_between(self) -> tuple[float, float]:
-        """Eigenvalues of the weights, besides their 1, between which its momentum and corrections do not diverge."""
+        """The range of the mixing matrix's eigenvalues, other than 1, in which the method does not diverge."""
         return -1.0, 1.0
 
     @default
     def needs_plain_links(self) -> bool:
-        """Whether its momentum or corrections can diverge unless links are plain; see ``for_links``."""
+        """Whether its momentum or corrections can diverge unless links are plain; see `for_links`."""
         return False
 
     def for_links(self, plain_links: bool) -> Self:
-        """The method with its defaults for plain links, or for others.
+        """Choose defaults that suit the links of the run.
 
-        Plain links go both ways, are active in every round, and have no coarse compressor.
+        Parameters
+        ----------
+        plain_links : bool
+            Whether all links go both ways, are active in every round, and have no coarse compressor.
+
+        Returns
+        -------
+        Method
+            The method with these defaults.
         """
         return self
 
     def exposure(self) -> str:
-        """What a Byzantine rank can do that neither the screen nor the method bounds, and the way out.
+        """Describe the harm that a Byzantine rank can do despite the screen, and how to avoid it.
 
-        The end of a sentence that begins with the method's name; empty where there is no such thing.
+        Returns
+        -------
+        str
+            The rest of a warning that begins with the method's name. It is empty if the harm is bounded.
         """
-        # A method that relies on the spectrum of the graph takes exact averages, so one wrong message is in all.
+        # A method that relies on the spectrum of the graph takes exact averages, so one wrong message reaches all.
         if Needs.STATIC in self.needs:
             return "has no defence: a malicious message is in every average. Use 'diffusion' and a screen."
         if Needs.UNSCREENED in self.needs:
@@ -214,8 +286,14 @@ class Method(Piece, ABC):
         return ""
 
     def broken_sum(self) -> str:
-        """What a screen or a Byzantine rank breaks for good, and the way out; as ``exposure``."""
-        # Column sums of one preserve the sum, and a screen does not keep them.
+        """Describe an invariant that a screen or a Byzantine rank breaks permanently, and how to avoid that.
+
+        Returns
+        -------
+        str
+            The rest of a warning that begins with the method's name. It is empty if there is no such invariant.
+        """
+        # Columns that sum to one preserve the sum over all ranks, and a screen changes these column sums.
         if Needs.DOUBLY_STOCHASTIC in self.needs:
             return (
                 "keeps a sum over all ranks that a malicious message or a screen breaks, and the error stays. "
@@ -225,84 +303,289 @@ class Method(Piece, ABC):
 
 
 class Algorithm(Method, Generic[S]):
-    """A method: pure functions of an explicit state.
+    """The base class of learning methods: pure functions of an explicit state.
 
-    ``S`` is a NamedTuple of arrays whose field ``x`` is the current model.
+    A subclass is a frozen dataclass whose fields are its hyperparameters. It implements `init` and `step`, and `send`
+    if it sends more than its model. Its state is a NamedTuple of arrays whose field ``x`` is the current model. In each
+    round every rank calls `send`, exchanges messages with its neighbours, and calls `step`.
+
+    Examples
+    --------
+    Decentralised gradient descent works with every screen, because it averages by calling ``mix``:
+
+    >>> from dataclasses import dataclass
+    >>> from typing import NamedTuple
+    >>> import numpy as np
+    >>> import dmtl
+    >>> class State(NamedTuple):
+    ...     x: np.ndarray
+    >>> @dataclass(frozen=True)
+    ... class Descent(dmtl.Algorithm):
+    ...     step_size: float = 0.1
+    ...     def init(self, x0, task, view):
+    ...         return State(x0)
+    ...     def step(self, state, inbox, mix, task, view):
+    ...         gradient = task.grad(state.x)
+    ...         return State(mix() - self.step_size * gradient)
+    >>> plan = dmtl.plan(dmtl.Config(), ranks=4)
+    >>> tasks = [plan.node(rank).task for rank in range(4)]
+    >>> result = dmtl.simulate("ring", tasks, Descent(), rounds=50)
+    >>> loss = result.history["loss"].mean(axis=1)
+    >>> bool(loss[-1] < loss[0])
+    True
     """
 
     __slots__ = ()
 
     common_step: ClassVar[bool] = False
-    """whether ranks with default step sizes of their own would solve another problem: where they learn one model"""
+    """Whether all ranks need the same default step size, because different ones would change the solution."""
 
     steepest: ClassVar[float] = inf
-    """times the median of all ranks to which the Lipschitz constant of one rank can raise the common one"""
+    """The largest multiple of the median Lipschitz constant to which one rank can raise the common constant."""
 
     lowers_gain: ClassVar[bool] = False
-    """whether a rank with a larger constant than the common one lowers its gain, in place of taking smaller steps"""
+    """Whether a rank whose Lipschitz constant exceeds the common one lowers its gain instead of its step size."""
 
     def gain(self, task: Task) -> float:
-        """The largest factor by which it multiplies the task's gradient: default steps are that much smaller."""
+        """Return the largest factor by which the method multiplies the task's gradient.
+
+        Parameters
+        ----------
+        task : Task
+            This rank's task.
+
+        Returns
+        -------
+        float
+            The factor. The default step size is divided by it.
+        """
         return 1.0
 
     def with_smoothness(self, smoothness: float) -> Algorithm[S]:
-        """The method with the default step size for that Lipschitz constant, in place of each task's own."""
+        """Set the default step size from a Lipschitz constant that all ranks share.
+
+        Parameters
+        ----------
+        smoothness : float
+            The Lipschitz constant, which replaces that of each task.
+
+        Returns
+        -------
+        Algorithm
+            A copy of the method with that step size.
+        """
         return replace(cast(Any, self), step_size=1 / smoothness)  # type: ignore[no-any-return]
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(f, d) of one message; f = 0 for a method without messages."""
+        """Return the shape of one message, which must be the same on all ranks.
+
+        Parameters
+        ----------
+        task : Task
+            This rank's task.
+
+        Returns
+        -------
+        f : int
+            The number of vectors; 0 for a method that sends nothing.
+        d : int
+            The length of each vector.
+        """
         return 1, task.dim
 
     def message_votes(self, task: Task) -> int:
-        """Number of vectors at the end of a message that hold votes, and nothing in the units of a model."""
+        """Count the vectors at the end of a message that hold votes instead of values in the units of a model.
+
+        Parameters
+        ----------
+        task : Task
+            This rank's task.
+
+        Returns
+        -------
+        int
+            The number of such vectors.
+        """
         return 0
 
     def acceptance(self, state: S, messages: Block) -> Vec:
-        """(k,) the trust that a screen of its own would have in ``messages`` (k, f, d) in this round."""
+        """Compute how much the method's built-in screen would trust some messages in this round.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state.
+        messages : ndarray of shape (k, f, d)
+            The messages to judge.
+
+        Returns
+        -------
+        ndarray of shape (k,)
+            A fraction between 0 and 1 for each message; all ones for a method without a built-in screen.
+        """
         return np.ones(len(messages))
 
     @default
     def least_rounds(self) -> int:
-        """Rounds in which its model may stay where it is although the method is not done."""
+        """The number of rounds for which the model may stand still although the method has not converged."""
         return 0
 
     @abstractmethod
     def init(self, x0: Vec, task: Task, view: View) -> S:
-        """The state before round 0, at the model ``x0`` (d,)."""
+        """Create the state before round 0.
+
+        Parameters
+        ----------
+        x0 : ndarray of shape (d,)
+            The initial model.
+        task : Task
+            This rank's task.
+        view : View
+            This rank's neighbours and mixing weights.
+
+        Returns
+        -------
+        NamedTuple
+            Arrays, of which the field ``x`` is the model.
+        """
 
     def send(self, state: S, view: View) -> tuple[Vec, ...] | Block:
-        """f vectors for every neighbour, or (k_out, f, d), one message per edge."""
+        """Return this round's messages. By default the model is sent to every neighbour.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state.
+        view : View
+            This rank's view of the round.
+
+        Returns
+        -------
+        tuple of ndarray, or ndarray of shape (k_out, f, d)
+            Either ``f`` vectors that go to every neighbour, or a separate message for each neighbour.
+        """
         return (state.x,)
 
     def meanwhile(self, state: S, task: Task, view: View) -> S:
-        """The state after what can be computed while messages travel; ``step`` does it where this was not called."""
+        """Compute what does not depend on this round's messages, while they are in transit.
+
+        A driver may skip this call, so `step` must then do the same work.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The state after `send`.
+        task : Task
+            This rank's task.
+        view : View
+            This rank's view of the round.
+
+        Returns
+        -------
+        NamedTuple
+            The state that `step` receives.
+        """
         return state
 
     @abstractmethod
     def step(self, state: S, inbox: Inbox, mix: Mix, task: Task, view: View) -> S:
-        """The state after this round's messages."""
+        """Update the state with this round's messages.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state. Its arrays must not be modified.
+        inbox : Inbox
+            The raw messages. Check ``inbox.valid`` before reading them.
+        mix : Mix
+            The screen: ``mix()`` returns the robust weighted average of the valid messages and this rank's own.
+        task : Task
+            This rank's task.
+        view : View
+            This rank's view of the round.
+
+        Returns
+        -------
+        NamedTuple
+            The next state.
+        """
 
     def steps_taken(self, state: S) -> int | None:
-        """Steps so far, the same on all ranks, where a step takes several rounds; None: each round is one."""
+        """Count the optimisation steps so far, for a method whose step takes several rounds.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state.
+
+        Returns
+        -------
+        int or None
+            The count, which is the same on all ranks, or None if each round is one step.
+        """
         return None
 
     def done(self, state: S) -> bool:
-        """Whether the method has terminated; true on all ranks in the same round."""
+        """Report whether the method has terminated.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state.
+
+        Returns
+        -------
+        bool
+            True to end the run. It must become true on all ranks in the same round.
+        """
         return False
 
     def ending(self, state: S) -> str:
-        """What is known of how near the end is, a clause; empty: nothing."""
+        """Describe how close the method is to termination.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state.
+
+        Returns
+        -------
+        str
+            A clause for a message to the user, or an empty string.
+        """
         return ""
 
     def optimality_gap(self, state: S) -> float | None:
-        """Proven upper bound on the objective minus its minimum, infinite where none is known; None: no bound.
+        """Return a proven upper bound on the objective minus its minimum.
 
-        Until the method has terminated it may belong to earlier models.
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state.
+
+        Returns
+        -------
+        float or None
+            The bound, infinity if none is known yet, or None if the method computes none. Until the method has
+            terminated, the bound may refer to the models of an earlier round.
         """
         return None
 
     def predictors(self, state: S) -> tuple[Mat, Vec]:
-        """The models (k, d) with which this rank predicts, and the share (k,) of each in the mean prediction."""
+        """Return the models with which this rank predicts.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state.
+
+        Returns
+        -------
+        models : ndarray of shape (n_models, d)
+            One model, or several for a mixture.
+        shares : ndarray of shape (n_models,)
+            The weight of each model in the mean prediction.
+        """
         return state.x[None], np.ones(1)
 
     def _inference(self, state: S, task: Task) -> Inference | None:
@@ -310,17 +593,71 @@ class Algorithm(Method, Generic[S]):
         return None
 
     def evaluate(self, state: S, task: Task) -> Mapping[str, float]:
-        """Metrics of what this rank predicts with, as ``Task.evaluate``."""
+        """Evaluate this rank's predictions on data that training never saw.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state.
+        task : Task
+            This rank's task.
+
+        Returns
+        -------
+        mapping of str to float
+            Metrics by name, as those of `Task.evaluate`.
+        """
         return task.evaluate(state.x)
 
     def metrics(self, state: S, view: View) -> Mapping[str, Any]:
-        """Numbers or arrays by name that the method adds to each evaluation."""
+        """Return diagnostics of the method, which are logged with each evaluation.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state.
+        view : View
+            This rank's view of the round.
+
+        Returns
+        -------
+        mapping of str to float or ndarray
+            The diagnostics by name.
+        """
         return {}
 
     def message_task(self, state: S, task: Task) -> Task:
-        """The task of which the vectors of a message are models: what attacks and screens work with."""
+        """Return the task whose models the vectors of a message are. Screens and attacks work with that task.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state.
+        task : Task
+            This rank's task.
+
+        Returns
+        -------
+        Task
+            By default `task` itself.
+        """
         return task
 
     def judging_tasks(self, state: S, task: Task, view: View) -> Sequence[Task]:
-        """For each of the f vectors of a message, the task by which a screen judges it; asked if ``divides_rows``."""
+        """Return the task on which a screen judges each vector of a message. Called only if `divides_rows` is true.
+
+        Parameters
+        ----------
+        state : NamedTuple
+            The current state.
+        task : Task
+            This rank's task.
+        view : View
+            This rank's view of the round.
+
+        Returns
+        -------
+        sequence of Task
+            One task for each of the ``f`` vectors.
+        """
         raise NotImplementedError

@@ -18,48 +18,133 @@ __all__ = ["Attack", "ProtocolAttack"]
 
 
 class Attack(Piece, ABC):
-    """The messages of a Byzantine rank, one per edge, so that they may differ by target."""
+    """The base class of attacks, which replace the messages of a Byzantine rank.
+
+    A Byzantine rank runs the honest method too. The attack receives the honest messages and returns a separate message
+    for each neighbour. A subclass is a frozen dataclass whose fields are its settings, and it implements `__call__`.
+
+    Examples
+    --------
+    >>> from dataclasses import dataclass
+    >>> import dmtl
+    >>> @dataclass(frozen=True)
+    ... class Amplify(dmtl.Attack):
+    ...     factor: float = -10.0
+    ...     def __call__(self, outbox, inbox, memory, task, view):
+    ...         return self.factor * outbox, memory
+    >>> plan = dmtl.plan(dmtl.Config(), ranks=5)
+    >>> tasks = [plan.node(rank).task for rank in range(5)]
+    >>> result = dmtl.simulate(
+    ...     "complete", tasks, "diffusion", rounds=20,
+    ...     screen="median", byzantine={4: Amplify()},
+    ... )
+    >>> loss = result.history["loss"][:, :4].mean(axis=1)
+    >>> bool(loss[-1] < loss[0])
+    True
+    """
 
     __slots__ = ()
 
     @default
     def rushing(self) -> bool:
-        """Whether it receives this round's messages before it sends; else it knows those of the last round."""
+        """Whether it receives this round's messages before it sends. Otherwise it knows those of the last round."""
         return False
 
     @default
     def knowledge(self) -> str:
-        """What it must know: 'own' state, its 'neighbours' last messages, 'rushing': this round's, or 'omniscient'."""
+        """What the attacker must know.
+
+        It is ``"own"`` (its own state), ``"neighbours"`` (their last messages), ``"rushing"`` (their current messages)
+        or ``"omniscient"`` (all data and the screen).
+        """
         return "own"
 
     def init(self, task: Task, view: View) -> Any:
-        """Its state before round 0; ``()`` for most."""
+        """Create the attack's state before round 0.
+
+        Parameters
+        ----------
+        task : Task
+            The attacker's task.
+        view : View
+            The attacker's neighbours and fellow Byzantine ranks.
+
+        Returns
+        -------
+        NamedTuple
+            Arrays, or ``()`` for an attack without state.
+        """
         return ()
 
     def against(self, method: Algorithm[Any], state: Any) -> Attack:
-        """The attack of one round, for an attacker whose honest copy of the ``method`` is in this ``state``."""
+        """Adapt the attack to the method, once in each round.
+
+        Parameters
+        ----------
+        method : Algorithm
+            The method of the run.
+        state : NamedTuple
+            The state of the attacker's honest copy of that method.
+
+        Returns
+        -------
+        Attack
+            The attack for this round; by default the attack itself.
+        """
         return self
 
     @abstractmethod
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        """Messages (k_out, f, d) in place of the honest ``outbox`` (read-only), and its next state."""
+        """Compute this round's malicious messages.
+
+        Parameters
+        ----------
+        outbox : ndarray of shape (k_out, f, d)
+            The honest message for each neighbour. It is read-only.
+        inbox : Inbox
+            The messages of the last round, or of this round if the attack is `rushing`.
+        memory : NamedTuple
+            The attack's state.
+        task : Task
+            The attacker's task.
+        view : View
+            The attacker's view of the round.
+
+        Returns
+        -------
+        messages : ndarray of shape (k_out, f, d)
+            What is sent in place of `outbox`.
+        memory : NamedTuple
+            The next state.
+        """
 
 
 class ProtocolAttack(Attack):
-    """An attack on the exchange itself: where a message is silence, something malformed is transmitted instead."""
+    """An attack on the transport: wherever its message is silence, malformed buffers are transmitted instead."""
 
     __slots__ = ()
 
     @default
     def breaks_off(self) -> bool:
-        """Whether it neither sends to nor receives from its targets afterwards."""
+        """Whether it stops sending to and receiving from its targets afterwards."""
         return False
 
     @default
     def aside(self) -> bool:
-        """Whether it sends the silence, and the malformed messages to all ranks where no models are exchanged."""
+        """Whether it sends the silence unchanged, and the malformed buffers to all ranks on the control channel."""
         return False
 
     @abstractmethod
     def transmit(self, message: Mat) -> Iterator[NDArray[Any]]:
-        """The buffers that are sent in place of ``message`` (f, d)."""
+        """Yield the buffers that are sent in place of a message.
+
+        Parameters
+        ----------
+        message : ndarray of shape (f, d)
+            The message that a well-behaved rank would transmit.
+
+        Yields
+        ------
+        ndarray
+            A buffer of any size and type.
+        """

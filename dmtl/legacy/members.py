@@ -7,17 +7,18 @@ whenever such code enters, and extends the classes that are loaded by then: it l
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import wraps
 from operator import attrgetter
 from typing import Any
 
 from dmtl.legacy import alias, renamed, warn
 
-__all__ = ["RENAMED", "restore"]
+__all__ = ["RENAMED", "restore", "with_former_members"]
 
 RENAMED: Mapping[str, Mapping[str, str]] = {
     "attacks.omniscient:Knowledge": {"liars": "byzantine"},
+    "core.algorithm:Method": {},
     "core.node:Node": {
         "form": "message_format",
         "limit": "rule.limit",
@@ -55,6 +56,23 @@ def restore() -> None:
                 _MORE[name](cls)
 
 
+def with_former_members(load: Callable[[str], Any]) -> Callable[[str], Any]:
+    """Wrap a package's lazy ``__getattr__``, so that the classes that it loads have their former members."""
+
+    def load_and_restore(name: str) -> Any:
+        value = load(name)
+        restore()
+        return value
+
+    return load_and_restore
+
+
+def _method(cls: Any) -> None:
+    from dmtl.legacy._method_hints import add_hints
+
+    add_hints(cls)
+
+
 def _mixed(cls: Any) -> None:
     # Screens make one in each round, so this does the work of the tuple's own constructor and does not call it.
     def new(cls: Any, value: Any, trust: Any, memory: Any = (), status: Any = None, *, why: Any = ...) -> Any:
@@ -82,5 +100,5 @@ def _node(cls: Any) -> None:
     extend(cls)
 
 
-_MORE = {"Mixed": _mixed, "Node": _node, "Outbox": _outbox}
+_MORE = {"Method": _method, "Mixed": _mixed, "Node": _node, "Outbox": _outbox}
 """class -> what gives it more than former names"""

@@ -9,6 +9,7 @@ import networkx as nx
 import numpy as np
 import pytest
 
+from dmtl.algorithms.penalties import LowRank
 from dmtl.core.loop import run
 from dmtl.core.mailbox import silence
 from dmtl.core.types import Inbox, Outbox
@@ -38,6 +39,43 @@ def made(spec: str):
 
 
 ALGORITHMS = [*names("algorithm"), *VARIANTS]
+
+_BY_STRENGTH = (
+    "clustered",
+    "dmtrl",
+    "joint-sparse",
+    "mocha",
+    "pmtl",
+    "relationship",
+    "relationship-network",
+    "trace-norm",
+)
+_BY_PENALTY = ("central-fista", "central-ista", "central-pnopt", "central-sparsa", "smtl")
+UNPENALISED = {
+    **{name: {"strength": 0.0} for name in _BY_STRENGTH},
+    **{name: {"penalty": LowRank(0.0)} for name in _BY_PENALTY},
+    "dinuzzo": {"share": 1.0, "strength": 1e-10},
+    "dirty": {"shared": 0.0, "own": 0.0},
+    "dmtc": {"step_size": 0.3},
+    "dmtc-joint": {"step_size": 0.3},
+    "dsml": {"threshold": 0.0},
+    "fedspd": {"components": 1},
+    "hierarchical": {"own": 1e-12, "common": 1e-12},
+    "rmtfl": {"features": 0.0},
+    "robust-mtl": {"low_rank": 0.0},
+}
+"""Settings that remove a method's penalties, so that a rank without neighbours minimises its own loss."""
+SUBLINEAR = ("drom", "frank-wolfe")
+"""Methods whose error falls only as a power of the number of rounds."""
+USE_RANK_NUMBERS = (
+    *("auto", "empirical-bayes", "many-task-hierarchy", "mocha", "pairwise-gossip"),
+    *("collaborative:gossip=true", "private-coordinate-descent:wake=0.5"),
+)
+"""Methods that draw or order by rank, so that renumbering the ranks changes their models."""
+
+
+def name_of(spec: str) -> str:
+    return spec.partition(":")[0]
 
 
 def posted(box, outbox: Outbox) -> None:
@@ -111,14 +149,15 @@ def test_messages_have_the_announced_shape_and_no_function_writes_to_its_input_o
     assert all(np.array_equal(value, before[key]) for key, value in flatten(after.model).items())
 
 
-@pytest.mark.parametrize("spec", [spec for spec in ALGORITHMS if not made(spec).sublinear])
+@pytest.mark.parametrize("spec", [spec for spec in ALGORITHMS if name_of(spec) not in SUBLINEAR])
 def test_a_rank_without_neighbours_minimises_its_own_loss(spec):
-    task, method = quadratics(1), made(spec)
-    (state,) = run_nodes(network(GRAPHS["alone"], replace(method, **method.unpenalised), task), 400)
+    task = quadratics(1)
+    method = replace(made(spec), **UNPENALISED.get(name_of(spec), {}))
+    (state,) = run_nodes(network(GRAPHS["alone"], method, task), 400)
     assert np.allclose(state.x, task[0].b, atol=1e-8)
 
 
-@pytest.mark.parametrize("spec", [spec for spec in ALGORITHMS if not made(spec).uses_rank_numbers])
+@pytest.mark.parametrize("spec", [spec for spec in ALGORITHMS if spec not in USE_RANK_NUMBERS])
 def test_renumbering_the_ranks_renumbers_the_models(spec):
     tasks, order = quadratics(8), [3, 6, 0, 7, 1, 4, 2, 5]
     renumbered = nx.Graph()

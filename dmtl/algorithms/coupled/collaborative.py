@@ -80,11 +80,6 @@ class Collaborative(Algorithm[State]):
         """Models and copies are used as received."""
         return "has no bound on the effect of a malicious message. Use 'model-propagation' and a screen."
 
-    @property
-    def uses_rank_numbers(self) -> bool:
-        """Whether pairs are drawn by rank."""
-        return self.gossip
-
     def message_shape(self, task: Task) -> tuple[int, int]:
         """(2, d): the reflections of both models of an edge, the sender's first; with gossip one number more."""
         return 2, task.dim + self.gossip

@@ -130,11 +130,6 @@ class PrivateCoordinateDescent(Algorithm[State]):
         """Undirected links; with an epsilon a task that clips the gradient of each row."""
         return Needs.UNDIRECTED if self.epsilon is None else Needs.UNDIRECTED | Needs.CLIPPING
 
-    @property
-    def uses_rank_numbers(self) -> bool:
-        """Whether ranks draw when to wake."""
-        return self.wake < 1
-
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` before any message."""
         return State(x0, none_received(self.message_shape(task), x0, view), 0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 from functools import cache
-from typing import ClassVar, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
@@ -58,8 +58,6 @@ class ManyTaskHierarchy(Algorithm[State]):
     """gradient steps in a round, at least 1"""
     step_size: Schedule | None = None
     """step by rounds; default: 1 / (L + strength), L the Lipschitz constant of the task's gradient"""
-
-    uses_rank_numbers: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'many-task-hierarchy' step_size")

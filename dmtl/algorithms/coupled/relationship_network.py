@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import isfinite, prod
-from typing import Any, ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple
 
 import numpy as np
 
@@ -93,7 +92,6 @@ class RelationshipNetwork(GraphMethod):
     """mu; default: 1 / (L + strength (2 a + delta)), L the Lipschitz constant of the task's gradient"""
 
     needs: ClassVar[Needs] = NEEDS
-    unpenalised: ClassVar[Mapping[str, Any]] = {"strength": 0.0}
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'relationship-network' step_size")

@@ -113,11 +113,6 @@ class FedEM(Algorithm[State]):
         """Whether the components take turns."""
         return self.one and self.components > 1
 
-    @property
-    def uses_rank_numbers(self) -> bool:
-        """Whether the first ranks train and the others do not."""
-        return self.learners > 0
-
     def message_shape(self, task: Task) -> tuple[int, int]:
         """(M, d): the components; with ``one`` (1, d)."""
         return 1 if self.one else self.components, task.dim

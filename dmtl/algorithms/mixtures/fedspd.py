@@ -70,7 +70,6 @@ class FedSPD(Algorithm[State]):
 
     needs: ClassVar[Needs] = Needs.WEIGHTED | Needs.FRESH
     restless: ClassVar[bool] = True
-    unpenalised: ClassVar[Mapping[str, Any]] = {"components": 1}
 
     divides_rows: ClassVar[bool] = True
     tolerates_loss: ClassVar[bool] = True

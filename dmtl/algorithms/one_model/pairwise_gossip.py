@@ -57,7 +57,6 @@ class PairwiseGossip(Algorithm[State]):
 
     needs: ClassVar[Needs] = Needs.FRESH | Needs.UNDIRECTED | Needs.EDGEWISE | Needs.UNSCREENED
     restless: ClassVar[bool] = True
-    uses_rank_numbers: ClassVar[bool] = True
     common_step: ClassVar[bool] = True
 
     def __post_init__(self) -> None:

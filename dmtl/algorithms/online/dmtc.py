@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar, NamedTuple
+from typing import ClassVar, NamedTuple
 
 import numpy as np
 
@@ -72,7 +71,6 @@ class DMTC(Algorithm[State]):
     needs: ClassVar[Needs] = Needs.FRESH
     strengths: ClassVar[tuple[str, ...]] = ("coupling",)
     restless: ClassVar[bool] = True
-    unpenalised: ClassVar[Mapping[str, Any]] = {"step_size": 0.3}
 
     def __post_init__(self) -> None:
         check_coupling("dmtc", 0.0 if self.coupling is None else self.coupling, self.step_size, self.radius)

@@ -74,7 +74,6 @@ class DMTCJoint(AdaptThenCombine[State]):
 
     example: ClassVar[Mapping[str, Any]] = {"tasks": 2, "relearn": 3}
     strengths: ClassVar[tuple[str, ...]] = ("coupling",)
-    unpenalised: ClassVar[Mapping[str, Any]] = {"step_size": 0.3}
 
     restless: ClassVar[bool] = True
 

@@ -85,7 +85,6 @@ class DROM(GraphMethod):
     """sums=local: largest length of a neighbour's a_j, relative to a_i; default: no limit"""
 
     needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED
-    sublinear: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'drom' step_size")

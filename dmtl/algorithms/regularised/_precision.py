@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
-from typing import Any, ClassVar, NamedTuple, Protocol, TypeVar, cast
+from typing import ClassVar, NamedTuple, Protocol, TypeVar, cast
 
 import numpy as np
 
@@ -117,7 +116,6 @@ class Coupled(Certified[D]):
     delta: float
 
     needs: ClassVar[Needs] = Needs.DUAL | Needs.EDGEWISE | Needs.UNDIRECTED | Needs.UNSCREENED
-    unpenalised: ClassVar[Mapping[str, Any]] = {"strength": 0.0}
 
     def exposure(self) -> str:
         """The pull of a neighbour grows with its message."""

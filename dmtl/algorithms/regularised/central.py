@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, NamedTuple, cast
 
@@ -88,7 +88,6 @@ class CentralSolver(CentralMethod):
     penalty: Penalty
 
     needs: ClassVar[Needs] = Needs.UNSCREENED | Needs.SMOOTH
-    unpenalised: ClassVar[Mapping[str, Any]] = {"penalty": LowRank(0.0)}
 
     @abstractmethod
     def begin(self, problem: Problem, w: Mat) -> Any:

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from dmtl.algorithms.common.solvers import Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
@@ -56,7 +55,6 @@ class ClusteredMTL(GraphMethod, Formed):
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
 
     needs: ClassVar[Needs] = NEEDS
-    unpenalised: ClassVar[Mapping[str, Any]] = {"strength": 0.0}
 
     def __post_init__(self) -> None:
         check_solver("clustered", self.solver)
@@ -100,7 +98,6 @@ class Hierarchical(GraphMethod):
 
     needs: ClassVar[Needs] = REPLICATED
     strengths: ClassVar[tuple[str, ...]] = ("own", "group", "common")
-    unpenalised: ClassVar[Mapping[str, Any]] = {"own": 1e-12, "common": 1e-12}
 
     def __post_init__(self) -> None:
         self._tree()

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import isfinite
-from typing import Any, ClassVar, NamedTuple, cast
+from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
@@ -72,7 +71,6 @@ class Dinuzzo(GraphMethod):
     """number of averages; least squares needs one, and more change nothing"""
 
     needs: ClassVar[Needs] = _NEEDS
-    unpenalised: ClassVar[Mapping[str, Any]] = {"share": 1.0, "strength": 1e-10}
 
     def __post_init__(self) -> None:
         if not (isfinite(self.strength) and self.strength > 0):

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.lifts.lifted import NEEDS, Lifted
@@ -44,7 +43,6 @@ class DirtyModel(GraphMethod, Scaled):
 
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("shared", "own")
-    unpenalised: ClassVar[Mapping[str, Any]] = {"shared": 0.0, "own": 0.0}
     dual_norms = Dirty.dual_norms
 
     def __post_init__(self) -> None:

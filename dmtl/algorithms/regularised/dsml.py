@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import isfinite, log, sqrt
 from types import MappingProxyType
-from typing import Any, ClassVar, NamedTuple, cast
+from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
@@ -81,7 +80,6 @@ class DSML(GraphMethod, Scaled):
     """standard deviation of the targets' noise, above 0, for these defaults; default: each task estimates its own"""
 
     needs: ClassVar[Needs] = _NEEDS
-    unpenalised: ClassVar[Mapping[str, Any]] = {"threshold": 0.0}
     dual_norms = MappingProxyType({"lam": largest_entry})
 
     def __post_init__(self) -> None:

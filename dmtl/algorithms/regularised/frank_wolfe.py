@@ -64,7 +64,6 @@ class FrankWolfe(GraphMethod, Scaled):
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("radius",)
     norms = MappingProxyType({"radius": trace_norm})
-    sublinear: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_count("frank-wolfe", "power_steps", self.power_steps)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from dmtl.algorithms.common.solvers import Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
@@ -58,7 +57,6 @@ class JointSparse(GraphMethod, Formed, Scaled):
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
 
     needs: ClassVar[Needs] = NEEDS
-    unpenalised: ClassVar[Mapping[str, Any]] = {"strength": 0.0}
     dual_norms = Rows.dual_norms
 
     def __post_init__(self) -> None:

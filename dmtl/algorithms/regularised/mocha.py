@@ -93,7 +93,6 @@ class MOCHA(Coupled[State], Capped):
     screened: bool = True
     """whether a screen's trust scales the cap; false: a screen has no effect"""
 
-    uses_rank_numbers: ClassVar[bool] = True
     recovery: ClassVar[Recovery] = Recovery.RESTARTS
 
     def __post_init__(self) -> None:

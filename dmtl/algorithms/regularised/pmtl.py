@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, NamedTuple, cast
+from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
@@ -82,7 +81,6 @@ class PMTL(GraphMethod):
     """additional ridge, relative to ``strength``, at least 0"""
 
     needs: ClassVar[Needs] = _NEEDS
-    unpenalised: ClassVar[Mapping[str, Any]] = {"strength": 0.0}
 
     def __post_init__(self) -> None:
         check_precision("pmtl", self.strength, self.delta)

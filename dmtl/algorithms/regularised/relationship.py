@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, ClassVar, NamedTuple, cast
 
@@ -77,7 +77,6 @@ class Relationship(GraphMethod, Formed):
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
 
     needs: ClassVar[Needs] = NEEDS
-    unpenalised: ClassVar[Mapping[str, Any]] = {"strength": 0.0}
 
     def __post_init__(self) -> None:
         check_solver("relationship", self.solver)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from dmtl.algorithms.common.solvers import Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
@@ -53,7 +52,6 @@ class RobustMTL(GraphMethod, Formed, Scaled):
 
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("low_rank", "outliers")
-    unpenalised: ClassVar[Mapping[str, Any]] = {"low_rank": 0.0}
     dual_norms = Robust.dual_norms
 
     def __post_init__(self) -> None:
@@ -101,7 +99,6 @@ class RMTFL(GraphMethod, Formed, Scaled):
 
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("features", "outliers")
-    unpenalised: ClassVar[Mapping[str, Any]] = {"features": 0.0}
     dual_norms = RobustFeatures.dual_norms
 
     def __post_init__(self) -> None:

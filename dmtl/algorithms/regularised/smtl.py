@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import ClassVar
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.penalties.penalty import Penalty
@@ -40,7 +39,6 @@ class SMTL(GraphMethod):
 
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("penalty",)
-    unpenalised: ClassVar[Mapping[str, Any]] = {"penalty": LowRank(0.0)}
 
     def on_graph(self, info: GraphInfo) -> Replicated:
         """Return the algorithm for that graph."""

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar, Literal
+from typing import ClassVar, Literal
 
 from dmtl.algorithms.common.power import check_count
 from dmtl.algorithms.common.solvers import Solver, check_solver
@@ -69,7 +68,6 @@ class TraceNorm(GraphMethod, Formed, Scaled):
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
 
     needs: ClassVar[Needs] = Needs.FRESH | Needs.UNDIRECTED | Needs.SMOOTH
-    unpenalised: ClassVar[Mapping[str, Any]] = {"strength": 0.0}
     dual_norms = LowRank.dual_norms
 
     def __post_init__(self) -> None:
