@@ -1,8 +1,8 @@
 """Checks of a run before round 0: whether method, screen, graph, links and tasks are compatible.
 
-``check_run`` examines what is the same on all ranks, ``on_rank`` the task of one rank. An incompatible choice
-raises a CompatibilityError, one sentence that names an alternative; a doubtful one gives a warning. The pieces declare
-what they need.
+Components declare their requirements. ``check_run`` examines what is the same on all ranks, and ``on_rank`` examines
+the task of one rank. An incompatible choice raises a CompatibilityError that names an alternative. A doubtful choice
+gives a warning, and an *objection* is an error that ``--force`` turns into a warning.
 """
 
 from __future__ import annotations
@@ -62,12 +62,12 @@ ABILITIES: Mapping[Needs, tuple[type[Any], str]] = MappingProxyType(
         Needs.LIKELIHOOD: (Likelihood, "needs the likelihood of a linear model"),
     }
 )
-"""need -> the class of tasks that meet it, and the beginning of the error message"""
+"""For each requirement, the class of tasks that meet it and the beginning of the error message."""
 
 WHOLE = Needs.SMOOTH | Needs.PROX | Needs.DUAL | Needs.CURVED | Needs.LIKELIHOOD
-"""needs that refer to all parameters and all rows of a task"""
+"""The requirements that involve all parameters and all rows of a task."""
 _UNUSED: Mapping[str, tuple[Any, ...]] = MappingProxyType({"l2": ("auto", 1e-3, "0.001"), "batch": (0, "0")})
-"""settings of a task -> their values that ask for nothing"""
+"""For each task setting that a self-contained method ignores, the values that count as not given."""
 
 
 def check_run(
@@ -80,19 +80,22 @@ def check_run(
     byzantine: Collection[int],
     config: Config,
 ) -> list[str]:
-    """Check all that is the same on all ranks; return the warnings."""
+    """Check everything that is the same on all ranks, and return the warnings."""
     warnings = _check_common(method, screen, topology, conditions, byzantine, config)
-    warnings += _check_changing(screen, changing, byzantine, config) if changing else []
+    if changing:
+        warnings += _check_changing(screen, changing, byzantine, config)
     warnings += _check_wrappers(method, conditions, byzantine, config)
-    warnings += _check_unused(method, config) if method.self_contained else []
+    if method.self_contained:
+        warnings += _check_unused(method, config)
     if compressor:
         warnings += _check_compressor(method, screen, compressor, conditions, config)
-        warnings += _check_coarse(method, config) if compressor.coarse else []
+        if compressor.coarse:
+            warnings += _check_coarse(method, config)
     return warnings
 
 
 def has_plain_links(topology: Topology, changes: bool, compressor: Compressor | None) -> bool:
-    """Return whether the links are plain, as ``Method.for_links`` asks; ``changes``: whether the graph does."""
+    """Return whether the links are plain, as ``Method.for_links`` defines it. ``changes``: the graph varies."""
     return not (changes or topology.directed or (compressor and compressor.coarse))
 
 
@@ -104,8 +107,9 @@ def _check_common(
     byzantine: Collection[int],
     config: Config,
 ) -> list[str]:
-    """Check method, screen, graph and links against each other; return the warnings."""
-    name, graph = config.algorithm["name"], config.topology["name"]
+    """Check method, screen, graph and links against each other, and return the warnings."""
+    name = config.algorithm["name"]
+    graph = config.topology["name"]
     if Needs.UNDIRECTED in method.needs and topology.directed:
         raise CompatibilityError(
             f"{name!r} needs an undirected graph and {graph!r} is directed. "
@@ -130,16 +134,19 @@ def _check_common(
 
 
 def _check_unused(method: Method, config: Config) -> list[str]:
-    """Return warnings for what a method that learns its own ridge from all rows has no use for."""
-    task, name = config.task or {}, config.algorithm["name"]
-    given = [f"{key}={task[key]}" for key, idle in _UNUSED.items() if task.get(key, idle[0]) not in idle]
-    given += ["--start-from"] * bool(config.start_from)
+    """Warn of settings that are ignored by a method which learns its own ridge from all rows."""
+    task = config.task or {}
+    name = config.algorithm["name"]
+    given = [f"{key}={task[key]}" for key, neutral in _UNUSED.items() if key in task and task[key] not in neutral]
+    if config.start_from:
+        given.append("--start-from")
     return [f"{name!r} learns its own prior from all rows, so {what} has no effect on its models." for what in given]
 
 
 def _check_links(method: Method, conditions: Conditions, config: Config) -> list[str]:
-    """Check a method against late and lost messages; return the warnings."""
-    name, fresh = config.algorithm["name"], Needs.FRESH in method.needs
+    """Check a method against late and lost messages, and return the warnings."""
+    name = config.algorithm["name"]
+    fresh = Needs.FRESH in method.needs
     if fresh and (config.asynchronous or conditions.link.age):
         what = f"transport {config.transport!r}" if config.asynchronous else f"link {config.link!r}"
         raise CompatibilityError(
@@ -181,8 +188,9 @@ def _check_links(method: Method, conditions: Conditions, config: Config) -> list
 
 
 def _check_changing(screen: Screen, changing: ChangingGraph, byzantine: Collection[int], config: Config) -> list[str]:
-    """Check a screen against the degrees of a changing graph; return the warnings."""
-    least, rounds = screen.least_neighbours(), min(config.rounds, 200)
+    """Check a screen against the degrees of a changing graph, and return the warnings."""
+    least = screen.least_neighbours()
+    rounds = min(config.rounds, 200)
     if not (least and rounds):
         return []
     most = dict.fromkeys(sorted(set(range(changing.size)) - set(byzantine)), 0)
@@ -192,16 +200,16 @@ def _check_changing(screen: Screen, changing: ChangingGraph, byzantine: Collecti
     short = [rank for rank, degree in most.items() if degree < least]
     if not short:
         return []
-    piece = (config.time_varying or {})["name"]
+    schedule = (config.time_varying or {})["name"]
     return [
-        f"{config.screen[-1]['name']!r} needs {least} neighbours, and {piece!r} gives rank {short[0]} at most "
+        f"{config.screen[-1]['name']!r} needs {least} neighbours, and {schedule!r} gives rank {short[0]} at most "
         f"{most[short[0]]} in any of the first {rounds} rounds: it may offer no protection there. Lower b, or have "
         f"more links active."
     ]
 
 
 def _check_wrappers(method: Method, conditions: Conditions, byzantine: Collection[int], config: Config) -> list[str]:
-    """Check a method against --private, --stream and --stop; return the warnings."""
+    """Check a method against --private, --stream and --stop, and return the warnings."""
     if config.private:
         _check_private(method, config)
     if config.stream:
@@ -256,7 +264,7 @@ def _check_tune(method: Method, conditions: Conditions, byzantine: Collection[in
         raise CompatibilityError(
             f"{config.algorithm['name']!r} learns its ridge and its strengths from the data. Leave out --tune."
         )
-    # Beside Byzantine ranks each rank chooses for itself, and exact sums are of no use between different settings.
+    # With Byzantine ranks each rank chooses for itself, and exact sums make no sense across different settings.
     votes = config.agreement == "robust" and Needs.STATIC not in method.needs
     obstacles = {
         f"{config.algorithm['name']!r}, which sees all data": isinstance(method, CentralMethod),
@@ -290,19 +298,20 @@ def _check_stop(method: Method, conditions: Conditions, byzantine: Collection[in
     if figure.startswith("held_out") and not config.held_out:
         raise CompatibilityError(f"--stop {config.stop} needs held-out rows. Add --held-out 0.3.")
     if byzantine:
-        liar = f"Byzantine rank {min(byzantine)}"
+        attacker = f"Byzantine rank {min(byzantine)}"
         proves = ", and its bound proves nothing" if figure == GAP else ""
-        return [f"--stop trusts every rank: {liar} may end the run too soon or never{proves}."]
+        return [f"--stop trusts every rank: {attacker} may end the run too soon or never{proves}."]
     return []
 
 
 def _check_compressor(
     method: Method, screen: Screen, compressor: Compressor, conditions: Conditions, config: Config
 ) -> list[str]:
-    name, piece = config.algorithm["name"], (config.compressor or {})["name"]
+    name = config.algorithm["name"]
+    codec = (config.compressor or {})["name"]
     if Needs.STATIC in method.needs:
         raise CompatibilityError(
-            f"{name!r} needs exact sums over all ranks, and {piece!r} makes messages inexact. "
+            f"{name!r} needs exact sums over all ranks, and {codec!r} makes messages inexact. "
             f"Leave out --compress, or use {methods_without(Needs.STATIC)}."
         )
     if isinstance(method, CentralMethod | Local):
@@ -314,33 +323,35 @@ def _check_compressor(
         raise CompatibilityError(f"{rule!r} bounds the whole average, which gamma would damp. Leave out gamma.")
     if not compressor.feedback:
         return []
-    if method.alternates and config.own_vector != "copy":  # format 1 accepted it, and its runs go on
+    if method.alternates and config.own_vector != "copy":  # Runs of format 1 may have it, and must resume.
         raise CompatibilityError(
-            f"{piece!r} sends differences from earlier messages, and {name!r} sends another vector in each round, so "
+            f"{codec!r} sends differences from earlier messages, and {name!r} sends another vector in each round, so "
             f"they never become small. Leave it out, or use --compress bfloat16 or quantise:bits=8,feedback=false."
         )
     if obstacle := unreliable(conditions, config):
         raise CompatibilityError(
-            f"{piece!r} sends differences from earlier messages, none of which may be missing, and there is "
+            f"{codec!r} sends differences from earlier messages, none of which may be missing, and there is "
             f"{obstacle}. Leave it out, or use --compress bfloat16 or quantise:bits=8,feedback=false."
         )
     return []
 
 
-def check_task(found: Any, rank: int, config: Config) -> Task:
-    """Return ``found`` as the task of a rank; a task from the user's code is called once to check its results."""
-    place = (config.task or {}).get("name", "")
-    task = as_task(found)
-    if not is_place(place):
+def check_task(candidate: Any, rank: int, config: Config) -> Task:
+    """Return an object as the task of a rank. A task from the user's code is called once to check its results."""
+    name = (config.task or {}).get("name", "")
+    task = as_task(candidate)
+    if not is_place(name):
         return task
     w = np.asarray(task.start(stream(config.seed, Purpose.START)), config.dtype)
-    loss, gradient = task.loss(w), task.grad(w)
+    loss = task.loss(w)
+    gradient = task.grad(w)
     if np.shape(loss) != ():
-        raise ConfigError(f"the task {place!r} of rank {rank} has a loss of shape {np.shape(loss)}, not one number.")
-    shape, kind = np.shape(gradient), np.asarray(gradient).dtype
-    if not isinstance(gradient, np.ndarray) or shape != (task.dim,) or kind != config.dtype:
+        raise ConfigError(f"the task {name!r} of rank {rank} has a loss of shape {np.shape(loss)}, not one number.")
+    shape = np.shape(gradient)
+    dtype = np.asarray(gradient).dtype
+    if not isinstance(gradient, np.ndarray) or shape != (task.dim,) or dtype != config.dtype:
         raise ConfigError(
-            f"the task {place!r} of rank {rank} has a gradient of shape {shape} and {kind}; it must be a numpy array "
+            f"the task {name!r} of rank {rank} has a gradient of shape {shape} and {dtype}; it must be a numpy array "
             f"({task.dim},), dim numbers, of {config.dtype}."
         )
     return task
@@ -357,7 +368,7 @@ def on_rank(
 ) -> None:
     """Check method and screen against the task of one rank.
 
-    A Byzantine rank runs both as well, and only needs no held-out rows for its screen.
+    A Byzantine rank runs both as well, but its screen may do without held-out rows.
     """
     if config.private:
         _check_layers(task, rank, config)
@@ -376,11 +387,12 @@ def on_rank(
 
 
 def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: Config) -> None:
-    name, method = config.algorithm["name"], bare(algorithm)
-    for need, (ability, why) in ABILITIES.items():
+    name = config.algorithm["name"]
+    method = bare(algorithm)
+    for need, (ability, reason) in ABILITIES.items():
         if need in algorithm.needs and not isinstance(task, ability):
             raise CompatibilityError(
-                f"{name!r} {why}, which rank {rank}'s {_kind(task)} does not support. "
+                f"{name!r} {reason}, which rank {rank}'s {_kind(task)} does not support. "
                 f"Use the task {tasks_that_are(ability)}, or the algorithm {methods_without(need)}."
             )
     if Needs.DUAL in algorithm.needs and isinstance(task, LinearTask) and task.ridges is not None:
@@ -438,7 +450,7 @@ def _sends_models(algorithm: Algorithm[Any], task: Task, config: Config) -> bool
 
 def _check_vectors(algorithm: Algorithm[Any], task: Task, config: Config) -> None:
     """Check that a method sends models of its task, and no other numbers that must arrive exactly."""
-    if not _sends_models(algorithm, task, config) and not algorithm.alternates:  # that of parts of models
+    if not _sends_models(algorithm, task, config) and not algorithm.alternates:  # Such a method sends parts of models.
         raise CompatibilityError(
             f"{config.algorithm['name']!r} sends values that must arrive exactly, so its messages cannot be "
             f"compressed. Leave out --compress, or use 'diffusion', 'laplacian' or 'network-lasso'."
@@ -469,7 +481,7 @@ def _columns_sum_to_one(topology: Topology) -> bool:
 
 
 def _check_stability(method: Method, topology: Topology, config: Config) -> list[str]:
-    """Check the momentum and the corrections of a method against the graph; return the warnings."""
+    """Check the momentum and the corrections of a method against the graph, and return the warnings."""
     if config.time_varying or topology.directed:
         kind = "time-varying" if config.time_varying else "directed"
         risk = f"on a {kind} graph the method can diverge with this momentum or correction. Leave both to the default."
@@ -489,7 +501,7 @@ def _check_stability(method: Method, topology: Topology, config: Config) -> list
 
 
 def _check_coarse(method: Method, config: Config) -> list[str]:
-    """Check the momentum and the corrections of a method against a coarse compressor; return the warnings."""
+    """Check the momentum and the corrections of a method against a coarse compressor, and return the warnings."""
     if not method.needs_plain_links:
         return []
     risk = (
@@ -504,47 +516,51 @@ def _screen_objections(
     method: Method, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config
 ) -> Iterator[str]:
     """Yield the reasons why a screen has no guarantee on some honest rank, each for the first such rank."""
-    spec, least, graph = describe_screen(screen)[-1], screen.least_neighbours(), config.topology["name"]
+    spec = describe_screen(screen)[-1]
+    least = screen.least_neighbours()
+    graph = config.topology["name"]
     count = next((key for key in ("b", "f") if key in spec), "")
-    piece = f"{spec['name']!r} with {count}={spec[count]}" if count else repr(spec["name"])
+    rule = f"{spec['name']!r} with {count}={spec[count]}" if count else repr(spec["name"])
     honest = {rank: topology.sources(rank) for rank in range(topology.size) if rank not in byzantine}
     short = next((rank for rank, sources in honest.items() if len(sources) < least), None)
     if short is not None:
         yield (
-            f"{piece} needs {least} neighbours; rank {short} has {len(honest[short])} in {graph}. "
+            f"{rule} needs {least} neighbours; rank {short} has {len(honest[short])} in {graph}. "
             f"{f'Lower {count} or add' if count else 'Add'} edges."
         )
     most = screen.most_neighbours()
     crowded = next((rank for rank, sources in honest.items() if len(sources) > most), None)
     if crowded is not None:
         yield (
-            f"{piece} is too slow with more than {most} neighbours; rank {crowded} has {len(honest[crowded])} in "
+            f"{rule} is too slow with more than {most} neighbours; rank {crowded} has {len(honest[crowded])} in "
             f"{graph}. Lower f, use 'mda' or 'multi-krum', or remove edges."
         )
     if screen.linear or Needs.EDGEWISE in method.needs:
         return
     for rank, sources in honest.items():
-        among, tolerated = sum(source in byzantine for source in sources), screen.capacity(len(sources))
-        if among > tolerated:
+        attackers = sum(source in byzantine for source in sources)
+        tolerated = screen.capacity(len(sources))
+        if attackers > tolerated:
             more = f"Raise {count}, add" if count and spec[count] == tolerated else "Add"  # else b is not the obstacle
             yield (
-                f"{piece} withstands {tolerated} Byzantine of {len(sources)} neighbours, and rank {rank} has {among}. "
-                f"{more} edges, or place fewer; 'dmtl check' shows all ranks."
+                f"{rule} withstands {tolerated} Byzantine of {len(sources)} neighbours, and rank {rank} has "
+                f"{attackers}. {more} edges, or place fewer; 'dmtl check' shows all ranks."
             )
             return
 
 
 def _raise_unless_forced(objections: Iterable[str], config: Config) -> list[str]:
     """Raise the first objection, or with --force return all of them as warnings."""
-    found = list(objections)
-    if found and not config.force:
-        raise CompatibilityError(f"{found[0]} To run it anyway, add --force.")
-    return [f"forced: {objection}" for objection in found]
+    reasons = list(objections)
+    if reasons and not config.force:
+        raise CompatibilityError(f"{reasons[0]} To run it anyway, add --force.")
+    return [f"forced: {reason}" for reason in reasons]
 
 
 def _byzantine_warnings(method: Method, screen: Screen, byzantine: Collection[int], config: Config) -> Iterator[str]:
     """Yield what a Byzantine rank or the screen does to a method, in the method's words."""
-    name, plain = config.algorithm["name"], screen.linear
+    name = config.algorithm["name"]
+    plain = screen.linear
     if byzantine and (exposure := method.exposure()):
         yield f"{name!r} {exposure}"
     if Needs.UNSCREENED in method.needs and not plain:
