@@ -1,0 +1,66 @@
+"""The public API is documented in numpydoc's format, and its examples run."""
+
+from __future__ import annotations
+
+import doctest
+import enum
+import inspect
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from numpydoc.docscrape import get_doc_object
+from numpydoc.validate import validate
+
+import dmtl
+from dmtl.core import types
+
+API = {name: getattr(dmtl, name) for name in dmtl.__all__}
+UNDOCUMENTED = set(API) - {"Algorithm", "Attack", "Needs", "Plan", "plan"}
+BASE_CLASSES = {name: getattr(types, name) for name in ("Mix", "ProtocolAttack")}
+"""Further classes that users extend or receive. They need no example of their own."""
+
+OPTIONAL = {"GL01", "ES01", "SA01", "EX01"}
+"""The summary follows the opening quotes. An extended summary, "See Also" and examples of methods are optional."""
+
+
+def documented_objects(name: str, public: Any) -> Iterator[tuple[str, Any]]:
+    """Yield a function or class, and the public methods that the class has from dmtl."""
+    yield name, public
+    if inspect.isclass(public):
+        for member in dir(public):
+            method = inspect.getattr_static(public, member)
+            is_public = member == "__call__" or not member.startswith("_")
+            is_ours = inspect.isfunction(method) and inspect.unwrap(method).__module__.startswith("dmtl")
+            # scikit-learn generates set_fit_request and its like.
+            if is_public and is_ours and not member.endswith("_request"):
+                yield f"{name}.{member}", method
+
+
+@pytest.mark.parametrize("name", [*API, *BASE_CLASSES])
+def test_docstrings_pass_numpydoc_validation(name):
+    problems = []
+    for path, documented in documented_objects(name, (API | BASE_CLASSES)[name]):
+        ignored = OPTIONAL | {"PR01"} if isinstance(documented, enum.EnumMeta) else OPTIONAL
+        errors = validate(get_doc_object(documented))["errors"]
+        problems += [f"{path}: {code} {text}" for code, text in errors if code not in ignored]
+    if problems and name in UNDOCUMENTED:
+        pytest.skip("\n".join(problems))
+    assert not problems, "\n".join(problems)
+
+
+@pytest.mark.parametrize("name", API)
+def test_examples_run_and_print_what_they_show(name, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    if name in UNDOCUMENTED and ">>>" not in API[name].__doc__:
+        pytest.skip("no example")
+    runner = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE)
+    report: list[str] = []
+    for path, documented in documented_objects(name, API[name]):
+        text = inspect.getdoc(documented) or ""
+        if "import torch" in text:
+            pytest.importorskip("torch")
+        test = doctest.DocTestParser().get_doctest(text, {"__name__": "__main__"}, path, None, None)
+        outcome = runner.run(test, out=report.append)
+        assert outcome.attempted or path != name, f"{name} has no example that runs"
+    assert not report, "".join(report)
