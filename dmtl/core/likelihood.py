@@ -31,7 +31,7 @@ class Likelihood(Task):
 
     @default
     def has_noise(self) -> bool:
-        """Whether targets have Gaussian noise of unknown variance; otherwise they are classes."""
+        """Whether targets have Gaussian noise of unknown variance; otherwise they are classes or counts."""
         return False
 
     @abstractmethod
@@ -45,6 +45,10 @@ class Likelihood(Task):
     @abstractmethod
     def alone(self) -> tuple[Vec, float]:
         """The model (d,) of ``l2=auto``, and the variance of a weight that it assumes, in variances of the noise."""
+
+    def _mean_weight(self) -> float:
+        """Return the mean weight of a training row."""
+        return 1.0
 
     def _observations(self) -> Observations | None:
         """Return the training rows, or None if the likelihood is of no family that the mixed model knows."""

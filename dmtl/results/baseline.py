@@ -7,7 +7,7 @@ from typing import Any
 
 __all__ = ["better_baseline"]
 
-_LINEAR = ("least-squares", "logistic", "softmax")
+_LINEAR = ("least-squares", "logistic", "softmax", "poisson")
 
 
 def better_baseline(config: Mapping[str, Any]) -> str:

@@ -21,8 +21,15 @@ OPERATORS = 17
 """version of the standard operators"""
 FORMAT = 9
 """version of the file format that has them; older programs read it"""
-LINKS = {"logistic": "Softmax", "softmax": "Softmax", "mlp": "Softmax", "hinge": "Hardmax", "least-squares": "Hardmax"}
-"""from scores to shares of classes"""
+LINKS = {
+    "logistic": "Softmax",
+    "softmax": "Softmax",
+    "mlp": "Softmax",
+    "hinge": "Hardmax",
+    "least-squares": "Hardmax",
+    "poisson": "Exp",
+}
+"""from scores to shares of classes, or to expected counts"""
 
 
 class _Graph:
@@ -52,7 +59,7 @@ def write_onnx(model: Model, path: Path) -> None:
     """Write a model whose input ``x`` (m, p) is in the units of the data, in double precision.
 
     The output is ``probabilities`` (m, classes), or ``prediction`` (m,). Names of features and classes are in the
-    metadata.
+    metadata. The prediction of a 'poisson' model is the expected count for an exposure of 1.
     Raises ConfigError for a loss or a map of features that the format does not know.
     """
     onnx = optional_module("export", "onnx", "onnx", "onnx")
@@ -81,6 +88,8 @@ def write_onnx(model: Model, path: Path) -> None:
             found = graph.node("Cast", best, to=TensorProto.DOUBLE)
         elif facts.classes:
             found = graph.node(LINKS[name], found, axis=1)
+        elif LINKS[name] == "Exp":
+            found = graph.node("Exp", found)
         terms.append(graph.node("Mul", found, graph.constant(np.float64(share))))
     if facts.classes:
         graph.node("Sum", *terms, output="probabilities")

@@ -15,6 +15,7 @@ PIECES = {
         "logistic": "logistic:Logistic",
         "many": "many:Many",
         "mlp": "mlp:MLP",
+        "poisson": "poisson:Poisson",
         "softmax": "softmax:Softmax",
         "torch": "torch:Torch",
     },
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from dmtl.tasks.logistic import Logistic as Logistic
     from dmtl.tasks.many import Many as Many
     from dmtl.tasks.mlp import MLP as MLP
+    from dmtl.tasks.poisson import Poisson as Poisson
     from dmtl.tasks.softmax import Softmax as Softmax
     from dmtl.tasks.torch import Torch as Torch
 else:

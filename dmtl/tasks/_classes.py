@@ -39,17 +39,21 @@ def cross_entropies(scores: Mat, y: Targets) -> Vec:
     return losses
 
 
-def class_metrics(share: Mat, y: Targets) -> dict[str, float]:
+def class_metrics(share: Mat, y: Targets, weights: Vec | None = None) -> dict[str, float]:
     """Return error and loss of class probabilities ``share`` (m, classes); the lowest of equal classes is predicted."""
     label = y.argmax(axis=1)
     kept = np.maximum(share[np.arange(len(label)), label], np.finfo(share.dtype).tiny)
-    return {"error": float(np.mean(share.argmax(axis=1) != label)), "loss": -float(np.mean(np.log(kept)))}
+    error = np.average(share.argmax(axis=1) != label, weights=weights)
+    return {"error": float(error), "loss": -float(np.average(np.log(kept), weights=weights))}
 
 
 def report_classes(parts: Parts, predict: Callable[[Part], Mat]) -> dict[str, float]:
     """Return the metrics of predicted class probabilities (m, classes), as ``report``."""
 
     def measure(part: Part) -> dict[str, float]:
-        return class_metrics(predict(part), part.y)
+        return class_metrics(predict(part), part.y, part.weights)
 
-    return report(parts, measure(parts.train)["loss"], measure)
+    train_loss = measure(parts.train)["loss"]
+    if parts.train.weights is not None:  # the objective divides by the number of rows, and metrics by the weights
+        train_loss *= float(parts.train.weights.mean())
+    return report(parts, train_loss, measure)

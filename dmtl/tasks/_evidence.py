@@ -24,7 +24,7 @@ from abc import abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from math import isfinite, log, pi
-from typing import Any, NamedTuple, Self
+from typing import Any, ClassVar, NamedTuple, Self
 
 import numpy as np
 
@@ -35,7 +35,7 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import gram, is_sparse, moments
 from dmtl.tasks.linear import LinearTask
 from dmtl.tasks.newton import proximal_point
-from dmtl.tasks.rows import Part, check_settings
+from dmtl.tasks.rows import Part, _in_double_precision, check_settings
 
 __all__ = ["AUTO", "ClassTask", "check_ridge", "for_numbers"]
 
@@ -77,15 +77,15 @@ class _Features(NamedTuple):
     """mean square of a row's distance from the mean; 1 if all rows are equal"""
 
     @classmethod
-    def of(cls, rows: Mat, bias: bool) -> _Features:
-        """Return the features of a task's rows, whose last column is 1 with a ``bias``."""
-        x = (rows[:, :-1] if bias else rows).astype(np.float64)
+    def of(cls, train: Part, bias: bool) -> _Features:
+        """Return the features of a task's rows, whose last column is 1 with a ``bias``; moments are weighted."""
+        x = (train.x[:, :-1] if bias else train.x).astype(np.float64)
         if min(x.shape) > LARGEST:
             raise ConfigError(
                 f"l2={AUTO} needs the spectrum of {x.shape[0]:,} rows of {x.shape[1]:,} features, and one of the two "
                 f"may be at most {LARGEST:,}. Give a number, or choose one with --tune l2."
             )
-        mean, variance = moments(x)
+        mean, variance = moments(x) if train.weights is None else _weighted_moments(x, train.weights.astype(np.float64))
         spread = float(variance.sum() + (0.0 if bias else mean @ mean))
         return cls(x, bias, mean * bias, spread or 1.0)
 
@@ -107,6 +107,14 @@ class _Features(NamedTuple):
         return self.x.T @ r - self.mean * r.sum() if is_sparse(self.x) else (self.x - self.mean).T @ r
 
 
+def _weighted_moments(x: Any, weights: Vec) -> tuple[Vec, Vec]:
+    """Return the weighted mean and variance of each column; the variance of a constant one is 0."""
+    shares = weights / weights.sum()
+    mean = x.T @ shares
+    variance = x.multiply(x).T @ shares - mean**2 if is_sparse(x) else shares @ (x - mean) ** 2
+    return mean, np.where(moments(x)[1] > 0, np.maximum(variance, 0.0), 0.0)
+
+
 def _prior(ratios: Any) -> Any:
     """Return the logarithm of the prior density, over the logarithm of the ratios of signal to noise."""
     return np.log(ratios) - 2 * np.log1p(ratios)
@@ -120,33 +128,41 @@ def _expected(ratios: Vec, posterior: Vec) -> float:
 
 def for_numbers(train: Part, bias: bool) -> tuple[float, Vec]:
     """Return l2 for least squares on these rows, and the minimiser (d,) with it, in double precision."""
-    features, y = _Features.of(train.x, bias), train.y.astype(np.float64)
-    (rows, columns), level = features.x.shape, float(y.mean()) * bias
-    y = y - level
-    values, vectors = np.linalg.eigh(features.product(np.ones(rows)))
+    features = _Features.of(train, bias)
+    rows, columns = features.x.shape
+    weights = np.ones(rows) if train.weights is None else train.weights.astype(np.float64)
+    roots = np.sqrt(weights)
+    # The noise of a typical row has the variance s^2 / mean weight, so a common factor of all weights changes nothing.
+    spread = features.spread * float(weights.mean())
+    y = train.y.astype(np.float64)
+    level = float((weights * y).sum() / weights.sum()) * bias
+    y = roots * (y - level)
+    values, vectors = np.linalg.eigh(features.product(weights))
     kept = values > values[-1:] * max(rows, columns) * np.finfo(np.float64).eps
     values, vectors = values[kept], vectors[:, kept]
     # The targets in the basis of the left singular vectors.
-    along = vectors.T @ features.transposed(y) / np.sqrt(values) if columns <= rows else vectors.T @ y
+    along = vectors.T @ features.transposed(roots * y) / np.sqrt(values) if columns <= rows else vectors.T @ y
     ratios = np.geomspace(_WEAKEST, 1e10, 14 * 16 + 1)
     posterior = _prior(ratios)
     if total := float(y @ y):
-        stretch = 1 + np.outer(ratios / features.spread, values)
+        stretch = 1 + np.outer(ratios / spread, values)
         rest = max(1 - float(along @ along) / total, 0.0) if len(values) < rows - bias else 0.0
         misfit = rest + (along**2 / total / stretch).sum(axis=1)
         posterior = posterior - np.log(stretch).sum(axis=1) / 2 - (rows - bias) / 2 * np.log(misfit)
-    ridge = features.spread / _expected(ratios, posterior)
+    ridge = spread / _expected(ratios, posterior)
     shrunk = along / (values + ridge)
-    w = vectors @ (np.sqrt(values) * shrunk) if columns <= rows else features.transposed(vectors @ shrunk)
+    w = vectors @ (np.sqrt(values) * shrunk) if columns <= rows else features.transposed(roots * (vectors @ shrunk))
     return ridge / rows, np.append(w, level - features.mean @ w) if bias else w
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ClassTask(LinearTask, Smooth, Likelihood):
-    """A linear task whose loss is minus the logarithm of the probability of each row's class."""
+    """A linear task whose loss is minus the logarithm of the probability of each row's class or count."""
 
     smoothness: float
     """Lipschitz constant of the full-batch gradient"""
+    _score_variance: ClassVar[float] = _LOGISTIC
+    """the variance of the scores at which the features explain half"""
 
     @abstractmethod
     def _solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
@@ -164,7 +180,9 @@ class ClassTask(LinearTask, Smooth, Likelihood):
         """Return the gradient of the sum of the rows' losses, and the two factors of its Hessian."""
         x, (weights, summed) = self.parts.train.x, self._bends(w)
         slope = (x.T @ self._slopes(self.parts.train, w)).ravel()
-        return Expansion(slope, gram(x, weights + _SURE), summed / max(weights.sum(), np.finfo(np.float64).tiny))
+        row_weights = self.parts.train.weights
+        features = gram(x, weights + (_SURE if row_weights is None else _SURE * row_weights))
+        return Expansion(slope, features, summed / max(weights.sum(), np.finfo(np.float64).tiny))
 
     def alone(self) -> tuple[Vec, float]:
         """Return the model of l2=auto, and the variance of its prior."""
@@ -173,15 +191,15 @@ class ClassTask(LinearTask, Smooth, Likelihood):
 
     def by_evidence(self) -> Self:
         """Return this task with the ridge of ``l2=auto`` in place of its own, and with its minimiser."""
-        (x, y), rows, bias = self.parts.train, self.training_rows, self.settings.bias
-        features = _Features.of(x, bias)
-        train = Part(x.astype(np.float64, copy=False), y.astype(np.float64, copy=False))
-        exact = replace(self, parts=self.parts._replace(train=train))
+        rows = self.training_rows
+        bias = self.settings.bias
+        features = _Features.of(self.parts.train, bias)
+        exact = replace(self, parts=self.parts._replace(train=_in_double_precision(self.parts.train)))
         # The intercept is the score at the origin, which may be far from all rows.
         free = 1 / (_LEVEL * (1 + float(features.mean @ features.mean) / features.spread))
 
         def ridged(task: Self, ratio: float) -> Self:
-            l2 = features.spread / (_LOGISTIC * ratio * rows)
+            l2 = features.spread / (self._score_variance * ratio * rows)
             return replace(task.with_ridge(l2, free / rows), smoothness=self.smoothness + max(l2, free / rows))
 
         ratios, posterior = np.geomspace(_WEAKEST, 1e4, 8 * 3 + 1), list[float]()
@@ -201,4 +219,4 @@ class ClassTask(LinearTask, Smooth, Likelihood):
         ratio = _expected(ratios[: len(posterior)], np.array(posterior))
         task, near = ridged(exact, ratio), models[1 + int(np.argmin(np.abs(np.log(ratios) - log(ratio))))]
         w = proximal_point(task, task._solver(0.0), near, 0.0)
-        return replace(ridged(self, ratio), solution=w.astype(x.dtype))
+        return replace(ridged(self, ratio), solution=w.astype(self.parts.train.x.dtype))

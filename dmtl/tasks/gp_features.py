@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from math import isfinite
+from typing import ClassVar
+
+import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.features import RBF, mapped
@@ -45,6 +48,7 @@ class GPFeatures(Rescalable):
     """rows per mini-batch, drawn without replacement, where gradients are stochastic; 0: all rows even then"""
     draw: int = 0
     """seed of the features, the same on all ranks"""
+    takes_weights: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         RBF(self.count, self.width)
@@ -61,6 +65,7 @@ class GPFeatures(Rescalable):
         if data.classes not in (0, 2):
             raise misfit("gp-features", "numbers or two classes", data.classes)
         rows = RBF(self.count, self.width).drawn(data.x.shape[1], self.draw)
-        ridge = self.noise**2 / max(len(data.y), 1)
+        counted_rows = len(data.y) if data.weights is None else np.count_nonzero(data.weights.train)
+        ridge = self.noise**2 / max(int(counted_rows), 1)
         shaped = mapped(data, lambda x: (self.signal * rows(x)).astype(x.dtype, copy=False))
         return LeastSquares(l2=ridge, batch=self.batch, bias=False).build(shaped)

@@ -16,9 +16,19 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.sparse import is_sparse
 from dmtl.tasks._evidence import check_ridge, for_numbers
-from dmtl.tasks.linear import SingleScore, second_moment, sign_error, signs, top_eigenvalue
+from dmtl.tasks.linear import SingleScore, _scale_rows, second_moment, signs, top_eigenvalue
 from dmtl.tasks.newton import conjugate_gradients
-from dmtl.tasks.rows import Part, Rescalable, RidgeSettings, misfit, prepare, report, weighted_sum
+from dmtl.tasks.rows import (
+    Part,
+    Rescalable,
+    RidgeSettings,
+    _apply_weights,
+    _average,
+    misfit,
+    prepare,
+    report,
+    weighted_sum,
+)
 
 __all__ = ["LeastSquares", "LeastSquaresTask"]
 
@@ -37,6 +47,7 @@ class LeastSquares(RidgeSettings, Rescalable):
     needs that. With l2=auto the bias is free, and that guarantee does not cover it.
     The proximal map is exact, by an eigendecomposition made once, of X'X/m or XX'/m, whichever is smaller;
     for sparse rows and with l2=auto it is solved to rounding by conjugate gradients.
+    A weight of a row multiplies its squared error, as for a noise of variance s^2 / weight; metrics are weighted means.
     Metrics: rmse and r2 (1 - SSE / SST, about the mean of those rows; left out where they do not vary) for numbers,
     error and loss (without l2) for classes.
 
@@ -50,6 +61,7 @@ class LeastSquares(RidgeSettings, Rescalable):
     bias: bool = True
     """whether a constant 1 is the last feature"""
     takes_sparse: ClassVar[bool] = True
+    takes_weights: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_ridge("least-squares", self.l2, self.batch)
@@ -58,8 +70,8 @@ class LeastSquares(RidgeSettings, Rescalable):
         """Return the task of a rank with these ``data``."""
         if data.classes not in (0, 2):
             raise misfit("least-squares", "numbers or two classes", data.classes)
-        parts = prepare("least-squares", data, self.bias, signs if data.classes else lambda y: y)
-        x, y = parts.train
+        parts = prepare("least-squares", data, self.bias, signs if data.classes else lambda y: y, takes_weights=True)
+        x = _scale_rows(parts.train)
         if isinstance(self.l2, str):
             l2, w = for_numbers(parts.train, self.bias)
             task = Iterative(replace(self, l2=l2), parts, data.classes, top_eigenvalue(x) + l2)
@@ -73,7 +85,7 @@ class LeastSquares(RidgeSettings, Rescalable):
             moment = second_moment(x)
             values, vectors = np.linalg.eigh(moment)
             hessian = _with_ridge(moment, self.l2)
-        projection = vectors.T @ (x.T @ y / len(y))
+        projection = vectors.T @ (parts.train.x.T @ _apply_weights(parts.train, parts.train.y) / len(x))
         values = np.maximum(values, 0.0) + self.l2  # rounding may have made an eigenvalue negative
         return Decomposed(self, parts, data.classes, values, vectors, projection, hessian)
 
@@ -110,8 +122,9 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
 
     def expansion(self, w: Vec) -> Expansion:
         """Return X'(Xw - y) and X'X."""
-        x = self.parts.train.x
-        return Expansion(x.T @ self._slopes(self.parts.train, w), second_moment(x) * x.shape[0], np.ones((1, 1)))
+        train = self.parts.train
+        hessian = second_moment(_scale_rows(train)) * train.x.shape[0]
+        return Expansion(train.x.T @ self._slopes(train, w), hessian, np.ones((1, 1)))
 
     def alone(self) -> tuple[Vec, float]:
         """Return the model of l2=auto, and the variance of its prior."""
@@ -123,29 +136,37 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
 
     def curvature(self, w: Vec) -> Mat:
         """Return X'X/m + l2 I, (d, d)."""
-        return second_moment(self.parts.train.x) + self._l2 * np.eye(self.dim)
+        return second_moment(_scale_rows(self.parts.train)) + self._l2 * np.eye(self.dim)
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
         """Return B'HB (r, r), by the scores of the columns of B."""
-        return second_moment(self.parts.train.x @ basis) + self._ridge_on(basis)
+        return second_moment(_scale_rows(self.parts.train) @ basis) + self._ridge_on(basis)
 
     def conjugate(self, alpha: Vec) -> float:
-        """Return mean(alpha^2 / 2 - y alpha); every ``alpha`` (m,) is feasible."""
-        return float(np.mean(alpha * (alpha / 2 - self.parts.train.y)))
+        """Return mean(alpha^2 / (2v) - y alpha), v the weights; every ``alpha`` (m,) is feasible."""
+        train = self.parts.train
+        residual = alpha if train.weights is None else alpha / train.weights
+        return float(np.mean(alpha * (residual / 2 - train.y)))
 
     def dual_step(self, row: int, alpha: float, z: float, q: float) -> float:
-        """Return alpha + (y - z - alpha) / (1 + q)."""
-        return alpha + (float(self.parts.train.y[row]) - z - alpha) / (1 + q)
+        """Return alpha + (v (y - z) - alpha) / (1 + v q), v the weight of the row."""
+        train = self.parts.train
+        weight = 1.0 if train.weights is None else float(train.weights[row])
+        return alpha + (weight * (float(train.y[row]) - z) - alpha) / (1 + weight * q)
 
     def dual_steps(self, alpha: Vec, z: Vec, q: float) -> Vec:
         """Return ``dual_step`` for all rows, (m,)."""
-        moved: Vec = alpha + (self.parts.train.y - z - alpha) / (1 + q)
+        train = self.parts.train
+        curvature = q if train.weights is None else q * train.weights
+        moved: Vec = alpha + (_apply_weights(train, train.y - z) - alpha) / (1 + curvature)
         return moved
 
     def surprise(self, w: Vec) -> tuple[float, float]:
         """Return half the squared error, and the squared error or the error rate; means over the training rows."""
-        loss, (x, y) = self._mean_loss(self.parts.train, w), self.parts.train
-        return loss, sign_error(x @ w, y) if self.classes else 2 * loss * self.parts.unit**2
+        if self.classes:
+            return SingleScore.surprise(self, w)
+        loss = self._reported_loss(self.parts.train, w)
+        return loss, 2 * loss * self.parts.unit**2
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
         """Return the metrics of the mean prediction of ``models`` (m, d): those of their mean, with ``shares`` (m,)."""
@@ -156,23 +177,26 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         return SingleScore._predicted(self, part, w) if self.classes else part.x @ w
 
     def _slopes(self, part: Part, w: Vec) -> Mat:
-        slopes: Mat = part.x.dot(w) - part.y
-        return slopes
+        return _apply_weights(part, part.x.dot(w) - part.y)
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
         residual: Vec = part.x @ w - part.y
-        return residual * residual / 2
+        return _apply_weights(part, residual * residual / 2)
 
     def _mean_loss(self, part: Part, w: Vec) -> float:
         residual = part.x.dot(w) - part.y
-        return number(residual.dot(residual)) / (2 * len(residual))
+        return number(residual.dot(_apply_weights(part, residual))) / (2 * len(residual))
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        loss = self._mean_loss(part, w)
         if self.classes:
-            return {"error": sign_error(part.x @ w, part.y), "loss": loss}
-        centred = part.y - np.add.reduce(part.y) / len(part.y)  # the bits of ``mean`` in a third of its time
-        variance = number(centred.dot(centred)) / len(centred)
+            return SingleScore._metrics(self, part, w)
+        loss = self._reported_loss(part, w)
+        if part.weights is None:
+            centred = part.y - np.add.reduce(part.y) / len(part.y)  # the bits of ``mean`` in a third of its time
+            variance = number(centred.dot(centred)) / len(centred)
+        else:
+            shifted = part.y - part.y[np.argmax(part.weights)]  # equal targets then have a variance of exactly 0
+            variance = _average(part, (shifted - _average(part, shifted)) ** 2)
         return {"rmse": (2 * loss) ** 0.5, **({"r2": 1 - 2 * loss / variance} if variance > 0 else {})}
 
 
@@ -227,12 +251,13 @@ class Iterative(LeastSquaresTask):
 
     def prox(self, v: Vec, rho: float) -> Vec:
         """Return v - (H + rho I)^-1 grad f(v), (d,), by conjugate gradients; rho > 0."""
-        x = self.parts.train.x.astype(np.float64, copy=False)
+        train = self.parts.train
+        x = train.x.astype(np.float64, copy=False)
         wide, rows = v.astype(np.float64), x.shape[0]
 
         def product(s: Vec) -> Vec:
-            found: Vec = x.T @ (x @ s) / rows + (self._l2 + rho) * s
+            found: Vec = x.T @ _apply_weights(train, x @ s) / rows + (self._l2 + rho) * s
             return found
 
-        slope = x.T @ (x @ wide - self.parts.train.y) / rows + self._l2 * wide
+        slope = x.T @ _apply_weights(train, x @ wide - train.y) / rows + self._l2 * wide
         return (wide - conjugate_gradients(product, slope, EXACT)).astype(v.dtype)

@@ -17,7 +17,7 @@ from dmtl.core.task import Clipping, Dual, Reweighting
 from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import dense, gram, is_sparse, row_norms
 from dmtl.tasks._classes import labels
-from dmtl.tasks.rows import Part, RidgeTask, Targets, batch_rows, draw
+from dmtl.tasks.rows import Part, RidgeTask, Targets, _average, _select, batch_rows, draw
 
 __all__ = ["LinearTask", "SingleScore", "second_moment", "sign_error", "signs", "top_eigenvalue", "two_classes"]
 
@@ -62,7 +62,7 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
 
     @abstractmethod
     def _slopes(self, part: Part, w: Vec) -> Mat:
-        """Return s, (m,) or (m, classes)."""
+        """Return s, (m,) or (m, classes), times the weights of the rows."""
 
     @property
     def strong_convexity(self) -> float:
@@ -76,15 +76,14 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return X's/m + l2 w, (d,)."""
-        x, y = part = draw(self.parts.train, self.settings.batch, rng)  # as ``_gradient``, without a further call
+        part = draw(self.parts.train, self.settings.batch, rng)  # as ``_gradient``, without a further call
         # ``dot`` has the bits of ``@``, and is called in less than half the time.
         l2 = self.settings.l2 if self.ridges is None else self.ridges
-        gradient: Vec = x.T.dot(self._slopes(part, w)).ravel() / len(y) + l2 * w
+        gradient: Vec = part.x.T.dot(self._slopes(part, w)).ravel() / len(part.y) + l2 * w
         return gradient
 
     def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None) -> Vec:
-        x, y = part
-        gradient: Vec = (x.T @ self._slopes(part, w)).ravel() / len(y) + self._l2 * w
+        gradient: Vec = (part.x.T @ self._slopes(part, w)).ravel() / len(part.y) + self._l2 * w
         return gradient
 
     def clipped_grad(self, w: Vec, clip: float, order: int) -> Vec:
@@ -103,8 +102,8 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
 
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, each row's part times its ``weights`` (m,)."""
-        rows, (x, y) = batch_rows(self.training_rows, self.settings.batch, rng), self.parts.train
-        return self._weighted(Part(x[rows], y[rows]), w, weights[rows])
+        rows = batch_rows(self.training_rows, self.settings.batch, rng)
+        return self._weighted(_select(self.parts.train, rows), w, weights[rows])
 
     def _weighted(self, part: Part, w: Vec, weights: Vec) -> Vec:
         slopes = self._slopes(part, w).reshape(len(weights), -1)
@@ -112,10 +111,16 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
 
     def _training_observations(self, family: Family, y: Vec) -> Observations:
         """Return the training rows with the targets ``y`` (m,), dense and in double precision."""
-        x = dense(self.parts.train.x, "a mixed model summarises dense rows")
-        return Observations(
-            family, np.asarray(x, np.float64), np.asarray(y, np.float64), np.ones(len(y)), np.zeros(len(y))
-        )
+        train = self.parts.train
+        weights = np.ones(len(y)) if train.weights is None else train.weights
+        offsets = np.zeros(len(y)) if train.offsets is None else train.offsets
+        columns = dense(train.x, "a mixed model"), y, weights, offsets
+        return Observations(family, *(np.asarray(column, np.float64) for column in columns))
+
+    def _mean_weight(self) -> float:
+        """Return the mean weight of a training row."""
+        weights = self.parts.train.weights
+        return 1.0 if weights is None else number(np.mean(weights))
 
     def surprise(self, w: Vec) -> tuple[float, float]:
         """Return loss and error, means over the training rows."""
@@ -152,7 +157,7 @@ class SingleScore(LinearTask, Dual):
         return two_classes((part.x @ w > 0).astype(w.dtype))
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        return {"error": sign_error(part.x @ w, part.y), "loss": self._mean_loss(part, w)}
+        return {"error": _average(part, (part.x @ w > 0) != (part.y > 0)), "loss": self._reported_loss(part, w)}
 
 
 def two_classes(share: Vec) -> Mat:
@@ -168,6 +173,16 @@ def signs(y: Vec) -> Targets:
 def sign_error(z: Vec, y: Targets) -> float:
     """Return the share of the scores ``z`` (m,) with another sign than ``y``; a score of 0 stands for the class -1."""
     return number(np.mean((z > 0) != (y > 0)))
+
+
+def _scale_rows(part: Part) -> Mat:
+    """Return the features (m, q) times the roots of the weights, so that their second moment is the weighted one."""
+    if part.weights is None:
+        return part.x
+    roots = np.sqrt(part.weights)[:, None]
+    x: Any = part.x
+    scaled: Mat = x.multiply(roots).tocsr() if is_sparse(x) else x * roots
+    return scaled
 
 
 def second_moment(x: Mat) -> Mat:

@@ -16,9 +16,9 @@ from dmtl.data.pool import Dataset
 from dmtl.data.sparse import gram, is_sparse
 from dmtl.tasks._classes import probabilities, report_classes
 from dmtl.tasks._evidence import ClassTask, check_ridge
-from dmtl.tasks.linear import SingleScore, signs, top_eigenvalue, two_classes
+from dmtl.tasks.linear import SingleScore, _scale_rows, signs, top_eigenvalue, two_classes
 from dmtl.tasks.newton import conjugate_gradients, proximal_point
-from dmtl.tasks.rows import Part, Parts, RidgeSettings, misfit, prepare, weighted_sum
+from dmtl.tasks.rows import Part, Parts, RidgeSettings, _apply_weights, misfit, prepare, weighted_sum
 
 __all__ = ["Logistic", "LogisticTask"]
 
@@ -40,6 +40,7 @@ class Logistic(RidgeSettings):
     is nearly free: it has a ridge of at most 0.1 / m, which keeps it finite where all rows have one class.
     The proximal map is solved to rounding by damped Newton steps, each at a cost of m d^2 + d^3, or
     by conjugate gradients where there are more parameters than rows.
+    A weight of a row multiplies its loss, as if the row were repeated; metrics are weighted means.
     Metrics: error (a score of 0 stands for label 0) and loss (without l2).
 
     Reference: D. Cox, The regression analysis of binary sequences, J. Royal Statistical Society B, 1958.
@@ -52,6 +53,7 @@ class Logistic(RidgeSettings):
     bias: bool = True
     """whether a constant 1 is the last feature"""
     takes_sparse: ClassVar[bool] = True
+    takes_weights: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_ridge("logistic", self.l2, self.batch)
@@ -62,8 +64,8 @@ class Logistic(RidgeSettings):
             raise misfit("logistic", "two classes", data.classes)
         if isinstance(self.l2, str):
             return replace(self, l2=0.0).build(data).by_evidence()
-        parts = prepare("logistic", data, self.bias, signs)
-        return LogisticTask(self, parts, top_eigenvalue(parts.train.x) / 4 + self.l2)
+        parts = prepare("logistic", data, self.bias, signs, takes_weights=True)
+        return LogisticTask(self, parts, top_eigenvalue(_scale_rows(parts.train)) / 4 + self.l2)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -109,20 +111,29 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         return bend, bend.sum(keepdims=True)[None]
 
     def conjugate(self, alpha: Vec) -> float:
-        """Return mean(p log p + (1 - p) log(1 - p)), p = y alpha, where all p are in [0, 1], else infinity."""
-        p = np.asarray(self.parts.train.y * alpha, np.float64)
-        return -float(np.mean(_entropy(p))) if ((p >= 0) & (p <= 1)).all() else math.inf
+        """Return mean(v (p log p + (1 - p) log(1 - p))), p = y alpha / v, v the weights; infinite outside [0, 1]."""
+        train = self.parts.train
+        p = np.asarray(train.y * alpha, np.float64)
+        if train.weights is not None:
+            p = p / train.weights
+            # An average of feasible duals may exceed the weight by a rounding error.
+            p = np.where(p <= 1 + 4 * np.finfo(train.weights.dtype).eps, np.minimum(p, 1), p)
+        return -float(np.mean(_apply_weights(train, _entropy(p)))) if ((p >= 0) & (p <= 1)).all() else math.inf
 
     def dual_step(self, row: int, alpha: float, z: float, q: float) -> float:
-        """Return y p, p the root of log(p / (1 - p)) + y z + q (p - y alpha)."""
-        y = float(self.parts.train.y[row])
-        return y * _root(q * y * alpha - y * z, q)
+        """Return y v p, v the weight of the row, and p the root of log(p / (1 - p)) + y z + q (v p - y alpha)."""
+        train = self.parts.train
+        y = float(train.y[row])
+        weight = 1.0 if train.weights is None else float(train.weights[row])
+        return y * weight * _root(q * y * alpha - y * z, q * weight)
 
     def dual_steps(self, alpha: Vec, z: Vec, q: float) -> Vec:
         """Return ``dual_step`` for all rows, (m,)."""
-        y = self.parts.train.y
+        train = self.parts.train
+        y = train.y
         levels = y * (q * alpha - z)
-        return y * np.fromiter((_root(level, q) for level in levels.tolist()), y.dtype, len(y))
+        curvatures = [q] * len(y) if train.weights is None else (q * train.weights).tolist()
+        return _apply_weights(train, y * np.fromiter(map(_root, levels.tolist(), curvatures), y.dtype, len(y)))
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
         """Return the metrics of the mean of the probabilities by ``models`` (m, d), with ``shares`` (m,)."""
@@ -138,19 +149,16 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         return two_classes(probabilities(np.column_stack((np.zeros(len(part.y)), part.x @ w)))[:, 1])
 
     def _slopes(self, part: Part, w: Vec) -> Mat:
-        slopes: Mat = -part.y * _sigmoids(part.y * (part.x @ w))
-        return slopes
+        return _apply_weights(part, -part.y * _sigmoids(part.y * (part.x @ w)))
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
-        losses: Vec = np.logaddexp(0.0, -part.y * (part.x @ w))
-        return losses
+        return _apply_weights(part, np.logaddexp(0.0, -part.y * (part.x @ w)))
 
     def _bend(self, w: Vec) -> Vec:
         """Return the second derivative of each row's loss by its score, divided by the number of rows, (m,)."""
-        x, y = self.parts.train
-        s = _sigmoids(y * (x @ w))
-        bend: Vec = s * (1 - s) / len(y)
-        return bend
+        train = self.parts.train
+        s = _sigmoids(train.y * (train.x @ w))
+        return _apply_weights(train, s * (1 - s) / len(train.y))
 
 
 def _sigmoids(margin: Vec) -> Vec:

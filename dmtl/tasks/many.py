@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset, Origin
+from dmtl.tasks._row_values import refuse_unused
 from dmtl.tasks.hinge import Hinge
 from dmtl.tasks.least_squares import LeastSquares
 from dmtl.tasks.logistic import Logistic
@@ -59,6 +60,7 @@ class Many(Rescalable):
 
     def build(self, data: Dataset) -> Any:
         """Return the task of a rank with these ``data``."""
+        refuse_unused("many", data.weights is not None, data.exposure is not None)
         inner = INNER[self.inner](self.l2, self.batch, bias=False)
         try:
             return inner.build(self._in_blocks(data))

@@ -10,7 +10,7 @@ import math
 from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -20,8 +20,9 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.piece import default
 from dmtl.core.task import Halving, TaskSettings, Weighted, Windowed
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.data.pool import Dataset
+from dmtl.data.pool import Dataset, RowValues
 from dmtl.data.sparse import entries, is_sparse, with_ones
+from dmtl.tasks._row_values import checked_values, refuse_unused
 
 __all__ = [
     "NetworkTask",
@@ -51,6 +52,52 @@ class Part(NamedTuple):
     x: Mat
     """(m, q) features; q = p + 1 with the constant 1 last where there is a bias, else q = p"""
     y: Targets
+
+    @property
+    def weights(self) -> Vec | None:
+        """(m,) the factor of each row's loss; None: 1."""
+        return None
+
+    @property
+    def offsets(self) -> Vec | None:
+        """(m,) the logarithm of each row's exposure; None: 0."""
+        return None
+
+
+class _WeightedPart(NamedTuple):
+    """A ``Part`` whose rows have weights or offsets.
+
+    It is a class of its own, so that code which unpacks a part into ``x, y`` fails on it and cannot ignore them.
+    """
+
+    x: Mat
+    y: Targets
+    weights: Vec | None
+    offsets: Vec | None
+
+
+def _select(part: Part, rows: Any) -> Part:
+    """Return some rows of a part, with their weights and offsets."""
+    return part._make(None if column is None else column[rows] for column in part)
+
+
+def _in_double_precision(part: Part) -> Part:
+    """Return the same rows in double precision."""
+    return part._make(None if column is None else column.astype(np.float64, copy=False) for column in part)
+
+
+def _apply_weights(part: Part, values: Mat) -> Mat:
+    """Return ``values``, (m,) or (m, classes), times the weight of each row."""
+    if (weights := part.weights) is None:
+        return values
+    return values * (weights if values.ndim == 1 else weights[:, None])
+
+
+def _average(part: Part, values: NDArray[Any]) -> float:
+    """Return the weighted mean of ``values`` (m,)."""
+    if (weights := part.weights) is None:
+        return number(np.mean(values))
+    return number(np.sum(weights * values)) / number(np.sum(weights))
 
 
 class Parts(NamedTuple):
@@ -129,8 +176,7 @@ class RowTask(Windowed):
 
         What was computed from all training rows, such as the smoothness, stays as it is.
         """
-        x, y = self.parts.train
-        return replace(self, parts=self.parts._replace(train=Part(x[first:last], y[first:last]), half=None))
+        return replace(self, parts=self.parts._replace(train=_select(self.parts.train, slice(first, last)), half=None))
 
     def evaluate(self, w: Vec) -> dict[str, float]:
         """Return the metrics at ``w`` (d,): the training loss, and others on held-out and test rows."""
@@ -147,7 +193,7 @@ class RowTask(Windowed):
 
     @abstractmethod
     def _row_losses(self, part: Part, w: Vec) -> Vec:
-        """Return the loss (m,) of each row, without the ridge."""
+        """Return the loss (m,) of each row times its weight, without the ridge."""
 
     @abstractmethod
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
@@ -156,6 +202,11 @@ class RowTask(Windowed):
     def _mean_loss(self, part: Part, w: Vec) -> float:
         """Return the mean loss of some rows, without the ridge."""
         return number(np.mean(self._row_losses(part, w)))
+
+    def _reported_loss(self, part: Part, w: Vec) -> float:
+        """Return the weighted mean of the rows' losses: ``_mean_loss`` divides by the rows, and this by the weights."""
+        loss = self._mean_loss(part, w)
+        return loss if part.weights is None else loss / number(np.mean(part.weights))
 
     def _losses(self, part: Part, models: Mat) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on some rows; infinite in place of NaN."""
@@ -212,12 +263,13 @@ class RidgeTask(RowTask, Halving):
 
     def _half(self, which: int) -> Part:
         """Return half 0 or 1 of the training rows; no rows for either where one of them has less than two."""
-        (x, y), second = self.parts.train, self.parts.half
+        y = self.parts.train.y
+        second = self.parts.half
         if second is None:
             rows: Any = slice(which, None, 2) if len(y) >= 4 else slice(0)
         else:
             rows = second == bool(which) if 2 <= second.sum() <= len(y) - 2 else slice(0)
-        return Part(x[rows], y[rows])
+        return _select(self.parts.train, rows)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -227,8 +279,7 @@ class NetworkTask(RidgeTask, Weighted):
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, each row's part times its ``weights`` (m,)."""
         rows, given = _weighted_rows(weights, batch_rows(self.training_rows, self.settings.batch, rng))
-        x, y = self.parts.train
-        return self._gradient(Part(x[rows], y[rows]), w, rng, given) if len(given) else w * self.settings.l2
+        return self._gradient(_select(self.parts.train, rows), w, rng, given) if len(given) else w * self.settings.l2
 
     @abstractmethod
     def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None) -> Vec:
@@ -251,8 +302,22 @@ def misfit(task: str, wanted: str, classes: int) -> ConfigError:
     return ConfigError(f"task '{task}' is for {wanted}; the data have {classes}. {mend}")
 
 
-def prepare(task: str, data: Dataset, bias: bool, encode: Callable[[Vec], Targets]) -> Parts:
-    """Add the bias column and encode the targets, in the data's own precision: float32, or else float64."""
+def prepare(
+    task: str,
+    data: Dataset,
+    bias: bool,
+    encode: Callable[[Vec], Targets],
+    *,
+    takes_weights: bool = False,
+    takes_exposure: bool = False,
+) -> Parts:
+    """Add the bias column and encode the targets, in the data's own precision: float32, or else float64.
+
+    Raises ConfigError if the data have weights or an exposure that the task does not take.
+    """
+    refuse_unused(
+        task, data.weights is not None and not takes_weights, data.exposure is not None and not takes_exposure
+    )
     dtype = np.dtype(np.float32 if data.x.dtype == np.float32 else np.float64)
 
     def part(x: Mat, y: Vec) -> Part:
@@ -267,7 +332,35 @@ def prepare(task: str, data: Dataset, bias: bool, encode: Callable[[Vec], Target
         raise ConfigError(f"task '{task}' needs a training row and a parameter; x has the shape {data.x.shape}.")
     if not all(np.isfinite(entries(array)).all() for rows in parts[:3] for array in rows):
         raise ConfigError(f"task '{task}' needs finite numbers; the data have NaN or infinity. Drop or fill them.")
-    return parts
+    return parts if data.weights is None and data.exposure is None else _attach_row_values(task, parts, data)
+
+
+def _attach_row_values(task: str, parts: Parts, data: Dataset) -> Parts:
+    """Return the parts with the weights and offsets of ``data``, without training and held-out rows of weight 0."""
+    dtype = parts.train.y.dtype
+
+    def columns(name: str, values: RowValues | None, allow_zero: bool) -> Sequence[Vec | None]:
+        if values is None:
+            return None, None, None
+        pairs = zip(values, parts[:3], strict=True)
+        return [checked_values(task, name, column, len(part.y), dtype, allow_zero) for column, part in pairs]
+
+    weights = columns("weight", data.weights, allow_zero=True)
+    exposures = columns("exposure", data.exposure, allow_zero=False)
+    train, held_out, test = (
+        cast(Part, _WeightedPart(part.x, part.y, weight, None if exposure is None else np.log(exposure)))
+        for part, weight, exposure in zip(parts[:3], weights, exposures, strict=True)
+    )
+    half = parts.half
+    # Rows of weight 0 would count in the degrees of freedom. Test rows stay, because each of them gets a prediction.
+    if train.weights is not None and not (counted := train.weights > 0).all():
+        if not counted.any():
+            raise ConfigError(f"task '{task}' needs a training row with a weight above 0; a task of the data has none.")
+        train = _select(train, counted)
+        half = None if half is None else half[counted]
+    if held_out.weights is not None:
+        held_out = _select(held_out, held_out.weights > 0)
+    return parts._replace(train=train, held_out=held_out, test=test, half=half)
 
 
 def draw(part: Part, size: int, rng: np.random.Generator | None) -> Part:
@@ -275,7 +368,7 @@ def draw(part: Part, size: int, rng: np.random.Generator | None) -> Part:
     if rng is None:
         return part
     rows = batch_rows(len(part.y), size, rng)
-    return part if isinstance(rows, slice) else Part(part.x[rows], part.y[rows])
+    return part if isinstance(rows, slice) else _select(part, rows)
 
 
 def batch_rows(count: int, size: int, rng: np.random.Generator | None) -> NDArray[np.int64] | slice:
@@ -310,7 +403,7 @@ def report(parts: Parts, train_loss: float, measure: Callable[[Part], Mapping[st
     """Return ``train_loss``, and what ``measure`` finds on the held-out and on the test rows, where there are any."""
     metrics = {"train_loss": train_loss}
     for name, part in (("held_out", parts.held_out), ("test", parts.test)):
-        if len(part.y):
+        if len(part.y) and (part.weights is None or part.weights.any()):
             for metric, value in measure(part).items():
                 metrics[f"{name}_{metric}"] = value * parts.unit if metric == "rmse" else value
     return metrics

@@ -8,17 +8,17 @@ from typing import ClassVar
 
 import numpy as np
 
-from dmtl.core._batched.stacked import each, number
+from dmtl.core._batched.stacked import each
 from dmtl.core._observations import Observations
 from dmtl.core.task import Curved, Proximable, Weighted
 from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
-from dmtl.data.sparse import gram
+from dmtl.data.sparse import gram, is_sparse
 from dmtl.tasks._classes import cross_entropies, one_hot, probabilities, report_classes
 from dmtl.tasks._evidence import ClassTask, check_ridge
-from dmtl.tasks.linear import top_eigenvalue
+from dmtl.tasks.linear import _scale_rows, top_eigenvalue
 from dmtl.tasks.newton import conjugate_gradients, proximal_point
-from dmtl.tasks.rows import Part, RidgeSettings, draw, misfit, prepare, weighted_sum
+from dmtl.tasks.rows import Part, RidgeSettings, _apply_weights, _average, draw, misfit, prepare, weighted_sum
 
 __all__ = ["Softmax", "SoftmaxTask"]
 
@@ -35,6 +35,7 @@ class Softmax(RidgeSettings):
     bounded pull c of the neighbours moves its minimiser by at most c / l2: the bounded-harm guarantee needs that.
     With l2=auto the biases are nearly free: a ridge of at most 0.1 / m keeps that of a class without rows finite.
     The proximal map is solved to rounding by damped Newton steps, found by conjugate gradients.
+    A weight of a row multiplies its loss, as if the row were repeated; metrics are weighted means.
     Metrics: error (of equal scores the lowest label is predicted) and loss (without l2).
 
     Reference: D. Böhning, Multinomial logistic regression algorithm, Ann. Inst. Statistical Mathematics, 1992.
@@ -47,6 +48,7 @@ class Softmax(RidgeSettings):
     bias: bool = True
     """whether a constant 1 is the last feature"""
     takes_sparse: ClassVar[bool] = True
+    takes_weights: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_ridge("softmax", self.l2, self.batch)
@@ -57,8 +59,8 @@ class Softmax(RidgeSettings):
             raise misfit("softmax", "two or more classes", data.classes)
         if isinstance(self.l2, str):
             return replace(self, l2=0.0).build(data).by_evidence()
-        parts = prepare("softmax", data, self.bias, lambda y: each(one_hot, y, data.classes))
-        return SoftmaxTask(self, parts, top_eigenvalue(parts.train.x) / 2 + self.l2)
+        parts = prepare("softmax", data, self.bias, lambda y: each(one_hot, y, data.classes), takes_weights=True)
+        return SoftmaxTask(self, parts, top_eigenvalue(_scale_rows(parts.train)) / 2 + self.l2)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -68,15 +70,19 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
     @property
     def dim(self) -> int:
         """Length d of the parameter vector."""
-        x, y = self.parts.train
-        return int(x.shape[1] * y.shape[1])
+        train = self.parts.train
+        return int(train.x.shape[1] * train.y.shape[1])
 
     def losses(self, models: Mat, rng: np.random.Generator | None = None) -> Vec:
         """Return (m,) the losses of ``models`` (m, d) on the same rows."""
-        x, y = draw(self.parts.train, self.settings.batch, rng)
-        z = np.matmul(x, models.reshape(len(models), x.shape[1], -1))
+        if is_sparse(self.parts.train.x):  # scipy has no product with a stack of matrices
+            return ClassTask.losses(self, models, rng)
+        part = draw(self.parts.train, self.settings.batch, rng)
+        z = np.matmul(part.x, models.reshape(len(models), part.x.shape[1], -1))
         z -= z.max(axis=2, keepdims=True)
-        rows = np.log(np.exp(z).sum(axis=2)) - (z * y).sum(axis=2)
+        rows = np.log(np.exp(z).sum(axis=2)) - (z * part.y).sum(axis=2)
+        if part.weights is not None:
+            rows = rows * part.weights
         if self.ridges is None:
             found: Vec = rows.mean(axis=1) + self.settings.l2 / 2 * np.vecdot(models, models)
         else:
@@ -91,7 +97,9 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         blocks = np.empty((q, classes, q, classes))
         for a in range(classes):
             for b in range(classes):
-                blocks[:, a, :, b] = gram(x, share[:, a] * ((a == b) - share[:, b]) / rows)
+                blocks[:, a, :, b] = gram(
+                    x, _apply_weights(self.parts.train, share[:, a] * ((a == b) - share[:, b]) / rows)
+                )
         return blocks.reshape(self.dim, self.dim) + self._l2 * np.eye(self.dim)
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
@@ -118,7 +126,8 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
 
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
         share = probabilities(_scores(self.parts.train.x, w))
-        return (share * (1 - share)).sum(axis=1), np.diag(share.sum(axis=0)) - share.T @ share
+        weighted = _apply_weights(self.parts.train, share)
+        return (weighted * (1 - share)).sum(axis=1), np.diag(weighted.sum(axis=0)) - weighted.T @ share
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
         """Return the metrics of the mean of the probabilities by ``models`` (m, d), with ``shares`` (m,)."""
@@ -130,13 +139,14 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
 
     def _product(self, w: Vec) -> Callable[[Vec], Vec]:
         """Return the function s -> H s, (d,), H the Hessian at ``w`` without the ridge."""
-        x = self.parts.train.x
+        train = self.parts.train
+        x = train.x
         share = probabilities(_scores(x, w))
 
         def product(s: Vec) -> Vec:
             tilted = share * _scores(x, s)
             tilted -= share * tilted.sum(axis=1, keepdims=True)
-            found: Vec = (x.T @ tilted).ravel() / len(share)
+            found: Vec = (x.T @ _apply_weights(train, tilted)).ravel() / len(share)
             return found
 
         return product
@@ -145,14 +155,14 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         return probabilities(_scores(part.x, w))
 
     def _slopes(self, part: Part, w: Vec) -> Mat:
-        return probabilities(_scores(part.x, w)) - part.y
+        return _apply_weights(part, probabilities(_scores(part.x, w)) - part.y)
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
-        return cross_entropies(_scores(part.x, w), part.y)
+        return _apply_weights(part, cross_entropies(_scores(part.x, w), part.y))
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         wrong = _scores(part.x, w).argmax(axis=1) != part.y.argmax(axis=1)
-        return {"error": number(np.mean(wrong)), "loss": self._mean_loss(part, w)}
+        return {"error": _average(part, wrong), "loss": self._reported_loss(part, w)}
 
 
 def _scores(x: Mat, w: Vec) -> Mat:

@@ -12,6 +12,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Clipping, Curved, Dual, Proximable, Reweighting, Smooth, Weighted
 from dmtl.data.pool import Dataset
 from dmtl.experiment.registry import find, names
+from dmtl.tasks.poisson import PoissonTask
 from dmtl.tasks.rows import RidgeTask
 
 P = 4
@@ -42,6 +43,9 @@ def known(name):
 def build(name, data, **settings):
     """The task with its example settings, and those of these that it has."""
     piece = find("task", name)
+    if name == "poisson" and not data.classes:
+        counts = {field: frozen(np.abs(getattr(data, field)).round()) for field in ("y", "held_y", "test_y")}
+        data = dataclasses.replace(data, **counts)
     given = {key: value for key, value in {"l2": L2, **settings}.items() if key in known(name)}
     return piece(**{**piece.example, **given}).build(data)
 
@@ -78,7 +82,8 @@ ridge = those(RidgeTask)
 
 
 def points(task, count=3):
-    return np.random.default_rng(3).standard_normal((count, task.dim))
+    size = 0.2 if isinstance(task, PoissonTask) else 1.0  # below its ceiling, which depends on all rows
+    return size * np.random.default_rng(3).standard_normal((count, task.dim))
 
 
 def pairs(task):
@@ -225,7 +230,7 @@ def test_the_held_out_losses_are_those_of_the_metrics_and_infinite_for_nan(name,
     models = points(task)
     losses, metrics = task.held_out_losses(models), task.evaluate(models[1])
     assert losses.shape == (3, task.held_out_rows) == (3, 4)
-    reported = metrics["held_out_rmse"] ** 2 / 2 if "held_out_rmse" in metrics else metrics["held_out_loss"]
+    reported = metrics["held_out_loss"] if "held_out_loss" in metrics else metrics["held_out_rmse"] ** 2 / 2
     assert losses[1].mean() == pytest.approx(reported, rel=1e-12)
     assert np.isposinf(task.held_out_losses(np.full((1, task.dim), np.nan))).all()
 

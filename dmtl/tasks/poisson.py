@@ -1,0 +1,269 @@
+"""Poisson regression for counts, with an exposure."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from typing import ClassVar, Self, cast
+
+import numpy as np
+
+from dmtl.core._batched.stacked import number
+from dmtl.core._observations import Observations
+from dmtl.core.errors import ConfigError
+from dmtl.core.likelihood import Expansion
+from dmtl.core.task import Curved, Proximable, Weighted
+from dmtl.core.types import Mat, Vec
+from dmtl.data.pool import Dataset
+from dmtl.data.sparse import gram, is_sparse
+from dmtl.tasks._evidence import ClassTask, check_ridge
+from dmtl.tasks.linear import _scale_rows, top_eigenvalue
+from dmtl.tasks.newton import conjugate_gradients, proximal_point
+from dmtl.tasks.rows import (
+    Part,
+    RidgeSettings,
+    _apply_weights,
+    _average,
+    _in_double_precision,
+    _WeightedPart,
+    prepare,
+    report,
+    weighted_sum,
+)
+
+__all__ = ["Poisson", "PoissonTask"]
+
+_HEADROOM = 4.0
+"""ratio of the ceiling to a task's largest count"""
+_OVERFLOW = 30.0
+"""logarithm of a ceiling that no count reaches; it keeps the loss of any model finite, in single precision too"""
+_PRIOR_EVENTS = 0.5
+"""events that are added to a task's sum, so that a task without any has a finite level"""
+_LEAST_CURVATURE = 1e-3
+"""share of a task's mean count that an expansion adds to the curvature of each row"""
+
+
+@dataclass(frozen=True, slots=True)
+class Poisson(RidgeSettings):
+    """Poisson regression: counts y_i with the mean mu_i = e_i exp(x_i' w), e_i the exposure of the row, or 1.
+
+    f(w) = 1/m sum_i [mu_i - y_i + y_i log(y_i / mu_i)] + l2/2 |w|^2, with w (d,), d = p, or p + 1 with the bias last.
+
+    Targets are at least 0, and need not be whole numbers. A weight of a row multiplies its loss, as if the row were
+    repeated. The l2 term covers the bias too, and so depends on the unit of the exposure; with l2=auto the bias is
+    free, and a task without any event expects about half of one.
+    The exponential has no Lipschitz constant, from which methods take their step size. So f continues it by its Taylor
+    polynomial of second order above a ceiling: four times the largest count of the rank plus 1, or four times the
+    largest count that its own fit expects, if that is more. The rank's own minimiser is therefore exact, and so is f
+    at every model that expects less. Metrics, predictions and the likelihood of the Bayesian methods have no ceiling.
+    Predictions are expected counts. Metrics, as weighted means: deviance, loss (half of it, as in f) and rmse.
+
+    Reference: J. Nelder and R. Wedderburn, Generalized linear models, J. Royal Statistical Society A, 1972.
+    """
+
+    l2: float | str = 1e-3  # type: ignore[assignment]
+    """weight of the ridge, at least 0; auto: each rank's own, by the evidence of its rows, and intercepts are free"""
+    batch: int = 0
+    """rows per mini-batch, drawn without replacement, where gradients are stochastic; 0: all rows even then"""
+    bias: bool = True
+    """whether a constant 1 is the last feature"""
+    takes_sparse: ClassVar[bool] = True
+    takes_weights: ClassVar[bool] = True
+    takes_exposure: ClassVar[bool] = True
+
+    def __post_init__(self) -> None:
+        check_ridge("poisson", self.l2, self.batch)
+
+    def build(self, data: Dataset) -> PoissonTask:
+        """Return the task of a rank with these ``data``."""
+        if data.classes:
+            raise ConfigError(
+                f"task 'poisson' is for counts; the data have {data.classes} classes. "
+                f"Use 'softmax', or read the targets as numbers with target_kind=numbers."
+            )
+        parts = prepare("poisson", data, self.bias, _check_counts, takes_weights=True, takes_exposure=True)
+        settings = replace(self, l2=0.0) if isinstance(self.l2, str) else self
+        top = top_eigenvalue(_scale_rows(parts.train))
+        # While the task is fitted, its smoothness only says how large the rounding errors of a gradient are.
+        task = PoissonTask(settings, parts, top * _mean_count(parts.train), _OVERFLOW)
+        task = task.by_evidence() if isinstance(self.l2, str) else task._solve(task._level_model())
+        assert task.solution is not None
+        expected = task._predicted(parts.train, task.solution)
+        ceiling = _HEADROOM * max(float(parts.train.y.max()) + 1, float(expected.max()))
+        return replace(task, smoothness=top * ceiling + task.settings.l2, log_ceiling=math.log(ceiling))
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class PoissonTask(ClassTask, Proximable, Curved, Weighted):
+    """Poisson regression bound to data; see ``Poisson``. Its smoothness is ceiling sigma_max^2 / m + l2."""
+
+    log_ceiling: float
+    """the score above which the exponential is continued by a parabola"""
+    _score_variance: ClassVar[float] = 1.0
+
+    @property
+    def dim(self) -> int:
+        """Length d of the parameter vector."""
+        return int(self.parts.train.x.shape[1])
+
+    def curvature(self, w: Vec) -> Mat:
+        """Return X'diag(mu)X/m + l2 I, (d, d), in double precision."""
+        return gram(self.parts.train.x, self._bends(w)[0] / self.training_rows) + self._l2 * np.eye(self.dim)
+
+    def curvature_on(self, w: Vec, basis: Mat) -> Mat:
+        """Return B'HB (r, r), by the scores of the columns of B."""
+        return gram(self.parts.train.x @ basis, self._bends(w)[0] / self.training_rows) + self._ridge_on(basis)
+
+    def prox(self, v: Vec, rho: float) -> Vec:
+        """Return argmin_w f(w) + rho/2 |w - v|^2, (d,), by Newton steps from ``v``; rho > 0."""
+        return proximal_point(self, self._solver(rho), v, rho)
+
+    def misfit(self, w: Vec) -> float:
+        """Return half the deviance of the training rows, without the ceiling."""
+        train = self.parts.train
+        return number(np.sum(_apply_weights(train, _half_deviances(train.y, _scores(train, w), _OVERFLOW))))
+
+    def expansion(self, w: Vec) -> Expansion:
+        """Return the gradient and the Hessian of ``misfit``."""
+        train = self.parts.train
+        expected = self._predicted(train, w)
+        curvatures = _apply_weights(train, expected + _LEAST_CURVATURE * _mean_count(train))
+        slope = train.x.T @ _apply_weights(train, expected - train.y)
+        return Expansion(slope, gram(train.x, curvatures), np.ones((1, 1)))
+
+    def alone(self) -> tuple[Vec, float]:
+        """Return the model of l2=auto, and the variance of its prior."""
+        task = self.by_evidence() if self.ridges is None or self.solution is None else self
+        return np.asarray(task.solution, np.float64), 1 / (task.settings.l2 * self.training_rows)
+
+    def by_evidence(self) -> Self:
+        """Return this task with the ridge of ``l2=auto`` in place of its own, and with its minimiser."""
+        train = self.parts.train
+        level = self._level_model()
+        # The prior of the intercept is centred at the task's own level, so that the unit of the exposure has no effect.
+        centred = cast(Part, _WeightedPart(train.x, train.y, train.weights, _scores(train, level)))
+        chosen = ClassTask.by_evidence(replace(self, parts=self.parts._replace(train=centred), log_ceiling=_OVERFLOW))
+        assert chosen.solution is not None
+        model = chosen.solution + level
+        l2 = chosen.settings.l2
+        task = replace(self.with_ridge(l2, 0.0), smoothness=self.smoothness + l2)
+        # Without an event a free intercept has no minimiser.
+        return task._solve(model) if train.y.any() else replace(task, solution=model.astype(train.x.dtype))
+
+    def held_out_losses(self, models: Mat) -> Mat:
+        """Return half the deviance (m, rows) of ``models`` (m, d) on each held-out row, without the ceiling."""
+        return self._without_ceiling()._losses(self.parts.held_out, models)
+
+    def clipped_grad(self, w: Vec, clip: float, order: int) -> Vec:
+        """Return the clipped gradient without the ceiling, through which one row could change those of all others."""
+        return ClassTask.clipped_grad(self._without_ceiling(), w, clip, order)
+
+    def surprise(self, w: Vec) -> tuple[float, float]:
+        """Return half the deviance and the squared error, means over the training rows."""
+        metrics = self._metrics(self.parts.train, w)
+        return metrics["loss"], metrics["rmse"] ** 2
+
+    def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
+        """Return the metrics of the mean of the counts that ``models`` (m, d) expect, with ``shares`` (m,)."""
+
+        def measure(part: Part) -> dict[str, float]:
+            expected = weighted_sum(shares, [self._predicted(part, w) for w in models])
+            return _count_metrics(part, np.log(np.maximum(expected, np.finfo(expected.dtype).tiny)))
+
+        return report(self.parts, measure(self.parts.train)["loss"] * self._mean_weight(), measure)
+
+    def _without_ceiling(self) -> Self:
+        return replace(self, log_ceiling=_OVERFLOW)
+
+    def _level_model(self) -> Vec:
+        """Return the model (d,) that has the rate of all training rows as its intercept, and no slopes."""
+        train = _in_double_precision(self.parts.train)
+        model = np.zeros(self.dim)
+        if self.intercepts:
+            exposure = _apply_weights(train, np.exp(_scores(train, model))).sum()
+            model[-1] = math.log((_apply_weights(train, train.y).sum() + _PRIOR_EVENTS) / exposure)
+        return model
+
+    def _solve(self, start: Vec) -> Self:
+        """Return the task with the minimiser that it has without the ceiling."""
+        train = self.parts.train
+        exact = replace(self._without_ceiling(), parts=self.parts._replace(train=_in_double_precision(train)))
+        return replace(self, solution=proximal_point(exact, exact._solver(0.0), start, 0.0).astype(train.x.dtype))
+
+    def _solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
+        x = self.parts.train.x
+        ridge = self._l2 + rho
+        # Without any ridge the Hessian may be singular, and for wide or sparse rows it would be larger than the data.
+        is_direct = self.settings.l2 + rho > 0 and not is_sparse(x) and self.dim <= self.training_rows
+
+        def solve(model: Vec, gradient: Vec) -> Vec:
+            curvatures = self._bends(model)[0] / self.training_rows
+            if is_direct:
+                with suppress(np.linalg.LinAlgError):  # a ridge may be lost in the rounding errors of large counts
+                    hessian = gram(x, curvatures) + ridge * np.eye(self.dim)
+                    return np.linalg.solve(hessian, gradient).astype(gradient.dtype, copy=False)
+            return conjugate_gradients(lambda s: x.T @ (curvatures * (x @ s)) + ridge * s, gradient, tolerance=1e-3)
+
+        return solve
+
+    def _bends(self, w: Vec) -> tuple[Vec, Mat]:
+        train = self.parts.train
+        curvatures = _apply_weights(train, np.exp(np.minimum(_scores(train, w), self.log_ceiling)))
+        return curvatures, curvatures.sum(keepdims=True)[None]
+
+    def _observations(self) -> Observations:
+        return self._training_observations("poisson", self.parts.train.y)
+
+    def _predicted(self, part: Part, w: Vec) -> Mat:
+        expected: Vec = np.exp(np.minimum(_scores(part, w), _OVERFLOW))
+        return expected
+
+    def _slopes(self, part: Part, w: Vec) -> Mat:
+        scores = _scores(part, w)
+        capped = np.minimum(scores, self.log_ceiling)
+        return _apply_weights(part, np.exp(capped) * (1 + (scores - capped)) - part.y)
+
+    def _row_losses(self, part: Part, w: Vec) -> Vec:
+        return _apply_weights(part, _half_deviances(part.y, _scores(part, w), self.log_ceiling))
+
+    def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+        return _count_metrics(part, _scores(part, w))
+
+
+def _check_counts(y: Vec) -> Vec:
+    """Return ``y`` (m,); raise ConfigError for a negative one."""
+    if (y < 0).any():
+        raise ConfigError(f"task 'poisson' is for counts; the data have the target {y.min():g}. Use 'least-squares'.")
+    return y
+
+
+def _mean_count(part: Part) -> float:
+    """Return the weighted mean of the counts, which is above 0 even without an event."""
+    return _average(part, part.y) + _PRIOR_EVENTS / len(part.y)
+
+
+def _scores(part: Part, w: Vec) -> Vec:
+    """Return the logarithms (m,) of the expected counts."""
+    scores: Vec = part.x @ w
+    return scores if part.offsets is None else scores + part.offsets
+
+
+def _half_deviances(y: Vec, scores: Vec, log_ceiling: float) -> Vec:
+    """Return mu - y + y log(y / mu), (m,), with mu = exp(scores) continued by a parabola above the ceiling."""
+    capped = np.minimum(scores, log_ceiling)
+    excess = scores - capped
+    # Relative to log y, so that the terms of a large count do not cancel.
+    positive = np.where(y > 0, y, 1)
+    log_ratio = capped - np.log(positive)
+    below = np.where(y > 0, y * (np.expm1(log_ratio) - log_ratio), np.exp(capped))
+    deviances: Vec = below + excess * (np.exp(capped) * (1 + excess / 2) - y)
+    return deviances
+
+
+def _count_metrics(part: Part, scores: Vec) -> dict[str, float]:
+    """Return the mean deviance, half of it, and the root of the mean squared error of the counts exp(``scores``)."""
+    errors = np.exp(np.minimum(scores, _OVERFLOW)) - part.y
+    loss = _average(part, _half_deviances(part.y, scores, _OVERFLOW))
+    return {"deviance": 2 * loss, "loss": loss, "rmse": _average(part, errors * errors) ** 0.5}
