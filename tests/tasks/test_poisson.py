@@ -11,7 +11,7 @@ import dmtl
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.pool import Dataset, RowValues
 from dmtl.tasks import LeastSquares, Poisson
-from tests.support.commands import command
+from tests.support.commands import dmtl as command
 
 SLOPES = np.array([0.5, -0.4, 0.3, 0.0, 0.2])
 
