@@ -1,4 +1,4 @@
-"""Rows in memory as the data of a run."""
+"""The rows that an estimator is given, as the data source of a run."""
 
 from __future__ import annotations
 
@@ -6,75 +6,158 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any, ClassVar
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.text import name_order
+from dmtl.api._estimator_input import Features
 from dmtl.core.errors import ConfigError
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
+from dmtl.data.tables.features import feature_names, features
+from dmtl.data.tables.frames import frame_table
+from dmtl.data.tables.own import _Asking
+from dmtl.data.tables.survey import Sources, agreed
+from dmtl.data.tables.table import NONE, Reading
 
 __all__ = ["Arrays"]
 
+_Label = bool | int | float | str
+
+
+class _Layout(msgspec.Struct, frozen=True):
+    """What a process tells the others about its rows."""
+
+    tasks: tuple[str, ...]
+    width: int
+    columns: tuple[str, ...]
+    """Empty if the columns have no names."""
+    has_text: bool
+
 
 class Arrays(Data):
-    """Rows with their targets and tasks. Under MPI all processes have the same tasks, or each has one of its own."""
+    """Rows with their targets and tasks. Under MPI all processes have the same tasks, or each has one of its own.
+
+    Parameters
+    ----------
+    x : Features
+        The features of m rows.
+    y : ndarray of shape (m,)
+        The targets.
+    row_tasks : ndarray of shape (m,)
+        The name of each row's task.
+    classify : bool
+        Whether the targets are classes.
+
+    Attributes
+    ----------
+    tasks : tuple of str
+        The names of this process's tasks, in natural order.
+    classes : ndarray of shape (c,)
+        The sorted classes; once the rows are loaded, those of all processes.
+    """
 
     own: ClassVar[bool] = True
 
-    def __init__(self, x: NDArray[Any], y: NDArray[Any], names: NDArray[np.str_], classify: bool) -> None:
-        """``x`` (m, p), ``y`` (m,) and the ``names`` (m,) of their tasks; ``classify``: the targets are classes."""
-        self._x, self._y, self._names, self._classify = x, y, names, classify
-        self.tasks: tuple[str, ...] = tuple(sorted(np.unique(names).tolist(), key=name_order))
+    def __init__(self, x: Features, y: NDArray[Any], row_tasks: NDArray[np.str_], classify: bool) -> None:
+        self._x = x
+        self._y = y
+        self._row_tasks = row_tasks
+        self._classify = classify
+        self.tasks: tuple[str, ...] = tuple(sorted(np.unique(row_tasks).tolist(), key=name_order))
         self.classes = np.unique(y) if classify else np.zeros(0)
-        """(c,) in order; once the rows are loaded, those of all processes"""
 
     @property
     def splits(self) -> bool:
         return True
 
     def load(self, ranks: int, seed: int) -> Pool:
-        return self._pool(self._numbers(self.tasks), self.tasks)
+        sources = Sources(lambda _: []) if self._x.numbers is None else None
+        return self._build_pool(self._index_tasks(self.tasks), self.tasks, sources)
 
     def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
-        said = own.ask("arrays", lambda _: (self.tasks, self._x.shape[1]), tuple[tuple[str, ...], int])
-        if other := next((rank for rank, (_, count) in enumerate(said) if count != said[0][1]), 0):
-            raise ConfigError(f"rank {other} has {said[other][1]} features and rank 0 has {said[0][1]}. Give the same.")
+        own_layout = _Layout(self.tasks, self._x.width, self._x.names, self._x.numbers is None)
+        layouts = own.ask("arrays", lambda _: own_layout, _Layout)
+        _check_widths(layouts)
         if self._classify:
-            mine: list[bool | int | float | str] = [*self.classes.tolist()]
-            known = own.ask("targets", lambda _: mine, list[bool | int | float | str])
-            self.classes = np.unique([kind for kinds in known for kind in kinds])
-        if len(self.tasks) > 1 and all(tasks == self.tasks for tasks, _ in said):
+            own_classes: list[_Label] = [*self.classes.tolist()]
+            classes_by_rank = own.ask("targets", lambda _: own_classes, list[_Label])
+            self.classes = np.unique([label for classes in classes_by_rank for label in classes])
+
+        if len(self.tasks) > 1 and all(layout.tasks == self.tasks for layout in layouts):
             labels = arranged(self.tasks)
-            task = self._numbers(labels)
-            return self._pool(np.where(np.isin(task, own.ranks), task, -1), labels)
-        if not own.one_each or any(len(tasks) != 1 for tasks, _ in said):
+            row_ranks = self._index_tasks(labels)
+            row_ranks[~np.isin(row_ranks, own.ranks)] = -1
+        elif own.one_each and all(len(layout.tasks) == 1 for layout in layouts):
+            labels = _make_distinct([layout.tasks[0] for layout in layouts])
+            row_ranks = np.full(len(self._y), own.ranks[0])
+        else:
             raise ConfigError(
                 "the processes have rows of different tasks, so each must be one rank with one task. Give each the "
                 "rows of a single task, without ranks and place, or give all the same rows."
             )
-        counts = Counter(name for (name,), _ in said)
-        labels = [name if counts[name] == 1 else f"{name} ({rank})" for rank, ((name,), _) in enumerate(said)]
-        return self._pool(np.full(len(self._y), own.ranks[0]), labels)
+        sources = _Asking(lambda _: [], labels, own) if _need_schema(layouts) else None
+        return self._build_pool(row_ranks, labels, sources, own.ranks[0])
 
-    def _numbers(self, labels: Sequence[str]) -> NDArray[np.int64]:
-        """Return (m,) the place of each row's task among the ``labels``; -1 for others."""
-        names, code = np.unique(self._names, return_inverse=True)
-        place = {label: number for number, label in enumerate(labels)}
-        return np.array([place.get(name, -1) for name in names.tolist()], np.int64)[code]
+    def _index_tasks(self, labels: Sequence[str]) -> NDArray[np.int64]:
+        """Return the index of each row's task among the ``labels``, or -1 if it is not among them."""
+        names, codes = np.unique(self._row_tasks, return_inverse=True)
+        indices = {label: index for index, label in enumerate(labels)}
+        return np.array([indices.get(name, -1) for name in names.tolist()], np.int64)[codes]
 
-    def _pool(self, task: NDArray[np.int64], labels: Sequence[str]) -> Pool:
+    def _build_pool(
+        self, row_ranks: NDArray[np.int64], labels: Sequence[str], sources: Sources | None, rank: int = -1
+    ) -> Pool:
+        """Return the pool of the rows that have a rank. With ``sources``, the table readers encode the columns."""
         if len(self.classes) == 1:
             raise ConfigError(f"y has 1 class, {self.classes[0]!r}. Give rows of at least two classes.")
-        rows, count = np.flatnonzero(task >= 0), len(self.classes)
+        if sources is None:
+            assert self._x.numbers is not None
+            x = self._x.numbers
+            names = self._x.names or tuple(f"x[:, {column}]" for column in range(self._x.width))
+            schema = None
+            notes = []
+        else:
+            reading = Reading(task=NONE, group=NONE, test=NONE)
+            table = frame_table("X", self._x.to_pandas(), reading)._replace(rank=rank, number=max(rank, 0))
+            agreement = agreed(sources, [table], reading, lambda _: [table])
+            schema = agreement.schema
+            notes = agreement.notes
+            x = features(agreement.tables[0], schema, reading, notes)
+            names = feature_names(table, schema, reading)
+        rows = np.flatnonzero(row_ranks >= 0)
         y = np.searchsorted(self.classes, self._y) if self._classify else self._y
         return Pool(
-            self._x[rows].astype(np.float64, copy=False),
+            x[rows].astype(np.float64, copy=False),
             y[rows].astype(np.float64, copy=False),
-            task[rows],
+            row_ranks[rows],
             rows,
-            count,
+            len(self.classes),
             labels=tuple(labels),
-            features=tuple(f"x[:, {column}]" for column in range(self._x.shape[1])),
-            kinds=tuple(map(str, range(count))),
+            features=names,
+            kinds=tuple(map(str, range(len(self.classes)))),
+            notes=tuple(notes),
+            schema=schema,
         )
+
+
+def _check_widths(layouts: Sequence[_Layout]) -> None:
+    for rank, layout in enumerate(layouts):
+        if layout.width != layouts[0].width:
+            raise ConfigError(
+                f"rank {rank} has {layout.width} features and rank 0 has {layouts[0].width}. Give the same."
+            )
+
+
+def _need_schema(layouts: Sequence[_Layout]) -> bool:
+    """Return whether the ranks must agree on categories, or match columns that they have in different orders."""
+    orders = {layout.columns for layout in layouts}
+    reordered = len(orders) > 1 and len({frozenset(order) for order in orders}) == 1
+    return reordered or any(layout.has_text for layout in layouts)
+
+
+def _make_distinct(names: Sequence[str]) -> list[str]:
+    """Return the task name of each rank, with the rank appended where several have the same."""
+    counts = Counter(names)
+    return [name if counts[name] == 1 else f"{name} ({rank})" for rank, name in enumerate(names)]

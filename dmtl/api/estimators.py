@@ -1,6 +1,6 @@
-"""Networks as scikit-learn estimators: arrays in, predictions out.
+"""Estimators for scikit-learn that fit one model per task.
 
-An estimator plans and runs as ``dmtl run`` does, with its arrays as the data. Under MPI each process keeps its rows.
+An estimator plans and runs as ``dmtl run`` does, with its rows as the data. Under MPI each process keeps its rows.
 """
 
 from __future__ import annotations
@@ -13,11 +13,14 @@ from numpy.typing import ArrayLike, NDArray
 from sklearn.base import BaseEstimator, ClassifierMixin, RegressorMixin
 from sklearn.exceptions import ConvergenceWarning
 from sklearn.metrics import accuracy_score, r2_score
+from sklearn.utils import Tags, check_X_y
 from sklearn.utils.multiclass import check_classification_targets
 from sklearn.utils.validation import check_is_fitted, validate_data
 
 from dmtl.api._arrays import Arrays
+from dmtl.api._estimator_input import Features, read_features, read_task_names, split_task_column
 from dmtl.core.errors import CompatibilityError, ConfigError
+from dmtl.data.tables.table import Text, task_key
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.settings import gathered, overridden
@@ -26,25 +29,38 @@ from dmtl.experiment.stages.data import NATURAL
 from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.experiment.termination import describe_unsettled
 from dmtl.results.model_file import model_of
+from dmtl.results.new_rows import frame_rows, rows_by_task
 from dmtl.results.trained import Trained, linear_form
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.mpi.world import is_rank
-from dmtl.runtime.observers import Outcome
+from dmtl.runtime.observers import Outcome, warn
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 
 __all__ = ["MultiTaskClassifier", "MultiTaskRegressor"]
 
 ONLY = "all"
-"""name of the task of rows that have none"""
+"""The name of the single task, if no tasks are given."""
+
+_DEFAULT_ALGORITHM = b"laplacian".decode()
+"""A string of its own, so that ``is`` tells the default from the user's choice of the same method. ``clone`` keeps its
+identity, and scikit-learn allows no sentinel class as a default."""
+_DEFAULT_WARNING = (
+    "algorithm was left to its default, 'laplacian', which pulls neighbouring tasks together with a fixed strength; "
+    "you probably mean algorithm='auto' or dmtl.fit. Name 'laplacian' to keep it without this warning."
+)
 
 
 class _MultiTask(BaseEstimator):  # type: ignore[misc]
     """What both estimators have in common."""
 
+    # Pickles of releases without these parameters find them here.
+    task: str | int | None = None
+    features: Any = None
+
     def __init__(
         self,
-        algorithm: Any = "laplacian",
+        algorithm: Any = _DEFAULT_ALGORITHM,
         *,
         topology: Any = "ring",
         screen: Any = "average",
@@ -53,6 +69,8 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         rounds: int = 0,
         seed: int = 0,
         settings: Mapping[str, Any] | None = None,
+        task: str | int | None = None,
+        features: Any = None,
     ) -> None:
         self.algorithm = algorithm
         self.topology = topology
@@ -62,60 +80,113 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         self.rounds = rounds
         self.seed = seed
         self.settings = settings
+        self.task = task
+        self.features = features
+
+    def __sklearn_tags__(self) -> Tags:
+        tags = super().__sklearn_tags__()
+        tags.input_tags.allow_nan = True
+        return tags
 
     @property
     def coef_(self) -> NDArray[Any]:
-        """Coefficients of linear models in the units of the data: (T, p), of classifiers (T, c, p), c = 1 for two."""
-        return self._linear(0)
+        """The coefficients of linear models, in the units of the data."""
+        return self._stack_linear_forms(0)
 
     @property
     def intercept_(self) -> NDArray[Any]:
-        """Their intercepts: (T,), of classifiers (T, c)."""
-        return self._linear(1)
+        """The intercepts of linear models, in the units of the data."""
+        return self._stack_linear_forms(1)
 
-    def _linear(self, part: int) -> NDArray[Any]:
+    @property
+    def coef_names_(self) -> NDArray[Any]:
+        """The names of the features along the last axis of ``coef_``."""
+        check_is_fitted(self)
+        return np.array(self.network_.features, dtype=object)
+
+    def _stack_linear_forms(self, part: int) -> NDArray[Any]:
+        """Return the slopes (``part`` 0) or the intercepts (1) of all tasks."""
         check_is_fitted(self)
         forms = [linear_form(self.network_.model(task)) for task in self.tasks_]
-        found = np.array([form[part].T for form in forms if form])
-        if len(found) < len(forms):
+        stacked = np.array([form[part].T for form in forms if form])
+        if len(stacked) < len(forms):
             raise AttributeError("only linear models have coef_ and intercept_. See network_.models.")
-        return found if isinstance(self, ClassifierMixin) else found[:, 0]
+        return stacked if isinstance(self, ClassifierMixin) else stacked[:, 0]
 
-    def _fit(self, data: Arrays) -> Self:
+    def _read_rows(self, x: Any, tasks: ArrayLike | None, reset: bool) -> tuple[Features, NDArray[np.str_] | None]:
+        """Return the features and the name of each row's task, or None if nothing names the tasks."""
+        feature_columns = x
+        if self.task is not None:
+            if tasks is not None:
+                raise ConfigError(f"the column {self.task!r} names the tasks, and tasks= does too. Give only one.")
+            feature_columns, tasks = split_task_column(x, self.task)
+        features = read_features(feature_columns, self)
+        validate_data(self, x, reset=reset, skip_check_array=True)
+        return features, None if tasks is None else read_task_names(tasks, features.rows)
+
+    def _read_training_data(self, x: Any, y: ArrayLike, tasks: ArrayLike | None) -> Arrays:
+        classify = isinstance(self, ClassifierMixin)
+        features, row_tasks = self._read_rows(x, tasks, reset=True)
+        placeholder = np.zeros((features.rows, 1))  # X is checked already, and may hold text.
+        _, targets = check_X_y(placeholder, y, y_numeric=not classify, ensure_min_samples=2, estimator=self)
+        if classify:
+            check_classification_targets(targets)
+        return Arrays(features, targets, np.full(features.rows, ONLY) if row_tasks is None else row_tasks, classify)
+
+    def _fit(self, data: Arrays) -> None:
         """Run the network on these rows and keep its models."""
-        runner, outcome = self._run_on_mpi(data) if self._is_rank() else _run(plan(self._config(data)))
-        job, history = runner.job, outcome.history
-        pairs = zip(runner.nodes, outcome.states, strict=True)
-        models = {model.facts.label: model for pair in pairs if (model := model_of(job, *pair))}
-        names = [name for name in history if name != "round"]
-        rows = [
-            {"task": label, "round": round, **{name: float(history[name][row, column]) for name in names}}
+        runner, outcome = self._run_on_mpi(data) if self._is_rank() else _run(plan(self._configure(data)))
+        job = runner.job
+        trained = (model_of(job, node, state) for node, state in zip(runner.nodes, outcome.states, strict=True))
+        models = {model.facts.label: model for model in trained if model}
+        metrics = {name: values for name, values in outcome.history.items() if name != "round"}
+        evaluations = [
+            {"task": label, "round": round, **{name: float(values[row, column]) for name, values in metrics.items()}}
             for column, label in enumerate(models)
-            for row, round in enumerate(history["round"].tolist())
+            for row, round in enumerate(outcome.history["round"].tolist())
         ]
-        self.network_ = Trained.in_memory(models, rows)
-        self.tasks_, self.n_iter_, self.history_ = np.array(self.network_.tasks), outcome.round, dict(history)
-        outcome._replace(unsettled=outcome.unsettled or _unsettled(job, outcome)).warn(ConvergenceWarning)
-        return self
+        self.network_ = Trained.in_memory(models, evaluations)
+        self.tasks_ = np.array(self.network_.tasks)
+        self.n_iter_ = outcome.round
+        self.history_ = dict(outcome.history)
+        self.notes_ = job.pool.notes
+        is_default = self.algorithm is _DEFAULT_ALGORITHM and "algorithm" not in gathered(self.settings or {})
+        if is_default and job.several_tasks:
+            warn([_DEFAULT_WARNING])
+        unconverged = outcome.unsettled or _describe_unconverged(job, outcome)
+        outcome._replace(unsettled=unconverged).warn(ConvergenceWarning)
 
     def _is_rank(self) -> bool:
         return is_rank(gathered(self.settings or {}).get("transport"))
 
-    def _config(self, data: Arrays) -> Config:
+    def _configure(self, data: Arrays) -> Config:
         """Return the configuration of a run on these data."""
-        own = {"algorithm": self.algorithm, "topology": self.topology, "screen": self.screen, "task": self.loss}
-        own |= {"tune": self.tune, "rounds": self.rounds, "seed": self.seed, "partition": "natural", "test": 0.0}
-        others = gathered(self.settings or {})
-        if wrong := next((key for key in ("data", "shift") if key in others), ""):
-            raise CompatibilityError(f"settings has {wrong!r}, and fit takes the rows as they are. Leave it out.")
-        given = overridden(gathered(own), others | {"data": Given({"name": "arrays"}, data)})
-        config = load(given)
+        parameters = {
+            "algorithm": self.algorithm,
+            "topology": self.topology,
+            "screen": self.screen,
+            "task": self.loss,
+            "features": self.features,
+            "tune": self.tune,
+            "rounds": self.rounds,
+            "seed": self.seed,
+            "partition": "natural",
+            "test": 0.0,
+        }
+        overrides = gathered(self.settings or {})
+        for key in ("data", "shift"):
+            if key in overrides:
+                raise CompatibilityError(f"settings has {key!r}, and fit takes the rows as they are. Leave it out.")
+        source = {"name": "arrays", "task": self.task} if isinstance(self.task, str) else {"name": "arrays"}
+        settings = overridden(gathered(parameters), overrides | {"data": Given(source, data)})
+        config = load(settings)
         if len(data.tasks) > 1 or config.partition != NATURAL or self._is_rank():
             return config
-        # There is nobody to learn with, but a wrong name should not wait for other data to show.
-        make("algorithm", config.algorithm), make("topology", config.topology)
+        # A single task learns alone, but a wrong name should not wait for other data to show.
+        make("algorithm", config.algorithm)
+        make("topology", config.topology)
         make_screen([spec for spec in config.screen if spec != {"name": "auto"}] or [{"name": "average"}])
-        return load(given | {"algorithm": "local", "topology": "complete", "screen": "average"})
+        return load(settings | {"algorithm": "local", "topology": "complete", "screen": "average"})
 
     def _run_on_mpi(self, data: Arrays) -> tuple[Runner, Outcome]:
         """Run the ranks of this process in an MPI job."""
@@ -123,89 +194,345 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
 
         backend = MpiBackend(settings=gathered(self.settings or {}))
         try:
-            return _run(backend.plan(lambda: self._config(data)), backend)
+            return _run(backend.plan(lambda: self._configure(data)), backend)
         except AgreedError as error:
             error.exit()
 
-    def _names(self, tasks: ArrayLike | None, rows: int) -> NDArray[np.str_]:
-        """Return the name of each row's task."""
-        names = np.full(rows, ONLY) if tasks is None else np.asarray(tasks).astype(str)
-        if (names == "").any():
-            raise ConfigError(f"row {int(np.argmax(names == '')) + 1} has a task without a name. Give it one.")
-        if names.shape != (rows,):
-            raise ValueError(f"tasks has the shape {names.shape}, and X has {rows} rows. Give a task for each row.")
-        return names
-
-    def _by_task(self, x: Any, tasks: ArrayLike | None, predicted: Any) -> NDArray[Any]:
-        """Return ``predicted(rows, task)`` for all rows, in their order."""
+    def _compute_outputs(self, x: Any, tasks: ArrayLike | None) -> NDArray[Any]:
+        """Return the predicted numbers (m,) or the probabilities of the classes (m, c)."""
         check_is_fitted(self)
-        rows = validate_data(self, x, reset=False)
-        if tasks is None and len(self.tasks_) == 1:
-            return np.asarray(predicted(rows, self.tasks_[0]))
-        if tasks is None:
-            raise ValueError(f"there are {len(self.tasks_)} tasks: {self.network_}. Name that of each row with tasks=.")
-        names, found = self._names(tasks, len(rows)), None
-        for name in dict.fromkeys(names.tolist()):
-            part = np.asarray(predicted(rows[names == name], name))
-            found = np.empty((len(rows), *part.shape[1:]), part.dtype) if found is None else found
-            found[names == name] = part
-        return np.empty(0) if found is None else found
+        features, row_tasks = self._read_rows(x, tasks, reset=False)
+        if row_tasks is None:
+            if len(self.tasks_) > 1:
+                raise ValueError(
+                    f"there are {len(self.tasks_)} tasks: {self.network_}. Name that of each row with tasks=, or "
+                    f"make it a column of X and give the estimator task=COLUMN, which scikit-learn's tools need."
+                )
+            row_tasks = np.full(features.rows, self.tasks_[0])
+        if features.numbers is None or self.network_.facts.schema:
+            rows, _, notes = frame_rows(self.network_.facts, features.to_pandas())
+            warn(notes)
+        else:
+            rows = features.numbers
+        rows = rows.astype(np.float64) if hasattr(rows, "tocsr") else np.asarray(rows, np.float64)
+        task_column = self._match_tasks(Text.of(row_tasks))
+        return self.network_.outputs(rows, rows_by_task(task_column), lambda row: f"row {row + 1}")
+
+    def _match_tasks(self, names: Text) -> Text:
+        """Return the names as ``fit`` saw them: a transformer or a gap may have turned the task 1 into 1.0."""
+        fitted = set(self.network_.tasks)
+        by_key = {task_key(name): name for name in self.network_.tasks}
+        return names.mapped(lambda name: name if name in fitted else by_key.get(task_key(name), name))
 
 
 class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
-    """Related regression problems, each of which is a rank of a network and learns with its neighbours.
+    """Fit one regression model per task, sharing information between the tasks.
 
-    ``algorithm``, ``topology``, ``screen`` and ``loss`` (the task of ``dmtl run``) are objects, or text as on the
-    command line; the nodes of a graph of networkx may be the names of the tasks. ``tune`` chooses settings on held-out
-    rows, ``"auto"`` those that matter. ``rounds`` 0 goes on until the models have settled. ``settings`` are other
-    options of a run, as ``{"byzantine": 1, "attack": "alie"}``; files are written only with ``out`` or ``name``.
-    ``fit`` issues the warnings of the run, and a ``ConvergenceWarning`` if the models have not settled.
+    Each task is a rank of a network and exchanges messages with its neighbours. Name the column that holds the tasks
+    with ``task``, or pass each row's task to ``fit`` and ``predict``.
 
-    Attributes: ``tasks_`` (T,) names of the tasks; ``coef_`` and ``intercept_``; ``n_iter_`` the rounds of the run;
-    ``history_`` its learning curves, as ``Result.history``; ``network_`` a ``dmtl.Trained`` with the models.
+    Parameters
+    ----------
+    algorithm : str or Method, default="laplacian"
+        The multi-task method, as an object or as on the command line. ``"auto"`` learns how related the tasks are,
+        and is the best first choice. ``fit`` warns if there are several tasks and this is left to the default.
+    topology : str, networkx.Graph or GraphGenerator, default="ring"
+        The graph along which tasks exchange messages. The nodes of a networkx graph may be the names of the tasks.
+    screen : str or Screen, default="average"
+        The rule that aggregates the neighbours' messages, such as ``"median"`` against Byzantine ranks.
+    loss : str or TaskSettings, optional
+        The loss, such as ``"poisson"`` or ``"mlp"``. The default is least squares.
+    tune : str, default=""
+        Hyperparameters to choose on held-out rows, such as ``"l2"``; ``"auto"`` chooses those that matter.
+    rounds : int, default=0
+        Communication rounds. With 0, run until convergence.
+    seed : int, default=0
+        The seed of all random draws: graphs, held-out rows, mini-batches and feature maps.
+    settings : mapping, optional
+        Further options of ``dmtl run``, such as ``{"byzantine": 1, "attack": "alie"}``. Files are written only with
+        ``"out"`` or ``"name"``.
+    task : str or int, optional
+        The name or position of the column of ``X`` that holds each row's task. It is no feature. Scorers,
+        ``cross_val_predict`` and ``permutation_importance`` need it, since they pass only ``X`` to ``predict``.
+    features : str or FeatureMap, optional
+        A map of the features for nonlinear models, such as ``"auto"`` or ``"rbf"``.
+
+    Attributes
+    ----------
+    coef_ : ndarray of shape (n_tasks, n_features)
+        The coefficients in the units of the data. Only linear models have them.
+    intercept_ : ndarray of shape (n_tasks,)
+        The intercepts of linear models.
+    coef_names_ : ndarray of shape (n_features,)
+        The features of the coefficients. A column of text gives one per category, such as ``"ward=inner"``.
+    tasks_ : ndarray of shape (n_tasks,)
+        The names of the tasks. Under MPI, those of this process.
+    network_ : Trained
+        The models of all tasks.
+    notes_ : tuple of str
+        How the columns were read, and what ``"auto"`` has chosen.
+    n_iter_ : int
+        The number of communication rounds.
+    history_ : dict of ndarray
+        Learning curves: ``"round"`` of shape (n_evaluations,), ``"loss"`` of shape (n_evaluations, n_tasks).
+    n_features_in_ : int
+        The number of columns of ``X``, with that of the tasks.
+    feature_names_in_ : ndarray of shape (n_features_in_,)
+        Their names, if ``X`` was a data frame.
+
+    See Also
+    --------
+    MultiTaskClassifier : The same for classes.
+
+    Examples
+    --------
+    >>> import numpy as np
+    >>> import pandas as pd
+    >>> from dmtl import MultiTaskRegressor
+    >>> rng = np.random.default_rng(0)
+    >>> X = pd.DataFrame({"site": ["north", "south", "west"] * 30, "dose": rng.uniform(0, 10, 90)})
+    >>> y = X["site"].map({"north": 5, "south": 10, "west": 20}) + 2 * X["dose"] + rng.normal(0, 0.3, 90)
+    >>> model = MultiTaskRegressor("auto", task="site").fit(X, y)
+    >>> model.coef_.round()
+    array([[2.],
+           [2.],
+           [2.]])
+    >>> model.predict(pd.DataFrame({"site": ["north", "west"], "dose": [5, 5]})).round()
+    array([15., 30.])
     """
 
     def fit(self, X: ArrayLike, y: ArrayLike, tasks: ArrayLike | None = None) -> Self:
-        """Learn from rows ``X`` (m, p) and targets ``y`` (m,), ``tasks`` (m,) being the task of each row."""
-        x, target = validate_data(self, X, y, y_numeric=True, ensure_min_samples=2)
-        return self._fit(Arrays(x, target, self._names(tasks, len(x)), classify=False))
+        """Fit a model for each task.
+
+        Parameters
+        ----------
+        X : array-like or data frame of shape (n_rows, n_columns)
+            The training rows. Text columns of a pandas or polars frame are categories. A missing value is replaced
+            by a mean of the training rows.
+        y : array-like of shape (n_rows,)
+            The targets.
+        tasks : array-like of shape (n_rows,), optional
+            The task of each row, unless the parameter ``task`` names a column or there is only one task.
+
+        Returns
+        -------
+        self
+            The fitted estimator.
+
+        Raises
+        ------
+        ValueError
+            If a row lacks its task or target, a column cannot be read, or the parameters do not go together.
+
+        Warns
+        -----
+        ConvergenceWarning
+            If the models have not converged.
+        """
+        self._fit(self._read_training_data(X, y, tasks))
+        return self
 
     def predict(self, X: ArrayLike, tasks: ArrayLike | None = None) -> NDArray[Any]:
-        """Return predictions (m,) for rows ``X`` (m, p) of these ``tasks`` (m,)."""
-        return self._by_task(X, tasks, lambda rows, task: self.network_.predict(rows, task))
+        """Predict each row with the model of its task.
+
+        Parameters
+        ----------
+        X : array-like or data frame of shape (n_rows, n_columns)
+            The rows, with the columns that ``fit`` was given.
+        tasks : array-like of shape (n_rows,), optional
+            The task of each row, unless the parameter ``task`` names a column or there is only one task.
+
+        Returns
+        -------
+        ndarray of shape (n_rows,)
+            The predictions, in the units of the targets.
+        """
+        return self._compute_outputs(X, tasks)
 
     def score(self, X: ArrayLike, y: ArrayLike, tasks: ArrayLike | None = None, sample_weight: Any = None) -> float:
-        """Return the coefficient of determination, over all rows."""
+        """Return the coefficient of determination over all rows.
+
+        Parameters
+        ----------
+        X : array-like or data frame of shape (n_rows, n_columns)
+            The rows, with the columns that ``fit`` was given.
+        y : array-like of shape (n_rows,)
+            The true targets.
+        tasks : array-like of shape (n_rows,), optional
+            The task of each row, unless the parameter ``task`` names a column or there is only one task.
+        sample_weight : array-like of shape (n_rows,), optional
+            The weight of each row.
+
+        Returns
+        -------
+        float
+            R^2, which is 1 for perfect predictions.
+        """
         return float(r2_score(y, self.predict(X, tasks), sample_weight=sample_weight))
 
 
 class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
-    """Related classification problems with the same classes; see ``MultiTaskRegressor``.
+    """Fit one classifier per task, sharing information between the tasks.
 
-    Attributes: ``classes_`` (c,) the classes, and those of ``MultiTaskRegressor``.
+    All tasks have the same classes, though a task may lack rows of some. Name the column that holds the tasks with
+    ``task``, or pass each row's task to ``fit`` and ``predict``.
+
+    Parameters
+    ----------
+    algorithm : str or Method, default="laplacian"
+        The multi-task method, as an object or as on the command line. ``"auto"`` learns how related the tasks are,
+        and is the best first choice. ``fit`` warns if there are several tasks and this is left to the default.
+    topology : str, networkx.Graph or GraphGenerator, default="ring"
+        The graph along which tasks exchange messages. The nodes of a networkx graph may be the names of the tasks.
+    screen : str or Screen, default="average"
+        The rule that aggregates the neighbours' messages, such as ``"median"`` against Byzantine ranks.
+    loss : str or TaskSettings, optional
+        The loss, such as ``"hinge"`` or ``"mlp"``. The default is logistic for two classes and softmax for more.
+    tune : str, default=""
+        Hyperparameters to choose on held-out rows, such as ``"l2"``; ``"auto"`` chooses those that matter.
+    rounds : int, default=0
+        Communication rounds. With 0, run until convergence.
+    seed : int, default=0
+        The seed of all random draws: graphs, held-out rows, mini-batches and feature maps.
+    settings : mapping, optional
+        Further options of ``dmtl run``, such as ``{"byzantine": 1, "attack": "alie"}``. Files are written only with
+        ``"out"`` or ``"name"``.
+    task : str or int, optional
+        The name or position of the column of ``X`` that holds each row's task. It is no feature. Scorers,
+        ``cross_val_predict`` and ``permutation_importance`` need it, since they pass only ``X`` to ``predict``.
+    features : str or FeatureMap, optional
+        A map of the features for nonlinear models, such as ``"auto"`` or ``"rbf"``.
+
+    Attributes
+    ----------
+    classes_ : ndarray of shape (n_classes,)
+        The sorted classes. Under MPI, those of all processes.
+    coef_ : ndarray of shape (n_tasks, n_classes, n_features)
+        The coefficients in the units of the data; two classes have one row per task. Only linear models have them.
+    intercept_ : ndarray of shape (n_tasks, n_classes)
+        The intercepts of linear models; two classes have one per task.
+    coef_names_ : ndarray of shape (n_features,)
+        The features of the coefficients. A column of text gives one per category, such as ``"ward=inner"``.
+    tasks_ : ndarray of shape (n_tasks,)
+        The names of the tasks. Under MPI, those of this process.
+    network_ : Trained
+        The models of all tasks.
+    notes_ : tuple of str
+        How the columns were read, and what ``"auto"`` has chosen.
+    n_iter_ : int
+        The number of communication rounds.
+    history_ : dict of ndarray
+        Learning curves: ``"round"`` of shape (n_evaluations,), ``"loss"`` of shape (n_evaluations, n_tasks).
+    n_features_in_ : int
+        The number of columns of ``X``, with that of the tasks.
+    feature_names_in_ : ndarray of shape (n_features_in_,)
+        Their names, if ``X`` was a data frame.
+
+    See Also
+    --------
+    MultiTaskRegressor : The same for numbers.
+
+    Examples
+    --------
+    >>> import numpy as np
+    >>> import pandas as pd
+    >>> from dmtl import MultiTaskClassifier
+    >>> rng = np.random.default_rng(0)
+    >>> X = pd.DataFrame({"site": ["north", "south", "west"] * 50, "age": rng.uniform(20, 80, 150)})
+    >>> y = np.where(X["age"] + rng.normal(0, 10, 150) > 50, "ill", "well")
+    >>> model = MultiTaskClassifier("auto", task="site").fit(X, y)
+    >>> model.predict(pd.DataFrame({"site": ["north", "west"], "age": [25, 75]})).tolist()
+    ['well', 'ill']
     """
 
     def fit(self, X: ArrayLike, y: ArrayLike, tasks: ArrayLike | None = None) -> Self:
-        """Learn from rows ``X`` (m, p) and labels ``y`` (m,), ``tasks`` (m,) being the task of each row."""
-        x, target = validate_data(self, X, y, ensure_min_samples=2)
-        check_classification_targets(target)
-        data = Arrays(x, target, self._names(tasks, len(x)), classify=True)
+        """Fit a model for each task.
+
+        Parameters
+        ----------
+        X : array-like or data frame of shape (n_rows, n_columns)
+            The training rows. Text columns of a pandas or polars frame are categories. A missing value is replaced
+            by a mean of the training rows.
+        y : array-like of shape (n_rows,)
+            The class of each row.
+        tasks : array-like of shape (n_rows,), optional
+            The task of each row, unless the parameter ``task`` names a column or there is only one task.
+
+        Returns
+        -------
+        self
+            The fitted estimator.
+
+        Raises
+        ------
+        ValueError
+            If a row lacks its task or target, a column cannot be read, or the parameters do not go together.
+
+        Warns
+        -----
+        ConvergenceWarning
+            If the models have not converged.
+        """
+        data = self._read_training_data(X, y, tasks)
         self._fit(data)
         self.classes_ = data.classes
         return self
 
     def predict(self, X: ArrayLike, tasks: ArrayLike | None = None) -> NDArray[Any]:
-        """Return the most likely class (m,) of rows ``X`` (m, p) of these ``tasks`` (m,)."""
-        check_is_fitted(self)
-        found: NDArray[Any] = self.classes_[self.predict_proba(X, tasks).argmax(axis=1)]
-        return found
+        """Predict the most probable class of each row with the model of its task.
+
+        Parameters
+        ----------
+        X : array-like or data frame of shape (n_rows, n_columns)
+            The rows, with the columns that ``fit`` was given.
+        tasks : array-like of shape (n_rows,), optional
+            The task of each row, unless the parameter ``task`` names a column or there is only one task.
+
+        Returns
+        -------
+        ndarray of shape (n_rows,)
+            Elements of ``classes_``.
+        """
+        indices = self.predict_proba(X, tasks).argmax(axis=1)
+        labels: NDArray[Any] = self.classes_[indices]
+        return labels
 
     def predict_proba(self, X: ArrayLike, tasks: ArrayLike | None = None) -> NDArray[Any]:
-        """Return the probability (m, c) of each class."""
-        return self._by_task(X, tasks, lambda rows, task: self.network_.probabilities(rows, task))
+        """Predict the probability of each class.
+
+        Parameters
+        ----------
+        X : array-like or data frame of shape (n_rows, n_columns)
+            The rows, with the columns that ``fit`` was given.
+        tasks : array-like of shape (n_rows,), optional
+            The task of each row, unless the parameter ``task`` names a column or there is only one task.
+
+        Returns
+        -------
+        ndarray of shape (n_rows, n_classes)
+            The probabilities in the order of ``classes_``; 0 and 1 if the loss gives none.
+        """
+        return self._compute_outputs(X, tasks)
 
     def score(self, X: ArrayLike, y: ArrayLike, tasks: ArrayLike | None = None, sample_weight: Any = None) -> float:
-        """Return the share of right classes, over all rows."""
+        """Return the accuracy over all rows.
+
+        Parameters
+        ----------
+        X : array-like or data frame of shape (n_rows, n_columns)
+            The rows, with the columns that ``fit`` was given.
+        y : array-like of shape (n_rows,)
+            The true classes.
+        tasks : array-like of shape (n_rows,), optional
+            The task of each row, unless the parameter ``task`` names a column or there is only one task.
+        sample_weight : array-like of shape (n_rows,), optional
+            The weight of each row.
+
+        Returns
+        -------
+        float
+            The share of rows whose class is predicted correctly.
+        """
         return float(accuracy_score(y, self.predict(X, tasks), sample_weight=sample_weight))
 
 
@@ -215,13 +542,13 @@ def _run(job: Plan, backend: Backend | None = None) -> tuple[Runner, Outcome]:
     return runner, runner.run()
 
 
-def _unsettled(job: Plan, outcome: Outcome) -> str:
-    """Return a warning if the rounds that the user has given were too few; else nothing."""
-    config, history = job.config, outcome.history
+def _describe_unconverged(job: Plan, outcome: Outcome) -> str:
+    """Return a warning if the rounds that the user has given were too few, and otherwise an empty string."""
+    config = job.config
     if job.method.planned_rounds:
         return describe_unfinished(job.method, config)
     if config.stop or config.stream or config.tune or job.last_third or outcome.reason != "rounds":
-        return ""  # the run has judged that itself, or its losses are not comparable
-    before = int(np.searchsorted(history["round"], 2 * config.rounds // 3, side="right")) - 1
-    losses = zip(job.held, history["loss"][[0, before, -1]].T.tolist(), strict=True)
-    return describe_unsettled(config.rounds, [own for rank, own in losses if rank not in job.byzantine])
+        return ""  # The run has judged that itself, or its losses are not comparable.
+    before_last_third = int(np.searchsorted(outcome.history["round"], 2 * config.rounds // 3, side="right")) - 1
+    losses = zip(job.held, outcome.history["loss"][[0, before_last_third, -1]].T.tolist(), strict=True)
+    return describe_unsettled(config.rounds, [curve for rank, curve in losses if rank not in job.byzantine])

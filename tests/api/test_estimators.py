@@ -88,7 +88,8 @@ def test_a_fit_has_the_bits_of_a_run_on_the_same_rows_without_files_or_handlers(
     with monkeypatch.context() as patch:
         for module, name in ((signal, "signal"), (tempfile, "mkdtemp")):
             patch.setattr(module, name, None)
-        model = (dmtl.MultiTaskClassifier if kind else dmtl.MultiTaskRegressor)(rounds=10 * kind).fit(x, y, tasks)
+        make = dmtl.MultiTaskClassifier if kind else dmtl.MultiTaskRegressor
+        model = make("laplacian", rounds=10 * kind).fit(x, y, tasks)
     assert [file.name for file in tmp_path.iterdir()] == ["rows.npz"]
     found = [model.network_.model(task).models[0] for task in model.tasks_]
     np.testing.assert_array_equal(found, [state.x for state in expected.states])
@@ -101,9 +102,9 @@ def test_a_fit_has_the_bits_of_a_run_on_the_same_rows_without_files_or_handlers(
 def test_coefficients_give_the_predictions():
     x, y, tasks = schools()
     x, row = 100 * x + 7, np.searchsorted(np.unique(tasks), tasks)
-    model = dmtl.MultiTaskRegressor().fit(x, 50 * y - 3, tasks)
+    model = dmtl.MultiTaskRegressor("laplacian").fit(x, 50 * y - 3, tasks)
     assert np.vecdot(x, model.coef_[row]) + model.intercept_[row] == pytest.approx(model.predict(x, tasks))
-    model = dmtl.MultiTaskClassifier(rounds=20).fit(x, np.digitize(y, [-1, 1]), tasks)
+    model = dmtl.MultiTaskClassifier("laplacian", rounds=20).fit(x, np.digitize(y, [-1, 1]), tasks)
     scores = np.exp(np.vecdot(x[:, None], model.coef_[row]) + model.intercept_[row])
     assert scores / scores.sum(axis=1, keepdims=True) == pytest.approx(model.predict_proba(x, tasks))
     assert not hasattr(dmtl.MultiTaskRegressor("diffusion:0.001", loss="mlp", rounds=2).fit(x, y, tasks), "coef_")
@@ -126,17 +127,17 @@ def test_too_few_rounds_give_one_convergence_warning(method, rounds, settings, m
 def test_tasks_go_to_the_nodes_of_their_names():
     names = [f"school {number}" for number in (4, 0, 5, 1, 3, 2)]
     x, y, tasks = schools()
-    named = dmtl.MultiTaskRegressor(topology=nx.path_graph(names)).fit(x, y, tasks)
-    numbered = dmtl.MultiTaskRegressor(topology="path").fit(x, y, [names.index(task) for task in tasks])
+    named = dmtl.MultiTaskRegressor("laplacian", topology=nx.path_graph(names)).fit(x, y, tasks)
+    numbered = dmtl.MultiTaskRegressor("laplacian", topology="path").fit(x, y, [names.index(task) for task in tasks])
     assert named.tasks_.tolist() == names
     assert named.coef_ == pytest.approx(numbered.coef_)
     with pytest.raises(ValueError, match="graph and data name different tasks"):
-        dmtl.MultiTaskRegressor(topology=nx.path_graph("abcdef")).fit(x, y, tasks)
+        dmtl.MultiTaskRegressor("laplacian", topology=nx.path_graph("abcdef")).fit(x, y, tasks)
 
 
 def test_settings_are_followed_or_refused(tmp_path):
     x, y, tasks = schools()
-    model = dmtl.MultiTaskRegressor(settings={"out": tmp_path / "run"}).fit(x, y, tasks)
+    model = dmtl.MultiTaskRegressor("laplacian", settings={"out": tmp_path / "run"}).fit(x, y, tasks)
     assert dmtl.load(tmp_path / "run").predict(x, "school 1").tolist() == model.predict(x, ["school 1"] * 72).tolist()
     for settings, message in (({"data": "digits"}, "'data'"), ({"trace": True}, "--trace")):
         with pytest.raises(ValueError, match=message):

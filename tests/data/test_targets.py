@@ -89,5 +89,5 @@ def test_saved_models_are_in_the_units_of_the_data(tmp_path, monkeypatch, algori
 
 
 def test_estimators_predict_in_the_units_of_their_targets():
-    plain, moved = (MultiTaskRegressor().fit(X, y, TASK).predict(X, TASK) for y in (Y, LEVEL + UNIT * Y))
+    plain, moved = (MultiTaskRegressor("laplacian").fit(X, y, TASK).predict(X, TASK) for y in (Y, LEVEL + UNIT * Y))
     assert np.allclose(moved, LEVEL + UNIT * plain, rtol=1e-10)

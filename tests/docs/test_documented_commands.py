@@ -135,7 +135,9 @@ def test_the_estimator_and_the_simulation_of_the_python_page_find_the_law_of_the
     exec(block("docs/python.md", "MultiTaskRegressor("), estimated)
     exec(block("docs/python.md", "dmtl.simulate("), simulated)
     law = [1.0, -2.0, 3.0]
-    np.testing.assert_allclose(estimated["predicted"], estimated["x"][:5] @ law, atol=1.0)  # the noise
+    expected = estimated["level"] + 2 * estimated["X"]["dose"]
+    np.testing.assert_allclose(estimated["predicted"], expected[:5], atol=1.0)  # the noise
+    assert estimated["scores"].min() > 0.9
     np.testing.assert_allclose(simulated["result"].models[0][:3], law, atol=0.4)
 
 

@@ -147,6 +147,30 @@ def test_a_mistake_on_one_rank_is_named_and_leaves_none_waiting(mpirun, ulfm, tm
         assert done.stdout.count("ends") == (4 if kind in ("more", "none") else kind == "never")
 
 
+def test_estimators_on_ranks_agree_on_categories_and_match_columns_by_name(mpirun):
+    pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
+    pytest.importorskip("sklearn", reason="estimators need the optional package scikit-learn")
+    pandas = pytest.importorskip("pandas", reason="data frames need the optional package pandas")
+    rng = np.random.default_rng(0)
+    frame = pandas.DataFrame({"site": np.repeat(["a", "b"], 20), "dose": rng.normal(size=40), "age": range(40)})
+    frame["ward"] = ["inner", "outer"] * 10 + ["inner", "attic"] * 10
+    y = frame["dose"] + (frame["ward"] == "outer") + rng.normal(size=40)
+    estimator = dmtl.MultiTaskRegressor("laplacian", topology="complete", task="site")
+    tables = [frame, frame.drop(columns="ward")]
+
+    def fit():
+        from dmtl.runtime.mpi.world import launcher
+
+        rank = launcher().rank
+        rows = slice(20 * rank, 20 * rank + 20)
+        own = [table.iloc[rows, :: -1 if rank else 1] for table in tables]
+        return [estimator.fit(table, y[rows]).predict(table).tolist() for table in own]
+
+    expected = [estimator.fit(table, y).predict(table).tolist() for table in tables]
+    first, second = dmtl.launch(fit, 2)
+    assert [first[index] + second[index] for index in range(2)] == expected
+
+
 def test_an_estimator_learns_from_the_rows_that_each_rank_passes(mpirun):
     pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
     pytest.importorskip("sklearn", reason="estimators need the optional package scikit-learn")
@@ -160,15 +184,19 @@ def test_an_estimator_learns_from_the_rows_that_each_rank_passes(mpirun):
 
         rank = launcher().rank
         for _ in range(2):  # as often as one likes
-            model = dmtl.MultiTaskRegressor(topology="complete").fit(x[rank], y[rank], [f"site {rank}"] * 20)
+            model = dmtl.MultiTaskRegressor("laplacian", topology="complete").fit(
+                x[rank], y[rank], [f"site {rank}"] * 20
+            )
         with warnings.catch_warnings(action="ignore"):  # that five rounds are too few
-            kinds = dmtl.MultiTaskClassifier(topology="complete", rounds=5).fit(x[rank], labels[rank])
+            kinds = dmtl.MultiTaskClassifier("laplacian", topology="complete", rounds=5).fit(x[rank], labels[rank])
         return list(model.tasks_), model.predict(x[rank]).tobytes(), list(kinds.classes_), kinds.coef_.tobytes()
 
     tasks = np.repeat([f"site {rank}" for rank in range(3)], 20)
-    whole = dmtl.MultiTaskRegressor(topology="complete").fit(x.reshape(-1, 2), y.ravel(), tasks)
+    whole = dmtl.MultiTaskRegressor("laplacian", topology="complete").fit(x.reshape(-1, 2), y.ravel(), tasks)
     with pytest.warns(UserWarning, match="not settled"):
-        kinds = dmtl.MultiTaskClassifier(topology="complete", rounds=5).fit(x.reshape(-1, 2), labels.ravel(), tasks)
+        kinds = dmtl.MultiTaskClassifier("laplacian", topology="complete", rounds=5).fit(
+            x.reshape(-1, 2), labels.ravel(), tasks
+        )
     expected = [
         ([name], whole.predict(x[rank], [name] * 20).tobytes(), ["a", "b", "c"], kinds.coef_[rank].tobytes())
         for rank, name in enumerate(np.unique(tasks))

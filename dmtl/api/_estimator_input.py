@@ -1,0 +1,107 @@
+"""Splits the ``X`` of an estimator into its features and the task of each row."""
+
+from __future__ import annotations
+
+from numbers import Integral
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+from sklearn.utils import _safe_indexing, check_array
+
+from dmtl.core.errors import ConfigError, unknown
+
+__all__ = ["Features", "read_features", "read_task_names", "split_task_column"]
+
+_MISSING_VALUES = ("None", "nan", "NaN", "<NA>", "NaT")
+"""How the missing values of Python, NumPy and pandas print."""
+
+
+class Features(NamedTuple):
+    """The columns of ``X`` without that of the tasks."""
+
+    numbers: NDArray[Any] | None
+    """(m, p) with NaN for missing values; None if a column holds text."""
+    frame: Any
+    """The data frame; None if ``X`` is an array."""
+
+    @property
+    def rows(self) -> int:
+        """The number of rows."""
+        return len(self.frame if self.numbers is None else self.numbers)
+
+    @property
+    def width(self) -> int:
+        """The number of columns."""
+        return int((self.frame if self.numbers is None else self.numbers).shape[1])
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names of the columns; empty unless all are strings, as in scikit-learn."""
+        columns = () if self.frame is None else tuple(self.frame.columns)
+        return columns if all(isinstance(name, str) for name in columns) else ()
+
+    def to_pandas(self) -> Any:
+        """Return the frame as one of pandas; raise ConfigError if ``X`` is an array."""
+        if self.frame is None:
+            raise ConfigError("X is an array, and the model has columns of text. Give a data frame with these columns.")
+        return self.frame.to_pandas() if hasattr(self.frame, "to_pandas") else self.frame
+
+
+def read_features(x: Any, estimator: Any) -> Features:
+    """Return ``x`` as numbers if it can be converted; only a data frame may hold anything else."""
+    frame = x if _is_frame(x) else None
+    dtype = "numeric" if frame is None else np.float64  # "numeric" would let the text of polars pass as objects.
+    try:
+        numbers = check_array(x, dtype=dtype, ensure_all_finite="allow-nan", estimator=estimator, input_name="X")
+    except (TypeError, ValueError):
+        if frame is None or 0 in frame.shape:
+            raise
+        numbers = None  # The table readers encode the frame, or name the cell that is wrong.
+    return Features(numbers, frame)
+
+
+def split_task_column(x: Any, column: str | int) -> tuple[Any, Any]:
+    """Return ``x`` without a column, which is given by name or position, and that column."""
+    if not _is_frame(x):
+        x = x if hasattr(x, "shape") else np.asarray(x, dtype=object)
+        if isinstance(column, str) or len(x.shape) != 2:
+            raise ConfigError(
+                f"task is {column!r}, and X is an array of shape {x.shape}. Give a data frame, or a matrix and the "
+                f"position of the column. In a pipeline, call set_output(transform='pandas')."
+            )
+    width = x.shape[1]
+    if isinstance(column, str):
+        if column not in x.columns:
+            raise unknown("task column", column, [str(name) for name in x.columns])
+        position = list(x.columns).index(column)
+    elif isinstance(column, Integral) and -width <= column < width:
+        position = int(column) % width
+    else:
+        raise ConfigError(
+            f"task is {column!r}. Give the name of a column of X or its position, 0 to {width - 1}. "
+            f"An array with the task of each row goes to fit(X, y, tasks)."
+        )
+    others = [index for index in range(width) if index != position]
+    return _safe_indexing(x, others, axis=1), _safe_indexing(x, position, axis=1)
+
+
+def read_task_names(tasks: Any, rows: int) -> NDArray[np.str_]:
+    """Return the name of each row's task; raise ValueError if a row has none."""
+    names = np.asarray(tasks).astype(str)
+    if names.shape != (rows,):
+        raise ValueError(f"tasks has the shape {names.shape}, and X has {rows} rows. Give a task for each row.")
+    missing = names == ""
+    suspects = np.flatnonzero(np.isin(names, _MISSING_VALUES))
+    if len(suspects):  # The string "None" is a name like any other.
+        missing[suspects] = [not isinstance(value, str) for value in np.asarray(tasks, dtype=object)[suspects]]
+    if missing.any():
+        raise ConfigError(
+            f"row {int(missing.argmax()) + 1} has a task without a name ({missing.sum()} of {rows} rows have). "
+            f"Give it one, or leave these rows out."
+        )
+    return names
+
+
+def _is_frame(x: Any) -> bool:
+    return hasattr(x, "columns") and hasattr(x, "shape")
