@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from dmtl.algorithms.wrappers.wrapped import Wrapped
+from dmtl.core._inference import Inference
 from dmtl.core.random import Purpose, stream
 from dmtl.core.schedules import rate
 from dmtl.core.task import Halving, Layer
@@ -176,6 +177,9 @@ class Personal(Wrapped[State]):
     def predictors(self, state: State) -> tuple[Mat, Vec]:
         """Return the whole model."""
         return state.x[None], np.ones(1)
+
+    def _inference(self, state: State, task: Task) -> Inference | None:
+        return None  # That of the shared part would not describe the whole model.
 
     def evaluate(self, state: State, task: Task) -> Mapping[str, float]:
         """Return the method's evaluation, of the whole model."""

@@ -33,6 +33,7 @@ from dmtl.algorithms.consensus.census import Census, capacity, reports
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.stacked import Stacked, StackError
+from dmtl.core._inference import Inference
 from dmtl.core.errors import DmtlError
 from dmtl.core.mailbox import inbox_of, silence
 from dmtl.core.mixing import Mixer
@@ -191,6 +192,10 @@ class Regrouped(Wrapped[Any]):
         """Return those of that attempt."""
         method, model = self._shown(state)
         return (state.x[None], np.ones(1)) if model is None else method.predictors(model)
+
+    def _inference(self, state: Any, task: Task) -> Inference | None:
+        method, model = self._shown(state)
+        return None if model is None else method._inference(model, task)
 
     def evaluate(self, state: Any, task: Task) -> Mapping[str, float]:
         """Return the evaluation of that attempt."""

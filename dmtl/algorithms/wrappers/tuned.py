@@ -14,6 +14,7 @@ from dmtl.algorithms.wrappers.until import asking, held_out_loss
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.stacked import SplitError
 from dmtl.core._batched.stacked_task import StackedTask
+from dmtl.core._inference import Inference
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Task, Vec, View
 
 __all__ = ["AS_GOOD", "Choice", "Path", "State", "Tuned"]
@@ -138,6 +139,9 @@ class Tuned(Wrapped[State]):
     def predictors(self, state: State) -> tuple[Mat, Vec]:
         """Return those of the present run."""
         return self._current(state).algorithm.predictors(state.inner)
+
+    def _inference(self, state: State, task: Task) -> Inference | None:
+        return self._current(state).algorithm._inference(state.inner, task)
 
     def evaluate(self, state: State, task: Task) -> Mapping[str, float]:
         """Return the evaluation of the present run."""
