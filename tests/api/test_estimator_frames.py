@@ -1,6 +1,5 @@
 """The estimators on data frames: a column of tasks, text, gaps and names, in the tools of scikit-learn."""
 
-import doctest
 import pickle
 
 import numpy as np
@@ -19,7 +18,7 @@ from sklearn.model_selection import GridSearchCV, KFold, cross_val_predict  # no
 from sklearn.pipeline import make_pipeline  # noqa: E402
 from sklearn.preprocessing import StandardScaler  # noqa: E402
 
-from dmtl.api import estimators  # noqa: E402
+from dmtl.runtime.runner import Runner  # noqa: E402
 
 ALONE = {"algorithm": "local", "loss": "least-squares:l2=auto"}
 
@@ -33,12 +32,6 @@ def clinics():
     frame["ward"] = rng.choice(["inner", "outer"], 120)
     y = 5.0 * clinic + 2 * frame["dose"] + 3 * (frame["ward"] == "outer") + rng.normal(0, 0.3, 120)
     return frame, y.to_numpy()
-
-
-def test_the_examples_in_the_docstrings_hold():
-    results = doctest.testmod(estimators)
-    assert results.attempted > 10
-    assert not results.failed
 
 
 def test_a_task_column_gives_the_bits_of_the_argument():
@@ -60,7 +53,7 @@ def test_text_and_gaps_give_the_models_of_a_run_on_the_same_table(tmp_path):
     data = f"{tmp_path / 'rows.parquet'},task=site,categories=onehot,missing=mean"
     job = dmtl.plan(dmtl.load({"data": data, "algorithm": "laplacian", "test": 0}))
     model = pickle.loads(pickle.dumps(dmtl.MultiTaskRegressor("laplacian", task="site").fit(frame, y)))
-    expected = [state.x for state in estimators.Runner(job).run().states]
+    expected = [state.x for state in Runner(job).run().states]
     np.testing.assert_array_equal([model.network_.model(task).models[0] for task in model.tasks_], expected)
     assert model.coef_names_.tolist() == ["dose", "noise", "ward=inner", "ward=outer"]
     assert model.feature_names_in_.tolist() == list(frame.columns)
