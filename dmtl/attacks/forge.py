@@ -9,13 +9,15 @@ import numpy as np
 
 from dmtl.attacks._checks import check_choice
 from dmtl.attacks._echo import victims
+from dmtl.attacks._primal_dual import Echo, Pull, shift_votes
 from dmtl.attacks._received import Rushing
+from dmtl.attacks.minimisers import TargetVectors
 from dmtl.core.random import NETWORK, Purpose, stream
-from dmtl.core.types import Algorithm, Attack, Block, Inbox, Mat, Task, View
+from dmtl.core.types import Algorithm, Attack, Block, Inbox, Task, View
 
 __all__ = ["Forge"]
 
-Aim = Literal["erase", "mislead"]
+Aim = Literal["erase", "mislead", "pull", "flatten", "echo"]
 SIZES = 2.0 ** np.arange(0.0, 7.0)
 """distances from the target's message that are tried, in median distances of the honest ones"""
 MARGIN = 0.5
@@ -24,8 +26,6 @@ BLIND = 4.0
 """the distance where a method has no votes, and no screen of its own to ask"""
 _CREDULOUS = 10 * np.array([-1.0, -1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0])
 """change of the votes of 'empirical-bayes' that says that tasks are alike, and that neighbours may pull hard"""
-_SHARE, _FREEDOM = 3, 6
-"""the votes that are refused outside of [0, 2], and below 0"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +37,11 @@ class Forge(Rushing):
     random direction of each vector's own, the same for all colluders and in all rounds, and the votes say that all
     tasks are alike. The attacker runs the honest method too. In each round it tries seven values of c from 1 to 64 on
     that copy, and takes half of the largest one that gets full trust. Where a method has no votes, c = 4.
+    Three more aims use the layout of the messages of 'empirical-bayes', and are aim=mislead against other methods.
+    With aim=pull the mean moves by 0.4 of the accepted distance along a common vector in which rows vary little, the
+    directions move at random, and the votes ask for a prior that a task's rows cannot correct. With aim=flatten the
+    directions move towards 0 instead. With aim=echo a target's first step, which shows its gradient, is returned into
+    the fold that should be free of its rows, so that it overrates the common part.
     It knows the method and its honest neighbours' messages of this round, and no other rank's rows.
 
     A direct construction against 'empirical-bayes'; the search follows Shejwalkar and Houmansadr, "Manipulating the
@@ -44,12 +49,20 @@ class Forge(Rushing):
     """
 
     aim: Aim = "erase"
-    """'erase' what tasks have in common, or 'mislead' ranks about it"""
+    """'erase' what tasks have in common, 'mislead' ranks about it, 'pull' the mean, also 'flatten', or 'echo'"""
 
     def __post_init__(self) -> None:
         check_choice("forge", "aim", self.aim, get_args(Aim))
 
+    def init(self, task: Task, view: View) -> Any:
+        return TargetVectors(np.zeros((0, 0))) if self.aim == "echo" else ()
+
     def against(self, method: Algorithm[Any], state: Any) -> Attack:
+        folds = getattr(method, "folds", 0)  # Attacks do not import methods.
+        if folds and self.aim == "echo":
+            return Echo(method, state, folds)
+        if folds and self.aim in ("pull", "flatten"):
+            return Pull(method, state, folds, erases_directions=self.aim == "flatten")
         return _Searching(self.aim == "erase", method, state)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
@@ -78,11 +91,5 @@ class _Searching(Rushing):
                 size = SIZES[np.argmax(SIZES * (trust == 1))] * MARGIN
             malicious[victim.row] = victim.message + size * move
             if votes:
-                self._vote(malicious[victim.row, -votes:])
-        return malicious, ()
-
-    def _vote(self, vectors: Mat) -> None:
-        """Change the votes in ``vectors`` to the most extreme ones that are accepted."""
-        said = vectors.reshape(-1)[: len(_CREDULOUS)]
-        said += -_CREDULOUS if self.erases else _CREDULOUS
-        said[_SHARE], said[_FREEDOM] = np.clip(said[_SHARE], 0, 2), max(said[_FREEDOM], 0)
+                shift_votes(malicious[victim.row, -votes:], -_CREDULOUS if self.erases else _CREDULOUS)
+        return malicious, memory

@@ -15,7 +15,15 @@ from tests.support.networks import network
 from tests.support.stacks import compare, lattice, linear_tasks
 
 STACKED = (
-    *("auto", "collaborative", "cross-stitch", "diffusion", "diffusion:momentum=0.5", "exact-diffusion", "extra"),
+    *(
+        "empirical-bayes",
+        "collaborative",
+        "cross-stitch",
+        "diffusion",
+        "diffusion:momentum=0.5",
+        "exact-diffusion",
+        "extra",
+    ),
     *("gradient-tracking", "laplacian", "laplacian-diffusion", "local", "mean-regularised", "model-propagation"),
     *("network-lasso", "nids", "pdmm", "pg-extra", "dada"),
 )
@@ -58,7 +66,7 @@ def test_numbers_of_each_node_do_not_widen_float32(spec, screen):
     assert stack.rounds == 6, stack.failure
 
 
-@pytest.mark.parametrize("spec", ["laplacian", "pdmm", "auto"])
+@pytest.mark.parametrize("spec", ["laplacian", "pdmm", "empirical-bayes"])
 @pytest.mark.parametrize(
     ("settings", "classes"),
     [(LeastSquares(), 0), (LeastSquares(l2="auto"), 0), (Logistic(), 2), (Softmax(), 3)],

@@ -62,7 +62,7 @@ def experiments(n: int) -> Iterator[dict[str, Any]]:
     rushing = {"screen": "median", "byzantine": [{"count": 2 if n > 4 else 1, "attack": "alie"}]}
     for links in ({}, LONG, *LINKS, *COMPRESSORS):
         yield {**links, **rushing}
-    yield {"algorithm": "auto", "link": "drop=0.1", "byzantine": [{"count": 1, "attack": "forge"}]}
+    yield {"algorithm": "empirical-bayes", "link": "drop=0.1", "byzantine": [{"count": 1, "attack": "forge"}]}
     for attack in ("two-faced", "silent"):  # a message per edge, and none
         for links in ({}, LONG, COMPRESSORS[0]):
             yield {**links, "byzantine": [{"count": 1, "attack": attack}]}

@@ -6,7 +6,7 @@ import math
 
 from dmtl.core._batched.stacked import each
 
-__all__ = ["exp", "larger", "log"]
+__all__ = ["exp", "log", "maximum"]
 
 
 def exp(value: float) -> float:
@@ -19,7 +19,7 @@ def log(value: float) -> float:
     return each(math.log, value)
 
 
-def larger(first: float, second: float) -> float:
+def maximum(first: float, second: float) -> float:
     """Return the larger of two Python numbers."""
-    found: float = each(max, first, second)
-    return found
+    larger: float = each(max, first, second)
+    return larger

@@ -1,4 +1,7 @@
-"""A task's own model, given the common part: its likelihood in an eigenbasis, and an average over priors."""
+"""A task's own model, given the common part: its likelihood in an eigenbasis, and an average over priors.
+
+The field names of ``Spectrum`` are stored in checkpoints.
+"""
 
 from __future__ import annotations
 
@@ -7,85 +10,98 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl.algorithms.bayes._numbers import exp, log
-from dmtl.algorithms.bayes._votes import Relation
+from dmtl.algorithms.bayes._votes import Hyperparameters
 from dmtl.core._batched.stacked import number
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Posterior", "Prior", "Spectrum", "cooperating", "damped", "log_evidence_alone"]
+__all__ = ["Posterior", "Spectrum", "average_posteriors", "backtrack", "compute_local_log_evidence"]
 
-STEP = 1.5
+GRID_STEP = 1.5
 """distance between the logarithms of neighbouring variances that a rank tries"""
-DEVIATION = 1.2
+GRID_DEVIATION = 1.2
 """prior deviation of such a logarithm from the agreed one: a task may differ from the typical one by a factor of 3"""
-SHARE = 0.05
+MEAN_SCALE_VAR = 0.05
 """prior variance of a task's own factor of the common mean"""
 NOISE_ROWS = 4
-"""rows for which the typical noise counts beside a rank's own, so that a single row has a variance too"""
+"""number of rows that the typical noise variance counts for, so that a task of a single row has a variance too"""
 
-_SPREADS = STEP * np.arange(-2.0, 3.0)
-_LEVELS, _DIRECTIONS = (STEP * axis.ravel() for axis in np.mgrid[-1.0:2.0, -1.0:2.0])
-_WEIGHTS = np.exp(-(_SPREADS[:, None] ** 2 + _LEVELS**2 + _DIRECTIONS**2) / (2 * DEVIATION**2))
-_LOG_WEIGHTS = np.log(_WEIGHTS / _WEIGHTS.sum())
+_WEIGHT_GRID = GRID_STEP * np.arange(-2.0, 3.0)
+_INTERCEPT_GRID, _DIRECTION_GRID = (GRID_STEP * axis.ravel() for axis in np.mgrid[-1.0:2.0, -1.0:2.0])
+_HYPERPRIOR = np.exp(-(_WEIGHT_GRID[:, None] ** 2 + _INTERCEPT_GRID**2 + _DIRECTION_GRID**2) / (2 * GRID_DEVIATION**2))
+_LOG_HYPERPRIOR = np.log(_HYPERPRIOR / _HYPERPRIOR.sum())
 _TINY = 1e-300
 
 
 class Spectrum(NamedTuple):
-    """A task's misfit to second order, in coordinates in which it is diagonal and the agreed covariance is I."""
+    """A task's negative log-likelihood to second order, in a basis where it is diagonal and the prior is N(., I)."""
 
     at: Vec
     """(d,) the model around which it is expanded"""
     misfit: float
     """its value there"""
     slope: Vec
-    """(d,) its gradient there, in these coordinates"""
+    """(d,) its gradient there, in the eigenbasis"""
     values: Vec
-    """(d,) its Hessian"""
+    """(d,) the eigenvalues of its Hessian"""
     scale: Vec
-    """(d,) the prior deviation of each parameter"""
+    """(d,) the prior standard deviation of each parameter"""
     features: Mat
     """(q, q) eigenvectors, one per column"""
     scores: Mat
-    """(c, c) the same; those of the Hessian are the Kronecker product of both"""
+    """(c, c) the same; the eigenvectors of the Hessian are the Kronecker product of both matrices"""
 
     @classmethod
-    def of(cls, task: Likelihood, w: Vec, relation: Relation) -> Spectrum:
-        """Expand the misfit of a task around ``w`` (d,)."""
-        slope, features, scores = task.expansion(w)
-        scale = np.full(len(features), exp(relation.spread / 2), like=w)
-        scale[len(scale) - bool(task.intercepts) :] = exp(relation.level / 2)
-        first, second = np.linalg.eigh(features * np.outer(scale, scale)), np.linalg.eigh(scores)
-        values = np.outer(np.maximum(first.eigenvalues, 0), np.maximum(second.eigenvalues, 0)).ravel()
-        scale = np.repeat(scale, len(scores))
-        found = cls(w, task.misfit(w), slope, values, scale, first.eigenvectors, second.eigenvectors)
-        return found._replace(slope=found.into(slope * scale**2))
+    def expand(cls, task: Likelihood, w: Vec, hyper: Hyperparameters) -> Spectrum:
+        """Expand the negative log-likelihood of a task around ``w`` (d,)."""
+        gradient, feature_hessian, score_hessian = task.expansion(w)
+        scale = np.full(len(feature_hessian), exp(hyper.log_weight_var / 2), like=w)
+        scale[len(scale) - bool(task.intercepts) :] = exp(hyper.log_intercept_var / 2)
+        features = np.linalg.eigh(feature_hessian * np.outer(scale, scale))
+        scores = np.linalg.eigh(score_hessian)
+        values = np.outer(np.maximum(features.eigenvalues, 0), np.maximum(scores.eigenvalues, 0)).ravel()
+        scale = np.repeat(scale, len(score_hessian))
+        spectrum = cls(w, task.misfit(w), gradient, values, scale, features.eigenvectors, scores.eigenvectors)
+        return spectrum._replace(slope=spectrum.to_eigenbasis(gradient * scale**2))
 
-    def into(self, models: Mat) -> Mat:
+    def to_eigenbasis(self, models: Mat) -> Mat:
         """Return the coordinates (..., d) of ``models`` (..., d)."""
-        return _rotated(models / self.scale, self.features, self.scores)
+        return _rotate(models / self.scale, self.features, self.scores)
 
-    def back(self, coordinates: Mat) -> Mat:
+    def from_eigenbasis(self, coordinates: Mat) -> Mat:
         """Return the models (..., d) with these ``coordinates`` (..., d)."""
-        found: Mat = _rotated(coordinates, self.features.T, self.scores.T) * self.scale
-        return found
+        models: Mat = _rotate(coordinates, self.features.T, self.scores.T) * self.scale
+        return models
 
     @property
     def information(self) -> Vec:
-        """(d,) in [0, 1): the curvature by the prior's mean, once the task's own model is integrated out."""
-        found: Vec = self.values / (1 + self.values)
-        return found
+        """(d,) in [0, 1): the Fisher information on the prior's mean, once the task's own model is integrated out."""
+        information: Vec = self.values / (1 + self.values)
+        return information
 
 
-def _rotated(vectors: Mat, features: Mat, scores: Mat) -> Mat:
+def _rotate(vectors: Mat, features: Mat, scores: Mat) -> Mat:
     """Return ``vectors`` (..., q c) times the Kronecker product of two matrices, (q, q) and (c, c)."""
-    q, c = len(features), len(scores)
+    q = len(features)
+    c = len(scores)
     if c == 1:
         return (vectors.reshape(-1, q) @ features).reshape(vectors.shape)
     return (features.T @ (vectors.reshape(-1, c) @ scores).reshape(-1, q, c)).reshape(vectors.shape)
 
 
-class Prior(NamedTuple):
-    """Priors N(mean, s^2 (f I + B' diag(v) B)) in the coordinates of a spectrum, for each f and each v."""
+class Posterior(NamedTuple):
+    """What a rank concludes from the common part and its own rows."""
+
+    model: Vec
+    """(d,) the posterior mean"""
+    log_evidence: float
+    noise_var: float
+    vote: Hyperparameters
+    """with the posterior means of the three prior variances and of the factor of the mean"""
+
+
+class _PriorGrid(NamedTuple):
+    """Priors N(mean, s^2 (f I + B' diag(v) B)) in the eigenbasis of a spectrum, for each f and each v."""
 
     mean: Vec
     """(d,)"""
@@ -97,104 +113,111 @@ class Prior(NamedTuple):
     """v, (a, g, p); one may be negative as long as the covariance is not"""
 
 
-class Posterior(NamedTuple):
-    """What a rank concludes from the common part and its own rows."""
-
-    model: Vec
-    """(d,)"""
-    log_evidence: float
-    noise: float
-    """variance of its noise"""
-    vote: Relation
-    """with its own spread, level, directions and share"""
-
-
-class _Fits(NamedTuple):
-    """The posterior under each of some priors."""
+class _PosteriorGrid(NamedTuple):
+    """The posterior under each prior of a grid."""
 
     log_evidence: Mat
     """(a, g)"""
-    noise: Mat
+    noise_var: Mat
     """(a, g)"""
     coefficients: Mat
     """(a, g, p) of the prior's basis"""
-    moves: Mat
-    """(a, g, d) from the prior's mean to the posterior's"""
+    shifts: Mat
+    """(a, g, d) from the prior mean to the posterior mean"""
 
 
-def _fits(spectrum: Spectrum, prior: Prior, task: Likelihood, typical: float) -> _Fits:
-    """Return the posterior under each prior, by Woodbury's identity; ``typical`` is the variance of the noise."""
-    values, basis, f = spectrum.values, prior.basis, prior.factors[:, None]
-    away = prior.mean - spectrum.into(spectrum.at)
-    shrink = 1 / (1 + f * values)
-    pull = -(spectrum.slope + values * away) * shrink
-    # Around the task's own model, where no large terms cancel.
+def _solve_grid(spectrum: Spectrum, priors: _PriorGrid, task: Likelihood, typical_noise_var: float) -> _PosteriorGrid:
+    """Return the posterior under each prior, by Woodbury's identity."""
+    values = spectrum.values
+    basis = priors.basis
+    factors = priors.factors[:, None]
+    offset = priors.mean - spectrum.to_eigenbasis(spectrum.at)
+    shrinkage = 1 / (1 + factors * values)
+    descent = -(spectrum.slope + values * offset) * shrinkage
+    # The sum of squares is expanded around the task's own model, where no large terms cancel.
     squares = 2 * spectrum.misfit + np.vecdot(
-        (values * away + 2 * spectrum.slope) * away - f * spectrum.slope**2, shrink
+        (values * offset + 2 * spectrum.slope) * offset - factors * spectrum.slope**2, shrinkage
     )
-    bent = basis * (values * shrink)[:, None]
-    along = (pull @ basis.T)[:, None]
-    system = np.eye(len(basis)) + prior.variances[..., None] * (bent @ basis.T)[:, None]
-    coefficients = np.linalg.solve(system, (prior.variances * along)[..., None])[..., 0]
-    squares = squares[:, None] - (coefficients * along).sum(axis=2)
-    volume = np.linalg.slogdet(system).logabsdet - np.log(shrink).sum(axis=1, keepdims=True)
-    moves = (f * pull)[:, None] + (coefficients @ basis) * shrink[:, None]
+    weighted_basis = basis * (values * shrinkage)[:, None]
+    projections = (descent @ basis.T)[:, None]
+    system = np.eye(len(basis)) + priors.variances[..., None] * (weighted_basis @ basis.T)[:, None]
+    coefficients = np.linalg.solve(system, (priors.variances * projections)[..., None])[..., 0]
+    squares = squares[:, None] - (coefficients * projections).sum(axis=2)
+    log_determinant = np.linalg.slogdet(system).logabsdet - np.log(shrinkage).sum(axis=1, keepdims=True)
+    shifts = (factors * descent)[:, None] + (coefficients @ basis) * shrinkage[:, None]
     if not task.has_noise:
-        return _Fits(-(volume + squares) / 2, np.ones_like(squares), coefficients, moves)
+        return _PosteriorGrid(-(log_determinant + squares) / 2, np.ones_like(squares), coefficients, shifts)
     rows = task.training_rows + NOISE_ROWS
-    noise = (np.maximum(squares, 0) + NOISE_ROWS * typical) / rows + _TINY
-    return _Fits(-(volume + rows * np.log(noise)) / 2, noise, coefficients, moves)
+    noise_var = (np.maximum(squares, 0) + NOISE_ROWS * typical_noise_var) / rows + _TINY
+    return _PosteriorGrid(-(log_determinant + rows * np.log(noise_var)) / 2, noise_var, coefficients, shifts)
 
 
-def cooperating(spectrum: Spectrum, common: Mat, relation: Relation, task: Likelihood, typical: float) -> Posterior:
-    """Return the average by evidence over priors around the agreed one, with the ``common`` part (1 + r, d)."""
-    slopes, unit, c = task.dim - task.intercepts, exp(relation.noise / 2), task.intercepts
-    mean, direction = common[0].copy(), common[0] / unit
-    mean[:slopes] *= relation.share
-    direction[slopes:] = 0
-    rows = spectrum.into(np.vstack((mean, _levels(spectrum, c), direction, common[1:] / unit)))
-    factors = np.exp(_SPREADS)
-    variances = np.empty((len(factors), len(_LEVELS), len(rows) - 1), like=rows)
-    variances[..., :c] = (np.exp(_LEVELS) - factors[:, None])[..., None]
-    variances[..., c] = SHARE
-    variances[..., c + 1 :] = np.exp(relation.directions + _DIRECTIONS)[:, None]
-    fits = _fits(spectrum, Prior(rows[0], rows[1:], factors, variances), task, typical)
-    scores = fits.log_evidence + _LOG_WEIGHTS
-    weights = np.exp(scores - scores.max())
+def average_posteriors(
+    spectrum: Spectrum, common: Mat, hyper: Hyperparameters, task: Likelihood, typical_noise_var: float
+) -> Posterior:
+    """Average the posteriors of priors around the agreed one by their evidence; ``common`` has the shape (1 + r, d)."""
+    intercepts = task.intercepts
+    slopes = task.dim - intercepts
+    noise_deviation = exp(hyper.log_noise_var / 2)
+    mean = common[0].copy()
+    mean[:slopes] *= hyper.mean_scale
+    mean_direction = common[0] / noise_deviation
+    mean_direction[slopes:] = 0
+    vectors = mean, _make_intercept_basis(spectrum, intercepts), mean_direction, common[1:] / noise_deviation
+    rotated = spectrum.to_eigenbasis(np.vstack(vectors))
+
+    factors = np.exp(_WEIGHT_GRID)
+    variances = np.empty((len(factors), len(_INTERCEPT_GRID), len(rotated) - 1), like=rotated)
+    variances[..., :intercepts] = (np.exp(_INTERCEPT_GRID) - factors[:, None])[..., None]
+    variances[..., intercepts] = MEAN_SCALE_VAR
+    variances[..., intercepts + 1 :] = np.exp(hyper.log_direction_var + _DIRECTION_GRID)[:, None]
+    grid = _solve_grid(spectrum, _PriorGrid(rotated[0], rotated[1:], factors, variances), task, typical_noise_var)
+
+    log_posterior = grid.log_evidence + _LOG_HYPERPRIOR
+    weights = np.exp(log_posterior - log_posterior.max())
     total = number(weights.sum())
     weights /= total
-    vote = relation._replace(
-        spread=relation.spread + number(weights.sum(axis=1) @ _SPREADS),
-        level=relation.level + number(weights.sum(axis=0) @ _LEVELS),
-        directions=relation.directions + number(weights.sum(axis=0) @ _DIRECTIONS),
-        share=relation.share + number(np.vdot(weights, fits.coefficients[..., c])) / unit,
+    vote = hyper._replace(
+        log_weight_var=hyper.log_weight_var + number(weights.sum(axis=1) @ _WEIGHT_GRID),
+        log_intercept_var=hyper.log_intercept_var + number(weights.sum(axis=0) @ _INTERCEPT_GRID),
+        log_direction_var=hyper.log_direction_var + number(weights.sum(axis=0) @ _DIRECTION_GRID),
+        mean_scale=hyper.mean_scale + number(np.vdot(weights, grid.coefficients[..., intercepts])) / noise_deviation,
     )
-    model = mean + spectrum.back(np.tensordot(weights, fits.moves, 2))
-    return Posterior(model, number(scores.max()) + log(total), number(np.vdot(weights, fits.noise)), vote)
+    model = mean + spectrum.from_eigenbasis(np.tensordot(weights, grid.shifts, 2))
+    return Posterior(model, number(log_posterior.max()) + log(total), number(np.vdot(weights, grid.noise_var)), vote)
 
 
-def log_evidence_alone(spectrum: Spectrum, alone: Vec, factor: float, task: Likelihood, typical: float) -> float:
-    """Return that of weights around 0 with ``factor`` times the agreed variance, at the level of ``alone``."""
-    mean, c = alone.copy(), task.intercepts
-    mean[: task.dim - c] = 0
-    rows = spectrum.into(np.vstack((mean, _levels(spectrum, c))))
-    prior = Prior(rows[0], rows[1:], np.array([factor], like=rows), np.full((1, 1, c), exp(STEP) - factor, like=rows))
-    return number(_fits(spectrum, prior, task, typical).log_evidence[0, 0])
+def compute_local_log_evidence(
+    spectrum: Spectrum, local_model: Vec, factor: float, task: Likelihood, typical_noise_var: float
+) -> float:
+    """Return the log evidence of learning alone.
+
+    Under that prior the weights lie around 0 with ``factor`` times the agreed variance, and the intercepts around those
+    of ``local_model``.
+    """
+    intercepts = task.intercepts
+    mean = local_model.copy()
+    mean[: task.dim - intercepts] = 0
+    rotated = spectrum.to_eigenbasis(np.vstack((mean, _make_intercept_basis(spectrum, intercepts))))
+    variances = np.full((1, 1, intercepts), exp(GRID_STEP) - factor, like=rotated)
+    prior = _PriorGrid(rotated[0], rotated[1:], np.array([factor], like=rotated), variances)
+    return number(_solve_grid(spectrum, prior, task, typical_noise_var).log_evidence[0, 0])
 
 
-def damped(spectrum: Spectrum, model: Vec, task: Likelihood) -> Vec:
-    """Return the point on the way to ``model`` (d,) up to which the expansion holds, so that the posterior rises."""
-    move = model - spectrum.at
-    along = spectrum.into(move)
-    promised = number(spectrum.slope @ along + 0.75 * spectrum.values @ along**2)
-    for share in 0.5 ** np.arange(20):
-        if task.misfit(found := spectrum.at + share * move) <= spectrum.misfit + share * promised:
-            return np.asarray(found)
+def backtrack(spectrum: Spectrum, model: Vec, task: Likelihood) -> Vec:
+    """Halve the step from the point of expansion to ``model`` (d,) until the expansion holds, and return its end."""
+    step = model - spectrum.at
+    rotated = spectrum.to_eigenbasis(step)
+    allowed_change = number(spectrum.slope @ rotated + 0.75 * spectrum.values @ rotated**2)
+    for length in 0.5 ** np.arange(20):
+        candidate = spectrum.at + length * step
+        if task.misfit(candidate) <= spectrum.misfit + length * allowed_change:
+            return np.asarray(candidate)
     return spectrum.at
 
 
-def _levels(spectrum: Spectrum, intercepts: int) -> Mat:
-    """Return a change of each intercept by its prior deviation, (intercepts, d)."""
+def _make_intercept_basis(spectrum: Spectrum, intercepts: int) -> Mat:
+    """Return a change of each intercept by its prior standard deviation, (intercepts, d)."""
     d = len(spectrum.scale)
-    found: Mat = np.eye(intercepts, d, d - intercepts) * spectrum.scale
-    return found
+    basis: Mat = np.eye(intercepts, d, d - intercepts) * spectrum.scale
+    return basis

@@ -1,4 +1,4 @@
-"""Tasks that learn their common prior from each other, beside Byzantine ranks."""
+"""Tasks that learn their common prior from each other, although some ranks are Byzantine."""
 
 from __future__ import annotations
 
@@ -8,10 +8,24 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.bayes._common_part import Frame, dual_step, informed, primal_step, squared_distances, trusted
+from dmtl.algorithms.bayes._common_part import (
+    Frame,
+    add_information,
+    compute_squared_distances,
+    compute_trust,
+    dual_step,
+    primal_step,
+)
 from dmtl.algorithms.bayes._numbers import exp, log
-from dmtl.algorithms.bayes._posterior import Spectrum, cooperating, damped, log_evidence_alone
-from dmtl.algorithms.bayes._votes import ABSTAIN, WIDTHS, Relation, gossiped, limited, possible
+from dmtl.algorithms.bayes._posterior import Spectrum, average_posteriors, backtrack, compute_local_log_evidence
+from dmtl.algorithms.bayes._votes import (
+    ABSTAIN,
+    WIDTHS,
+    Hyperparameters,
+    aggregate_votes,
+    clip_hyperparameters,
+    validate_votes,
+)
 from dmtl.core._batched.stacked import each, number
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
@@ -26,9 +40,9 @@ STAGE = 5
 ALONE = 0.05
 """prior probability that a task has nothing in common with the others"""
 START = 0.3
-"""length of a direction at the start, in lengths of a task's weights: short ones find their way sooner"""
+"""initial length of a direction, in lengths of a task's weights: short directions converge sooner"""
 LOUDEST = 10.0
-"""factor from its own noise up to which a rank believes the typical one: more drowns its rows, less interpolates"""
+"""largest factor between the typical noise variance and a rank's own: more would drown its rows, less interpolate"""
 MOST_FEATURES = 4000
 """A rank keeps a matrix of all pairs of features, and decomposes it in each stage."""
 _ROUNDING = 1e-28
@@ -36,24 +50,24 @@ _ROUNDING = 1e-28
 
 
 class State(NamedTuple):
-    """The rank's model, its copy of the common part, and what it knows of its own rows."""
+    """The rank's model, its copy of the common part, and the expansion of its own likelihood."""
 
     x: Vec
     """(d,) the model"""
     round: int
-    """rounds since it first heard a neighbour"""
+    """rounds since the first message of a neighbour"""
     common: Block
     """(F, 1 + r, d) mean and directions of each fold"""
     ahead: Block
-    """the same, extrapolated, in the precision of messages"""
+    """the same, extrapolated by the last step, in the precision of messages: this is what the rank sends"""
     duals: Block
-    """(k, F, 1 + r, d) in the frame"""
+    """(k, F, 1 + r, d) the dual variable of each edge, in the coordinates of the frame"""
     trust: Vec
-    """(k,) in the last messages"""
+    """(k,) the trust in the last message of each neighbour"""
     vote: Vec
-    """(8,) what this rank says of the relation"""
+    """(8,) the hyperparameters that this rank proposes"""
     relation: Vec
-    """(8,) what it has last agreed with its neighbours"""
+    """(8,) the hyperparameters that it has last agreed on with its neighbours"""
     spectrum: Spectrum
     frame: Frame
     alone: Vec
@@ -61,7 +75,7 @@ class State(NamedTuple):
     own: Vec
     """(8,) its first vote, from its own rows alone"""
     cooperation: float
-    """probability that the task is like the others"""
+    """posterior probability that the task is like the others"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,12 +94,15 @@ class EmpiricalBayes(Algorithm[State]):
     and the local baseline of l2=auto, by their evidence. That is its model. The posterior means of log a, log beta and
     kappa are its votes, which ranks gossip by a clipped mean around the median, in the first 60 rounds.
 
-    For 'least-squares', 'logistic' and 'softmax' with up to 4,000 features; their l2 and batch have no effect. For
-    classes the likelihood is expanded at the last model. It takes 60 rounds, whatever ranks send.
+    For 'least-squares', 'logistic', 'softmax' and 'poisson' with up to 4,000 features; their l2 and batch have no
+    effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds, whatever ranks
+    send. It does not estimate the effect of a column that is constant within each task; 'mixed-model' does.
 
-    Byzantine ranks: one of k neighbours has at most 1 / k of the force above, and a false vote moves the mean of the
-    votes by at most 0.3 / (k + 1) beyond the honest ones. docs/empirical-bayes.md has the proofs, and what is only
-    measured.
+    Byzantine ranks: one of k neighbours has at most 1 / k of the force above, and in each of the twelve stages a
+    false vote moves the mean of the votes by at most 0.3 / (k + 1) beyond the honest ones of that stage.
+    docs/empirical-bayes.md has the proofs, and what is only measured.
+
+    In a user's own loop, ``dmtl.join`` runs 'bounded-pull' under this name, and says so.
 
     Message: all copies and eight votes, f = F (1 + r) + 1 from d = 8 on; 36 by default.
     Ours. The model is that of Yu, Tresp and Schwaighofer, "Learning Gaussian processes from multiple tasks", ICML 2005,
@@ -100,7 +117,6 @@ class EmpiricalBayes(Algorithm[State]):
     needs: ClassVar[Needs] = Needs.EDGEWISE | Needs.UNDIRECTED | Needs.LIKELIHOOD
     planned_rounds: ClassVar[int] = ROUNDS
     least_rounds: ClassVar[int] = ROUNDS
-    uses_rank_numbers: ClassVar[bool] = True
     self_contained: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
@@ -112,34 +128,57 @@ class EmpiricalBayes(Algorithm[State]):
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the shape of means, directions and votes."""
-        return self.folds * self._rows(task) + self.message_votes(task), task.dim
+        return self.folds * self._count_fold_vectors(task) + self.message_votes(task), task.dim
 
     def message_votes(self, task: Task) -> int:
         """Return the number of vectors that eight votes need."""
         return -(-len(WIDTHS) // task.dim)
 
-    def _rows(self, task: Task) -> int:
+    def _count_fold_vectors(self, task: Task) -> int:
         return 1 + min(self.directions, task.dim - task.intercepts)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at the local baseline, with a common part that has the rank's own level and nothing else."""
+        """Start at the local baseline, with a common part that has the rank's own intercepts and nothing else."""
         task = cast(Likelihood, task)
-        if (features := task.dim // max(task.intercepts, 1) - bool(task.intercepts)) > MOST_FEATURES:
+        features = task.dim // max(task.intercepts, 1) - bool(task.intercepts)
+        if features > MOST_FEATURES:
             raise CompatibilityError(
                 f"'empirical-bayes' takes up to {MOST_FEATURES:,} features, and rank {view.rank} has {features:,}. "
                 f"Give it fewer, or use 'network-lasso'."
             )
-        alone, variance = task.alone()
-        common, slopes = np.zeros((self.folds, self._rows(task), task.dim)), task.dim - task.intercepts
-        common[:, 0, slopes:] = alone[slopes:]
-        own = Relation(log(variance), 0.0, 0.0, 1.0, 0.0, 0.0, 0.0, log(variance))
-        spectrum = Spectrum.of(task, alone, own)
-        own = informed(own, spectrum, own.spread)
-        frame = Frame.of(spectrum, own, len(view.sources))
-        vote = np.array(own._replace(noise=_own_noise(task, alone, variance)))
-        duals, trust = np.zeros((len(view.sources), *common.shape)), np.ones(len(view.sources))
-        x, ahead = alone.astype(x0.dtype), common.astype(x0.dtype)
-        return State(x, 0, common, ahead, duals, trust, vote, vote, spectrum, frame, alone, vote, 0.0)
+        local_model, weight_var = task.alone()
+        slopes = task.dim - task.intercepts
+        neighbours = len(view.sources)
+        common = np.zeros((self.folds, self._count_fold_vectors(task), task.dim))
+        common[:, 0, slopes:] = local_model[slopes:]
+        hyper = Hyperparameters(
+            log_weight_var=log(weight_var),
+            log_intercept_var=_compute_log_row_var(task),
+            log_direction_var=0.0,
+            mean_scale=1.0,
+            log_noise_var=0.0,
+            log_precision=0.0,
+            log_dof=0.0,
+            log_local_var=log(weight_var),
+        )
+        spectrum = Spectrum.expand(task, local_model, hyper)
+        hyper = add_information(hyper, spectrum, hyper.log_weight_var)
+        vote = np.array(hyper._replace(log_noise_var=_estimate_log_noise_var(task, local_model, weight_var)))
+        return State(
+            x=local_model.astype(x0.dtype),
+            round=0,
+            common=common,
+            ahead=common.astype(x0.dtype),
+            duals=np.zeros((neighbours, *common.shape)),
+            trust=np.ones(neighbours),
+            vote=vote,
+            relation=vote,
+            spectrum=spectrum,
+            frame=Frame.build(spectrum, hyper, neighbours),
+            alone=local_model,
+            own=vote,
+            cooperation=0.0,
+        )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send mean and directions of each fold, and the votes."""
@@ -149,122 +188,152 @@ class EmpiricalBayes(Algorithm[State]):
         return (*state.ahead.reshape(-1, d), *votes.reshape(-1, d))
 
     def acceptance(self, state: State, messages: Block) -> Vec:
-        """Return the trust (k,) that this rank would have in each of ``messages`` (k, f, d) beside honest ones."""
-        differences, votes = _opened(state, messages)
-        return trusted(squared_distances(_into(state, differences)), 0.0, state.frame) * possible(votes)
+        """Return the trust (k,) that this rank would have in each of ``messages`` (k, f, d) among honest ones."""
+        differences, votes = _unpack(state, messages)
+        squares = compute_squared_distances(_to_frame(state, differences))
+        return compute_trust(squares, 0.0, state.frame) * validate_votes(votes)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a primal-dual step on the common part; a stage begins with the votes and ends with the model."""
         if not view.sources:
             return state
-        task, (differences, votes) = cast(Likelihood, task), _opened(state, inbox.messages)
-        valid = inbox.valid & possible(votes)
+        task = cast(Likelihood, task)
+        differences, votes = _unpack(state, inbox.messages)
+        valid = inbox.valid & validate_votes(votes)
         mix.reject(inbox.valid & ~valid)
-        screened = (mix.trust() * valid).astype(np.float64)
+        screen_trust = (mix.trust() * valid).astype(np.float64)
         if not state.round:
-            heard = screened > 0
-            state = each(_begun, state, differences[heard], votes[heard], task, view) if heard.any() else state
-            return state._replace(trust=screened)
-        turn = state.round % STAGE
-        # Votes end, because a bounded bias in each of ever more stages would have no bound.
-        if not turn and state.round < ROUNDS:
-            state = _agreed(state, Relation(*gossiped(state.vote, votes[screened * state.trust >= 0.5])), task)
+            accepted = screen_trust > 0
+            if accepted.any():
+                state = each(_initialise, state, differences[accepted], votes[accepted], task, view)
+            return state._replace(trust=screen_trust)
+        round_in_stage = state.round % STAGE
+        # Voting ends, because the bounded biases of ever more stages would add up without a bound.
+        if not round_in_stage and state.round < ROUNDS:
+            agreed = aggregate_votes(state.vote, votes[screen_trust * state.trust >= 0.5])
+            state = _adopt_hyperparameters(state, Hyperparameters(*agreed), task)
         differences[~valid] = 0
-        state = _exchanged(state, differences, screened, inbox.age >= 0, task, view.rank % self.folds)
-        return _fitted(state, task, view.rank % self.folds) if turn == STAGE - 1 else state
+        fold = view.rank % self.folds
+        state = _update_common_part(state, differences, screen_trust, inbox.age >= 0, task, fold)
+        return _update_posterior(state, task, fold) if round_in_stage == STAGE - 1 else state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and the probability that the task is like the others."""
         return {"trust": state.trust, "cooperation": state.cooperation}
 
 
-def _opened(state: State, messages: Block) -> tuple[Block, Mat]:
+def _unpack(state: State, messages: Block) -> tuple[Block, Mat]:
     """Return the own common part minus those of ``messages`` (k, f, d), and their votes (k, 8)."""
-    flat, size = messages.reshape(len(messages), -1), state.ahead.size
+    flat = messages.reshape(len(messages), -1)
+    size = state.ahead.size
     differences = np.subtract(state.ahead.ravel(), flat[:, :size], dtype=np.float64)
     return differences.reshape(-1, *state.ahead.shape), flat[:, size : size + len(WIDTHS)].astype(np.float64)
 
 
-def _into(state: State, models: Block) -> Block:
-    """Return ``models`` (..., d) in the rank's frame."""
-    found: Block = state.spectrum.into(models)
-    found *= state.frame.stretch
-    return found
+def _to_frame(state: State, models: Block) -> Block:
+    """Return ``models`` (..., d) in the coordinates of the rank's frame."""
+    coordinates: Block = state.spectrum.to_eigenbasis(models)
+    coordinates *= state.frame.stretch
+    return coordinates
 
 
-def _own_noise(task: Likelihood, alone: Vec, variance: float) -> float:
-    """Return the logarithm of the variance of the noise, by a rank's own rows; it abstains if all targets are equal."""
+def _compute_log_row_var(task: Likelihood) -> float:
+    """Return the log noise variance of a typical row, in that of a row of weight 1."""
+    return log(1 / task._mean_weight()) if task.has_noise else 0.0
+
+
+def _estimate_log_noise_var(task: Likelihood, local_model: Vec, weight_var: float) -> float:
+    """Return the log noise variance by a rank's own rows; the rank abstains if all its targets are equal."""
     if not task.has_noise:
         return 0.0
-    weights = alone[: task.dim - task.intercepts]
-    squares = 2 * task.misfit(alone) + number(weights @ weights) / variance
+    weights = local_model[: task.dim - task.intercepts]
+    squares = 2 * task.misfit(local_model) + number(weights @ weights) / weight_var
     if squares <= _ROUNDING * task.misfit(np.zeros(task.dim)):
         return ABSTAIN
     return log(squares / max(task.training_rows - task.intercepts, 1))
 
 
-def _begun(state: State, differences: Block, votes: Mat, task: Likelihood, view: View) -> State:
-    """Begin the first stage: levels spread as those of the neighbours do, and all ranks draw the same directions."""
-    relation, slopes = Relation(*gossiped(state.vote, votes)), task.dim - task.intercepts
-    level = _median(np.square(differences[:, 0, 0, slopes:]).sum(axis=1)) / max(task.intercepts, 1)
-    if relation.noise == ABSTAIN:  # no rank nearby has two different targets
-        relation = relation._replace(noise=log(level or 1.0))
-    state = _agreed(
-        state, relation._replace(level=number(np.logaddexp(0, log(level or 1e-300) - relation.noise))), task
-    )
-    relation, common = Relation(*state.relation), state.common.copy()
-    drawn = stream(view.seed, Purpose.START, NETWORK).standard_normal((slopes, common.shape[1] - 1))
-    common[:, 1:, :slopes] = np.linalg.qr(drawn).Q.T * START * np.sqrt(slopes * exp(relation.spread + relation.noise))
+def _initialise(state: State, differences: Block, votes: Mat, task: Likelihood, view: View) -> State:
+    """Begin the first stage: intercepts vary as those of the neighbours do, and all ranks draw the same directions."""
+    hyper = Hyperparameters(*aggregate_votes(state.vote, votes))
+    slopes = task.dim - task.intercepts
+    intercept_var = _lower_median(np.square(differences[:, 0, 0, slopes:]).sum(axis=1)) / max(task.intercepts, 1)
+    if hyper.log_noise_var == ABSTAIN:  # No rank nearby has two different targets.
+        hyper = hyper._replace(log_noise_var=log(intercept_var or 1.0))
+    log_ratio = log(intercept_var or 1e-300) - hyper.log_noise_var
+    hyper = hyper._replace(log_intercept_var=number(np.logaddexp(_compute_log_row_var(task), log_ratio)))
+    state = _adopt_hyperparameters(state, hyper, task)
+
+    hyper = Hyperparameters(*state.relation)
+    common = state.common.copy()
+    draws = stream(view.seed, Purpose.START, NETWORK).standard_normal((slopes, common.shape[1] - 1))
+    weights_length = np.sqrt(slopes * exp(hyper.log_weight_var + hyper.log_noise_var))
+    common[:, 1:, :slopes] = np.linalg.qr(draws).Q.T * START * weights_length
     return state._replace(round=1, vote=state.relation, common=common, ahead=common.astype(state.x.dtype))
 
 
-def _median(values: Vec) -> float:
-    """Return the lower median: of two neighbours the nearer one counts."""
+def _lower_median(values: Vec) -> float:
+    """Return the lower median, so that of two neighbours the nearer one counts."""
     return number(np.sort(values)[(len(values) - 1) // 2]) if len(values) else 0.0
 
 
-def _agreed(state: State, relation: Relation, task: Likelihood) -> State:
-    """Begin a stage with this relation: expand the likelihood at the model, and take the duals to the new frame."""
-    relation = each(limited, relation, Relation(*state.own), task.dim, task.has_noise)
-    duals = state.spectrum.back(state.duals / state.frame.stretch)
-    spectrum = Spectrum.of(task, state.x.astype(np.float64), relation)
-    state = state._replace(
-        relation=np.array(relation, like=state.x), spectrum=spectrum, frame=Frame.of(spectrum, relation, len(duals))
-    )
-    return state._replace(duals=_into(state, duals))
+def _adopt_hyperparameters(state: State, hyper: Hyperparameters, task: Likelihood) -> State:
+    """Begin a stage: expand the likelihood at the present model, and convert the duals to the new frame."""
+    hyper = each(clip_hyperparameters, hyper, Hyperparameters(*state.own), task.dim, task.has_noise)
+    duals = state.spectrum.from_eigenbasis(state.duals / state.frame.stretch)
+    spectrum = Spectrum.expand(task, state.x.astype(np.float64), hyper)
+    frame = Frame.build(spectrum, hyper, len(duals))
+    state = state._replace(relation=np.array(hyper, like=state.x), spectrum=spectrum, frame=frame)
+    return state._replace(duals=_to_frame(state, duals))
 
 
-def _exchanged(state: State, differences: Block, screened: Vec, arrived: Mask, task: Likelihood, fold: int) -> State:
+def _update_common_part(
+    state: State, differences: Block, screen_trust: Vec, arrived: Mask, task: Likelihood, fold: int
+) -> State:
     """Take one primal-dual step."""
-    frame, slopes = state.frame, task.dim - task.intercepts
-    own = np.concatenate((state.common, state.common[:, :1]), axis=1)
-    own[:, -1, slopes:] = 0
-    own, differences = _into(state, own), _into(state, differences)
-    squares = squared_distances(differences)
-    trust = trusted(squares, _median(squares[screened > 0]), frame) * screened
+    frame = state.frame
+    slopes = task.dim - task.intercepts
+    # The means without their intercepts are appended, so that one product converts everything.
+    extended = np.concatenate((state.common, state.common[:, :1]), axis=1)
+    extended[:, -1, slopes:] = 0
+    extended = _to_frame(state, extended)
+    common_in_frame = extended[:, :-1]
+    differences = _to_frame(state, differences)
+    squares = compute_squared_distances(differences)
+    trust = compute_trust(squares, _lower_median(squares[screen_trust > 0]), frame) * screen_trust
     # The dual of a missing message fades: a single lost one must not erase it.
-    duals = dual_step(state.duals, differences, np.where(arrived, trust, 1.0), own[:, :-1], frame)
-    step = state.spectrum.back(primal_step(own[:, :-1], own[:, -1], duals, fold, frame) / frame.stretch)
+    duals = dual_step(state.duals, differences, np.where(arrived, trust, 1.0), common_in_frame, frame)
+    step_in_frame = primal_step(common_in_frame, extended[:, -1], duals, fold, frame)
+    step = state.spectrum.from_eigenbasis(step_in_frame / frame.stretch)
     step[:, 1:, slopes:] = 0
     common = state.common + step
-    ahead = (common + step).astype(state.x.dtype)
-    return state._replace(round=state.round + 1, common=common, ahead=ahead, duals=duals, trust=trust)
+    extrapolated = (common + step).astype(state.x.dtype)
+    return state._replace(round=state.round + 1, common=common, ahead=extrapolated, duals=duals, trust=trust)
 
 
-def _believed(typical: float, own: float) -> float:
-    """Return the variance of the typical noise, as far as a rank believes it; both are given as logarithms."""
-    return exp(typical if own == ABSTAIN else min(max(typical, own - log(LOUDEST)), own + log(LOUDEST)))
+def _clip_noise_var(log_typical: float, log_own: float) -> float:
+    """Return the typical noise variance, clipped to within a factor of the rank's own."""
+    if log_own == ABSTAIN:
+        return exp(log_typical)
+    return exp(min(max(log_typical, log_own - log(LOUDEST)), log_own + log(LOUDEST)))
 
 
-def _fitted(state: State, task: Likelihood, fold: int) -> State:
-    """Update model and votes, by the fold that has never seen this rank's rows."""
-    spectrum, relation, own = state.spectrum, Relation(*state.relation), Relation(*state.own)
-    typical = each(_believed, relation.noise, own.noise)
-    found = cooperating(spectrum, state.common[fold], relation, task, typical)
-    alone = log_evidence_alone(spectrum, state.alone, exp(own.size - relation.spread), task, typical)
-    cooperation = number(np.exp(-np.logaddexp(0.0, alone - found.log_evidence + log(ALONE / (1 - ALONE)))))
-    x: Vec = state.alone + cooperation * (found.model - state.alone)
-    x = x if task.has_noise else each(damped, spectrum, x, task)
-    vote = informed(found.vote._replace(noise=log(found.noise), size=own.size), spectrum, relation.spread)
-    vote = each(limited, vote, own, task.dim, task.has_noise)
-    return state._replace(x=x.astype(state.x.dtype), vote=np.array(vote, like=x), cooperation=cooperation)
+def _update_posterior(state: State, task: Likelihood, fold: int) -> State:
+    """Update model and vote, with the fold that has never seen this rank's rows."""
+    spectrum = state.spectrum
+    hyper = Hyperparameters(*state.relation)
+    local = Hyperparameters(*state.own)
+    noise_var = each(_clip_noise_var, hyper.log_noise_var, local.log_noise_var)
+    posterior = average_posteriors(spectrum, state.common[fold], hyper, task, noise_var)
+    local_factor = exp(local.log_local_var - hyper.log_weight_var)
+    local_log_evidence = compute_local_log_evidence(spectrum, state.alone, local_factor, task, noise_var)
+    log_odds_alone = local_log_evidence - posterior.log_evidence + log(ALONE / (1 - ALONE))
+    cooperation = number(np.exp(-np.logaddexp(0.0, log_odds_alone)))
+    model: Vec = state.alone + cooperation * (posterior.model - state.alone)
+    if not task.has_noise:  # The expansion is exact for least squares only.
+        model = each(backtrack, spectrum, model, task)
+
+    vote = posterior.vote._replace(log_noise_var=log(posterior.noise_var), log_local_var=local.log_local_var)
+    vote = add_information(vote, spectrum, hyper.log_weight_var)
+    vote = each(clip_hyperparameters, vote, local, task.dim, task.has_noise)
+    return state._replace(x=model.astype(state.x.dtype), vote=np.array(vote, like=model), cooperation=cooperation)

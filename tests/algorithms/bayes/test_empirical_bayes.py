@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cache
 
 import networkx as nx
@@ -12,6 +12,7 @@ from scipy import sparse
 
 import dmtl
 from dmtl.data import Dataset
+from dmtl.data.pool import RowValues
 from dmtl.experiment.config import load
 from dmtl.study.kept import built, error_of
 from dmtl.tasks import LeastSquares
@@ -44,7 +45,7 @@ def drawn(relation="similar", rows=10, features=8, classes=0, noise=1.0, ranks=R
     return found
 
 
-def models(rows, graph=GRAPH, method="auto", **settings):
+def models(rows, graph=GRAPH, method="empirical-bayes", **settings):
     return dmtl.simulate(graph, [built(data) for data in rows], method, curves=False, **settings).models
 
 
@@ -60,7 +61,7 @@ def similar():
 
 def test_similar_tasks_come_near_the_noise_in_sixty_rounds():
     tasks = [built(data) for data in drawn()]
-    result = dmtl.simulate(GRAPH, tasks, "auto", curves=False)
+    result = dmtl.simulate(GRAPH, tasks, "empirical-bayes", curves=False)
     assert {state.view.round for state in result.states} == {60}
     assert error_of(tasks, result.models, range(RANKS)) < 1.4  # the noise has variance 1
     assert against_alone(drawn(), result.models) < 0.65
@@ -68,7 +69,7 @@ def test_similar_tasks_come_near_the_noise_in_sixty_rounds():
 
 def test_tasks_with_opposite_signs_gain_by_their_common_direction():
     rows = drawn("line")
-    both = [against_alone(rows, models(rows, method=f"auto:directions={count}")) for count in (4, 0)]
+    both = [against_alone(rows, models(rows, method=f"empirical-bayes:directions={count}")) for count in (4, 0)]
     assert both[0] < 0.7 < 0.85 < both[1]
 
 
@@ -85,7 +86,9 @@ def test_classes_gain(classes):
 
 def test_many_classes_on_a_ring_gain_as_much_with_directions_as_without():
     rows = drawn(rows=20, features=25, classes=5)
-    with_them, without = (against_alone(rows, models(rows, "ring", f"auto:directions={count}")) for count in (4, 0))
+    with_them, without = (
+        against_alone(rows, models(rows, "ring", f"empirical-bayes:directions={count}")) for count in (4, 0)
+    )
     assert 1 - with_them > 0.8 * (1 - without) > 0
 
 
@@ -104,11 +107,54 @@ def test_two_of_ten_ranks_leave_the_others_more_than_half_of_their_gain(attack):
     assert 1 - against_alone(rows, attacked, HONEST) > 0.5 * (1 - against_alone(rows, plain, HONEST))
 
 
+@pytest.mark.parametrize("aim", ["pull", "flatten", "echo"])
+def test_attacks_aimed_at_its_layout_pass_the_screen_and_leave_some_gain(aim):
+    rows, plain = similar()
+    byzantine = dict.fromkeys(BYZANTINE, f"forge:aim={aim}")
+    result = dmtl.simulate(GRAPH, [built(data) for data in rows], "empirical-bayes", byzantine=byzantine, curves=False)
+    victim = result.states[0]
+    assert victim.model.trust[victim.view.sources.index(2)] > 0.9
+    assert against_alone(rows, result.models, HONEST) < 0.9
+    if aim == "echo":  # The fold that should be free of a rank's rows now fits them.
+        misfits = [sum(built(rows[rank]).misfit(each[rank]) for rank in HONEST) for each in (result.models, plain)]
+        assert misfits[0] < 0.99 * misfits[1]
+    else:
+        assert against_alone(rows, result.models, HONEST) > 1.05 * against_alone(rows, plain, HONEST)
+
+
+@dataclass(frozen=True)
+class FalseNoiseVote(dmtl.Attack):
+    log_variance: float
+
+    def __call__(self, outbox, inbox, memory, task, view):
+        sent = outbox.copy()
+        sent[:, -1, 4] = self.log_variance
+        return sent, ()
+
+
+@pytest.mark.parametrize("log_variance", [-600.0, 600.0])
+def test_one_false_vote_does_not_steer_a_rank_whose_targets_are_all_equal(log_variance):
+    rows = drawn(rows=12, ranks=5)
+    rows[0] = replace(rows[0], y=np.zeros(12))
+    tasks = [built(data) for data in rows]
+    honest, attacked = (
+        dmtl.simulate("ring", tasks, "empirical-bayes", byzantine=byzantine, curves=False).states[0].model.relation[4]
+        for byzantine in ({}, {1: FalseNoiseVote(log_variance)})
+    )
+    assert abs(attacked - honest) < 3
+
+
+def test_a_common_factor_of_all_weights_changes_no_model():
+    rows, plain = similar()
+    weights = RowValues(np.full(10, 1e5), np.zeros(0), np.ones(200))
+    np.testing.assert_allclose(models([replace(data, weights=weights) for data in rows]), plain, atol=1e-6)
+
+
 @pytest.mark.filterwarnings("ignore:.* is finished after")
 def test_the_screen_rejects_flipped_messages_and_accepts_the_searched_ones():
     tasks = [built(data) for data in drawn()]
     for attack, least, most in (("sign-flip", 0, 0), ("forge", 0.7, 1)):
-        state = dmtl.simulate(GRAPH, tasks, "auto", byzantine={2: attack}, curves=False, rounds=20).states[0]
+        state = dmtl.simulate(GRAPH, tasks, "empirical-bayes", byzantine={2: attack}, curves=False, rounds=20).states[0]
         trust = dict(zip(state.view.sources, state.model.trust, strict=True))
         assert least <= trust.pop(2) <= most
         assert min(trust.values()) > 0.9
@@ -159,7 +205,7 @@ def test_targets_without_noise_are_met_and_constant_ones_too():
 
 def test_messages_are_linear_in_the_features_and_more_features_than_rows_gain():
     rows = drawn(rows=40, features=120, ranks=6)
-    result = dmtl.simulate("complete", [built(data) for data in rows], "auto", curves=False)
+    result = dmtl.simulate("complete", [built(data) for data in rows], "empirical-bayes", curves=False)
     assert result.message_bytes == 36 * 121 * 8
     assert against_alone(rows, result.models) < 0.75
 
@@ -173,28 +219,28 @@ def test_sparse_rows_single_precision_and_the_ridge_of_the_task_change_nothing()
     np.testing.assert_allclose(models(thin), plain, atol=1e-6)
     np.testing.assert_allclose(models(rows, dtype="float32"), plain, atol=2e-3)
     ridged = [LeastSquares().build(data) for data in rows]
-    np.testing.assert_allclose(dmtl.simulate(GRAPH, ridged, "auto", curves=False).models, plain, atol=1e-6)
+    np.testing.assert_allclose(dmtl.simulate(GRAPH, ridged, "empirical-bayes", curves=False).models, plain, atol=1e-6)
 
 
 def test_a_run_is_stored_under_the_name_of_the_method_and_needs_no_screen_and_no_held_out_rows():
-    config = dmtl.plan(load({"algorithm": "auto", "screen": "auto", "ranks": 4})).config
+    config = dmtl.plan(load({"algorithm": "empirical-bayes", "screen": "auto", "ranks": 4})).config
     assert (config.algorithm["name"], config.screen, config.held_out) == ("empirical-bayes", [{"name": "average"}], 0)
 
 
 def test_what_has_no_effect_is_refused_or_named():
     with pytest.raises(dmtl.CompatibilityError, match="Leave out --tune"):
-        dmtl.plan(load({"algorithm": "auto", "tune": "auto", "ranks": 4}))
-    (warning,) = dmtl.plan(load({"algorithm": "auto", "task": "least-squares:l2=0.3", "ranks": 4})).warnings
+        dmtl.plan(load({"algorithm": "empirical-bayes", "tune": "auto", "ranks": 4}))
+    (warning,) = dmtl.plan(load({"algorithm": "empirical-bayes", "task": "least-squares:l2=0.3", "ranks": 4})).warnings
     assert "l2=0.3 has no effect" in warning
     with pytest.raises(dmtl.CompatibilityError, match=r"likelihood of a linear model.*'least-squares'"):
-        dmtl.plan(load({"algorithm": "auto", "task": "mlp", "ranks": 4})).node(0)
+        dmtl.plan(load({"algorithm": "empirical-bayes", "task": "mlp", "ranks": 4})).node(0)
 
 
 @pytest.mark.filterwarnings("ignore:.* is finished after")
 def test_a_given_screen_lowers_the_trust():
     tasks = quadratics(8)
     trusts = [
-        dmtl.simulate("complete", tasks, "auto", screen=screen, curves=False, rounds=8).states[0].model.trust
+        dmtl.simulate("complete", tasks, "empirical-bayes", screen=screen, curves=False, rounds=8).states[0].model.trust
         for screen in ("average", "multi-krum:f=2")
     ]
     assert (trusts[0] > 0).all()

@@ -90,7 +90,7 @@ def test_a_census_from_the_future_and_links_that_do_not_exist_are_ignored():
 @pytest.mark.parametrize(
     ("settings", "regroups", "stops", "returns"),
     [
-        ({"algorithm": "auto", "rounds": 0}, False, False, True),
+        ({"algorithm": "empirical-bayes", "rounds": 0}, False, False, True),
         ({"algorithm": "diffusion", "screen": "median"}, False, False, True),
         ({"algorithm": "diffusion", "rounds": 0}, True, False, True),
         ({"algorithm": "diffusion", "rounds": 0, "screen": "median"}, False, False, False),
