@@ -74,7 +74,7 @@ def simulator_named(arguments: Sequence[str]) -> str:
 
 def is_awaited(arguments: Sequence[str]) -> bool:
     """Return whether other processes may wait for this one to start MPI, given the ``arguments`` of ``dmtl``."""
-    runs = list(arguments[:1]) == ["run"] and "--print-config" not in arguments
+    runs = list(arguments[:1]) in (["run"], ["fit"]) and "--print-config" not in arguments
     return runs and not (_never or simulator_named(arguments)) and launcher().parallel
 
 
