@@ -1,13 +1,15 @@
-"""What pieces get and give, and the base classes of methods, screens, attacks and exchanges, in one place.
+"""The base classes of methods, screens, attacks and transports, and the types that they exchange, in one place.
 
-A piece inherits from its base class and implements what is abstract there. Everything else has a default that is right
-for most pieces; a piece overrides it to say something about itself. Tasks have a module of their own, ``core.task``.
+A component inherits from its base class and implements the abstract methods. Every other member has a default that
+suits most components. The base classes of tasks are in ``core.task``. ``number``, ``each`` and ``either`` are for
+components that declare themselves ``stackable``.
 
-Letters used everywhere: ``d`` parameters, ``k`` neighbours, ``f`` vectors in one message, ``n`` ranks.
+Shapes use these letters everywhere: ``d`` parameters, ``k`` neighbours, ``f`` vectors in one message, ``n`` ranks.
 """
 
 from __future__ import annotations
 
+from dmtl.core._batched.stacked import each, either, number
 from dmtl.core.algorithm import Algorithm, Method, Mix, ModelState, Needs, Recovery, S
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.core.attack import Attack, ProtocolAttack
@@ -43,4 +45,7 @@ __all__ = [
     "TimeVarying",
     "Vec",
     "View",
+    "each",
+    "either",
+    "number",
 ]

@@ -1,44 +1,58 @@
-"""Work that is asked for rank by rank, and done for many ranks at once."""
+"""A cache for values that are requested rank by rank, but are cheaper to compute for many ranks at once."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
 from typing import Generic, TypeVar
 
 from dmtl.core._batched.stacked_task import FEWEST
+from dmtl.experiment._batching import batching_enabled, log_fallback
 
-__all__ = ["Ahead"]
+__all__ = ["Ahead", "BatchedCache"]
 
 T = TypeVar("T")
 
 
-class Ahead(Generic[T]):
-    """A pure function of a rank. The first call for a block of ranks computes it for all of them.
+class BatchedCache(Generic[T]):
+    """A pure function of a rank. The first call for a block of ranks computes the values of the whole block.
 
-    That is an attempt: where it fails or leaves a rank out, and when a rank asks again, ``one`` answers. So an error is
-    raised for the rank that has it, in the words of ``one``.
+    ``compute_one`` is the reference. It answers if ``compute_many`` fails or omits a rank, and when a rank asks a
+    second time. An error is therefore raised for the rank that causes it, with the usual message.
+
+    ``ranks`` are those that will ask, in ascending order, and each block has ``block_size`` of them.
     """
 
     def __init__(
         self,
-        one: Callable[[int], T],
-        many: Callable[[Sequence[int]], Iterable[tuple[int, T]]],
+        compute_one: Callable[[int], T],
+        compute_many: Callable[[Sequence[int]], Iterable[tuple[int, T]]],
         ranks: Sequence[int],
-        size: int,
+        block_size: int,
     ) -> None:
-        """``ranks``, ascending, are those that will ask, and ``size`` of them are a block."""
-        self._one, self._many, self._ranks, self._size = one, many, ranks, size
-        self._tried, self._waiting = set[int](), dict[int, T]()
+        self._compute_one = compute_one
+        self._compute_many = compute_many
+        self._ranks = ranks if batching_enabled() else ()
+        self._block_size = block_size
+        self._tried_blocks: set[int] = set()
+        self._values: dict[int, T] = {}
 
     def __call__(self, rank: int) -> T:
         """Return the value of a rank."""
-        if rank not in self._waiting:
-            first = bisect_left(self._ranks, rank) // self._size * self._size
-            block = self._ranks[first : first + self._size]
-            if first not in self._tried and len(block) >= FEWEST and rank in block:
-                self._tried.add(first)
-                with suppress(Exception):
-                    self._waiting.update(self._many(block))
-        return self._waiting.pop(rank) if rank in self._waiting else self._one(rank)
+        if rank not in self._values:
+            self._compute_block_of(rank)
+        return self._values.pop(rank) if rank in self._values else self._compute_one(rank)
+
+    def _compute_block_of(self, rank: int) -> None:
+        start = bisect_left(self._ranks, rank) // self._block_size * self._block_size
+        block = self._ranks[start : start + self._block_size]
+        if start in self._tried_blocks or len(block) < FEWEST or rank not in block:
+            return
+        self._tried_blocks.add(start)
+        try:
+            self._values.update(self._compute_many(block))
+        except Exception as error:
+            log_fallback(f"the data of ranks {block[0]} to {block[-1]}", error)
+
+
+Ahead = BatchedCache

@@ -8,7 +8,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import ChainMap
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
 import numpy as np
@@ -21,7 +20,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Inbox, Mat
 from dmtl.legacy import former_names
 from dmtl.runtime.board import Board
-from dmtl.runtime.stacks import Held, Stack, States, stacks_of
+from dmtl.runtime.stacks import Stack, StackStates, States, stacks_of
 
 __all__ = ["Border", "LocalRound", "RecordRank", "run_nodes", "terminated"]
 
@@ -52,7 +51,8 @@ def run_nodes(
             for rank, state in enumerate(states):
                 record(rank, state)
     stop = stop or Stop(rounds)
-    round, over = states[0].view.round, terminated(nodes, states)
+    round = states[0].view.round
+    over = terminated(nodes, states)
     if round >= stop.round or over:
         return list(states)
     network = LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
@@ -71,10 +71,12 @@ def run_nodes(
 
 def terminated(nodes: Iterable[Node], states: Iterable[NodeState]) -> bool:
     """Return whether the methods of all ranks have terminated."""
-    if isinstance(states, States) and states.held and (first := states.held[0]).together is not None:
-        with suppress(Exception):  # members may differ, and are then asked one by one
+    if isinstance(states, States) and states.stacked and (first := states.stacked[0]).together is not None:
+        try:
             if not first.stack.node.algorithm.done(first.together.model):
                 return False
+        except Exception as error:  # The members may differ, so they are asked one by one below.
+            first.stack.log_fallback("the test for termination", error)
     return all(node.algorithm.done(state.model) for node, state in zip(nodes, states, strict=True))
 
 
@@ -92,11 +94,12 @@ class Border(Protocol):
         """
 
 
-class _Made(dict[int, T]):
-    """A table whose missing entries a function makes; ``keep``: once."""
+class _LazyDict(dict[int, T]):
+    """A dictionary that computes missing entries. With ``keep`` it stores them."""
 
     def __init__(self, make: Callable[[int], T], keep: bool) -> None:
-        self._make, self._keep = make, keep
+        self._make = make
+        self._keep = keep
 
     def __missing__(self, rank: int) -> T:
         return self.setdefault(rank, self._make(rank)) if self._keep else self._make(rank)
@@ -108,40 +111,41 @@ class LocalRound:
     def __init__(
         self, nodes: Mapping[int, Node], states: Mapping[int, NodeState], border: Border | None = None
     ) -> None:
-        self.nodes, self._border = nodes, border
-        self._places = {rank: place for place, rank in enumerate(nodes)}
+        self.nodes = nodes
+        self._border = border
+        self._indices = {rank: index for index, rank in enumerate(nodes)}
         self.stacks = stacks_of(nodes.values())
         self._board = Board(self.stacks) if self.stacks else None
-        members = {node.view.rank: (stack, at) for stack in self.stacks for at, node in enumerate(stack.nodes)}
+        members = {node.view.rank: (stack, index) for stack in self.stacks for index, node in enumerate(stack.nodes)}
         self._single = {rank: node.mailbox() for rank, node in nodes.items() if rank not in members}
-        """the mailboxes of nodes in no stack"""
+        """The mailboxes of the nodes that are in no stack."""
 
         def mailbox(rank: int) -> Mailbox:
-            stack, at = members[rank]
-            return Mailbox(nodes[rank].view, *nodes[rank].message_format, block=stack.block[at])
+            stack, index = members[rank]
+            return Mailbox(nodes[rank].view, *nodes[rank].message_format, block=stack.block[index])
 
-        self.mailboxes: dict[int, Mailbox] = _Made(mailbox, keep=True)
+        self.mailboxes: dict[int, Mailbox] = _LazyDict(mailbox, keep=True)
         self.mailboxes.update(self._single)
         self.rushing = [rank for rank in self._single if nodes[rank].rushing]
         self.others = [rank for rank in self._single if not nodes[rank].rushing]
         self._honest = frozenset(nodes) - frozenset(self.rushing)
         self._late = bool(self.rushing) if border is None else bool(border.rushing)
-        self.sent: dict[int, Block | None] = _Made(self._board.sent, keep=False) if self._board else {}
-        """the last messages of each rank, one per target"""
+        self.sent: dict[int, Block | None] = _LazyDict(self._board.sent, keep=False) if self._board else {}
+        """The last messages of each rank, one for each target."""
         self.sent.update({rank: states[rank].channel.sent for rank in self._single})
         # Views, and made once, because that takes longer than to copy a short message.
         self._common = {rank: np.broadcast_to(box.sent, box.edges.shape) for rank, box in self._single.items()}
         self._ages = {rank: self._ages_of(rank) for rank in self.rushing}
-        beside = {source for rank in self._single for source in nodes[rank].view.sources if source in members}
-        self._links = {rank: self._links_of(rank) for rank in (*self._single, *beside)}
-        """source -> place of the message, target, and where it goes; without the links between members of stacks"""
-        self._early = [*self.others, *beside]
+        stacked_sources = {source for rank in self._single for source in nodes[rank].view.sources if source in members}
+        self._links = {rank: self._links_of(rank) for rank in (*self._single, *stacked_sources)}
+        """For each source: the index of a message, its target and its buffer. Links within stacks are left out."""
+        self._early = [*self.others, *stacked_sources]
 
     def _links_of(self, rank: int) -> list[tuple[int, int, Mat]]:
         known = self.nodes if rank in self._single else self._single
         return [
-            (place, target, self.mailboxes[target].received[bisect_left(self.nodes[target].view.sources, rank)])
-            for place, target in enumerate(self.nodes[rank].view.targets)
+            (index, target, self.mailboxes[target].received[bisect_left(self.nodes[target].view.sources, rank)])
+            for index, target in enumerate(self.nodes[rank].view.targets)
             if target in known
         ]
 
@@ -151,35 +155,38 @@ class LocalRound:
         return np.array([source in known for source in self.nodes[rank].view.sources], np.int64)
 
     def round(self, states: list[NodeState]) -> None:
-        """Play one round; ``states`` are in the order of the nodes, and change. Stacks gain more by ``play``."""
+        """Play one round and update ``states``, which are in the order of the nodes. ``play`` is faster."""
         states[:] = self.play(states)
 
     def play(self, states: Sequence[NodeState]) -> States:
-        """Return the states after one round, in the order of the nodes; it takes its own result back the soonest."""
-        before = states if isinstance(states, States) and states.places is self._places else self._divided(states)
-        single, held = dict(before.single), list(before.held)
-        for at, stack in enumerate(self.stacks):
-            held[at], sent = stack.send(held[at])
+        """Return the states after one round, in the order of the nodes. It is fastest on its own last result."""
+        before = states if isinstance(states, States) and states.indices is self._indices else self._group(states)
+        single = dict(before.single)
+        stacked = list(before.stacked)
+        for index, stack in enumerate(self.stacks):
+            stacked[index], sent = stack.send(stacked[index])
             self._board.post(stack, sent)  # type: ignore[union-attr]
         messages = self._exchange(before.round, single)
         try:
             after = {rank: self.nodes[rank].step(state, messages[rank]) for rank, state in single.items()}
-            return States(self._places, after, [own.stack.step(own) for own in held], before.round + 1)
+            return States(self._indices, after, [part.stack.step(part) for part in stacked], before.round + 1)
         except DivergedError:
             # The first rank that diverges is named, whichever stack it is in.
             for rank, state in zip(self.nodes, before, strict=True):
                 self.nodes[rank].step(single.get(rank, state), messages.get(rank) or self.mailboxes[rank].open())
             raise
 
-    def _divided(self, states: Sequence[NodeState]) -> States:
-        """Return the states of all nodes by their stacks."""
-        own = dict(zip(self.nodes, states, strict=True))
-        begun = states.held if isinstance(states, States) and not states.round else ()
-        if [held.stack.nodes for held in begun] == [stack.nodes for stack in self.stacks]:
-            held = [*map(Stack.taken_over, self.stacks, begun)]
+    def _group(self, states: Sequence[NodeState]) -> States:
+        """Group the states of all nodes by their stacks."""
+        by_rank = dict(zip(self.nodes, states, strict=True))
+        initial = states.stacked if isinstance(states, States) and not states.round else ()
+        if [part.stack.nodes for part in initial] == [stack.nodes for stack in self.stacks]:
+            stacked = [*map(Stack.take_over, self.stacks, initial)]
         else:
-            held = [Held(stack, None, [own[node.view.rank] for node in stack.nodes]) for stack in self.stacks]
-        return States(self._places, {rank: own[rank] for rank in self._single}, held, states[0].view.round)
+            stacked = [
+                StackStates(stack, None, [by_rank[node.view.rank] for node in stack.nodes]) for stack in self.stacks
+            ]
+        return States(self._indices, {rank: by_rank[rank] for rank in self._single}, stacked, states[0].view.round)
 
     def _exchange(self, round: int, states: dict[int, NodeState]) -> dict[int, Inbox]:
         """Let the ranks in no stack send, rushing ones last; deliver all messages, and return those to these ranks."""
@@ -217,9 +224,9 @@ class LocalRound:
         for source in sources:
             messages = self.sent[source]
             if messages is not None:
-                for place, target, row in self._links[source]:
+                for index, target, row in self._links[source]:
                     if target in targets:
-                        row[...] = messages[place]
+                        row[...] = messages[index]
 
 
 if not TYPE_CHECKING:

@@ -1,23 +1,25 @@
-"""Nodes of one kind that take their steps together, on arrays with a row for each of them.
+"""Batched rounds: similar nodes of one process form a *stack* and step together, on arrays with a row for each node.
 
-Theory of operation
--------------------
-A stack runs ``Node.send`` and ``Node.step`` themselves, on a node whose task, view and state are ``Stacked``. Its
+A stack runs the ordinary ``Node.send`` and ``Node.step`` on a node whose task, view and state are ``Stacked``. Its
 members have the same method, screen, class of task and number of neighbours, no attack, and perfect links.
 
-A stack is an attempt, and single nodes are the truth. Where members take different branches, as beside an invalid
-message, the round is repeated in smaller stacks and on single nodes, and the states are joined again. Where the attempt
-fails for any other reason all members step alone, and the next attempt waits twice as long as the last one. So an error
-of a method is raised by a single node, in its own words.
+Single nodes are the reference, and a stack falls back to them in three ways:
 
-In the stacked rounds 1, 2, 4, 8 ... one member also steps alone. If a bit differs, the stack is given up for good.
+* If members take different branches, for example because one received an invalid message, the round is repeated in
+  smaller stacks and on single nodes, and the states are joined again.
+* After any other exception all members step alone, and the pause before the next attempt doubles. A real error in a
+  method is therefore raised by a single node, with its usual message.
+* In the stacked rounds 1, 2, 4, 8 ... one member also steps alone. If any bit differs, the stack is abandoned.
 
-All this calls pieces more than once for a round, so they have to be pure. Those of this package are; any other says so
-by ``stackable = True`` in its own class.
+``experiment/_batching.py`` logs every fallback, and has the switch that turns batching off.
+
+A round may thus be computed more than once, so components must be pure. The built-in ones are, and any other declares
+it with ``stackable = True`` in its own class.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from dataclasses import fields, is_dataclass
@@ -26,97 +28,129 @@ from math import inf, prod
 from typing import Any, TypeVar, cast, overload
 
 import numpy as np
-from numpy.typing import NDArray
 
 from dmtl.algorithms.wrappers.tuned import Tuned
-from dmtl.core._batched.stacked import Stacked, StackError, joined, stacked, taken, unstacked
+from dmtl.core._batched.stacked import Indices, Stacked, StackError, joined, stacked, taken, unstacked
 from dmtl.core._batched.stacked_functions import rows_of
-from dmtl.core._batched.stacked_task import FEWEST, StackedTask, divided
+from dmtl.core._batched.stacked_task import FEWEST, StackedTask, split_after
 from dmtl.core.mailbox import CAP, inbox_of, silence
 from dmtl.core.mixing import Rule
 from dmtl.core.node import Node, NodeState
 from dmtl.core.piece import Piece
 from dmtl.core.types import Inbox, Mask, Outbox
+from dmtl.experiment._batching import batching_enabled, log_fallback
 
-__all__ = ["Held", "Stack", "States", "of_all", "round_of", "stacks_of", "started"]
+__all__ = ["Stack", "StackStates", "States", "of_all", "round_of", "stacks_of", "started"]
 
 T = TypeVar("T")
-Places = NDArray[np.intp]
 
-_LONGEST = 2**17
-"""bytes of a node's messages beyond which its round is arithmetic, and no longer Python"""
-_CACHED = 2**22
-"""bytes of messages and rows in one stack: its intermediate results should stay in the processor's cache"""
-_SCRATCH = 2**24
-_LEAST = 64
-"""nodes to which that limit shortens a stack at most"""
-_KINDS = 32
-"""different methods or screens among which equal ones are sought"""
-_TRIES = 8
-"""smaller stacks that are tried in one round"""
-_PURE = ("dmtl.algorithms.", "dmtl.screens.", "dmtl.tasks.")
+_MAX_MESSAGE_BYTES = 2**17
+"""With more bytes of messages, a node spends its time in arithmetic and not in Python, so a stack gains nothing."""
+_MAX_STACK_BYTES = 2**22
+"""The bytes of messages and rows in one stack. Its intermediate results should stay in the processor's cache."""
+_MIN_CUT_LENGTH = 64
+"""That limit never cuts stacks to fewer nodes than this."""
+_WARM_UP_BYTES = 2**24
+_MAX_KINDS = 32
+"""The number of different pairs of a method and a screen among which equal ones are sought."""
+_MAX_SPLITS = 8
+"""The number of smaller stacks that are tried in one round."""
+_PURE_PACKAGES = ("dmtl.algorithms.", "dmtl.screens.", "dmtl.tasks.")
 
 
 def stacks_of(nodes: Iterable[Node]) -> list[Stack]:
-    """Return the stacks of some nodes; a node that is in none steps alone."""
-    pieces: list[tuple[Any, bool]] = []
-    kinds: dict[Any, list[Node]] = {}
-    message = None
+    """Group nodes into stacks. A node that is in none of them steps alone."""
+    nodes = list(nodes)
+    if not batching_enabled() or len(nodes) < FEWEST:
+        return []
+    known_kinds: list[tuple[Any, bool]] = []
+    similar: dict[Any, list[Node]] = {}
+    obstacles: Counter[str] = Counter()
+    message_format = nodes[0].message_format
     for node in nodes:
-        view, (shape, dtype) = node.view, (own := node.message_format)
-        message = message or own
-        size = (1 + len(view.sources)) * prod(shape) * dtype.itemsize
-        if type(node) is not Node or node.attack or node.channel or view.stochastic or own != message:
-            continue
-        if size <= _LONGEST and _is_stackable(node.task) and (kind := _kind((node.algorithm, node.screen), pieces)):
-            key = kind, type(node.task), node.task.dim, len(view.sources), len(view.targets), view.colluders
-            kinds.setdefault(key, []).append(node)
-    return [Stack(part) for members in kinds.values() if len(members) >= FEWEST for part in _cut(members)]
+        view = node.view
+        if obstacle := _find_obstacle(node, message_format):
+            obstacles[obstacle] += 1
+        elif kind := _number_kind((node.algorithm, node.screen), known_kinds):
+            key = (kind, type(node.task), node.task.dim, len(view.sources), len(view.targets), view.colluders)
+            similar.setdefault(key, []).append(node)
+        else:
+            obstacles["the method or the screen is not stackable, or differs between ranks"] += 1
+    stacks = []
+    for members in similar.values():
+        if len(members) >= FEWEST:
+            stacks += [Stack(part) for part in _cut_to_cache(members)]
+        else:
+            obstacles[f"fewer than {FEWEST} nodes have the same method, task and degree"] += len(members)
+    for obstacle, count in obstacles.items():
+        log_fallback(f"the rounds of {count} of {len(nodes)} nodes", obstacle)
+    return stacks
+
+
+def _find_obstacle(node: Node, message_format: Any) -> str:
+    """Return why a node cannot be in any stack, or an empty string."""
+    shape, dtype = node.message_format
+    if type(node) is not Node:
+        return f"the node is a {type(node).__name__}"
+    if node.attack:
+        return "the rank is Byzantine"
+    if node.channel:
+        return "the links are lossy, compressed or time-varying"
+    if node.view.stochastic:
+        return "gradients are taken on mini-batches"
+    if (shape, dtype) != message_format:
+        return "the messages differ in shape or type"
+    if (1 + len(node.view.sources)) * prod(shape) * dtype.itemsize > _MAX_MESSAGE_BYTES:
+        return "the messages are too long to gain from it"
+    return "" if _is_stackable(node.task) else "the task is not stackable"
 
 
 def _is_stackable(task: Any) -> bool:
-    """Return whether a task is one of this package that says so, or another whose own class does."""
-    kind = type(task)
-    return bool(task.stackable if kind.__module__.startswith(_PURE) else vars(kind).get("stackable"))
+    """Return whether a task declares itself stackable. A class outside dmtl cannot inherit the declaration."""
+    cls = type(task)
+    return bool(task.stackable if cls.__module__.startswith(_PURE_PACKAGES) else vars(cls).get("stackable"))
 
 
-def _is_pure(piece: Any) -> bool:
-    """Return whether a piece and all pieces in its settings are known to be pure."""
-    if isinstance(piece, tuple):
-        return all(map(_is_pure, piece))
-    kind = type(piece)
-    if not (isinstance(piece, Piece) or kind.__module__.startswith(_PURE)):
-        return True
-    if not (kind.__module__.startswith(_PURE) or vars(kind).get("stackable")):
+def _is_pure(component: Any) -> bool:
+    """Return whether a component, and every component among its settings, is known to be pure."""
+    if isinstance(component, tuple):
+        return all(map(_is_pure, component))
+    cls = type(component)
+    built_in = cls.__module__.startswith(_PURE_PACKAGES)
+    if not (built_in or isinstance(component, Piece)):
+        return True  # It is a plain value.
+    if not (built_in or vars(cls).get("stackable")):
         return False
-    return not is_dataclass(piece) or all(_is_pure(getattr(piece, field.name)) for field in fields(piece))
+    return not is_dataclass(component) or all(_is_pure(getattr(component, field.name)) for field in fields(component))
 
 
-def _kind(pair: tuple[Any, Any], known: list[tuple[Any, bool]]) -> int:
-    """Return a number that equal pairs of a method and a screen share; 0 for those that are not stacked."""
-    for at, (other, pure) in enumerate(known):
+def _number_kind(pair: tuple[Any, Any], known: list[tuple[Any, bool]]) -> int:
+    """Return a positive number that equal pairs of a method and a screen share, or 0 if the pair is not stackable."""
+    for number, (other, pure) in enumerate(known, start=1):
         try:
             if pair == other:
-                return pure * (at + 1)
-        except ValueError:  # settings that are arrays
+                return number if pure else 0
+        except ValueError:  # Settings that are arrays cannot be compared this way.
             continue
-    if len(known) == _KINDS:
+    if len(known) == _MAX_KINDS:
         return 0
-    known.append((pair, _is_pure(pair)))
-    return known[-1][1] * len(known)
+    pure = _is_pure(pair)
+    known.append((pair, pure))
+    return len(known) if pure else 0
 
 
-def _cut(nodes: list[Node]) -> list[list[Node]]:
-    """Return nodes of one kind in stacks of equal length, those with equally many rows side by side."""
+def _cut_to_cache(nodes: list[Node]) -> list[list[Node]]:
+    """Cut similar nodes into stacks of equal length that fit the cache, keeping equal numbers of rows together."""
     nodes = sorted(nodes, key=lambda node: node.task.training_rows)
     first = nodes[0]
     numbers = (1 + len(first.view.sources)) * prod(first.message_shape) + first.task.training_rows * first.task.dim
-    count = -(-len(nodes) // max(_CACHED // (max(numbers, 1) * first.dtype.itemsize), _LEAST))
-    return [nodes[at * len(nodes) // count : (at + 1) * len(nodes) // count] for at in range(count)]
+    length = max(_MAX_STACK_BYTES // (max(numbers, 1) * first.dtype.itemsize), _MIN_CUT_LENGTH)
+    count = -(-len(nodes) // length)
+    return [nodes[part * len(nodes) // count : (part + 1) * len(nodes) // count] for part in range(count)]
 
 
-class _Inbox(Inbox):
-    """The messages of a stack: one product over its whole block mostly shows that none is too large."""
+class _StackedInbox(Inbox):
+    """The messages of a stack. One inner product over the whole buffer usually proves that none is too large."""
 
     __slots__ = ()
 
@@ -127,33 +161,35 @@ class _Inbox(Inbox):
         with np.errstate(all="ignore"):
             small = block is not None and block.dtype == messages.dtype and np.vdot(block, block) <= self.cap**2 / 4
         if small:
-            found: Mask = Stacked(np.ones(messages.rows.shape[:2], bool)) & (self.age >= 0)
-            return found
+            received: Mask = Stacked(np.ones(messages.rows.shape[:2], bool)) & (self.age >= 0)
+            return received
         return super().valid
 
 
-class Held:
-    """The states of a stack's members after a round."""
+class StackStates:
+    """The states of a stack's members after a round: as one stacked state (``together``), as a list, or as both."""
 
     def __init__(self, stack: Stack, together: NodeState | None, apart: list[NodeState] | None = None) -> None:
-        """``together`` is their stacked state, ``apart`` that of each; one of both is enough."""
-        self.stack, self.together = stack, together
+        self.stack = stack
+        self.together = together
         self.statuses: list[Any] | None = None
-        """the screen's codes of each member, where they do not fit into one array"""
+        """The screen's status codes of each member, if they do not fit into one array."""
         if apart is not None:
             self.apart = apart
 
     @cached_property
     def apart(self) -> list[NodeState]:
         """The state of each member."""
-        state, nodes = self.together, self.stack.nodes
+        state = self.together
         assert state is not None
+        nodes = self.stack.nodes
         parts = (state.view.trust, state.model, state.memory, state.inbox.age)
         columns = [unstacked(part, len(nodes)) for part in parts]
-        statuses, round = self.statuses or unstacked(state.status, len(nodes)), state.view.round
-        view: Any = type(state.view)
+        statuses = self.statuses or unstacked(state.status, len(nodes))
+        round = state.view.round
+        make_view: Any = type(state.view)
         return [
-            NodeState(view(*node.view[:-2], trust, round), model, memory, (), inbox_of(block, age), status)
+            NodeState(make_view(*node.view[:-2], trust, round), model, memory, (), inbox_of(block, age), status)
             for node, block, status, trust, model, memory, age in zip(
                 nodes, self.stack.block, statuses, *columns, strict=True
             )
@@ -161,241 +197,278 @@ class Held:
 
 
 class Stack:
-    """Nodes of one kind, and the buffer of their messages."""
+    """Similar nodes that step together, and the buffer of their messages."""
 
     def __init__(self, nodes: Sequence[Node]) -> None:
         first = nodes[0]
-        # glibc returns freed memory to the system until it has freed a larger block once. Without this one, the
+        # glibc returns freed memory to the system until it has freed a larger block once. Without this allocation, the
         # intermediate results of every round would be new pages, whose faults take longer than the arithmetic.
-        np.empty(_SCRATCH, np.uint8)
+        np.empty(_WARM_UP_BYTES, np.uint8)
         self.nodes = nodes
         self.block = np.zeros((len(nodes), 1 + len(first.view.sources), *first.message_shape), first.dtype)
-        """(n, 1 + k, f, d) the block of each member's mailbox"""
+        """The mailbox buffers of all members, of shape (n, 1 + k, f, d)."""
         self.rounds = 0
-        """rounds that members have taken together"""
+        """The number of rounds that the members have taken together."""
         self.failure: Exception | None = None
-        """why they last stepped alone"""
-        self._wait, self._pause = 0.0, 0
-        """rounds until the next attempt, and after the next failure"""
-        shown = self.block.view()
-        shown.flags.writeable = False
-        fresh = np.zeros(len(first.view.sources), np.int64)
-        fresh.flags.writeable = False
-        flat = shown.reshape(*shown.shape[:2], prod(first.message_shape))
-        parts: Any = (Stacked(shown[:, 1:]), fresh, tuple(map(Stacked, np.moveaxis(shown, 2, 0))), Stacked(flat))
-        self._inbox = _Inbox._make((*parts, CAP[shown.itemsize]))
-        bits = f"u{shown.itemsize}"
-        self._tails, self._silence = flat[:, 1:, -1:].view(bits), silence(first.dtype).view(bits)
+        """Why the members last stepped alone."""
+        self._rounds_until_retry = 0.0
+        self._next_pause = 0
+        self._logged: set[tuple[str, str]] = set()
+
+        read_only = self.block.view()
+        read_only.flags.writeable = False
+        fresh_ages = np.zeros(len(first.view.sources), np.int64)
+        fresh_ages.flags.writeable = False
+        flat = read_only.reshape(*read_only.shape[:2], prod(first.message_shape))
+        rows = tuple(map(Stacked, np.moveaxis(read_only, 2, 0)))
+        self._inbox = _StackedInbox._make(
+            (Stacked(read_only[:, 1:]), fresh_ages, rows, Stacked(flat), CAP[flat.itemsize])
+        )
+        bits = f"u{flat.itemsize}"
+        self._last_numbers = flat[:, 1:, -1:].view(bits)
+        self._silence = silence(first.dtype).view(bits)
+
+    def __repr__(self) -> str:
+        return f"<Stack of {len(self.nodes)} nodes, {self.rounds} rounds together, last failure {self.failure!r}>"
 
     @cached_property
     def node(self) -> Node:
         """All members as one node."""
-        ones = self.nodes[0].rule.ones
-        view = stacked([member.view for member in self.nodes])._replace(trust=ones)
-        return _as_one(self.nodes, StackedTask([member.task for member in self.nodes]), view)
+        view = stacked([member.view for member in self.nodes])._replace(trust=self.nodes[0].rule.ones)
+        return _merge_nodes(self.nodes, StackedTask([member.task for member in self.nodes]), view)
 
-    def begun(self, states: list[NodeState]) -> Held:
-        """Return the states of the members before round 0, when all have the same silent inbox."""
+    def log_fallback(self, work: str, error: Exception) -> None:
+        """Log that the members cannot do some work together, once for each reason."""
+        key = (work, repr(error))
+        if key not in self._logged:
+            self._logged.add(key)
+            log_fallback(f"{work} of {len(self.nodes)} nodes", error)
+
+    def stack_initial(self, states: list[NodeState]) -> StackStates:
+        """Stack the members' states before round 0, when all have the same silent inbox."""
         try:
-            return Held(self, self._stacked(states)._replace(inbox=states[0].inbox), states)
-        except Exception:  # ``send`` finds out why
-            return Held(self, None, states)
+            return StackStates(self, self._stack_states(states)._replace(inbox=states[0].inbox), states)
+        except Exception as error:
+            self.log_fallback("the initial states", error)
+            return StackStates(self, None, states)
 
-    def taken_over(self, held: Held) -> Held:
-        """Return the states of another stack with the same members as its own; rows are not stacked again."""
-        if "node" in vars(held.stack):
-            self.node = held.stack.node
-        return Held(self, held.together, held.apart)
+    def take_over(self, states: StackStates) -> StackStates:
+        """Adopt the states of another stack with the same members, without stacking their rows again."""
+        if "node" in vars(states.stack):
+            self.node = states.stack.node
+        return StackStates(self, states.together, states.apart)
 
-    def send(self, held: Held) -> tuple[Held, Outbox | list[Outbox]]:
-        """Return the states from which members step, and the messages of all of them or of each."""
-        if self._wait <= 0:
+    def send(self, states: StackStates) -> tuple[StackStates, Outbox | list[Outbox]]:
+        """Return the states from which the members will step, and one stacked outbox or an outbox for each member."""
+        if self._rounds_until_retry <= 0:
             try:
-                held = held if held.together else Held(self, self._stacked(held.apart), held.apart)
-                assert held.together is not None
-                common, edges = self.node.send(held.together)[0]
-                nodes = len(self.nodes)
-                rows = tuple([rows_of(vector, nodes) for vector in common])
-                return held, Outbox(rows, None if edges is None else rows_of(edges, nodes))
+                if not states.together:
+                    states = StackStates(self, self._stack_states(states.apart), states.apart)
+                assert states.together is not None
+                common, edges = self.node.send(states.together)[0]
+                count = len(self.nodes)
+                rows = tuple([rows_of(vector, count) for vector in common])
+                return states, Outbox(rows, None if edges is None else rows_of(edges, count))
             except Exception as error:
-                self._failed(error)
-        self._wait -= 1
-        pairs = zip(self.nodes, held.apart, strict=True)
-        return Held(self, None, held.apart), [node.send(state)[0] for node, state in pairs]
+                self._fall_back(error)
+        self._rounds_until_retry -= 1
+        outboxes = [node.send(state)[0] for node, state in zip(self.nodes, states.apart, strict=True)]
+        return StackStates(self, None, states.apart), outboxes
 
-    def step(self, held: Held) -> Held:
+    def step(self, states: StackStates) -> StackStates:
         """Return the states after the messages in ``block``."""
-        silent = self._tails == self._silence
+        silent = self._last_numbers == self._silence
         inbox: Any = self._inbox
         if silent.any():
             inbox = inbox._replace(age=Stacked(-silent[..., 0].astype(np.int64)))
-        if held.together is not None:
+        if states.together is not None:
             try:
-                after = self._stepped(held.together, inbox)
-                self.rounds, self._pause = self.rounds + 1, 0
-                if not self.rounds & (self.rounds - 1):
-                    self._compare(held.together, after, inbox)
-                return after
+                return self._step_together(states.together, inbox)
             except Exception as error:
-                self._failed(error)
-        ages = unstacked(inbox.age, len(self.nodes))
-        parts = zip(self.nodes, held.apart, self.block, ages, strict=True)
-        return Held(self, None, [node.step(state, inbox_of(block.copy(), age)) for node, state, block, age in parts])
+                self._fall_back(error)
+        members = zip(self.nodes, states.apart, self.block, unstacked(inbox.age, len(self.nodes)), strict=True)
+        after = [node.step(state, inbox_of(block.copy(), age)) for node, state, block, age in members]
+        return StackStates(self, None, after)
 
-    def _failed(self, error: Exception) -> None:
-        """Let members step alone, for longer after each failure in a row."""
-        self.failure, self._wait, self._pause = error, max(self._wait, self._pause), 2 * self._pause + 1
+    def _fall_back(self, error: Exception) -> None:
+        """Let the members step alone, for longer after each consecutive failure."""
+        self.log_fallback("a round", error)
+        self.failure = error
+        self._rounds_until_retry = max(self._rounds_until_retry, self._next_pause)
+        self._next_pause = 2 * self._next_pause + 1
 
-    def _stacked(self, states: Sequence[NodeState]) -> NodeState:
+    def _stack_states(self, states: Sequence[NodeState]) -> NodeState:
         trust, model, memory = stacked([(state.view.trust, state.model, state.memory) for state in states])
-        return NodeState(
-            self.node.view._replace(trust=trust, round=states[0].view.round), model, memory, (), self._inbox
-        )
+        view = self.node.view._replace(trust=trust, round=states[0].view.round)
+        return NodeState(view, model, memory, (), self._inbox)
 
-    def _stepped(self, state: NodeState, inbox: Inbox) -> Held:
-        """Step all members at once, or in groups that take the same branches."""
+    def _step_together(self, state: NodeState, inbox: Inbox) -> StackStates:
         try:
-            return Held(self, self.node.step(state, inbox))
+            after = StackStates(self, self.node.step(state, inbox))
         except StackError as error:
-            failure, (untried, single) = error, divided(error, np.arange(len(self.nodes)))
-        groups, found = list[Places](), list[NodeState]()
-        for _ in range(_TRIES):
-            if not untried:
+            after = self._step_in_groups(state, inbox, error)
+        self.rounds += 1
+        self._next_pause = 0
+        if self.rounds.bit_count() == 1:
+            self._check_one_member(state, after, inbox)
+        return after
+
+    def _step_in_groups(self, state: NodeState, inbox: Inbox, failure: StackError) -> StackStates:
+        """Step in groups whose members take the same branches. Raise ``failure`` if most members are left alone."""
+        pending, singles = split_after(failure, np.arange(len(self.nodes)))
+        groups: list[Indices] = []
+        results: list[NodeState] = []
+        for _ in range(_MAX_SPLITS):
+            if not pending:
                 break
-            places = untried.pop()
+            indices = pending.pop()
             try:
-                found.append(self._some(places).step(*taken((state._replace(inbox=()), inbox), places)))  # type: ignore[arg-type]
-                groups.append(places)
+                group_state, group_inbox = taken((state._replace(inbox=cast(Inbox, ())), inbox), indices)
+                results.append(self._merge_subset(indices).step(group_state, group_inbox))
+                groups.append(indices)
             except StackError as error:
-                again, left = divided(error, places)
-                untried, single = untried + again, np.concatenate((single, left))
-        single = np.concatenate((single, *untried))
-        if 2 * len(single) > len(self.nodes):
+                smaller_groups, left_over = split_after(error, indices)
+                pending += smaller_groups
+                singles = np.concatenate((singles, left_over))
+        singles = np.concatenate((singles, *pending))
+        if 2 * len(singles) > len(self.nodes):
             raise failure
-        for place in single.tolist():
-            found.append(self._alone(state, inbox, place))
-            groups.append(np.array([place]))
-        trust, model, memory = joined([(own.view.trust, own.model, own.memory) for own in found], groups)
+        self.log_fallback("part of a round", failure)
+        for index in singles.tolist():
+            results.append(self._step_alone(state, inbox, index))
+            groups.append(np.array([index]))
+
+        trust, model, memory = joined([(result.view.trust, result.model, result.memory) for result in results], groups)
         view = state.view._replace(trust=trust, round=state.view.round + 1)
-        held = Held(self, NodeState(view, model, memory, (), inbox))
-        held.statuses = [None] * len(self.nodes)
-        for own, places in zip(found, groups, strict=True):
-            for place, status in zip(places.tolist(), unstacked(own.status, len(places)), strict=True):
-                held.statuses[place] = status
-        return held
+        after = StackStates(self, NodeState(view, model, memory, (), inbox))
+        after.statuses = [None] * len(self.nodes)
+        for result, indices in zip(results, groups, strict=True):
+            for index, status in zip(indices.tolist(), unstacked(result.status, len(indices)), strict=True):
+                after.statuses[index] = status
+        return after
 
-    def _some(self, places: Places) -> Node:
-        """Return some members as one node."""
-        members = [self.nodes[place] for place in places.tolist()]
-        return _as_one(members, *taken((self.node.task, self.node.view), places))
+    def _merge_subset(self, indices: Indices) -> Node:
+        members = [self.nodes[index] for index in indices.tolist()]
+        return _merge_nodes(members, *taken((self.node.task, self.node.view), indices))
 
-    def _alone(self, state: NodeState, inbox: Inbox, place: int) -> NodeState:
-        """Return the state of one member after a step by itself."""
-        node = self.nodes[place]
-        trust, model, memory, age = _of_one((state.view.trust, state.model, state.memory, inbox.age), place)
-        own = inbox_of(self.block[place].copy(), age)
-        return node.step(
-            NodeState(node.view._replace(trust=trust, round=state.view.round), model, memory, (), own), own
-        )
+    def _step_alone(self, state: NodeState, inbox: Inbox, index: int) -> NodeState:
+        """Return the state of one member after it has stepped as a single node."""
+        node = self.nodes[index]
+        trust, model, memory, age = _select_member((state.view.trust, state.model, state.memory, inbox.age), index)
+        own_inbox = inbox_of(self.block[index].copy(), age)
+        view = node.view._replace(trust=trust, round=state.view.round)
+        return node.step(NodeState(view, model, memory, (), own_inbox), own_inbox)
 
-    def _compare(self, before: NodeState, after: Held, inbox: Inbox) -> None:
-        """Give the stack up, and raise StackError, unless one member gets the same state alone."""
-        place, state = self.rounds % (len(self.nodes) - 1), after.together
+    def _check_one_member(self, before: NodeState, after: StackStates, inbox: Inbox) -> None:
+        """Abandon the stack and raise StackError, unless one member reaches the same state as a single node."""
+        index = self.rounds % (len(self.nodes) - 1)
+        state = after.together
         assert state is not None
-        own = self._alone(before, inbox, place)
-        if not _same(_of_one((state.view.trust, state.model, state.memory), place), (own.view.trust, *own[1:3])):
-            self._wait = inf
-            raise StackError(f"rank {own.view.rank} gets other bits alone")
+        alone = self._step_alone(before, inbox, index)
+        in_stack = _select_member((state.view.trust, state.model, state.memory), index)
+        if not _equal_bits(in_stack, (alone.view.trust, alone.model, alone.memory)):
+            self._rounds_until_retry = inf
+            raise StackError(f"rank {alone.view.rank} gets other bits alone")
 
 
-def _as_one(members: Sequence[Node], task: Any, view: Any) -> Node:
-    """Return a node with the stacked task and view of these."""
+def _merge_nodes(members: Sequence[Node], task: Any, view: Any) -> Node:
+    """Return one node that stands for all members, given their stacked task and view."""
     node = copy(members[0])
-    node.task, node.view = task, view
+    node.task = task
+    node.view = view
     if isinstance(node.algorithm, Tuned):
         node.algorithm = node.algorithm.together([cast(Tuned, member.algorithm) for member in members])
     node.rule = Rule(node.rule.screen, node.algorithm, task, view, node.rule.vectors, node.dtype)
     return node
 
 
-def _of_one(tree: Any, place: int) -> Any:
-    """Return the values of one member."""
-    return unstacked(taken(tree, np.array([place])), 1)[0]
+def _select_member(tree: Any, index: int) -> Any:
+    """Return the values of one member from nested stacked values."""
+    return unstacked(taken(tree, np.array([index])), 1)[0]
 
 
-def _same(left: Any, right: Any) -> bool:
+def _equal_bits(left: Any, right: Any) -> bool:
     """Return whether nested tuples of arrays and numbers have the same types and bits."""
     if isinstance(left, tuple):
-        return type(left) is type(right) and len(left) == len(right) and all(map(_same, left, right))
-    left, right = np.asarray(left), np.asarray(right)
+        return type(left) is type(right) and len(left) == len(right) and all(map(_equal_bits, left, right))
+    left = np.asarray(left)
+    right = np.asarray(right)
     return bool((left.shape, left.dtype) == (right.shape, right.dtype) and left.tobytes() == right.tobytes())
 
 
 class States(Sequence[NodeState]):
-    """The states of all nodes of a process after a round. Those in stacks are taken apart when one is asked for."""
+    """The states of all nodes of a process after a round. Stacked states are taken apart only when one is read.
+
+    ``indices`` maps each rank to its index in this sequence, and ``single`` has the states of ranks in no stack.
+    """
 
     def __init__(
-        self, places: Mapping[int, int], single: Mapping[int, NodeState], held: Sequence[Held], round: int
+        self, indices: Mapping[int, int], single: Mapping[int, NodeState], stacked: Sequence[StackStates], round: int
     ) -> None:
-        """``places`` has the place of each rank in this sequence, ``single`` the states of the ranks in no stack."""
-        self.places, self.single, self.held, self.round = places, single, held, round
+        self.indices = indices
+        self.single = single
+        self.stacked = stacked
+        self.round = round
 
     @cached_property
     def _all(self) -> list[NodeState]:
-        found = dict(self.single)
-        for held in self.held:
-            found.update(zip([node.view.rank for node in held.stack.nodes], held.apart, strict=True))
-        return [found[rank] for rank in self.places]
+        by_rank = dict(self.single)
+        for states in self.stacked:
+            by_rank.update(zip([node.view.rank for node in states.stack.nodes], states.apart, strict=True))
+        return [by_rank[rank] for rank in self.indices]
 
     def __len__(self) -> int:
-        return len(self.places)
+        return len(self.indices)
 
     def __iter__(self) -> Iterator[NodeState]:
         return iter(self._all)
 
     @overload
-    def __getitem__(self, place: int) -> NodeState: ...
+    def __getitem__(self, index: int) -> NodeState: ...
     @overload
-    def __getitem__(self, place: slice) -> list[NodeState]: ...
-    def __getitem__(self, place: int | slice) -> NodeState | list[NodeState]:
-        return self._all[place]
+    def __getitem__(self, index: slice) -> list[NodeState]: ...
+    def __getitem__(self, index: int | slice) -> NodeState | list[NodeState]:
+        return self._all[index]
 
 
 def started(nodes: Sequence[Node]) -> Sequence[NodeState]:
-    """Return the states before round 0, such that they are evaluated in stacks."""
+    """Return the states before round 0. Those of many nodes are stacked, so that the first evaluation is batched."""
     states = {node.view.rank: node.start() for node in nodes}
-    places, held = {rank: place for place, rank in enumerate(states)}, []
-    for stack in stacks_of(nodes) if len(nodes) >= _LEAST else ():
-        held.append(stack.begun([states.pop(node.view.rank) for node in stack.nodes]))
-    return States(places, states, held, 0) if held else list(states.values())
+    indices = {rank: index for index, rank in enumerate(states)}
+    stacks = stacks_of(nodes) if len(nodes) >= _MIN_CUT_LENGTH else []
+    if not stacks:
+        return list(states.values())
+    in_stacks = [stack.stack_initial([states.pop(node.view.rank) for node in stack.nodes]) for stack in stacks]
+    return States(indices, states, in_stacks, 0)
 
 
 def round_of(states: Sequence[NodeState]) -> int:
-    """Return the number of rounds that some states have done, without taking stacks apart."""
+    """Return the number of completed rounds, without taking stacked states apart."""
     return states.round if isinstance(states, States) else states[0].view.round
 
 
 def of_all(function: Callable[[Node, NodeState], T], nodes: Sequence[Node], states: Sequence[NodeState]) -> list[T]:
-    """Return a pure ``function`` of each node and its state, computed in stacks where the states are.
+    """Apply a pure function to each node and its state, batched where the states are stacked.
 
     Arrays in its result may come back as lists.
     """
-    if not (isinstance(states, States) and states.held):
+    if not (isinstance(states, States) and states.stacked):
         return [function(node, state) for node, state in zip(nodes, states, strict=True)]
-    found: list[Any] = [None] * len(nodes)
+    results: list[Any] = [None] * len(nodes)
     for rank, state in states.single.items():
-        found[states.places[rank]] = function(nodes[states.places[rank]], state)
-    for held in states.held:
-        for node, value in zip(held.stack.nodes, _of_members(function, held), strict=True):
-            found[states.places[node.view.rank]] = value
-    return found
+        index = states.indices[rank]
+        results[index] = function(nodes[index], state)
+    for stack_states in states.stacked:
+        for node, value in zip(stack_states.stack.nodes, _apply_to_members(function, stack_states), strict=True):
+            results[states.indices[node.view.rank]] = value
+    return results
 
 
-def _of_members(function: Callable[[Node, NodeState], T], held: Held) -> list[T]:
-    stack = held.stack
-    if held.together is not None and held.statuses is None:
+def _apply_to_members(function: Callable[[Node, NodeState], T], states: StackStates) -> list[T]:
+    stack = states.stack
+    if states.together is not None and states.statuses is None:
         try:
-            return unstacked(function(stack.node, held.together), len(stack.nodes), listed=True)
-        except Exception:  # a true error occurs again below
-            pass
-    return [function(node, state) for node, state in zip(stack.nodes, held.apart, strict=True)]
+            return unstacked(function(stack.node, states.together), len(stack.nodes), listed=True)
+        except Exception as error:  # A real error is raised again below.
+            stack.log_fallback("an evaluation", error)
+    return [function(node, state) for node, state in zip(stack.nodes, states.apart, strict=True)]

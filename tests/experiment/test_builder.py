@@ -13,7 +13,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, stream, streams
 from dmtl.data.pool import Pool
 from dmtl.data.split import division, divisions
-from dmtl.experiment.ahead import Ahead
+from dmtl.experiment.ahead import BatchedCache
 from dmtl.experiment.builder import Builder
 from dmtl.experiment.config import load
 from dmtl.experiment.datasets import Datasets
@@ -98,7 +98,7 @@ def test_an_error_in_a_block_is_raised_for_the_rank_that_has_it():
         return -rank
 
     blocks = []
-    value = Ahead(one, lambda block: blocks.append(block) or [(rank, one(rank)) for rank in block], range(24), 8)
+    value = BatchedCache(one, lambda block: blocks.append(block) or [(rank, one(rank)) for rank in block], range(24), 8)
     assert [value(rank) for rank in (9, 10, 0, 1, 0, 30)] == [-9, -10, 0, -1, 0, -30]
     assert blocks == [range(8, 16), range(8)]
     with pytest.raises(ConfigError, match="rank 11"):

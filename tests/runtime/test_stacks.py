@@ -1,7 +1,8 @@
-"""Stacks beside single nodes, and the ways in which they fall back."""
+"""Stacks together with single nodes, and the ways in which they fall back."""
 
 from __future__ import annotations
 
+import logging
 from dataclasses import dataclass
 from unittest.mock import patch
 
@@ -14,8 +15,8 @@ from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.one_model.pdmm import PDMM
 from dmtl.cli import start
-from dmtl.core._batched.stacked import Stacked
-from dmtl.core.errors import DivergedError
+from dmtl.core._batched.stacked import Stacked, StackError
+from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.experiment.config import load, to_toml
 from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import make, parse
@@ -36,7 +37,7 @@ def single_nodes():
 
 @pytest.mark.parametrize("attack", ["sign-flip", "nan", "silent", "alie", "two-faced"])
 @pytest.mark.parametrize(("method", "screen"), [(Diffusion(0.1), None), (Diffusion(0.1), Median()), (PDMM(), None)])
-def test_a_stack_goes_on_beside_byzantine_ranks(attack, method, screen):
+def test_a_stack_goes_on_with_byzantine_ranks(attack, method, screen):
     byzantine = dict.fromkeys((3, 4, 17), make("attack", parse(attack, "attack")))
     (stack,) = compare(network(lattice(30), method, TASKS, screen, byzantine), 5)
     assert (len(stack.nodes), stack.rounds) == (27, 5), stack.failure
@@ -51,8 +52,8 @@ def test_stacks_of_other_degrees_and_single_nodes_hear_each_other(method):
 
 
 def test_a_long_stack_is_cut(monkeypatch):
-    monkeypatch.setattr(stacks, "_CACHED", 0)
-    monkeypatch.setattr(stacks, "_LEAST", 10)
+    monkeypatch.setattr(stacks, "_MAX_STACK_BYTES", 0)
+    monkeypatch.setattr(stacks, "_MIN_CUT_LENGTH", 10)
     assert [stack.rounds for stack in compare(network(lattice(30), Diffusion(0.1), TASKS), 3)] == [3, 3, 3]
 
 
@@ -149,6 +150,74 @@ def test_settings_are_tried_in_stacks_with_the_bits_of_single_nodes(settings, st
     assert stack.rounds >= max(250 * stacked, 1), stack.failure
 
 
+def test_the_switch_turns_all_batching_off_and_changes_no_bit(monkeypatch):
+    def train():
+        job = plan(load({"data": "synthetic:features=4,rows=16", "ranks": 70, "algorithm": "laplacian", "rounds": 4}))
+        nodes = job.nodes(range(70))
+        return [state.x.tobytes() for state in simulated.run_nodes(nodes, 4, states=stacks.started(nodes))]
+
+    created = []
+    initialise = Stacked.__init__
+    monkeypatch.setattr(Stacked, "__init__", lambda self, *rest: created.append(1) or initialise(self, *rest))
+    monkeypatch.setenv("DMTL_BATCHING", "off")
+    unbatched = train()
+    assert not created
+    monkeypatch.setenv("DMTL_BATCHING", "on")
+    assert train() == unbatched
+    assert created
+    monkeypatch.setenv("DMTL_BATCHING", "of")
+    with pytest.raises(ConfigError, match=r"DMTL_BATCHING 'of'\. Did you mean 'off'"):
+        train()
+
+
+@dataclass(frozen=True)
+class Failing(Diffusion):
+    """A method with a bug that shows on stacks only, or everywhere."""
+
+    everywhere: bool = False
+    stackable = True
+
+    def step(self, state, inbox, mix, task, view):
+        if self.everywhere or type(view.rank) is Stacked:
+            raise KeyError("a bug")
+        return super().step(state, inbox, mix, task, view)
+
+
+@pytest.mark.parametrize(("mode", "level"), [("on", logging.INFO), ("verbose", logging.WARNING)])
+def test_an_exception_on_a_stack_is_logged_once_with_its_traceback(mode, level, caplog, monkeypatch):
+    monkeypatch.setenv("DMTL_BATCHING", mode)
+    with caplog.at_level(logging.INFO, "dmtl.batching"):
+        (stack,) = compare(network(lattice(10), Failing(0.1), TASKS[:10]), 8)
+    (record,) = caplog.records
+    assert (record.levelno, record.message) == (level, "dmtl: not batching a round of 10 nodes: KeyError('a bug')")
+    assert 'raise KeyError("a bug")' in caplog.text
+    assert repr(stack) == "<Stack of 10 nodes, 0 rounds together, last failure KeyError('a bug')>"
+
+
+def test_an_exception_that_single_nodes_raise_too_reaches_the_caller():
+    with pytest.raises(KeyError, match="a bug"):
+        simulated.run_nodes(network(lattice(10), Failing(0.1, everywhere=True), TASKS[:10]), 2)
+
+
+def test_the_log_says_why_nodes_are_in_no_stack_and_why_tasks_compute_alone(caplog):
+    tasks = linear_tasks(12, rows=lambda rank: 3 if rank == 5 else 9)
+    with caplog.at_level(logging.INFO, "dmtl.batching"):
+        simulated.run_nodes(
+            network(lattice(12), Diffusion(0.1), tasks, None, {3: make("attack", {"name": "sign-flip"})}), 2
+        )
+    assert "the rounds of 1 of 12 nodes: the rank is Byzantine" in caplog.text
+    assert ".grad of 11 tasks at once: the nodes take different branches" in caplog.text
+
+
+def test_stacked_values_have_a_repr_but_never_become_part_of_a_string():
+    values = Stacked(np.array([1.0, 2.0]))
+    assert repr(values) == "Stacked(array([1., 2.]))"
+    with pytest.raises(StackError):
+        f"{values:.1f}"
+    (stack,) = stacks.stacks_of(network(lattice(10), Diffusion(0.1), TASKS[:10]))
+    assert repr(stack.node.task) == f"<StackedTask of 10 {type(TASKS[0]).__name__}>"
+
+
 def test_the_start_is_evaluated_in_stacks_which_the_rounds_take_over():
     nodes = network(lattice(70), Diffusion(0.1), linear_tasks(70))
     states, alone = stacks.started(nodes), [node.start() for node in nodes]
@@ -157,4 +226,4 @@ def test_the_start_is_evaluated_in_stacks_which_the_rounds_take_over():
     assert losses == [node.task.loss(state.model.psi) for node, state in zip(nodes, alone, strict=True)]
     rounds = simulated.LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
     assert [*map(bits, rounds.play(states))] == [*map(bits, simulated.run_nodes(nodes, 1, states=alone))]
-    assert rounds.stacks[0].node is states.held[0].stack.node
+    assert rounds.stacks[0].node is states.stacked[0].stack.node

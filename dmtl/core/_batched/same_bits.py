@@ -1,8 +1,8 @@
-"""Whether a product or a sum over a stack has the bits that each node would get alone.
+"""Test whether a product or a sum over a stack equals, bit for bit, what each node would compute alone.
 
-The order of additions depends on numpy, on the kernels of BLAS, and on the shapes, strides and alignment of the
-operands, but not on their values. So each layout is tried once, on random numbers, which show another order where the
-zeros of a first round would not.
+The order of additions depends on numpy, on the BLAS kernels, and on the shapes, strides and alignment of the operands,
+but not on their values. So each layout is tested once. The test uses random numbers, because the zeros of a first
+round would hide a different order.
 """
 
 from __future__ import annotations
@@ -16,58 +16,69 @@ from numpy.typing import NDArray
 __all__ = ["alone", "same_bits"]
 
 _NODES = 4
-"""nodes in one trial: their rows lie at all alignments that a stack has"""
+"""The nodes in one trial. Their rows cover all alignments that occur in a stack."""
 _NUMBERS = 64
-"""fewest results that are compared: two orders give the same sum of three numbers more often than not"""
+"""The least number of results to compare. Two orders of addition often give the same sum by chance."""
 _ALIGNMENT = 16
-"""bytes to which a fresh array is aligned"""
+"""The alignment of a new array, in bytes."""
 
-_found: dict[Any, bool] = {}
+_results: dict[Any, bool] = {}
 
 
 def same_bits(
-    single: Callable[..., Any], together: Callable[..., Any], what: Any, arrays: Sequence[Any], rows: Sequence[bool]
+    single: Callable[..., Any],
+    together: Callable[..., Any],
+    name: Any,
+    arrays: Sequence[Any],
+    is_stacked: Sequence[bool],
 ) -> bool:
-    """Return whether ``together`` gives for arrays of this layout what ``single`` gives for each node.
+    """Return whether, for arrays of this layout, ``together`` gives what ``single`` gives for each node.
 
-    ``rows`` says which arrays have a row for each node; ``what`` tells this pair of functions from all others.
+    ``is_stacked`` says which arrays have a row for each node, and ``name`` identifies this pair of functions.
     """
-    key = (what, rows, *[(array.shape[own:], array.strides, array.dtype) for array, own in zip(arrays, rows)])  # noqa: B905
-    known = _found.get(key)
-    if known is None:
-        known = _found[key] = _tried(single, together, arrays, rows)
-    return known
+    layouts = [(array.shape[skip:], array.strides, array.dtype) for array, skip in zip(arrays, is_stacked)]  # noqa: B905
+    key = (name, is_stacked, *layouts)
+    equal = _results.get(key)
+    if equal is None:
+        equal = _results[key] = _compare_on_random_numbers(single, together, arrays, is_stacked)
+    return equal
 
 
-def alone(arrays: Sequence[Any], rows: Sequence[bool], node: int) -> list[Any]:
-    """Return the operands of one node, with their strides and aligned as a fresh array."""
-    found = list(arrays)
-    for place in np.flatnonzero(rows).tolist():
-        row = arrays[place][node, ...]
-        found[place] = _laid_out(row, row) if row.ctypes.data % _ALIGNMENT else row
-    return found
+def alone(arrays: Sequence[Any], is_stacked: Sequence[bool], node: int) -> list[Any]:
+    """Return the operands of one node, with their own strides and the alignment of a new array."""
+    operands = list(arrays)
+    for position in np.flatnonzero(is_stacked).tolist():
+        row = arrays[position][node, ...]
+        operands[position] = _copy_with_layout(row, row) if row.ctypes.data % _ALIGNMENT else row
+    return operands
 
 
-def _tried(
-    single: Callable[..., Any], together: Callable[..., Any], arrays: Sequence[Any], rows: Sequence[bool]
+def _compare_on_random_numbers(
+    single: Callable[..., Any], together: Callable[..., Any], arrays: Sequence[Any], is_stacked: Sequence[bool]
 ) -> bool:
-    rng, compared = np.random.default_rng(0), 0
+    rng = np.random.default_rng(0)
+    compared = 0
     while compared < _NUMBERS:
-        shapes = [(_NODES, *array.shape[1:]) if own else array.shape for array, own in zip(arrays, rows, strict=True)]
-        drawn = [_laid_out(rng.random(shape) * 3 - 1, array) for array, shape in zip(arrays, shapes, strict=True)]
-        found = together(*drawn)
-        expected = np.array([single(*alone(drawn, rows, node)) for node in range(_NODES)])
-        if (found.shape, found.dtype) != (expected.shape, expected.dtype) or found.tobytes() != expected.tobytes():
+        shapes = [
+            (_NODES, *array.shape[1:]) if by_node else array.shape
+            for array, by_node in zip(arrays, is_stacked, strict=True)
+        ]
+        drawn = [
+            _copy_with_layout(rng.random(shape) * 3 - 1, array) for array, shape in zip(arrays, shapes, strict=True)
+        ]
+        actual = together(*drawn)
+        expected = np.array([single(*alone(drawn, is_stacked, node)) for node in range(_NODES)])
+        if (actual.shape, actual.dtype) != (expected.shape, expected.dtype) or actual.tobytes() != expected.tobytes():
             return False
-        compared += found.size or _NUMBERS
+        compared += actual.size or _NUMBERS
     return True
 
 
-def _laid_out(values: Any, like: NDArray[Any]) -> NDArray[Any]:
-    """Return the ``values`` in fresh memory, with the type and the strides of another array."""
+def _copy_with_layout(values: Any, like: NDArray[Any]) -> NDArray[Any]:
+    """Copy ``values`` into new memory with the type and the strides of ``like``."""
     shape = np.shape(values)
-    reach = [stride * max(length - 1, 0) for stride, length in zip(like.strides, shape, strict=True)]
-    memory = np.empty(sum(map(abs, reach)) + like.itemsize, np.uint8)
-    found: NDArray[Any] = np.ndarray(shape, like.dtype, memory, -sum(min(part, 0) for part in reach), like.strides)
-    found[...] = values
-    return found
+    extents = [stride * max(length - 1, 0) for stride, length in zip(like.strides, shape, strict=True)]
+    memory = np.empty(sum(map(abs, extents)) + like.itemsize, np.uint8)
+    copy: NDArray[Any] = np.ndarray(shape, like.dtype, memory, -sum(min(part, 0) for part in extents), like.strides)
+    copy[...] = values
+    return copy

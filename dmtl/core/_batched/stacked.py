@@ -1,22 +1,20 @@
-"""The values of many nodes as one, so that code written for one node computes for all of them at once.
+"""Vectorisation over nodes: code written for one node computes for many at once, much as with ``jax.vmap``.
 
-Theory of operation
--------------------
-A ``Stacked`` holds an array with one row for each node, and hides that axis: its ``shape`` is that of one node's value,
-and every operation does to each row what numpy would do to that value alone. So methods, screens and tasks have one
-definition. A Python number that differs by node is a ``Stacked`` too, and stays as weak as a Python number: it does not
-widen float32. What is the same on all nodes stays a plain object.
+A ``Stacked`` holds an array with one row for each node and hides that axis. Its ``shape`` is that of one node's value,
+and every operation does to each row what numpy would do to that value alone. Methods, screens and tasks therefore need
+only one implementation. A Python number that differs between nodes is a ``Stacked`` too, and is weakly typed like a
+Python number: it does not widen float32. A value that is the same on all nodes stays a plain object.
 
-Nothing is guessed. Where nodes would take different branches, or get arrays of different shapes, ``SplitError`` says
-which of them agree. What has no stacked form is computed node by node, or raises an error. The caller then repeats the
-work on smaller stacks or on single nodes, which it may because pieces are pure.
+If nodes would take different branches, or get arrays of different shapes, a ``SplitError`` says which of them agree. An
+operation without a stacked form is computed node by node, or raises a ``StackError``. The caller then repeats the work
+on smaller stacks or on single nodes, which is safe because components are pure.
 
-Products and sums have the bits of one node's only if numpy and BLAS add in the same order on a stack. That is tried for
-each layout of operands when it first occurs (``same_bits``).
+Products and sums equal those of a single node bit for bit only if numpy and BLAS add in the same order on a stack.
+``same_bits`` tests that once for each memory layout of the operands.
 
-Code stays stacked if it writes ``number(x)`` for ``float(x)`` and ``each(math.exp, x)`` for ``math.exp(x)``, chooses
-between numbers by ``either``, and gives ``like=`` to a fresh array into which it writes. On one node these mean what
-they replace.
+To stay stacked, code writes ``number(x)`` for ``float(x)``, ``each(math.exp, x)`` for ``math.exp(x)`` and ``either``
+for a choice between numbers, and passes ``like=`` when it creates an array that it will write into. On a single node
+these behave like what they replace.
 """
 
 from __future__ import annotations
@@ -38,6 +36,7 @@ from dmtl.core._batched.same_bits import alone, same_bits
 __all__ = [
     "FUNCTIONS",
     "Alike",
+    "Indices",
     "SplitError",
     "StackError",
     "Stacked",
@@ -52,14 +51,17 @@ __all__ = [
     "unstacked",
 ]
 
+SUCCESSOR = "dmtl.core.types"
+"""Where programs that import this module by its former path now find ``number``, ``each`` and ``either``."""
+
 T = TypeVar("T")
-Places = NDArray[np.intp]
+Indices = NDArray[np.intp]
 
 LARGEST = 2**19
-"""bytes of one node's array beyond which a stack would gain no time and double the memory"""
+"""If one node's array has more bytes, a stack saves no time and doubles the memory."""
 
 FUNCTIONS: dict[Any, Callable[..., Any]] = {}
-"""function of numpy -> its stacked form, which gets the number of nodes first; filled by ``stacked_functions``"""
+"""The stacked forms of numpy's functions, from ``stacked_functions``. Each takes the number of nodes first."""
 
 _PYTHON = (bool, int, float)
 _KINDS = {"b": False, "i": 0, "f": 0.0}
@@ -68,26 +70,26 @@ _LOGICAL = (np.bitwise_and, np.bitwise_or, np.bitwise_xor)
 
 
 class StackError(Exception):
-    """Nodes cannot do this together."""
+    """The nodes of a stack cannot do an operation together."""
 
 
 class SplitError(StackError):
-    """Nodes with equal ``keys``, one for each node, can do this together."""
+    """The nodes of a stack differ, but those with equal ``keys`` can do the operation together."""
 
     def __init__(self, keys: Sequence[Any]) -> None:
-        super().__init__("nodes differ")
+        super().__init__("the nodes take different branches, or their values differ in shape")
         self.keys = keys
 
-    def groups(self) -> list[Places]:
-        """Return the places of the nodes with each key."""
-        found: dict[Any, list[int]] = {}
-        for place, key in enumerate(self.keys):
-            found.setdefault(key, []).append(place)
-        return [np.array(places) for places in found.values()]
+    def groups(self) -> list[Indices]:
+        """Return the indices of the nodes, grouped by their keys."""
+        by_key: dict[Any, list[int]] = {}
+        for index, key in enumerate(self.keys):
+            by_key.setdefault(key, []).append(index)
+        return [np.array(indices) for indices in by_key.values()]
 
 
 def number(value: Any) -> float:
-    """Return ``float(value)``, of each node."""
+    """Return ``float(value)`` for each node."""
     if type(value) is not Stacked:
         return float(value)
     return Stacked(value.rows.reshape(len(value.rows)).astype(np.float64, copy=False), True)  # type: ignore[return-value]
@@ -95,30 +97,31 @@ def number(value: Any) -> float:
 
 def each(function: Callable[..., T], *arguments: Any) -> T:
     """Return ``function(*arguments)``, node by node where an argument is stacked; the function must be pure."""
-    nodes = _count(arguments)
+    nodes = _count_nodes(arguments)
     if not nodes:
         return function(*arguments)
-    found: T = stacked([function(*own) for own in unstacked(arguments, nodes)])
-    return found
+    result: T = stacked([function(*node_arguments) for node_arguments in unstacked(arguments, nodes)])
+    return result
 
 
 def either(condition: Any, first: float, second: float) -> float:
-    """Return the number ``first if condition else second``, of each node."""
+    """Return the number ``first if condition else second`` for each node."""
     if type(condition) is not Stacked:
         return first if condition else second
-    found: Any = np.where(condition, first, second)
-    found.weak = first.__class__ in _PYTHON and second.__class__ in _PYTHON
-    return found  # type: ignore[no-any-return]
+    result: Any = np.where(condition, first, second)
+    result.weak = first.__class__ in _PYTHON and second.__class__ in _PYTHON
+    return result  # type: ignore[no-any-return]
 
 
 def _binary(ufunc: np.ufunc, reflected: bool = False) -> Callable[[Stacked, Any], Any]:
-    """Return the method for an operator."""
+    """Create the method for a binary operator."""
 
     def method(self: Stacked, other: Any) -> Any:
         kind = type(other)
         if self.weak and (kind in _PYTHON or (kind is Stacked and other.weak)):
             return _as_python(ufunc, *((other, self) if reflected else (self, other)))
-        mine, theirs = self.rows, other
+        mine = self.rows
+        theirs = other
         if kind is Stacked and not (self.weak or other.weak) and other.rows.ndim == mine.ndim:
             theirs = other.rows
         elif kind not in _PYTHON:
@@ -129,33 +132,36 @@ def _binary(ufunc: np.ufunc, reflected: bool = False) -> Callable[[Stacked, Any]
 
 
 def _in_place(ufunc: np.ufunc) -> Callable[[Stacked, Any], Any]:
-    """Return the method for an augmented assignment, which changes an array and replaces a number."""
+    """Create the method for an augmented assignment, which modifies an array but replaces a number."""
     plain = _binary(ufunc)
     return lambda self, other: ufunc(self, other, out=self) if self.rows.ndim > 1 else plain(self, other)
 
 
 def _method(function: Any) -> Callable[..., Any]:
-    """Return the method that does what a function of numpy does."""
+    """Create a method that calls a function of numpy."""
     return lambda self, *more, **settings: self.__array_function__(function, (), (self, *more), settings)
 
 
 class Stacked:
-    """An array or a number of each node."""
+    """An array or a number for each node.
+
+    ``rows`` has the nodes as its first axis. ``weak`` says that the values are Python numbers, and not numpy's.
+    """
 
     __slots__ = ("rows", "weak")
     __hash__ = None  # type: ignore[assignment]
 
     def __init__(self, rows: Any, weak: bool = False) -> None:
-        """``rows`` (n, ...) has one for each node; ``weak``: these are Python numbers."""
-        self.rows, self.weak = rows, weak
+        self.rows = rows
+        self.weak = weak
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
         """The type of one node's value, for ``isinstance``."""
         if self.rows.ndim > 1:
             return np.ndarray
-        found: type = type(_KINDS[self.rows.dtype.kind]) if self.weak else self.rows.dtype.type
-        return found
+        scalar_type: type = type(_KINDS[self.rows.dtype.kind]) if self.weak else self.rows.dtype.type
+        return scalar_type
 
     shape = property(lambda self: self.rows.shape[1:])
     ndim = property(lambda self: self.rows.ndim - 1)
@@ -192,7 +198,7 @@ class Stacked:
         return each(operator.invert, self) if self.weak else Stacked(~self.rows)
 
     def __pow__(self, exponent: Any) -> Any:
-        # Powers of numbers come from another library than those of arrays.
+        # Scalars and arrays use different implementations of the power, whose last bits differ.
         if self.rows.ndim == 1 or type(exponent) not in _PYTHON:
             return each(operator.pow, self, exponent)
         return Stacked(self.rows**exponent)
@@ -213,16 +219,16 @@ class Stacked:
         return bool(true)
 
     def __float__(self) -> float:
-        return float(self._common())
+        return float(self._common_value())
 
     def __int__(self) -> int:
-        return int(self._common())
+        return int(self._common_value())
 
     def __index__(self) -> int:
-        return operator.index(self._common())
+        return operator.index(self._common_value())
 
-    def _common(self) -> Any:
-        """Return the number that all nodes have."""
+    def _common_value(self) -> Any:
+        """Return the number that all nodes share; raise SplitError if they differ."""
         rows = self.rows.reshape(len(self.rows))
         if rows.tobytes() != rows[:1].tobytes() * len(rows):
             raise SplitError(rows.view(f"u{rows.itemsize}").tolist())
@@ -238,7 +244,14 @@ class Stacked:
         raise StackError("a plain array cannot hold the values of several nodes")
 
     def __repr__(self) -> str:
-        raise StackError("a text cannot hold the values of several nodes")
+        return f"Stacked({self.rows!r}, weak=True)" if self.weak else f"Stacked({self.rows!r})"
+
+    def __str__(self) -> str:
+        # Code that builds a message or a label from a value must run on single nodes.
+        raise StackError("a string cannot hold the values of several nodes")
+
+    def __format__(self, spec: str) -> str:
+        return str(self)
 
     def __getitem__(self, index: Any) -> Any:
         index = index if type(index) is tuple else (index,)
@@ -246,12 +259,12 @@ class Stacked:
             return Stacked(self.rows[(slice(None), *index)])
         if self._selects_all(index):
             return self.copy()
-        places = _places(index, len(self.rows))
-        found = each(operator.getitem, self, index) if places is None else Stacked(self.rows[places].copy())
-        # On one node a number as index gives a view, and what is written into this copy would be lost.
-        if type(found) is Stacked and not any(getattr(part, "ndim", 0) or type(part) is list for part in index):
-            found.rows.flags.writeable = False
-        return found
+        full_index = _extend_index(index, len(self.rows))
+        result = each(operator.getitem, self, index) if full_index is None else Stacked(self.rows[full_index].copy())
+        # On a single node an integer index gives a view. Here it gives a copy, so a write would be lost.
+        if type(result) is Stacked and not any(getattr(part, "ndim", 0) or type(part) is list for part in index):
+            result.rows.flags.writeable = False
+        return result
 
     def __setitem__(self, index: Any, value: Any) -> None:
         index = index if type(index) is tuple else (index,)
@@ -261,26 +274,31 @@ class Stacked:
             target.rows[...] = aligned(target, value)[1]
         elif type(value) in _PYTHON and len(index) == 1 and type(index[0]) is Stacked and index[0].dtype == bool:
             self.rows[index[0].rows] = value
-        elif (places := _places(index, len(self.rows))) is not None:
-            self.rows[places] = aligned(Stacked(self.rows[places]), value)[1]
+        elif (full_index := _extend_index(index, len(self.rows))) is not None:
+            self.rows[full_index] = aligned(Stacked(self.rows[full_index]), value)[1]
         else:
-            for row, (own, part) in zip(self.rows, unstacked((index, value), len(self.rows)), strict=True):
-                row[own] = part
+            for row, (node_index, part) in zip(self.rows, unstacked((index, value), len(self.rows)), strict=True):
+                row[node_index] = part
 
     def _selects_all(self, index: tuple[Any, ...]) -> bool:
-        """Return whether an index is a mask without a gap on any node, as that of valid messages mostly is."""
+        """Return whether an index is a mask that is true everywhere, as that of valid messages usually is."""
         mask = index[0].rows if len(index) == 1 and type(index[0]) is Stacked else None
         return mask is not None and mask.dtype == bool and mask.shape == self.rows.shape[:2] and bool(mask.all())
 
     def __array_ufunc__(self, ufunc: np.ufunc, method: str, *inputs: Any, **settings: Any) -> Any:
-        nodes, out = len(self.rows), settings.pop("out", None)
+        nodes = len(self.rows)
+        out = settings.pop("out", None)
         if method == "reduce" and out is None:
             return FUNCTIONS[np.ufunc.reduce](nodes, ufunc, *inputs, **settings)
         if method != "__call__" or ufunc.signature or ufunc.nout > 1 or ufunc is np.power or "where" in settings:
             if out is not None or method == "at":
                 raise StackError(f"{ufunc.__name__} writes into its argument")
-            known = FUNCTIONS.get(ufunc) if method == "__call__" and not settings else None
-            return known(nodes, *inputs) if known else _by_node(getattr(ufunc, method), inputs, settings)
+            stacked_form = FUNCTIONS.get(ufunc) if method == "__call__" and not settings else None
+            return (
+                stacked_form(nodes, *inputs)
+                if stacked_form
+                else _call_by_node(getattr(ufunc, method), inputs, settings)
+            )
         if out is None:
             return Stacked(ufunc(*aligned(*inputs), **settings))
         if type(out[0]) is not Stacked:
@@ -291,9 +309,9 @@ class Stacked:
     def __array_function__(self, function: Any, _: Any, arguments: Any, settings: Any) -> Any:
         if settings.get("out") is not None:
             raise StackError(f"{function.__name__} writes into its argument")
-        known = FUNCTIONS.get(function)
-        found = known(len(self.rows), *arguments, **settings) if known else NotImplemented
-        return _by_node(function, arguments, settings) if found is NotImplemented else found
+        stacked_form = FUNCTIONS.get(function)
+        result = stacked_form(len(self.rows), *arguments, **settings) if stacked_form else NotImplemented
+        return _call_by_node(function, arguments, settings) if result is NotImplemented else result
 
     def astype(self, dtype: Any, copy: bool = True) -> Stacked:
         """Return the values in another type."""
@@ -324,11 +342,11 @@ class Stacked:
         """Return Python numbers, in lists."""
         if self.rows.ndim > 1:
             return [part.tolist() for part in self]
-        return _numbers(self.rows.astype(type(_KINDS[self.rows.dtype.kind])))
+        return _stack_numbers(self.rows.astype(type(_KINDS[self.rows.dtype.kind])))
 
 
 class Alike:
-    """Objects of one class, one for each node, as one object whose attributes are stacked when they are first read."""
+    """Objects of one class, one for each node, presented as one object. Attributes are stacked on first use."""
 
     def __init__(self, members: Sequence[Any]) -> None:
         self._members = members
@@ -338,57 +356,63 @@ class Alike:
         """The class of the objects, for ``isinstance``."""
         return type(self._members[0])
 
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} of {len(self._members)} {self.__class__.__name__}>"
+
     def __getattr__(self, name: str) -> Any:
         first = getattr(self._members[0], name)
         if type(first) is MethodType and first.__self__ is self._members[0] and type(first.__func__) is FunctionType:
-            return self._method(first.__func__)
-        found = self.__dict__[name] = stacked([getattr(member, name) for member in self._members])
-        return found
+            return self._bind(first.__func__)
+        value = self.__dict__[name] = stacked([getattr(member, name) for member in self._members])
+        return value
 
-    def _method(self, function: Callable[..., Any]) -> Callable[..., Any]:
-        """Return a function of the class as a method of all objects."""
+    def _bind(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Bind a function of the class to all objects."""
         return partial(function, self)
 
-    def _some(self, places: Places) -> Alike:
-        """Return the objects at these places."""
-        return type(self)([self._members[place] for place in places.tolist()])
+    def _subset(self, indices: Indices) -> Alike:
+        """Return the objects at these indices."""
+        return type(self)([self._members[index] for index in indices.tolist()])
 
 
 def aligned(*operands: Any, ndim: int = 0) -> list[Any]:
-    """Return the operands of an element-wise function as arrays whose first axis, if they are stacked, is the nodes'.
+    """Return the operands of an element-wise function as arrays that broadcast. Stacked ones keep their node axis.
 
-    Python numbers get the type that numpy would give them beside the others.
+    Python numbers get the type to which numpy would promote them in this operation.
     """
-    given, dtypes = list(operands), []
-    for place, value in enumerate(given):
+    values = list(operands)
+    dtypes = []
+    for position, value in enumerate(values):
         if type(value) in (list, tuple):
-            value = given[place] = FUNCTIONS[np.array](nodes, value) if (nodes := _count(value)) else np.array(value)
+            value = values[position] = (
+                FUNCTIONS[np.array](nodes, value) if (nodes := _count_nodes(value)) else np.array(value)
+            )
         if not (value is None or type(value) in _PYTHON or (type(value) is Stacked and value.weak)):
             ndim = max(ndim, value.ndim)
             dtypes.append(value.dtype)
-    for place, value in enumerate(given):
+    for position, value in enumerate(values):
         if type(value) is Stacked:
             rows = value.rows
             if value.weak and dtypes:
                 rows = rows.astype(np.result_type(*dtypes, _KINDS[rows.dtype.kind]), copy=False)
-            given[place] = rows if rows.ndim > ndim else rows[(slice(None), *(None,) * (ndim + 1 - rows.ndim))]
-    return given
+            values[position] = rows if rows.ndim > ndim else rows[(slice(None), *(None,) * (ndim + 1 - rows.ndim))]
+    return values
 
 
-def compared(single: Callable[..., Any], together: Callable[..., Any], what: Any, *operands: Any) -> Any:
-    """Return ``together`` of the operands' arrays if it has the bits of ``single`` on each node, else call that.
+def compared(single: Callable[..., Any], together: Callable[..., Any], key: Any, *operands: Any) -> Any:
+    """Apply ``together`` to the stacked arrays if it has the bits of ``single``, or else ``single`` to each node.
 
-    ``what`` tells this pair of functions from all others.
+    ``key`` identifies this pair of functions in the cache of such comparisons.
     """
-    rows = tuple(type(value) is Stacked for value in operands)
-    arrays = [value.rows if own else value for value, own in zip(operands, rows, strict=True)]
-    if same_bits(single, together, what, arrays, rows):
+    is_stacked = tuple(type(value) is Stacked for value in operands)
+    arrays = [value.rows if has_rows else value for value, has_rows in zip(operands, is_stacked, strict=True)]
+    if same_bits(single, together, key, arrays, is_stacked):
         return Stacked(together(*arrays))
-    return stacked([single(*alone(arrays, rows, node)) for node in range(_count(operands))])
+    return stacked([single(*alone(arrays, is_stacked, node)) for node in range(_count_nodes(operands))])
 
 
 def _as_python(ufunc: np.ufunc, left: Any, right: Any) -> Stacked:
-    """Return what an operator makes of two Python numbers."""
+    """Apply an operator with the semantics of Python numbers."""
     left, right = (value.rows if type(value) is Stacked else np.array(value) for value in (left, right))
     if ufunc in _DIVIDING and not right.all():
         raise ZeroDivisionError
@@ -397,12 +421,12 @@ def _as_python(ufunc: np.ufunc, left: Any, right: Any) -> Stacked:
     return Stacked(ufunc(left, right), True)
 
 
-def _by_node(function: Callable[..., Any], arguments: Any, settings: Any) -> Any:
+def _call_by_node(function: Callable[..., Any], arguments: Any, settings: Any) -> Any:
     """Call a function of numpy for each node."""
-    found = each(lambda given, named: function(*given, **named), arguments, settings)
-    if found is None:
+    result = each(lambda given, named: function(*given, **named), arguments, settings)
+    if result is None:
         raise StackError(f"{function.__name__} writes into its argument")
-    return found
+    return result
 
 
 def _is_basic(part: Any) -> bool:
@@ -410,96 +434,99 @@ def _is_basic(part: Any) -> bool:
     return type(part) in (slice, int) or part is None or part is ... or issubclass(type(part), np.integer)
 
 
-def _places(index: tuple[Any, ...], nodes: int) -> tuple[Any, ...] | None:
-    """Return the index into all rows for an index with arrays; None unless these come before all slices."""
+def _extend_index(index: tuple[Any, ...], nodes: int) -> tuple[Any, ...] | None:
+    """Extend an advanced index to the axis of the nodes. Return None unless its arrays come before all slices."""
     count = next(
-        (at for at, part in enumerate(index) if type(part) is slice or part is None or part is ...), len(index)
+        (position for position, part in enumerate(index) if type(part) is slice or part is None or part is ...),
+        len(index),
     )
     if not all(type(part) is slice or part is None or part is ... for part in index[count:]):
         return None
     parts = []
     for part in index[:count]:
-        own: Any = part if type(part) is Stacked else np.asarray(part)
-        if own.dtype != bool:
-            parts.append(Stacked(own.rows) if type(own) is Stacked else own)
-        elif own.ndim != 1:
+        array: Any = part if type(part) is Stacked else np.asarray(part)
+        if array.dtype != bool:
+            parts.append(Stacked(array.rows) if type(array) is Stacked else array)
+        elif array.ndim != 1:
             return None
-        elif type(own) is Stacked:
-            counts = own.rows.sum(axis=1)
+        elif type(array) is Stacked:
+            counts = array.rows.sum(axis=1)
             if (counts != counts[0]).any():
                 raise SplitError(counts.tolist())
-            parts.append(Stacked(own.rows.nonzero()[1].reshape(nodes, counts[0])))
+            parts.append(Stacked(array.rows.nonzero()[1].reshape(nodes, counts[0])))
         else:
-            parts.append(own.nonzero()[0])
+            parts.append(array.nonzero()[0])
     return (*aligned(Stacked(np.arange(nodes)), *parts), *index[count:])
 
 
-def _numbers(rows: Any) -> Any:
-    """Return Python numbers (n,): one of them if all are the same."""
+def _stack_numbers(rows: Any) -> Any:
+    """Stack one Python number for each node. If all are equal, return that plain number."""
     return rows[0].item() if rows.tobytes() == rows[:1].tobytes() * len(rows) else Stacked(rows, True)
 
 
-def _count(tree: Any) -> int:
+def _count_nodes(tree: Any) -> int:
     """Return the number of nodes of the stacked values in nested tuples, lists and dicts; 0 if there are none."""
     if type(tree) is Stacked:
         return len(tree.rows)
     if issubclass(type(tree), Alike):
         return len(tree._members)
     for part in tree.values() if type(tree) is dict else tree if isinstance(tree, (tuple, list)) else ():
-        if nodes := _count(part):
+        if nodes := _count_nodes(part):
             return nodes
     return 0
 
 
-def _like(tree: Any, parts: Any) -> Any:
+def _rebuild(tree: Any, parts: Any) -> Any:
     """Return a tuple, list or dict like ``tree`` with other ``parts``."""
     if type(tree) is dict:
         return dict(zip(tree, parts, strict=True))
     return list(parts) if type(tree) is list else tuple.__new__(type(tree), parts)
 
 
-def _parts(tree: Any) -> Any:
+def _children(tree: Any) -> Any:
     """Return the parts of a tuple, list or dict; None for anything else."""
     return tree.values() if type(tree) is dict else tree if type(tree) is list or isinstance(tree, tuple) else None
 
 
-def _alike(keys: list[Any]) -> None:
+def _require_equal(keys: list[Any]) -> None:
     """Raise SplitError unless all keys are equal."""
     if keys.count(keys[0]) < len(keys):
         raise SplitError(keys)
 
 
 def stacked(values: Sequence[Any]) -> Any:
-    """Return one value for those of all nodes: nested tuples, lists, dicts and dataclasses of arrays and numbers.
+    """Stack one value for each node: an array, a number, or nested tuples, lists, dicts and dataclasses of them.
 
-    Raises SplitError if they differ in structure, shape or type.
+    Raises SplitError if the values differ in structure, shape or type.
     """
     first = values[0]
     if all(value is first for value in values):
         return first
-    _alike(list(map(type, values)))
+    _require_equal(list(map(type, values)))
     if type(first) in _PYTHON:
-        return _numbers(np.array(values, type(first)))
+        return _stack_numbers(np.array(values, type(first)))
     if isinstance(first, np.generic):
         return Stacked(np.array(values))
     if type(first) is np.ndarray:
         if first.nbytes > LARGEST:
             raise StackError("arrays are too large to gain from a stack")
         # BLAS adds in another order on a matrix that is stored by columns.
-        _alike([(value.shape, value.dtype, value.flags.fnc) for value in values])
+        _require_equal([(value.shape, value.dtype, value.flags.fnc) for value in values])
         return Stacked(np.array([value.T for value in values])).T if first.flags.fnc else Stacked(np.array(values))
-    if _parts(first) is not None:
-        _alike(list(map(tuple if type(first) is dict else len, values)))
+    if _children(first) is not None:
+        _require_equal(list(map(tuple if type(first) is dict else len, values)))
         rows = map(dict.values, values) if type(first) is dict else values
-        return _like(first, [stacked(column) for column in zip(*rows, strict=True)])
+        return _rebuild(first, [stacked(column) for column in zip(*rows, strict=True)])
     if is_dataclass(first):
         return Alike(values)
-    _alike([repr(value) if isinstance(value, str | slice | range | np.dtype) else id(value) for value in values])
+    _require_equal(
+        [repr(value) if isinstance(value, str | slice | range | np.dtype) else id(value) for value in values]
+    )
     return first
 
 
 def unstacked(tree: Any, nodes: int, listed: bool = False) -> list[Any]:
-    """Return the value of each node; arrays may share memory with the stack, or if ``listed`` become lists."""
+    """Return each node's value. Arrays may share memory with the stack; with ``listed`` they become lists."""
     if type(tree) is Stacked:
         rows = tree.rows
         if tree.weak or listed:
@@ -508,35 +535,35 @@ def unstacked(tree: Any, nodes: int, listed: bool = False) -> list[Any]:
         return list(rows) if rows.ndim == 1 or not rows.strides[0] % 16 else [row.copy("K") for row in rows]
     if issubclass(type(tree), Alike):
         return list(tree._members)
-    if not _count(tree):
+    if not _count_nodes(tree):
         return [tree] * nodes
-    parts = zip(*[unstacked(part, nodes, listed) for part in _parts(tree)], strict=True)
+    parts = zip(*[unstacked(part, nodes, listed) for part in _children(tree)], strict=True)
     if type(tree) is dict:
         return list(map(dict, map(zip, repeat(tuple(tree)), parts)))
     return list(map(list if type(tree) is list else partial(tuple.__new__, type(tree)), parts))
 
 
-def taken(tree: Any, places: Places) -> Any:
-    """Return the values of the nodes at these places."""
+def taken(tree: Any, indices: Indices) -> Any:
+    """Select the values of the nodes at these indices."""
     if type(tree) is Stacked:
-        return Stacked(tree.rows[places], tree.weak)
+        return Stacked(tree.rows[indices], tree.weak)
     if issubclass(type(tree), Alike):
-        return tree._some(places)
-    parts = _parts(tree)
-    return tree if parts is None else _like(tree, [taken(part, places) for part in parts])
+        return tree._subset(indices)
+    parts = _children(tree)
+    return tree if parts is None else _rebuild(tree, [taken(part, indices) for part in parts])
 
 
-def joined(trees: Sequence[Any], groups: Sequence[Places]) -> Any:
-    """Return the values of all nodes from those of ``groups`` of them; raises StackError if these are not alike."""
+def joined(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
+    """Join the values of several groups of nodes, given by their indices. Raises StackError if they do not match."""
     first = trees[0]
     if len(trees) == 1 or all(tree is first for tree in trees):
         return first
     if any(tree.__class__ is not first.__class__ for tree in trees):
         raise StackError("nodes have values of different types")
-    if _parts(first) is not None:
+    if _children(first) is not None:
         if len({tuple(tree) if type(tree) is dict else len(tree) for tree in trees}) > 1:
             raise StackError("nodes have different numbers of values")
-        return _like(first, [joined(column, groups) for column in zip(*map(_parts, trees), strict=True)])
+        return _rebuild(first, [joined(column, groups) for column in zip(*map(_children, trees), strict=True)])
     if not isinstance(first, (np.ndarray, np.generic, *_PYTHON)):
         if isinstance(first, str) and len(set(trees)) == 1:
             return first
@@ -544,10 +571,11 @@ def joined(trees: Sequence[Any], groups: Sequence[Places]) -> Any:
     arrays = [tree.rows if type(tree) is Stacked else np.asarray(tree)[None] for tree in trees]
     if len({(rows.shape[1:], rows.dtype, rows[0].flags.fnc) for rows in arrays}) > 1:
         raise StackError("nodes have arrays of different shapes")
-    nodes, shape = sum(map(len, groups)), arrays[0].shape[1:]
+    nodes = sum(map(len, groups))
+    shape = arrays[0].shape[1:]
     by_columns = arrays[0][0].flags.fnc
-    found = Stacked(np.empty((nodes, *(shape[::-1] if by_columns else shape)), arrays[0].dtype))
-    found = found.T if by_columns else found
-    for rows, places in zip(arrays, groups, strict=True):
-        found.rows[places] = rows
-    return _numbers(found.rows) if first.__class__ in _PYTHON else found
+    result = Stacked(np.empty((nodes, *(shape[::-1] if by_columns else shape)), arrays[0].dtype))
+    result = result.T if by_columns else result
+    for rows, indices in zip(arrays, groups, strict=True):
+        result.rows[indices] = rows
+    return _stack_numbers(result.rows) if first.__class__ in _PYTHON else result

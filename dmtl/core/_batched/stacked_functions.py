@@ -1,7 +1,7 @@
-"""The functions of numpy for ``Stacked`` values.
+"""The stacked forms of numpy's functions.
 
-Each gets the number of nodes first. One that returns NotImplemented, like one that is missing here, is called node by
-node.
+Each takes the number of nodes as its first argument. A function that is missing here, or whose stacked form returns
+NotImplemented, is called node by node.
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from dmtl.core._batched.stacked import FUNCTIONS, Stacked, aligned, compared
 __all__ = ["rows_of"]
 
 _EXACT = (np.maximum, np.minimum, np.logical_and, np.logical_or)
-"""reductions whose result does not depend on the order"""
+"""The reductions whose result does not depend on the order."""
 _LINES = 12
-"""lines up to which exchanges sort sooner than numpy"""
+"""Up to this many rows, a sorting network is faster than numpy."""
 
 
-def _form(*functions: Any) -> Callable[[Any], Any]:
-    """Register a stacked form; of several functions, it gets the function first."""
+def _register(*functions: Any) -> Callable[[Any], Any]:
+    """Register a stacked form. If it serves several functions, it receives the function as an extra first argument."""
 
     def register(form: Any) -> Any:
         for function in functions:
@@ -43,7 +43,7 @@ def rows_of(value: Any, nodes: int) -> Any:
 
 
 def _axes(axis: Any, ndim: int) -> Any:
-    """Return the axes of a stack for those of one node's array; None stands for all."""
+    """Translate axes of one node's array into axes of the stack. None stands for all of them."""
     if axis is None:
         return tuple(range(1, ndim + 1))
     return tuple(_axes(part, ndim) for part in axis) if type(axis) is tuple else range(1, ndim + 1)[axis]
@@ -54,52 +54,56 @@ def _are_arrays(*operands: Any) -> bool:
 
 
 def _padded(rows: Any, ndim: int) -> Any:
-    """Return a stack whose values have ``ndim`` axes."""
+    """Insert axes of length 1, so that each node's value has ``ndim`` axes."""
     return rows[(slice(None), *(None,) * (ndim + 1 - rows.ndim))]
 
 
-@_form(np.matmul, np.dot)
+@_register(np.matmul, np.dot)
 def _product(function: Any, nodes: int, left: Any, right: Any) -> Any:
     if not _are_arrays(left, right) or (function is np.dot and max(left.ndim, right.ndim) > 2):
         return NotImplemented
-    first, second = left.ndim, right.ndim
-    ndim, own = max(first, second, 2), (type(left) is Stacked, type(right) is Stacked)
-    if first == second == 2 and all(own) and left.rows.mT.__array_interface__ == right.rows.__array_interface__:
-        # BLAS has a routine of its own for a matrix times its transpose, which two drawn matrices would not try.
+    first = left.ndim
+    second = right.ndim
+    ndim = max(first, second, 2)
+    is_stacked = (type(left) is Stacked, type(right) is Stacked)
+    if first == second == 2 and all(is_stacked) and left.rows.mT.__array_interface__ == right.rows.__array_interface__:
+        # BLAS has a routine of its own for a matrix times its transpose, which two random matrices would not test.
         return compared(lambda a: function(a, a.T), lambda a: a @ a.mT, (function, "symmetric"), left)
 
     def together(a: Any, b: Any) -> Any:
-        a, b = a[..., None, :] if first == 1 else a, b[..., None] if second == 1 else b
-        found = np.matmul(_padded(a, ndim) if own[0] else a, _padded(b, ndim) if own[1] else b)
-        found = found[..., 0, :] if first == 1 else found
-        return found[..., 0] if second == 1 else found
+        a = a[..., None, :] if first == 1 else a
+        b = b[..., None] if second == 1 else b
+        result = np.matmul(_padded(a, ndim) if is_stacked[0] else a, _padded(b, ndim) if is_stacked[1] else b)
+        result = result[..., 0, :] if first == 1 else result
+        return result[..., 0] if second == 1 else result
 
     return compared(function, np.vecdot if first == second == 1 else together, function, left, right)
 
 
-@_form(np.vecdot)
+@_register(np.vecdot)
 def _vecdot(nodes: int, left: Any, right: Any) -> Any:
-    ndim, own = max(left.ndim, right.ndim), (type(left) is Stacked, type(right) is Stacked)
+    ndim = max(left.ndim, right.ndim)
+    is_stacked = (type(left) is Stacked, type(right) is Stacked)
 
     def together(a: Any, b: Any) -> Any:
-        return np.vecdot(_padded(a, ndim) if own[0] else a, _padded(b, ndim) if own[1] else b)
+        return np.vecdot(_padded(a, ndim) if is_stacked[0] else a, _padded(b, ndim) if is_stacked[1] else b)
 
     return compared(np.vecdot, together, np.vecdot, left, right)
 
 
-@_form(np.vdot)
+@_register(np.vdot)
 def _vdot(nodes: int, left: Any, right: Any) -> Any:
     if not (type(left) is type(right) is Stacked):
         return NotImplemented
     return compared(np.vdot, lambda *both: np.vecdot(*(a.reshape(len(a), -1) for a in both)), np.vdot, left, right)
 
 
-@_form(np.outer)
+@_register(np.outer)
 def _outer(nodes: int, left: Any, right: Any) -> Any:
     return left.ravel()[:, None] * right.ravel() if _are_arrays(left, right) else NotImplemented
 
 
-@_form(np.ufunc.reduce)
+@_register(np.ufunc.reduce)
 def _reduce(nodes: int, ufunc: np.ufunc, array: Any, axis: Any = 0, **settings: Any) -> Any:
     if ufunc is np.add and array.dtype == bool and axis == array.ndim - 1 and array.shape[-1] < 256 and not settings:
         return Stacked(np.einsum("...i->...", array.rows.view(np.uint8)).astype(np.intp))  # four times as fast
@@ -118,13 +122,13 @@ for _function, _ufunc in {**_REDUCTIONS, np.all: np.logical_and, np.any: np.logi
     FUNCTIONS[_function] = partial(_reduction, _ufunc)
 
 
-@_form(np.mean, np.var, np.ptp)
+@_register(np.mean, np.var, np.ptp)
 def _summary(function: Any, nodes: int, array: Any, axis: Any = None, **settings: Any) -> Any:
     together = partial(function, axis=_axes(axis, array.ndim), **settings)
     return compared(partial(function, axis=axis, **settings), together, (function, axis, *settings.items()), array)
 
 
-@_form(np.linalg.norm)
+@_register(np.linalg.norm)
 def _norm(nodes: int, array: Any, ord: Any = None, axis: Any = None, keepdims: bool = False) -> Any:
     if ord is not None or array.dtype.kind != "f":
         return NotImplemented
@@ -133,16 +137,19 @@ def _norm(nodes: int, array: Any, ord: Any = None, axis: Any = None, keepdims: b
     return np.sqrt(_reduce(nodes, np.add, array * array, axis, keepdims=keepdims))
 
 
-@_form(np.sort)
+@_register(np.sort)
 def _sort(nodes: int, array: Any, axis: int = -1, **settings: Any) -> Any:
-    """Sort few long lines by exchanges of whole ones: numpy would sort column after column."""
+    """Sort a few long rows by a sorting network, which is faster than numpy sorting column after column."""
     if array.ndim == 2 and axis == 0 and 2 <= len(array) <= _LINES and array.shape[1] > 1 and array.dtype.kind == "f":
-        (steps, free), count = _exchanges(len(array)), len(array)
+        steps, free = _sorting_network(len(array))
+        count = len(array)
         lines = np.empty((count + 1, nodes, array.shape[1]), array.dtype)
         given = array.rows.swapaxes(0, 1)
-        lines[:free], lines[free], lines[free + 1 :] = given[:free], 0, given[free:]
+        lines[:free] = given[:free]
+        lines[free] = 0
+        lines[free + 1 :] = given[free:]
         bits = lines.view(f"i{lines.itemsize}")
-        # An exchange does not keep both of 0.0 and -0.0, the least integer here, nor a number beside NaN.
+        # A comparator loses one of 0.0 and -0.0 (whose bits are the least integer), and a number compared with NaN.
         if bits.min() > np.iinfo(bits.dtype).min:
             for low, high, smaller in steps:
                 np.minimum(lines[low], lines[high], out=lines[smaller])
@@ -153,38 +160,43 @@ def _sort(nodes: int, array: Any, axis: int = -1, **settings: Any) -> Any:
 
 
 @cache
-def _exchanges(count: int) -> tuple[list[tuple[int, int, int]], int]:
-    """Return the steps that sort so many lines into the first of count + 1, and the line that is free at the start.
+def _sorting_network(count: int) -> tuple[list[tuple[int, int, int]], int]:
+    """Return the comparators that sort ``count`` rows in a buffer of ``count + 1``, and the row that is free at first.
 
-    A step names two lines, and the free one, which gets their minima and frees the first. The order is that of
+    A comparator names two rows and the free row, which receives their minima and so frees the first. The network is
     Batcher's merge exchange: Knuth, The Art of Computer Programming 3, algorithm 5.2.2 M.
     """
-    line, steps = list(range(count + 1)), []
+    line = list(range(count + 1))
+    steps = []
     top = p = 1 << (count - 1).bit_length() - 1
     while p:
-        q, r, d = top, 0, p
+        q = top
+        r = 0
+        d = p
         while d:
             for low in (low for low in range(count - d) if low & p == r):
                 steps.append((line[low], line[low + d], line[count]))
                 line[low], line[count] = line[count], line[low]
-            d, q, r = q - p, q // 2, p
+            d = q - p
+            q = q // 2
+            r = p
         p //= 2
     return [(line.index(low), line.index(high), line.index(free)) for low, high, free in steps], line.index(count)
 
 
-@_form(np.argsort, np.cumsum, np.argmax, np.argmin)
+@_register(np.argsort, np.cumsum, np.argmax, np.argmin)
 def _along(function: Any, nodes: int, array: Any, axis: Any = None, **settings: Any) -> Any:
     if axis is None and array.ndim > 1 and function not in (np.sort, np.argsort):
         return NotImplemented
     return Stacked(function(array.rows, axis=_axes(-1 if axis is None else axis, array.ndim), **settings))
 
 
-@_form(np.count_nonzero)
+@_register(np.count_nonzero)
 def _count_nonzero(nodes: int, array: Any, axis: Any = None) -> Any:
     return Stacked(np.count_nonzero(array.rows, axis=_axes(axis, array.ndim)))
 
 
-@_form(np.flatnonzero)
+@_register(np.flatnonzero)
 def _flatnonzero(nodes: int, array: Any) -> Any:
     rows = array.rows.reshape(nodes, array.size).astype(bool)
     if (rows == rows[0]).all():
@@ -192,31 +204,31 @@ def _flatnonzero(nodes: int, array: Any) -> Any:
     return Stacked(np.broadcast_to(np.arange(array.size), rows.shape))[Stacked(rows)]
 
 
-@_form(np.tril, np.triu)
+@_register(np.tril, np.triu)
 def _triangle(function: Any, nodes: int, matrix: Any, k: int = 0) -> Any:
     return Stacked(function(matrix.rows, k)) if matrix.ndim > 1 else NotImplemented
 
 
-@_form(np.diagonal)
+@_register(np.diagonal)
 def _diagonal(nodes: int, matrix: Any) -> Any:
     return Stacked(np.diagonal(matrix.rows, 0, 1, 2)) if matrix.ndim == 2 else NotImplemented
 
 
-@_form(np.diag)
+@_register(np.diag)
 def _diag(nodes: int, array: Any, k: int = 0) -> Any:
     if k or array.ndim != 1:
         return NotImplemented
-    found = _fresh(np.zeros, nodes, array.shape * 2, array.dtype)
-    _fill_diagonal(nodes, found, array)
-    return found
+    result = _fresh(np.zeros, nodes, array.shape * 2, array.dtype)
+    _fill_diagonal(nodes, result, array)
+    return result
 
 
-@_form(np.fill_diagonal)
+@_register(np.fill_diagonal)
 def _fill_diagonal(nodes: int, matrix: Any, value: Any) -> None:
     matrix[(np.arange(min(matrix.shape)),) * matrix.ndim] = value
 
 
-@_form(np.where)
+@_register(np.where)
 def _where(nodes: int, condition: Any, *values: Any) -> Any:
     if not values:
         return NotImplemented
@@ -224,70 +236,70 @@ def _where(nodes: int, condition: Any, *values: Any) -> Any:
     return Stacked(np.where(*aligned(condition, ndim=ndim), *aligned(*values, ndim=ndim)))
 
 
-@_form(np.clip)
+@_register(np.clip)
 def _clip(nodes: int, array: Any, least: Any, most: Any) -> Any:
     return Stacked(np.clip(*aligned(array, least, most)))
 
 
-@_form(np.concatenate, np.stack)
+@_register(np.concatenate, np.stack)
 def _joined(function: Any, nodes: int, parts: Sequence[Any], axis: int = 0, **settings: Any) -> Any:
     rows = [rows_of(part, nodes) for part in parts]
-    found = function(rows, axis=axis + (axis >= 0), **settings)
-    # Beside a value that all nodes share, numpy may put the axis of the nodes last in memory.
-    return Stacked(np.ascontiguousarray(found)) if not any(part[0].flags.fnc for part in rows) else NotImplemented
+    result = function(rows, axis=axis + (axis >= 0), **settings)
+    # With a value that all nodes share, numpy may put the axis of the nodes last in memory.
+    return Stacked(np.ascontiguousarray(result)) if not any(part[0].flags.fnc for part in rows) else NotImplemented
 
 
-@_form(np.vstack)
+@_register(np.vstack)
 def _vstack(nodes: int, parts: Sequence[Any]) -> Any:
     return _joined(np.concatenate, nodes, [Stacked(_padded(rows_of(part, nodes), 2)) for part in parts])
 
 
-@_form(np.append)
+@_register(np.append)
 def _append(nodes: int, array: Any, values: Any) -> Any:
     return _joined(np.concatenate, nodes, [Stacked(rows_of(part, nodes)).ravel() for part in (array, values)])
 
 
-@_form(np.repeat)
+@_register(np.repeat)
 def _repeat(nodes: int, array: Any, times: Any) -> Any:
     return Stacked(np.repeat(array.ravel().rows, times, axis=1)) if type(times) is int else NotImplemented
 
 
-@_form(np.zeros, np.ones, np.empty)
+@_register(np.zeros, np.ones, np.empty)
 def _fresh(function: Any, nodes: int, shape: Any, dtype: Any = None, **_: Any) -> Any:
     return Stacked(function((nodes, *(shape if type(shape) is tuple else (shape,))), dtype))
 
 
-@_form(np.full)
+@_register(np.full)
 def _full(nodes: int, shape: Any, value: Any, dtype: Any = None, **_: Any) -> Any:
-    found = _fresh(np.empty, nodes, shape, rows_of(value, nodes).dtype if dtype is None else dtype)
-    found[...] = value
-    return found
+    result = _fresh(np.empty, nodes, shape, rows_of(value, nodes).dtype if dtype is None else dtype)
+    result[...] = value
+    return result
 
 
-@_form(np.array)
+@_register(np.array)
 def _array(nodes: int, values: Any, dtype: Any = None) -> Any:
     parts = list(values) if isinstance(values, tuple) else values
     return Stacked(np.array(rows_of(parts, nodes), dtype, order="C"))
 
 
-@_form(np.zeros_like, np.ones_like, np.empty_like)
+@_register(np.zeros_like, np.ones_like, np.empty_like)
 def _fresh_like(function: Any, nodes: int, array: Any, dtype: Any = None) -> Any:
     return Stacked(function(array.rows, dtype))
 
 
-@_form(np.full_like)
+@_register(np.full_like)
 def _full_like(nodes: int, array: Any, value: Any, dtype: Any = None) -> Any:
     return _full(nodes, array.shape, value, array.dtype if dtype is None else dtype)
 
 
-@_form(np.linalg.inv, np.linalg.eigh, np.linalg.eigvalsh, np.linalg.slogdet, np.linalg.cholesky, np.linalg.svd)
+@_register(np.linalg.inv, np.linalg.eigh, np.linalg.eigvalsh, np.linalg.slogdet, np.linalg.cholesky, np.linalg.svd)
 def _of_matrices(function: Any, nodes: int, matrices: Any, **settings: Any) -> Any:
     # numpy copies each matrix before LAPACK sees it, alone or in a stack.
-    found = function(matrices.rows, **settings)
-    return tuple.__new__(type(found), map(Stacked, found)) if isinstance(found, tuple) else Stacked(found)
+    result = function(matrices.rows, **settings)
+    return tuple.__new__(type(result), map(Stacked, result)) if isinstance(result, tuple) else Stacked(result)
 
 
-@_form(np.linalg.solve)
+@_register(np.linalg.solve)
 def _solve(nodes: int, matrices: Any, right: Any) -> Any:
     if right.ndim == 1:
         return _solve(nodes, matrices, right[:, None])[..., 0]

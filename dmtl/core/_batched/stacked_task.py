@@ -1,4 +1,4 @@
-"""The tasks of a stack of nodes, as one task."""
+"""The tasks of a stack of nodes, presented as one task."""
 
 from __future__ import annotations
 
@@ -7,75 +7,88 @@ from functools import partial
 from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
-from dmtl.core._batched import stacked_functions  # noqa: F401  (gives the functions of numpy their stacked forms)
-from dmtl.core._batched.stacked import Alike, SplitError, joined, stacked, taken, unstacked
+from dmtl.core._batched import stacked_functions  # noqa: F401  (registers the stacked forms of numpy's functions)
+from dmtl.core._batched.stacked import Alike, Indices, SplitError, joined, stacked, taken, unstacked
 
-__all__ = ["FEWEST", "StackedTask", "divided"]
-
-Places = NDArray[np.intp]
+__all__ = ["FALLBACK_LISTENERS", "FEWEST", "StackedTask", "split_after"]
 
 FEWEST = 8
-"""nodes below which a stack takes longer than they do alone"""
-_KEPT = 8
-"""parts of a stack that are remembered: each has its own copy of their rows"""
+"""The smallest number of nodes for which a stack is faster than single nodes."""
+_CACHED_SUBSETS = 8
+"""The number of subsets of a stack that are cached. Each holds its own copy of its tasks' rows."""
+
+FALLBACK_LISTENERS: list[Callable[[str, Exception], None]] = []
+"""Functions that are told which work could not be batched, and why. ``core/`` itself writes no log."""
 
 
-def divided(error: Exception, places: Places) -> tuple[list[Places], Places]:
-    """Return the groups of ``places`` that are worth another try after an error, and the places that are left."""
-    known = isinstance(error, SplitError) and len(error.keys) == len(places)
-    groups = [places[group] for group in error.groups()] if known else []  # type: ignore[attr-defined]
-    groups = [group for group in groups if FEWEST <= len(group) < len(places)]
-    return groups, np.setdiff1d(places, np.concatenate([places[:0], *groups]), assume_unique=True)
+def split_after(error: Exception, indices: Indices) -> tuple[list[Indices], Indices]:
+    """Divide the nodes of a failed computation into groups that are worth another try, and those that go alone."""
+    groups = []
+    if isinstance(error, SplitError) and len(error.keys) == len(indices):
+        groups = [indices[group] for group in error.groups() if FEWEST <= len(group) < len(indices)]
+    grouped = np.concatenate([indices[:0], *groups])
+    return groups, np.setdiff1d(indices, grouped, assume_unique=True)
 
 
 class StackedTask(Alike):
-    """Tasks of one class. Each method finds out for itself which of them can compute it together.
+    """Tasks of one class. Each method finds out separately which of the tasks can compute it together.
 
-    A gradient needs equally many rows, since zeros as padding would change its bits. A proximal map by the spectrum
-    does not. Tasks that are left over, and all where nodes take different branches, compute one by one.
+    A gradient needs equally many rows, because padding with zeros would change its last bits. A proximal map by an
+    eigendecomposition does not. Tasks that fit into no group compute one by one.
     """
 
     def __init__(self, members: Sequence[Any]) -> None:
         super().__init__(members)
-        self._groups: dict[Any, tuple[list[Places], Places]] = {}
-        """method -> the places of tasks that compute it together, and of those that do so alone"""
-        self._together: dict[bytes, Alike] = {}
-        self._parts: dict[bytes, StackedTask] = {}
+        self._divisions: dict[Any, tuple[list[Indices], Indices]] = {}
+        """For each method, the groups of tasks that compute it together, and the tasks that compute it alone."""
+        self._groups: dict[bytes, Alike] = {}
+        self._subsets: dict[bytes, StackedTask] = {}
 
-    def _method(self, function: Callable[..., Any]) -> Callable[..., Any]:
+    def _bind(self, function: Callable[..., Any]) -> Callable[..., Any]:
         return partial(self._call, function)
 
-    def _some(self, places: Places) -> StackedTask:
-        if (key := places.tobytes()) not in self._parts:
-            if len(self._parts) >= _KEPT:
-                del self._parts[next(iter(self._parts))]
-            self._parts[key] = StackedTask([self._members[place] for place in places.tolist()])
-        return self._parts[key]
+    def _subset(self, indices: Indices) -> StackedTask:
+        key = indices.tobytes()
+        if key not in self._subsets:
+            if len(self._subsets) >= _CACHED_SUBSETS:
+                del self._subsets[next(iter(self._subsets))]
+            self._subsets[key] = StackedTask([self._members[index] for index in indices.tolist()])
+        return self._subsets[key]
 
-    def _call(self, function: Callable[..., Any], *arguments: Any, **named: Any) -> Any:
-        members = self._members
-        untried, single = self._groups.get(function) or ([np.arange(len(members))], np.arange(0))
-        untried, groups, found = list(untried), [], []
-        while untried:
-            places = untried.pop()
-            own, settings = (arguments, named) if len(places) == len(members) else taken((arguments, named), places)
+    def _call(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        """Call a method of all tasks, in as few groups as possible, and remember the groups for the next call."""
+        count = len(self._members)
+        known_groups, singles = self._divisions.get(function) or ([np.arange(count)], np.arange(0))
+        pending = list(known_groups)
+        groups = []
+        results = []
+        while pending:
+            indices = pending.pop()
+            group_args, group_kwargs = (args, kwargs) if len(indices) == count else taken((args, kwargs), indices)
             try:
-                found.append(function(self._alike(places), *own, **settings))
-                groups.append(places)
-            except Exception as error:  # a true error occurs again where a task computes alone
-                again, left = divided(error, places)
-                untried, single = untried + again, np.sort(np.concatenate((single, left)))
-        self._groups[function] = groups, single
-        if not len(single):
-            return joined(found, groups)
-        columns = [unstacked(argument, len(single)) for argument in taken(arguments, single)]
-        tasks, keywords = [members[place] for place in single.tolist()], unstacked(taken(named, single), len(single))
-        rest = [function(*own, **settings) for settings, *own in zip(keywords, tasks, *columns, strict=True)]
-        return joined([*found, stacked(rest)], [*groups, single])
+                results.append(function(self._group(indices), *group_args, **group_kwargs))
+                groups.append(indices)
+            except Exception as error:  # A real error is raised again when a task computes alone.
+                for listener in FALLBACK_LISTENERS:
+                    listener(f"{function.__qualname__} of {len(indices)} tasks at once", error)
+                smaller_groups, left_over = split_after(error, indices)
+                pending += smaller_groups
+                singles = np.sort(np.concatenate((singles, left_over)))
+        self._divisions[function] = (groups, singles)
+        if not len(singles):
+            return joined(results, groups)
+        return joined([*results, self._call_singly(function, args, kwargs, singles)], [*groups, singles])
 
-    def _alike(self, places: Places) -> Alike:
-        if (key := places.tobytes()) not in self._together:
-            self._together[key] = Alike([self._members[place] for place in places.tolist()])
-        return self._together[key]
+    def _call_singly(self, function: Callable[..., Any], args: Any, kwargs: Any, indices: Indices) -> Any:
+        tasks = [self._members[index] for index in indices.tolist()]
+        columns = [unstacked(argument, len(tasks)) for argument in taken(args, indices)]
+        keywords = unstacked(taken(kwargs, indices), len(tasks))
+        calls = zip(keywords, tasks, *columns, strict=True)
+        return stacked([function(*positional, **named) for named, *positional in calls])
+
+    def _group(self, indices: Indices) -> Alike:
+        key = indices.tobytes()
+        if key not in self._groups:
+            self._groups[key] = Alike([self._members[index] for index in indices.tolist()])
+        return self._groups[key]

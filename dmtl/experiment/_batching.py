@@ -1,0 +1,44 @@
+"""The switch and the log of batching, which computes for many ranks of one process at once.
+
+Batching only saves time. Whenever a batched computation raises an exception, the caller logs it here and repeats the
+work rank by rank, where a real error is raised again. The environment variable ``DMTL_BATCHING`` is ``on``, ``off`` or
+``verbose``. The logger ``dmtl.batching`` writes at the level INFO, or with ``verbose`` at the level WARNING, which
+Python prints without any configuration.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+
+from dmtl.core._batched.stacked import StackError
+from dmtl.core._batched.stacked_task import FALLBACK_LISTENERS
+from dmtl.core.errors import unknown
+
+__all__ = ["batching_enabled", "log_fallback"]
+
+_VARIABLE = "DMTL_BATCHING"
+_MODES = ("on", "off", "verbose")
+_logger = logging.getLogger("dmtl.batching")
+
+
+def _read_mode() -> str:
+    mode = os.environ.get(_VARIABLE) or "on"
+    if mode not in _MODES:
+        raise unknown(f"value of {_VARIABLE}", mode, _MODES)
+    return mode
+
+
+def batching_enabled() -> bool:
+    """Return whether batching is switched on. Raises ConfigError for an invalid value of the variable."""
+    return _read_mode() != "off"
+
+
+def log_fallback(work: str, reason: Exception | str) -> None:
+    """Log that some work is not batched. An exception other than StackError is unexpected, so its traceback follows."""
+    level = logging.WARNING if _read_mode() == "verbose" else logging.INFO
+    unexpected = reason if isinstance(reason, Exception) and not isinstance(reason, StackError) else None
+    _logger.log(level, "dmtl: not batching %s: %s", work, repr(reason) if unexpected else reason, exc_info=unexpected)
+
+
+FALLBACK_LISTENERS.append(log_fallback)
