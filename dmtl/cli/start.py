@@ -14,6 +14,8 @@ import msgspec
 from dmtl.core.errors import DmtlError
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.specs import make
+from dmtl.results._flagged import describe_flagged, read_model_summary
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.evaluation import Evaluation
@@ -43,9 +45,28 @@ def say(text: str, warning: bool = False) -> None:
 class Console(Observer):
     """Prints what a run tells, and its progress where no terminal shows a bar."""
 
-    def __init__(self, job: Plan, backend: Backend, quiet: bool) -> None:
+    def __init__(self, job: Plan, backend: Backend, quiet: bool, default_method: bool = False) -> None:
+        self._job = job
+        self._backend = backend
+        self._quiet = quiet
+        self._default_method = default_method
         self._of = "" if job.config.stop else f" of {job.config.rounds}"
-        self._backend, self._quiet, self._printed = backend, quiet, monotonic()
+        self._printed = monotonic()
+
+    def begun(self) -> None:
+        """Name the method, and warn a user who has brought tasks and left it to the default."""
+        if self._quiet or not self._backend.first:
+            return
+        config = self._job.config
+        method = config.algorithm["name"]
+        screen = "+".join(spec["name"] for spec in config.screen)
+        say(f"method {method}, graph {config.topology['name']}, screen {screen}")
+        if self._default_method and self._job.several_tasks and make("data", config.data).own:
+            say(
+                f"--algorithm was left to its default, {method}, which trains one common model for all tasks; "
+                f"you probably mean --algorithm auto or 'dmtl fit'.",
+                warning=True,
+            )
 
     def told(self, message: Message) -> None:
         """Print a sentence."""
@@ -66,6 +87,8 @@ def start(settings: Settings, quiet: bool = False, resume: str = "") -> int:
     among several, one prints the errors before round 0 of all that have the same.
     """
     keep_pages()  # first, because it concerns later allocations only
+    raw, settings = _read_once(settings)
+    default_method = "algorithm" not in raw
     backend: Connected
     if SEAT in os.environ:
         from dmtl.runtime.tcp.backend import Launched
@@ -73,15 +96,14 @@ def start(settings: Settings, quiet: bool = False, resume: str = "") -> int:
 
         backend = Launched(msgspec.json.decode(os.environ.pop(SEAT), type=RankAssignment))  # not for children
     else:
-        raw, settings = _read_once(settings)
         transport = raw.get("transport")
         if not (is_rank(transport) or transport in ("sync", "async")):
             job = plan(load(settings()))
             processes = processes_for(job)
-            return _run(job, Forked(processes) if processes > 1 else Local(), quiet, resume)
+            return _run(job, Forked(processes) if processes > 1 else Local(), quiet, resume, default_method)
         backend = MpiBackend(True, raw)
     try:
-        code = _run(backend.plan(lambda: load(settings())), backend, quiet, resume)
+        code = _run(backend.plan(lambda: load(settings())), backend, quiet, resume, default_method)
     except AgreedError as error:
         if str(error):
             say(f"error: {error}")
@@ -104,9 +126,15 @@ def _read_once(settings: Settings) -> tuple[Mapping[str, Any], Settings]:
     return raw, lambda: raw
 
 
-def _run(job: Plan, backend: Backend, quiet: bool, resume: str) -> int:
-    files, console = RunFiles(job, Path(resume) if resume else None), Console(job, backend, quiet)
-    return Runner(job, backend, [console], files=files, signals=True, progress=not quiet).run(not quiet).exit_code
+def _run(job: Plan, backend: Backend, quiet: bool, resume: str, default_method: bool) -> int:
+    files = RunFiles(job, Path(resume) if resume else None)
+    console = Console(job, backend, quiet, default_method)
+    outcome = Runner(job, backend, [console], files=files, signals=True, progress=not quiet).run(not quiet)
+    if backend.first and backend.closes and not outcome.stopped:
+        summary = read_model_summary(files.folder, job.config.algorithm["name"])
+        for sentence in describe_flagged(summary):  # Even a quiet run must not hide these.
+            say(sentence, warning=True)
+    return outcome.exit_code
 
 
 def rejoin(settings: Mapping[str, Any], rank: int, quiet: bool) -> int:

@@ -7,6 +7,7 @@ from functools import lru_cache
 from time import perf_counter
 from typing import Any
 
+import msgspec
 import numpy as np
 
 from dmtl.core.message_status import WORDS, worded
@@ -17,9 +18,11 @@ from dmtl.experiment.specs import describe as describe_piece
 from dmtl.formats.host_files import HostFiles
 from dmtl.formats.table import FORMAT
 from dmtl.legacy.keys import of_round
+from dmtl.results._class_scores import PROBABILISTIC_LOSSES, score_classes
 from dmtl.results.claim import check_successor
 from dmtl.results.final import final_members
 from dmtl.results.folder import environment, writing
+from dmtl.tasks.rows import RowTask, weighted_sum
 
 __all__ = ["Recorder", "begin_all", "finish_all", "record_all"]
 
@@ -159,12 +162,29 @@ def finish_all(recorders: Sequence[Recorder], states: Sequence[NodeState]) -> No
 
     def end(recorder: Recorder, state: NodeState) -> dict[str, Any]:
         seconds = perf_counter() - recorder._began
-        return {"event": "end", "round": state.view.round, **_bound(recorder._node, state), "seconds": seconds}
+        results = _bound(recorder._node, state) | _score_test_rows(recorder._plan, recorder._node, state)
+        return {"event": "end", "round": state.view.round, **results, "seconds": seconds}
 
     with writing(files.folder):
         files.add_all(final_members(recorders[0]._plan, [recorder._node for recorder in recorders], states))
         files.sync()
         files.log_all((state.view.rank, end(recorder, state)) for recorder, state in pairs)
+
+
+def _score_test_rows(plan: Plan, node: Node, state: NodeState) -> dict[str, Any]:
+    """Return log loss, AUC and calibration on a rank's test rows, if it predicts the probabilities of classes."""
+    task = node.task
+    probabilistic = plan.pool.classes and (plan.config.task or {}).get("name") in PROBABILISTIC_LOSSES
+    if not (probabilistic and isinstance(task, RowTask) and len(task.parts.test.y)):
+        return {}
+    models, shares = node.algorithm.predictors(state.model)
+    with np.errstate(all="ignore"):  # A model under attack may overflow.
+        probabilities = weighted_sum(shares, [task.predictions(model) for model in models])
+    if not np.isfinite(probabilities).all():
+        return {}
+    test = task.parts.test
+    labels = test.y.argmax(axis=1) if test.y.ndim == 2 else test.y > 0
+    return {"test_classes": msgspec.to_builtins(score_classes(probabilities, labels, test.weights))}
 
 
 def _bound(node: Node, state: NodeState) -> dict[str, float]:

@@ -199,13 +199,16 @@ def test_an_incomplete_model_is_missing_in_the_consensus_error_only(tmp_path: Pa
     assert any("final model of rank 2" in warning for warning in run.warnings)
 
 
-def test_failed_ranks_count_with_their_last_evaluation_in_one_warning(tmp_path: Path) -> None:
+def test_failed_ranks_are_in_no_mean_and_in_one_warning(tmp_path: Path) -> None:
     folder = attacked_run(tmp_path / "run")
     failure = {"event": "failed", "error": "Diverged: x"}
     write_rank(folder, 2, [start(2, [0, 1, 3]), evaluation(5, 0.5, [1, 1, 1], [1.0] * 3), failure])
     run = read_run(folder)
     summary = summarise(run)
-    assert (summary.reached, summary.error) == (5, pytest.approx((0.1 + 0.2 + 0.5) / 3))
+    assert (summary.reached, summary.error) == (5, pytest.approx((0.1 + 0.2) / 2))
+    assert [outcome.dead for outcome in summary.outcomes] == [False, False, True, False]
+    assert summary.series.error == pytest.approx((0.9, 0.25, 0.15))
+    assert "rank 2 (p2) did not finish; the means are over the other ranks" in run.warnings[-1]
     assert any("rank 2 failed" in warning and "Diverged: x" in warning for warning in run.warnings)
     write_config(tmp_path / "many", ranks=30)
     for rank in range(30):

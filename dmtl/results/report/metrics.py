@@ -14,12 +14,13 @@ from numpy.typing import NDArray
 from dmtl._inputs.text import visible
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find
+from dmtl.results._class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results.baseline import better_baseline
 from dmtl.results.report.formatting import listed
 from dmtl.results.report.message_status import count_status
 from dmtl.results.report.reader import Column, RankRun, Run, spec_text
 from dmtl.results.report.stream import online
-from dmtl.results.report.summary import Outcome, Series, Summary, mean
+from dmtl.results.report.summary import Classes, Outcome, Series, Summary, difference, mean
 
 __all__ = ["METRICS", "compare", "describe_rise", "metric", "summarise"]
 
@@ -114,6 +115,7 @@ def summarise(run: Run, baseline: Run | None = None) -> Summary:
         outcomes=outcomes,
         series=series,
         online=online(run),
+        classes=_summarise_classes(run, honest),
     )
 
 
@@ -211,19 +213,57 @@ def _badness(outcome: Outcome) -> float:
 def _outcomes(run: Run, baseline: Run | None) -> tuple[Outcome, ...]:
     name = metric(run)
     before = {rank.rank: rank.last(name) for rank in baseline.honest} if baseline else {}
+    log_losses_before = {rank.rank: _log_loss(baseline, rank) for rank in baseline.honest} if baseline else {}
 
     def outcome(rank: RankRun) -> Outcome:
         byzantine = rank.rank in run.byzantine
-        error, without = rank.last(name), before.get(rank.rank)
-        gain = None if byzantine or error is None or without is None else without - error
-        return Outcome(rank.rank, rank.label, byzantine, error, rank.last("loss"), gain)
+        if rank.rank in run.dead:
+            return Outcome(rank.rank, rank.label, byzantine, None, None, None, dead=True)
+        error = rank.last(name)
+        log_loss = _log_loss(run, rank)
+        return Outcome(
+            rank.rank,
+            rank.label,
+            byzantine,
+            error,
+            rank.last("loss"),
+            gain=None if byzantine else difference(before.get(rank.rank), error),
+            log_loss=log_loss,
+            log_loss_gain=None if byzantine else difference(log_losses_before.get(rank.rank), log_loss),
+            auc=rank.class_scores.auc if rank.class_scores else None,
+        )
 
     return tuple(outcome(rank) for rank in run.ranks)
 
 
+def _log_loss(run: Run, rank: RankRun) -> float | None:
+    """Return a rank's log loss on its test rows; None unless it predicts the probabilities of classes."""
+    loss = (run.config.get("task") or {}).get("name")
+    return rank.last("test_loss") if loss in PROBABILISTIC_LOSSES and "test_error" in rank.table else None
+
+
+def _summarise_classes(run: Run, honest: Sequence[Outcome]) -> Classes | None:
+    log_loss = mean(outcome.log_loss for outcome in honest)
+    if log_loss is None:
+        return None
+    gains = [outcome.log_loss_gain for outcome in honest if outcome.log_loss_gain is not None]
+    parts = [rank.class_scores.calibration for rank in run.honest if rank.class_scores]
+    calibration = pool_calibration(parts) if parts else None
+    return Classes(
+        log_loss=log_loss,
+        gain=mean(gains),
+        improved=sum(gain > 0 for gain in gains) if gains else None,
+        worsened=sum(not gain >= 0 for gain in gains) if gains else None,
+        auc=mean(outcome.auc for outcome in honest),
+        calibration_error=calibration.error if calibration else None,
+        calibration=calibration.curve if calibration else (),
+    )
+
+
 def _links(run: Run, rank: RankRun, byzantine: bool) -> NDArray[np.bool_]:
-    """Return which of a rank's in-neighbours are Byzantine, or are not, (k,)."""
-    return np.array([(source in run.byzantine) is byzantine for source in rank.sources], dtype=bool)
+    """Return which of a rank's in-neighbours are Byzantine, or are honest, (k,); dead ones are neither."""
+    kinds = [(source in run.byzantine) is byzantine and source not in run.dead for source in rank.sources]
+    return np.array(kinds, dtype=bool)
 
 
 def _trust(run: Run, byzantine: bool) -> float | None:

@@ -15,6 +15,7 @@ from dmtl._inputs.text import visible
 from dmtl.core.errors import ResultsError
 from dmtl.core.types import Vec
 from dmtl.formats.host_files import Place, members
+from dmtl.results._class_scores import ClassScores
 from dmtl.results.files import Log, list_ranks, read_arrays, read_events, read_settings, run_size
 
 __all__ = ["Column", "RankRun", "Run", "read_run", "spec_text"]
@@ -29,6 +30,8 @@ LARGEST_MODEL = 2**30
 """bytes of a final state above which a report leaves the model out"""
 MOST_VALUES = 2**26
 """evaluations times neighbours of one rank; with so many its file is larger than any that is read"""
+_EQUAL_TRUST = 0.01
+"""difference in trust that no figure would show"""
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -71,6 +74,8 @@ class RankRun:
     seconds: float
     model: Vec | None
     """(d,) its final model, if it was saved"""
+    class_scores: ClassScores | None = None
+    """of its final model on its test rows, if that predicts the probabilities of classes"""
 
     def last(self, key: str) -> float | None:
         """Return the last value of a number; None if it was never reported."""
@@ -107,11 +112,21 @@ class Run:
     byzantine: tuple[int, ...]
     """the Byzantine ranks, whether or not their files could be read"""
     warnings: tuple[str, ...]
+    dead: frozenset[int] = frozenset()
+    """the ranks that did not reach the end of a run which others have finished"""
 
     @property
     def honest(self) -> tuple[RankRun, ...]:
-        """The honest ranks whose files could be read."""
-        return tuple(rank for rank in self.ranks if rank.rank not in self.byzantine)
+        """The ranks that means are taken over: honest, not dead, and with readable files."""
+        return tuple(rank for rank in self.ranks if rank.rank not in self.byzantine and rank.rank not in self.dead)
+
+    @property
+    def trust_varies(self) -> bool:
+        """Whether honest ranks have used some messages less than others."""
+        tables = [rank.table for rank in self.honest if rank.communicates and "trust" in rank.table]
+        trust = np.concatenate([np.zeros(0), *(table["trust"][table["round"] > 0].ravel() for table in tables)])
+        trust = trust[np.isfinite(trust)]
+        return bool(len(trust) and np.ptp(trust) > _EQUAL_TRUST)
 
     @property
     def algorithm(self) -> str:
@@ -146,11 +161,15 @@ def read_run(path: str | Path) -> Run:
         raise ResultsError(f"{folder}: the first line of every rank's file is unreadable. Run the experiment again.")
     byzantine = {int(rank) for group in config.get("byzantine", []) for rank in group.get("ranks", [])}
     byzantine = {rank for rank in byzantine if rank < size} | {rank.rank for rank in ranks if rank.byzantine}
-    warnings += _incomplete(folder, size, files, ranks)
-    return Run(folder, config, size, ranks, tuple(sorted(byzantine)), tuple(warnings))
+    unfinished = frozenset(rank.rank for rank in ranks if not rank.ended)
+    dead = unfinished if len(unfinished) < len(ranks) else frozenset()
+    warnings += _incomplete(folder, size, files, ranks, dead)
+    return Run(folder, config, size, ranks, tuple(sorted(byzantine)), tuple(warnings), dead)
 
 
-def _incomplete(folder: Path, size: int, files: Iterable[int], ranks: tuple[RankRun, ...]) -> list[str]:
+def _incomplete(
+    folder: Path, size: int, files: Iterable[int], ranks: tuple[RankRun, ...], dead: frozenset[int]
+) -> list[str]:
     """Return a warning for each kind of incomplete result, with the ranks that it concerns."""
     missing = sorted(set(range(size)) - set(files))
     failed = [rank for rank in ranks if rank.failed]
@@ -163,7 +182,11 @@ def _incomplete(folder: Path, size: int, files: Iterable[int], ranks: tuple[Rank
             f"{folder}: {_name([rank.rank for rank in failed])} failed, rank {first.rank} after the evaluation of "
             f"round {first.round}: {first.failed}"
         )
-    if running:
+    if dead:
+        names = [rank.label for rank in ranks if rank.rank in dead and rank.label != f"rank {rank.rank}"]
+        tasks = f" ({', '.join(names[:8])})" if names else ""
+        found.append(f"{folder}: {_name(sorted(dead))}{tasks} did not finish; the means are over the other ranks.")
+    elif running:
         found.append(f"{folder}: {_name(running)} did not finish; the results are those of the last evaluation.")
     if without_model:
         found.append(f"{folder}: the final model of {_name(without_model)} is missing or incomplete.")
@@ -211,7 +234,15 @@ def _read_rank(state: Place | None, size: int, rank: int, log: Log, warnings: li
         failed=next((str(event.get("error")) for event in since if event["event"] == "failed"), ""),
         seconds=float(seconds),
         model=_model(read_arrays(state, ("model.x",), LARGEST_MODEL)),
+        class_scores=_read_class_scores(end),
     )
+
+
+def _read_class_scores(end: Mapping[str, Any]) -> ClassScores | None:
+    try:
+        return msgspec.convert(end["test_classes"], ClassScores) if "test_classes" in end else None
+    except msgspec.ValidationError:
+        return None
 
 
 def _evaluations(events: list[dict[str, Any]]) -> list[dict[str, Any]]:

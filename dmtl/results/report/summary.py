@@ -1,18 +1,30 @@
 """The results of a run, as ``dmtl report --json`` has them: one key per field.
 
-Byzantine ranks are in no mean: their files say what their honest code would have done. Errors are test errors at the
-last evaluation; lower is better. None means unknown and NaN not finite; both are null in the JSON.
+Byzantine ranks are in no mean, because their files say what their honest code would have done; nor are dead ranks.
+Errors are test errors at the last evaluation; lower is better. None means unknown and NaN not finite; both are null in
+the JSON.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 from dmtl.results.folder import json_value
 
-__all__ = ["Online", "Outcome", "Series", "Spread", "StatusCounts", "Summary", "difference", "mean"]
+__all__ = [
+    "Classes",
+    "Online",
+    "Outcome",
+    "Series",
+    "Spread",
+    "StatusCounts",
+    "Summary",
+    "difference",
+    "judge_gain",
+    "mean",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +41,33 @@ class Outcome:
     """training loss at the last evaluation"""
     gain: float | None
     """baseline error - error, positive where cooperation helped; None without a baseline and on a Byzantine rank"""
+    dead: bool = False
+    """whether it did not reach the end of the run; it then has no figures"""
+    log_loss: float | None = None
+    """on its test rows, if it predicts the probabilities of classes"""
+    log_loss_gain: float | None = None
+    """that of the baseline - ``log_loss``"""
+    auc: float | None = None
+    """area under the ROC curve on its test rows; None if they have one class"""
+
+
+@dataclass(frozen=True, slots=True)
+class Classes:
+    """How good the predicted probabilities of classes are on the test rows of the honest ranks."""
+
+    log_loss: float | None
+    """mean over ranks"""
+    gain: float | None
+    """mean of the baseline's log loss - log loss"""
+    improved: int | None
+    """ranks with a lower log loss than the baseline"""
+    worsened: int | None
+    auc: float | None
+    """mean over the ranks that have one; of many classes, each against the rest"""
+    calibration_error: float | None
+    """mean distance of predicted and observed shares, over the rows of all ranks in ten bins"""
+    calibration: tuple[tuple[float, float, float], ...]
+    """for each bin that has rows: mean predicted probability, observed share, number of rows"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +198,26 @@ class Summary:
     series: Series
     online: Online | None = None
     """None for a run without a stream"""
+    classes: Classes | None = None
+    """None unless the run predicts the probabilities of classes"""
+
+    def by_log_loss(self) -> Summary:
+        """Return the results with the log loss as their error, if there is one.
+
+        It is the fairer measure of a gain: on few test rows the error rate moves in large steps, and by chance.
+        """
+        if self.classes is None or (self.classes.gain is None and self.gain is not None):
+            return self
+        outcomes = tuple(replace(one, error=one.log_loss, gain=one.log_loss_gain) for one in self.outcomes)
+        return replace(
+            self,
+            metric="test_log_loss",
+            error=self.classes.log_loss,
+            gain=self.classes.gain,
+            improved=self.classes.improved,
+            worsened=self.classes.worsened,
+            outcomes=outcomes,
+        )
 
     def plain(self) -> dict[str, Any]:
         """Return it as JSON can hold it."""
@@ -175,3 +234,10 @@ def mean(values: Iterable[float | None]) -> float | None:
 def difference(one: float | None, other: float | None) -> float | None:
     """Return the difference of two values; None if one is unknown."""
     return None if one is None or other is None else one - other
+
+
+def judge_gain(gain: float | None, log_loss_gain: float | None = None) -> str:
+    """Return "good" or "bad" for a gain in error; nothing if it is 0 or unknown, or if the log loss disagrees."""
+    if gain is None or gain == 0 or (log_loss_gain is not None and (gain > 0) != (log_loss_gain > 0)):
+        return ""
+    return "good" if gain > 0 else "bad"

@@ -1,0 +1,95 @@
+"""How well predicted probabilities fit the true classes: log loss, AUC and calibration."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Annotated, Any
+
+import msgspec
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.core.arrays import Mat, Vec
+
+__all__ = ["BINS", "PROBABILISTIC_LOSSES", "Calibration", "ClassScores", "pool_calibration", "score_classes"]
+
+PROBABILISTIC_LOSSES = ("logistic", "softmax", "mlp")
+"""The losses that predict probabilities if the targets are classes."""
+BINS = 10
+"""Intervals of equal width into which predicted probabilities are sorted."""
+
+_Amount = Annotated[float, msgspec.Meta(ge=0, le=1e100)]
+_Bins = Annotated[tuple[_Amount, ...], msgspec.Meta(min_length=BINS, max_length=BINS)]
+
+
+class Calibration(msgspec.Struct, frozen=True):
+    """Sums over the rows in each bin of predicted probability, so that those of several tasks add up.
+
+    The probability is that of the second class if there are two, and otherwise that of the predicted class.
+    """
+
+    rows: _Bins
+    predicted: _Bins
+    """The sum of the probabilities."""
+    observed: _Bins
+    """The number of rows that are of that class."""
+
+    @property
+    def error(self) -> float:
+        """The expected calibration error: the mean distance of predicted and observed shares, by rows."""
+        return float(np.abs(np.subtract(self.predicted, self.observed)).sum() / (sum(self.rows) or 1.0))
+
+    @property
+    def curve(self) -> tuple[tuple[float, float, float], ...]:
+        """The mean probability, the observed share and the number of rows, of each bin that has rows."""
+        bins = zip(self.predicted, self.observed, self.rows, strict=True)
+        return tuple((predicted / rows, observed / rows, rows) for predicted, observed, rows in bins if rows)
+
+
+class ClassScores(msgspec.Struct, frozen=True):
+    """The scores of some rows that were not trained on."""
+
+    rows: int
+    log_loss: float
+    auc: Annotated[float, msgspec.Meta(ge=0, le=1)] | None
+    """The area under the ROC curve, of many classes the mean of each against the rest; None if the rows have one."""
+    calibration: Calibration
+
+
+def score_classes(probabilities: Mat, labels: NDArray[Any], weights: Vec | None = None) -> ClassScores:
+    """Score finite ``probabilities`` (m, c) against ``labels`` (m,) from 0 to c - 1; rows may have ``weights``."""
+    probabilities = np.asarray(probabilities, np.float64)
+    labels = np.asarray(labels, np.int64)
+    weights = np.ones(len(labels)) if weights is None else np.asarray(weights, np.float64)
+    rows = np.arange(len(labels))
+    binary = probabilities.shape[1] == 2
+    likelihoods = np.maximum(probabilities[rows, labels], np.finfo(np.float64).tiny)
+
+    present = np.unique(labels[weights > 0]).tolist()
+    compared = [] if len(present) < 2 else [1] if binary else present
+    areas = [_area_under_curve(probabilities[:, label], labels == label, weights) for label in compared]
+
+    chosen = np.ones_like(labels) if binary else probabilities.argmax(axis=1)
+    confidence = probabilities[rows, chosen]
+    bins = np.minimum(confidence * BINS, BINS - 1).astype(np.int64)
+    sums = [np.bincount(bins, weights * values, BINS) for values in (1.0, confidence, labels == chosen)]
+    return ClassScores(
+        rows=len(labels),
+        log_loss=float(-np.log(likelihoods) @ weights / weights.sum()),
+        auc=min(sum(areas) / len(areas), 1.0) if areas else None,
+        calibration=Calibration(*(tuple(values.tolist()) for values in sums)),
+    )
+
+
+def pool_calibration(parts: Sequence[Calibration]) -> Calibration:
+    """Return the calibration of the rows of all ``parts``, of which there is at least one."""
+    sums = np.sum([msgspec.structs.astuple(part) for part in parts], axis=0)
+    return Calibration(*map(tuple, sums.tolist()))
+
+
+def _area_under_curve(scores: Vec, positive: NDArray[np.bool_], weights: Vec) -> float:
+    """Return the probability that a positive row has a higher score than a negative one; a tie counts as half."""
+    _, levels = np.unique(scores, return_inverse=True)
+    positives = np.bincount(levels, weights * positive)
+    negatives = np.bincount(levels, weights * ~positive)
+    return float(positives @ (np.cumsum(negatives) - negatives / 2) / (positives.sum() * negatives.sum()))

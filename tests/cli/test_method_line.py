@@ -1,0 +1,38 @@
+"""``dmtl run`` names its method, and warns where its default is probably not meant."""
+
+import numpy as np
+import pytest
+
+from tests.support.commands import dmtl
+
+HINT = "you probably mean --algorithm auto or 'dmtl fit'"
+
+
+@pytest.fixture(autouse=True)
+def _table(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    rng = np.random.default_rng(0)
+    np.savez("rows.npz", x=rng.normal(size=(40, 2)), y=rng.normal(size=40), task=np.arange(40) % 4)
+    (tmp_path / "chosen.toml").write_text('algorithm = "diffusion"\n')
+
+
+@pytest.mark.parametrize(
+    ("options", "warns"),
+    [
+        ("--data rows.npz", True),
+        ("--data rows.npz --algorithm diffusion", False),
+        ("--data rows.npz --config chosen.toml", False),
+        ("--data rows.npz --partition iid --ranks 3", False),
+        ("--data synthetic", False),
+    ],
+)
+def test_only_the_default_method_on_the_users_tasks_gets_the_warning(options, warns):
+    done = dmtl("run", *options.split(), "--rounds", "2")
+    assert done.code == 0
+    assert done.stderr.count("dmtl: method diffusion, graph ring, screen average\n") == 1
+    assert done.stderr.count(HINT) == warns
+
+
+def test_a_quiet_run_and_a_refused_one_say_neither():
+    assert dmtl("run", "--data", "rows.npz", "--rounds", "2", "--out", "run", "--quiet").stderr == ""
+    assert dmtl("run", "--data", "rows.npz", "--rounds", "2", "--out", "run").stderr.startswith("dmtl: error: ")
