@@ -1,4 +1,4 @@
-"""The network as a function call: graph, tasks and method in, models and learning curves out."""
+"""Simulate a whole network in one function call: graph, tasks and method in, models and learning curves out."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
 from dmtl.experiment.config import load
-from dmtl.experiment.plan import plan
+from dmtl.experiment.plan import Plan, plan
 from dmtl.network.generators.common import GraphGenerator
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import Warner, warn
@@ -28,18 +28,37 @@ __all__ = ["Result", "simulate"]
 
 @dataclass(frozen=True)
 class Result:
-    """What a simulation returns."""
+    """The outcome of `simulate`.
+
+    Parameters
+    ----------
+    models : ndarray of shape (n_ranks, d)
+        The final model of each rank.
+    history : mapping of str to ndarray
+        The learning curves. ``"round"`` has the shape (n_evaluations,). ``"loss"`` and each metric of the tasks have
+        the shape (n_evaluations, n_ranks), with NaN where a task lacks the metric.
+    states : tuple of NodeState
+        The final states. Pass them to `simulate` as ``states`` to continue the run.
+    message_bytes : int
+        The size of one message on the wire.
+    warnings : tuple of str
+        Reasons why the result may differ from what you expect.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> plan = dmtl.plan(dmtl.Config(), ranks=4)
+    >>> tasks = [plan.node(rank).task for rank in range(4)]
+    >>> result = dmtl.simulate("ring", tasks, "laplacian", rounds=20, every=10)
+    >>> result.history["round"], result.history["loss"].shape
+    (array([ 0, 10, 20]), (3, 4))
+    """
 
     models: NDArray[np.floating[Any]]
-    """(n, d) the final local models, row r that of rank r"""
     history: Mapping[str, NDArray[Any]]
-    """learning curves: "round" (m,), "loss" and each metric of the tasks (m, n), NaN where a task lacks it"""
     states: tuple[NodeState, ...]
-    """the final states, which ``states=`` takes to go on from"""
     message_bytes: int
-    """bytes of a message as it is transmitted"""
     warnings: tuple[str, ...]
-    """what may make the result other than expected, each one sentence"""
 
 
 def simulate(
@@ -63,54 +82,145 @@ def simulate(
     states: Sequence[NodeState] | None = None,
     force: bool = False,
 ) -> Result:
-    """Run one task node per vertex of ``graph`` in this process, with the same bits as on MPI ranks.
+    """Train one model per task on a network that is simulated in this process.
 
-    ``tasks[r]`` is the task of rank r: a ``Task``, or any object with ``dim``, ``loss``, ``grad`` and ``evaluate``. A
-    piece may be an object, ``Diffusion(0.1)``, or a string as on the command line, ``"diffusion:step_size=0.1"``; a
-    graph too, ``"torus:2x4"``. ``byzantine`` maps ranks to their attacks, or is their number or list, with ``attack``.
-    ``rounds`` 0 goes on until the models have settled. Where ranks cannot find that out together it is 300 rounds, or
-    beside Byzantine ranks as many more as typical ranks need alone, with a warning if that was too few. ``stop`` names
-    another goal, as ``"held_out_error=0.1"``. ``every`` is the number of rounds between two evaluations, 0 for about
-    fifty in all; with ``curves=False`` ``history`` is empty, and only the losses that judge the run are computed.
-    ``states`` continues an earlier result; ``force`` turns objections to a combination into warnings.
+    The results equal those of MPI ranks bit for bit. Each component may be an object, such as ``Diffusion(0.1)``, or a
+    string as on the command line, such as ``"diffusion:step_size=0.1"``. The command ``dmtl list`` names all of them.
 
-    Warnings are in the result, and issued by ``warnings.warn``. Raises ConfigError for wrong input, CompatibilityError
-    for pieces that do not go together, and DivergedError if a model or its loss grows without bound.
+    Parameters
+    ----------
+    graph : networkx.Graph, networkx.DiGraph, GraphGenerator or str
+        The communication graph, with one vertex for each task. A string names a topology, as ``"ring"`` or
+        ``"torus:2x4"``.
+    tasks : sequence of Task
+        The task of each rank: a `Task`, or any object with ``dim``, ``loss``, ``grad`` and ``evaluate``.
+    algorithm : Method or str
+        The learning method.
+    screen : Screen or str, default="average"
+        The rule that aggregates the neighbours' messages. The plain average has no defence against Byzantine ranks.
+    byzantine : mapping of int to Attack or str, iterable of int, or int, optional
+        The Byzantine ranks: a mapping from ranks to their attacks, a list of ranks, or a number of ranks to draw at
+        random.
+    attack : Attack or str, optional
+        The attack of the Byzantine ranks, if `byzantine` is a list or a number.
+    rounds : int, default=0
+        The number of communication rounds. With 0, the run continues until convergence. Where ranks cannot detect that
+        together, as with lossy links or Byzantine ranks, it has at least 300 rounds and warns if these were too few.
+    stop : str, optional
+        A stopping criterion, such as ``"settled=0.1%"``, ``"gap=1e-6"`` or ``"held_out_error=0.1"``.
+    every : int, default=0
+        The rounds between two evaluations. With 0, there are about fifty evaluations in all.
+    curves : bool, default=True
+        Whether to record learning curves. With False, the history is empty and the run is faster.
+    weights : str, default="auto"
+        The mixing weights. ``"auto"`` means ``"metropolis"``, or ``"uniform"`` on a directed graph.
+    link : str, optional
+        Message loss and delay, such as ``"drop=0.1,age=3"``.
+    time_varying : TimeVarying or str, optional
+        Which links are active in each round. By default all are.
+    compressor : Compressor or str, optional
+        The compression of messages.
+    seed : int, default=0
+        The seed of all random choices.
+    dtype : {"float64", "float32"}, default="float64"
+        The precision of models and messages.
+    states : sequence of NodeState, optional
+        The states of an earlier `Result`, to continue that run for `rounds` more rounds.
+    force : bool, default=False
+        Whether to run, with a warning, a combination that would be refused because it has no guarantee.
+
+    Returns
+    -------
+    Result
+        The models, learning curves and warnings. The warnings are also issued with `warnings.warn`.
+
+    Raises
+    ------
+    ConfigError
+        If an argument is invalid.
+    CompatibilityError
+        If the method, screen, graph and tasks do not work together.
+    DivergedError
+        If a model or its loss grows without bound.
+
+    Examples
+    --------
+    Five ranks estimate related locations, while a sixth sends malicious messages:
+
+    >>> import numpy as np
+    >>> import dmtl
+    >>> class Location:
+    ...     dim = 1
+    ...     def __init__(self, observed):
+    ...         self.observed = observed
+    ...     def loss(self, w, rng=None):
+    ...         return float(w[0] - self.observed) ** 2 / 2
+    ...     def grad(self, w, rng=None):
+    ...         return w - self.observed
+    ...     def evaluate(self, w):
+    ...         return {}
+    >>> tasks = [Location(x) for x in (4.8, 4.9, 5.0, 5.1, 5.2, 5.0)]
+    >>> result = dmtl.simulate(
+    ...     "complete", tasks, "diffusion:step_size=0.2", rounds=100,
+    ...     screen="median", byzantine={5: "sign-flip"},
+    ... )
+    >>> result.models[:5, 0].round()
+    array([5., 5., 5., 5., 5.])
     """
-    settings = {"topology": graph, "algorithm": algorithm, "screen": screen, "byzantine": byzantine, "attack": attack}
-    settings |= {"weights": weights, "link": link, "time_varying": time_varying or None, "seed": seed, "dtype": dtype}
-    settings |= {"compressor": compressor or None, "rounds": rounds, "stop": stop, "eval_every": every, "force": force}
+    settings = {
+        "topology": graph,
+        "algorithm": algorithm,
+        "screen": screen,
+        "byzantine": byzantine,
+        "attack": attack,
+        "weights": weights,
+        "link": link,
+        "time_varying": time_varying or None,
+        "seed": seed,
+        "dtype": dtype,
+        "compressor": compressor or None,
+        "rounds": rounds,
+        "stop": stop,
+        "eval_every": every,
+        "force": force,
+    }
     job = plan(load(settings), tasks=list(tasks))
     nodes = [job.node(rank) for rank in job.held]
     if states and len(states) != len(nodes):
         raise ConfigError(f"there are {len(states)} states and {len(nodes)} tasks. Give those of the same network.")
-    states = [_around(node, state) for node, state in zip(nodes, states, strict=True)] if states else None
-    done = states[0].view.round if states else 0
-    last, last_third = done + job.config.rounds, job.last_third and done + job.last_third
-    every = job.config.every if curves else last_third or last
-    job = replace(job, config=msgspec.structs.replace(job.config, rounds=last, eval_every=every), last_third=last_third)
+    states = [_wrap_state(node, state) for node, state in zip(nodes, states, strict=True)] if states else None
+    job = _continue_plan(job, states[0].view.round if states else 0, curves)
     outcome = Runner(job, Local(nodes), [Warner()], states=states, history=curves).run()
-    late = [text for text in [outcome.unsettled] if text and text not in outcome.warnings]
-    warn(late)
+    final_warnings = [outcome.unsettled] if outcome.unsettled and outcome.unsettled not in outcome.warnings else []
+    warn(final_warnings)
     return Result(
-        np.array([state.x for state in outcome.states]),
-        outcome.history,
-        tuple(map(_bare, outcome.states)),
-        nodes[0].message_bytes,
-        (*outcome.warnings, *late),
+        models=np.array([state.x for state in outcome.states]),
+        history=outcome.history,
+        states=tuple(map(_unwrap_state, outcome.states)),
+        message_bytes=nodes[0].message_bytes,
+        warnings=(*outcome.warnings, *final_warnings),
     )
 
 
-def _around(node: Node, state: NodeState) -> NodeState:
-    """Return a state for a node whose method may end by itself."""
+def _continue_plan(job: Plan, rounds_done: int, curves: bool) -> Plan:
+    """Shift a plan by the rounds already done. Without curves it evaluates only to check for convergence."""
+    last_round = rounds_done + job.config.rounds
+    last_third = rounds_done + job.last_third if job.last_third else 0
+    eval_every = job.config.every if curves else last_third or last_round
+    config = msgspec.structs.replace(job.config, rounds=last_round, eval_every=eval_every)
+    return replace(job, config=config, last_third=last_third)
+
+
+def _wrap_state(node: Node, state: NodeState) -> NodeState:
+    """Wrap a method's state in that of its stopping criterion, if the node has one."""
     method = node.algorithm
     if not isinstance(method, Until):
         return state
     return state._replace(model=method.around(state.model, node.task, state.view))
 
 
-def _bare(state: NodeState) -> NodeState:
-    """Return the state without the goal of its run, so that any other run can go on from it."""
+def _unwrap_state(state: NodeState) -> NodeState:
+    """Unwrap a method's state from its stopping criterion, so that a run with any other can continue from it."""
     if not isinstance(state.model, Ending):
         return state
     return state._replace(model=state.model.inner, view=state.view._replace(round=state.model.round))

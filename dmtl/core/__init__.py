@@ -1,1 +1,1 @@
-"""One round, pure: what a node is, what it sends and what it does with what it receives."""
+"""One round as pure functions: the base classes, the node, its message buffers and the training loop."""

@@ -1,4 +1,4 @@
-"""The shapes of arrays. Letters used everywhere: ``d`` parameters, ``k`` neighbours, ``f`` vectors in one message."""
+"""Type aliases for arrays. Shapes use ``d`` for parameters, ``k`` for neighbours and ``f`` for vectors in a message."""
 
 from __future__ import annotations
 
@@ -10,19 +10,20 @@ from numpy.typing import NDArray
 __all__ = ["Block", "Mask", "Mat", "Vec", "distinct"]
 
 Vec = NDArray[np.floating[Any]]
-"""(d,) one flat parameter vector."""
+"""One flat parameter vector, of shape (d,)."""
 Mat = NDArray[np.floating[Any]]
-"""(k, d) or (1 + k, d) one vector per row."""
+"""One vector in each row, of shape (k, d) or (1 + k, d)."""
 Block = NDArray[np.floating[Any]]
-"""(k, f, d) one message of f vectors per neighbour."""
+"""One message for each neighbour, of shape (k, f, d)."""
 Mask = NDArray[np.bool_]
 
 Numbers = TypeVar("Numbers", bound=np.generic)
 
 
 def distinct(values: NDArray[Numbers]) -> NDArray[Numbers]:
-    """Return the different numbers among ``values`` in ascending order.
+    """Return the unique values in ascending order.
 
-    Without counts ``np.unique`` would load numpy's masked arrays, a tenth of what a rank computes before round 0.
+    Asking for counts keeps ``np.unique`` from importing numpy's masked arrays, which is a tenth of a rank's start-up
+    time.
     """
     return np.unique(values, return_counts=True)[0]

@@ -1,36 +1,35 @@
-"""What happens to messages between a rank and its neighbours: inactive links, late and lost messages, compression.
+"""What links do to messages: compression, delay, loss, and links that are inactive in some rounds.
 
-Theory of operation
--------------------
-A node applies all of this itself, to what it sends and to what it receives. Transports carry fixed rows and know
-nothing of it, so a run has the same bits on MPI and in the simulator, and everything in transit is part of every
-checkpoint.
+A node applies all of this itself, to what it sends and to what it receives. Transports only carry rows of a fixed size.
+A run therefore has the same bits on MPI and in the simulator, and every checkpoint includes the messages in transit.
 
-*Sending.* After an attack has replaced the honest messages, the compressor packs them into words of 32 bits.
+*Sending.* After an attack has replaced the honest messages, the compressor encodes them as 32-bit words.
 
-*Receiving.* Packed messages become vectors again. Then each row is replaced by an older message, or by silence, where
-the conditions say so. ``receive`` is a pure function of the messages and the state: a rushing attacker calls it before
-it has sent, to see what its neighbours send, and ``Node.step`` calls it again.
+*Receiving.* The messages are decoded. Each row is then replaced by an older message or by silence if the link's
+conditions say so. ``receive`` is a pure function of the messages and the state: a rushing attacker calls it before it
+sends, to see its neighbours' messages, and ``Node.step`` calls it again.
 
-*Feedback.* A compressor with feedback transmits the difference from a copy that both ends of an edge have, and both add
-up what was transmitted (CHOCO). The copies stay the same bits only if no message is missing, so runs with late or lost
-messages are refused before round 0. A copy that is no longer finite restarts at 0 on both ends, or a single malicious
-message would last for ever. Screens and methods see the copies of the neighbours' vectors.
+*Error feedback.* A compressor with feedback encodes the difference from a copy that both ends of a link hold, and both
+add the decoded difference to that copy, as in CHOCO-Gossip. The two copies stay equal only if no message is missing, so
+runs with late or lost messages are refused before round 0. A copy that is no longer finite is reset to 0 on both ends,
+because a single malicious message would otherwise last for ever. Screens and methods see the neighbours' copies.
 
-*Averages of copies.* A consensus method takes a step gamma from its vector x along the average of all copies less its
-own one (``Damped``). That preserves the sum over all ranks, and a small gamma keeps it stable. Elsewhere gamma would
-change the limit, and without it the rest x - c is in each average and grows if compression is strong. So there the
-average has x itself: mix(x) = a_0 x + sum_j a_j c_j, with the same fixed points, at which copies equal vectors.
+*Averaging copies.* A consensus method takes a step of size gamma from its vector x, along the average of all copies
+minus its own copy (see ``Damped``). That preserves the sum over all ranks, and a small gamma keeps it stable. For other
+methods gamma would change the limit, and without gamma the residual x - c would enter each average and grow under
+strong compression. These methods therefore average the exact local vector: mix(x) = a_0 x + sum_j a_j c_j. The fixed
+points are unchanged, because there the copies equal the vectors.
 
-It is stable for random-k at any share, if a step is x+ = x - mu (grad f(x) + s (x - mix(x))) with f convex and L-smooth
-and mu <= 1 / (L + s). Proof: x -> x - mu (grad f(x) + s (1 - a_0) x) multiplies distances by 1 - mu s (1 - a_0) or
-less, and the copies have the weights mu s a_j, so all weights sum to 1. The squared distance of x+ from the fixed point
-is then at most an average of those of x and the c_j. That of a new copy is, in the mean over the coordinates drawn, an
-average of those of the old copy and of x. So the largest of these means over all ranks never grows, and shrinks if f is
-strongly convex. For the other compressors stability is measured: ``benchmarks/tools/compressed_methods.py``.
+That is stable for random-k at any rate if a step is x+ = x - mu (grad f(x) + s (x - mix(x))), with f convex and
+L-smooth and mu <= 1 / (L + s). Proof: the map x -> x - mu (grad f(x) + s (1 - a_0) x) multiplies distances by at most
+1 - mu s (1 - a_0), and the copies have the weights mu s a_j, so all weights sum to 1. The squared distance of x+ from
+the fixed point is then at most an average of those of x and the c_j. In expectation over the drawn coordinates, that
+of a new copy is an average of those of the old copy and of x. So the largest of these expectations over all ranks never
+grows, and it shrinks if f is strongly convex. ``benchmarks/tools/compressed_methods.py`` measures the stability of the
+other compressors.
 
-*Changing graphs.* A schedule says which links are active in a round, and the mixing weights of that round. The weight
-of an inactive link is 0, and nothing is received over it.
+*Time-varying graphs.* A schedule gives the active links and the mixing weights of each round. An inactive link has the
+weight 0, and nothing is received over it.
 """
 
 from __future__ import annotations
@@ -51,20 +50,20 @@ from dmtl.core.types import Block, Compressor, Inbox, Mask, Mix, Outbox, Vec, Vi
 __all__ = ["Age", "Channel", "ChannelState", "Copies", "LinkSchedule", "Links"]
 
 Age = Callable[[int, int, int], int]
-"""(round, source, target) -> age in rounds of the message that arrives; -1: none does."""
+"""A function of round, source and target that returns the age of the arriving message in rounds, or -1 if lost."""
 
 _WORD = np.dtype(np.uint32)
 
 
 class Links(NamedTuple):
-    """The links of one rank in one round of a changing graph."""
+    """The links of one rank in one round of a time-varying graph."""
 
     weights: Vec
-    """(1 + k_in,) self first, then as ``View.sources``; 0 where the link is inactive, summing to one"""
+    """The mixing weights (1 + k_in,), its own first. They sum to one, and inactive links have 0."""
     receives: Mask
-    """(k_in,) which sources send to it"""
+    """Which sources send to it, of shape (k_in,)."""
     sends: Mask
-    """(k_out,) which targets it sends to"""
+    """Which targets it sends to, of shape (k_out,)."""
 
 
 class LinkSchedule(ABC):
@@ -73,43 +72,67 @@ class LinkSchedule(ABC):
     __slots__ = ()
 
     directed: bool
-    """whether a link may be active in one direction only"""
+    """Whether a link may be active in one direction only."""
 
     @abstractmethod
     def row(self, rank: int, round: int) -> Links:
-        """The links of ``rank`` in ``round``."""
+        """Return the links of a rank in a round."""
 
     @abstractmethod
     def messages(self, rank: int, rounds: int) -> int:
-        """How many messages ``rank`` sends in the first ``rounds``."""
+        """Count the messages that a rank sends in the first ``rounds`` rounds."""
 
 
 class Copies(NamedTuple):
-    """What both ends of each edge know of the vectors sent on it; no rows where nothing is kept."""
+    """The decoded vectors that both ends of each link hold. A field that is not needed has no rows."""
 
     own: Block
-    """(1, f, d) of the vectors that go to all targets"""
+    """The copy (1, f, d) of the message that goes to all targets."""
     edges: Block
-    """(k_out, f, d) of the vectors for each target, where messages differ by target"""
+    """The copies (k_out, f, d) of the messages for each target, if these differ."""
     theirs: Block
-    """(k_in, f, d) of the vectors of each source"""
+    """The copies (k_in, f, d) of each source's message."""
     sent: Block
-    """(1, f, d) the vectors of this round, until its end"""
+    """The exact vectors (1, f, d) of this round. They are dropped at its end."""
 
 
 class ChannelState(NamedTuple):
-    """What is in transit between two rounds."""
+    """The messages that are in transit between two rounds."""
 
     past: tuple[Block, ...] = ()
-    """messages received in earlier rounds, the newest last, where links delay them"""
+    """The messages of earlier rounds, the newest last, if links delay them."""
     sent: Block | None = None
-    """(k_out, f, d) a rushing attacker's last messages, which other rushing ranks receive a round later"""
+    """A rushing attacker's last messages (k_out, f, d), which other rushing ranks receive a round later."""
     copies: Copies | tuple[()] = ()
-    """the copies on both ends of each edge, where messages are compressed"""
+    """The copies on both ends of each link, if messages are compressed."""
 
 
 class Channel:
-    """One rank's ends of its links. It has no state of its own."""
+    """One rank's ends of its links. It is stateless: what changes from round to round is in a ``ChannelState``.
+
+    Parameters
+    ----------
+    view : View
+        The rank's view of round 0.
+    shape : tuple of int
+        The number ``f`` of vectors in a message, and their length ``d``.
+    dtype : dtype, default=numpy.float64
+        Their precision.
+    age : callable, optional
+        Returns the age of the message that arrives in a round over a link, or -1 if it is lost.
+    reach : int, default=0
+        The largest age that `age` returns.
+    schedule : LinkSchedule, optional
+        The active links of each round.
+    joins : int, default=0
+        The round in which the rank joins. Before it, the rank only receives.
+    compressor : Compressor, optional
+        The compression of messages.
+    consensus : bool, default=False
+        Whether the method is a consensus method, whose averages may be damped by the compressor's step size.
+    rushing : container of int, optional
+        The ranks that receive before they send.
+    """
 
     __slots__ = (
         *("age", "compressor", "dtype", "gamma", "joins", "reach", "rushes"),
@@ -130,32 +153,33 @@ class Channel:
         consensus: bool = False,
         rushing: Container[int] = (),
     ) -> None:
-        """``shape`` (f, d) and ``dtype`` are those of the vectors in a message.
-
-        ``age`` makes messages late, by up to ``reach`` rounds, or loses them. Before round ``joins`` the rank does
-        nothing. ``consensus``: averages are damped by the compressor's step, as a consensus method tolerates.
-        ``rushing`` are the ranks whose attack is rushing.
-        """
-        self.view, self.shape, self.dtype = view, shape, np.dtype(dtype)
-        self.age, self.reach, self.schedule, self.joins = age, reach, schedule, joins
-        self.rushing, self.rushes = rushing, view.rank in rushing
+        self.view = view
+        self.shape = shape
+        self.dtype = np.dtype(dtype)
+        self.age = age
+        self.reach = reach
+        self.schedule = schedule
+        self.joins = joins
+        self.rushing = rushing
+        self.rushes = view.rank in rushing
         # A method without messages leaves nothing to compress.
         self.compressor = compressor if shape[0] else None
         self.size = self.compressor.size(shape[1], self.dtype) if self.compressor else 0
-        """bytes of one packed vector"""
+        """The bytes of one compressed vector."""
         self.gamma = compressor.step if compressor and consensus else None
-        """step towards the average of the copies; None: the average has the exact local vector"""
+        """The consensus step size. With None, the average uses the exact local vector and is not damped."""
 
     def resized(self, shape: tuple[int, int], dtype: DTypeLike) -> Channel:
-        """Return the same links for vectors of another shape and type."""
-        other = copy(self)
-        other.shape, other.dtype = shape, np.dtype(dtype)
-        other.size = self.compressor.size(shape[1], other.dtype) if self.compressor else 0
-        return other
+        """Return a channel over the same links for vectors of another shape and type."""
+        resized = copy(self)
+        resized.shape = shape
+        resized.dtype = np.dtype(dtype)
+        resized.size = self.compressor.size(shape[1], resized.dtype) if self.compressor else 0
+        return resized
 
     @property
     def format(self) -> tuple[tuple[int, int], np.dtype[Any]]:
-        """Shape and type of a message as it is transmitted."""
+        """The shape and type of a message on the wire."""
         if self.compressor is None:
             return self.shape, self.dtype
         return (1, -(-self.shape[0] * self.size // _WORD.itemsize)), _WORD
@@ -166,15 +190,16 @@ class Channel:
         return self.compressor is not None and self.compressor.feedback
 
     def start(self, silent: Block) -> ChannelState:
-        """Return the state before round 0; ``silent`` (k_in, f, d) are messages that hold nothing."""
+        """Return the state before round 0. ``silent`` (k_in, f, d) is a block of missing messages."""
         (f, q), dtype = self.format
         sent = np.zeros((len(self.view.targets), f, q), dtype) if self.rushes else None
         copies: Copies | tuple[()] = ()
         if self.compressor:
-            # The first message gives the copies of sent vectors their rows: it shows whether targets differ.
-            none, sources = np.zeros((0, *self.shape), self.dtype), len(self.view.sources)
-            theirs = np.zeros((sources, *self.shape), self.dtype) if self.compressor.feedback else none
-            copies = Copies(none, none, theirs, none)
+            # The copies of sent vectors start empty, because only the first outbox shows whether targets differ.
+            empty = np.zeros((0, *self.shape), self.dtype)
+            sources = len(self.view.sources)
+            theirs = np.zeros((sources, *self.shape), self.dtype) if self.compressor.feedback else empty
+            copies = Copies(empty, empty, theirs, empty)
         return ChannelState((silent,) * self.reach, sent, copies)
 
     def weights(self, view: View) -> View:
@@ -184,128 +209,135 @@ class Channel:
         return view._replace(weights=self.schedule.row(view.rank, view.round).weights.astype(self.dtype))
 
     def send(self, outbox: Outbox, state: ChannelState, round: int) -> tuple[Outbox, ChannelState]:
-        """Return an outbox as it is transmitted, and the state after it."""
+        """Encode an outbox for the wire, and return it with the next state."""
         if self.compressor is not None:
-            outbox, copies = self._packed(outbox, state.copies, round)
+            outbox, copies = self._compress_outbox(outbox, state.copies, round)
             state = state._replace(copies=copies)
         # Another rushing rank receives these a round later, even if the run is resumed in between.
-        return outbox, state._replace(sent=outbox.edges) if self.rushes else state
+        if self.rushes:
+            state = state._replace(sent=outbox.edges)
+        return outbox, state
 
     def receive(self, inbox: Inbox, state: ChannelState, view: View) -> tuple[Inbox, ChannelState]:
-        """Return the messages that reach this rank of those that the transport delivered, and the state after it."""
+        """Decode, delay and drop the messages that the transport delivered, and return them with the next state."""
         if self.compressor is not None:
-            inbox, copies = self._opened(inbox, state.copies, view.round)
+            inbox, copies = self._decompress_inbox(inbox, state.copies, view.round)
             state = state._replace(copies=copies)
-        came = inbox
+        arrived = inbox
         if self.age is not None or self.schedule is not None:
             ages = np.zeros(len(view.sources), np.int64)
             if self.age is not None:
                 for row, source in enumerate(view.sources):
-                    # A pure function of round and link: no rank has to tell another what was lost.
+                    # The age is a pure function of round and link, so no rank has to tell another what was lost.
                     ages[row] = self.age(view.round, source, view.rank)
             if self.schedule is not None:
                 ages[view.weights[1:] == 0] = -1
             if ages.any():
                 inbox = delayed(inbox, ages, state.past)
         if self.reach:
-            # What arrived, not what was delivered: a late message is taken from here in a later round.
-            state = state._replace(past=(*state.past[1:], came.messages.copy()))
+            # Keep the messages before any delay or loss, because a later round takes its late messages from here.
+            state = state._replace(past=(*state.past[1:], arrived.messages.copy()))
         return inbox, state
 
     def mix(self, mixer: Mixer, state: ChannelState) -> Mix:
-        """Return the function by which the method averages."""
+        """Return the function with which the method averages: the mixer itself, or a damped one."""
         if self.gamma is None or not isinstance(state.copies, Copies) or not len(state.copies.own):
             return mixer
         return Damped(mixer, state.copies.sent[0], state.copies.own[0], self.gamma)
 
-    def settled(self, state: ChannelState) -> ChannelState:
-        """Return the state that goes on to the next round."""
+    def end_round(self, state: ChannelState) -> ChannelState:
+        """Drop from the state what is needed only within a round."""
         if not isinstance(state.copies, Copies):
             return state
         return state._replace(copies=state.copies._replace(sent=state.copies.sent[:0]))
 
-    def _packed(self, outbox: Outbox, copies: Copies | tuple[()], round: int) -> tuple[Outbox, Copies]:
+    def _compress_outbox(self, outbox: Outbox, copies: Copies | tuple[()], round: int) -> tuple[Outbox, Copies]:
+        """Compress an outbox, and return it with the updated copies."""
         assert isinstance(copies, Copies)
-        # A Byzantine rank packs its honest vectors as well, because its own average begins with them.
+        # A Byzantine rank compresses its honest vectors too, because they are part of its own average.
         sent = np.array(outbox.common, self.dtype).reshape(-1, *self.shape)
-        packed, own = self._pack(sent, copies.own, round)
+        packed, own = self._compress(sent, copies.own, round)
         copies = copies._replace(own=own, sent=sent)
         common = tuple(packed[0]) if len(packed) else ()
         if outbox.edges is None:
             return Outbox(common), copies
-        each, edges = self._pack(outbox.edges, copies.edges, round)
-        return Outbox(common, each), copies._replace(edges=edges)
+        packed_edges, edges = self._compress(outbox.edges, copies.edges, round)
+        return Outbox(common, packed_edges), copies._replace(edges=edges)
 
-    def _pack(self, vectors: Block, copies: Block, round: int) -> tuple[NDArray[Any], Block]:
-        """(m, 1, q) the packed ``vectors`` (m, f, d), and their copies (m, f, d) afterwards."""
+    def _compress(self, vectors: Block, copies: Block, round: int) -> tuple[NDArray[Any], Block]:
+        """Compress m messages (m, f, d) into words (m, 1, q), and return these with the updated copies (m, f, d)."""
         assert self.compressor is not None
         packed: NDArray[Any] = np.zeros((len(vectors), *self.format[0]), _WORD)
         if not len(vectors):
             return packed, copies
-        feedback, (f, d) = self.compressor.feedback, self.shape
+        feedback = self.compressor.feedback
+        f, d = self.shape
         if feedback:
-            # A copy, because the state before this round stays as it is.
+            # The state before this round must not be modified.
             copies = copies.copy() if len(copies) else np.zeros_like(vectors)
-        rest = vectors - copies if feedback else vectors
-        # The stream of the sender and the round, which the receiver can make too.
-        body = self.compressor.pack(np.ascontiguousarray(rest).reshape(-1, d), self._rng(self.view.rank, round))
-        # At the end of the words, so that their last number can never read as silence.
-        packed.view(np.uint8).reshape(len(vectors), -1)[:, -f * self.size :] = body.reshape(len(vectors), -1)
-        # Silence has to stay silence: compressed, it would be an ordinary vector.
+        residual = vectors - copies if feedback else vectors
+        # The random stream depends on the sender and the round, so the receiver can recreate it.
+        encoded = self.compressor.pack(np.ascontiguousarray(residual).reshape(-1, d), self._rng(self.view.rank, round))
+        # The bytes are aligned to the end of the words, so that the last word can never look like silence.
+        packed.view(np.uint8).reshape(len(vectors), -1)[:, -f * self.size :] = encoded.reshape(len(vectors), -1)
+        # Silence must be restored, because compression would turn it into an ordinary vector.
         for row in silent_rows(vectors):
             packed[row] = 0
             packed[row, 0, -1] = silence(_WORD)
-        if feedback:  # the other end adds up what it receives, and so does this one
+        if feedback:  # The receiver adds the decoded difference to its copy, and so does the sender.
             silent = set(silent_rows(packed))
             rows = [row for row in range(len(vectors)) if row not in silent]
-            self._unpack(packed, copies, dict.fromkeys(rows, self.view.rank), {}, round)
+            self._decompress(packed, copies, dict.fromkeys(rows, self.view.rank), {}, round)
         return packed, copies
 
-    def _opened(self, inbox: Inbox, copies: Copies | tuple[()], round: int) -> tuple[Inbox, Copies]:
+    def _decompress_inbox(self, inbox: Inbox, copies: Copies | tuple[()], round: int) -> tuple[Inbox, Copies]:
+        """Decompress an inbox, and return it with the updated copies."""
         assert isinstance(copies, Copies)
         block = np.zeros((1 + len(inbox.messages), *self.shape), self.dtype)
-        theirs, ages, silent = copies.theirs.copy(), inbox.age.tolist(), set(silent_rows(inbox.messages))
-        for own in copies.sent if self.gamma is None or not len(copies.own) else copies.own:
-            block[0] = own
-        sources = dict(enumerate(self.view.sources))
-        # Nothing arrived on these edges, so their copies stay as they are on both ends.
-        for row in range(len(inbox.messages)):
-            if row in silent or ages[row] < 0:
-                del sources[row]
-        block[1:] = self._unpack(inbox.messages, theirs, sources, dict(enumerate(ages)), round)
+        theirs = copies.theirs.copy()
+        ages = inbox.age.tolist()
+        silent = set(silent_rows(inbox.messages))
+        local = copies.sent if self.gamma is None or not len(copies.own) else copies.own
+        if len(local):
+            block[0] = local[-1]
+        # The copies of links on which nothing arrived stay unchanged on both ends.
+        sources = {row: source for row, source in enumerate(self.view.sources) if row not in silent and ages[row] >= 0}
+        block[1:] = self._decompress(inbox.messages, theirs, sources, dict(enumerate(ages)), round)
         for row in range(len(inbox.messages)):
             if row not in sources:
                 block[1 + row].flat[-1] = silence(self.dtype)
         return inbox_of(block, inbox.age.copy()), copies._replace(theirs=theirs)
 
-    def _unpack(
+    def _decompress(
         self, packed: NDArray[Any], copies: Block, sources: dict[int, int], ages: dict[int, int], round: int
     ) -> Block:
-        """(m, f, d) the vectors of the messages ``packed`` (m, 1, q) in the rows of ``sources``, 0 in the others.
+        """Decompress the messages ``packed`` (m, 1, q) into vectors (m, f, d).
 
-        ``sources`` has the rank that sent each row and ``ages`` the age of its message. ``copies`` (m, f, d), if there
-        are any, are brought up to date.
+        ``sources`` maps each row to decode to its sender, and ``ages`` to its age. Other rows of the result are 0. With
+        error feedback, ``copies`` (m, f, d) is updated in place.
         """
         assert self.compressor is not None
-        (f, d), rows = self.shape, list(sources)
-        found = np.zeros((len(packed), f, d), self.dtype)
+        f, d = self.shape
+        rows = list(sources)
+        decoded = np.zeros((len(packed), f, d), self.dtype)
         if not rows:
-            return found
+            return decoded
         raw = packed.reshape(len(packed), -1).view(np.uint8)[:, -f * self.size :].reshape(-1, f, self.size)
-        # One by one, because each sender draws from a stream of its own.
+        # Each sender has its own random stream, so these are decoded one by one.
         if self.compressor.draws:
             for row, source in sources.items():
-                # The round in which it was sent, which is earlier for a late message.
+                # A late message was encoded with the stream of an earlier round.
                 rng = self._rng(source, round - ages.get(row, 0))
-                found[row] = self.compressor.unpack(raw[row], d, self.dtype, rng)
+                decoded[row] = self.compressor.unpack(raw[row], d, self.dtype, rng)
         else:
             vectors = self.compressor.unpack(raw[rows].reshape(-1, self.size), d, self.dtype)
-            found[rows] = vectors.reshape(len(rows), f, d)
+            decoded[rows] = vectors.reshape(len(rows), f, d)
         if len(copies):
-            found[rows] = total = copies[rows] + found[rows]
-            # Both ends do this, and so agree on the restart without a message.
+            total = copies[rows] + decoded[rows]
+            decoded[rows] = total
+            # Both ends reset a copy that is not finite, so they agree without a further message.
             copies[rows] = np.where(np.isfinite(total).all(axis=(1, 2), keepdims=True), total, 0)
-        return found
+        return decoded
 
     def _rng(self, source: int, round: int) -> np.random.Generator | None:
         if self.compressor is None or not self.compressor.draws:

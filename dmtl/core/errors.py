@@ -1,15 +1,15 @@
-"""What can go wrong, and the exit code that says so.
+"""The exceptions of dmtl, and the exit code of each.
 
     DmtlError
-      ConfigError(ValueError)         wrong input, found before round 0           exit 2
-        CompatibilityError            each piece is fine, not together            exit 2
-      DivergedError(ArithmeticError)  a rank's own model grows without bound      exit 3
-      TransportError(RuntimeError)    MPI failed, or the ranks disagree           exit 4
-        RevokedError                  another rank ends the job                   its exit code
-      ResultsError(OSError)           a run folder cannot be used or written      exit 5
+      ConfigError(ValueError)         invalid input, found before round 0          exit 2
+        CompatibilityError            valid components that do not work together   exit 2
+      DivergedError(ArithmeticError)  a rank's own model grows without bound       exit 3
+      TransportError(RuntimeError)    MPI failed, or the ranks disagree            exit 4
+        RevokedError                  another rank ends the job                    its exit code
+      ResultsError(OSError)           a run folder cannot be used or written       exit 5
 
-A message is one sentence or two: the place, what was got, what is allowed, how to mend it.
-What a *neighbour* sends is never an exception: it is refused, counted, and the round goes on.
+A message has one or two sentences: where the problem is, what was given, what is allowed, and what to do. Nothing that
+a *neighbour* sends ever raises an exception: it is rejected and counted, and the round continues.
 """
 
 from __future__ import annotations
@@ -29,49 +29,116 @@ __all__ = [
 
 
 class DmtlError(Exception):
-    """Root of every error that dmtl raises on purpose; ``exit_code`` is what the command line returns."""
+    """The base class of every error that dmtl raises on purpose.
+
+    Attributes
+    ----------
+    exit_code : int
+        What the command line returns for this error.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> try:
+    ...     dmtl.Config(rounds=-1)
+    ... except dmtl.DmtlError as error:
+    ...     print(error.exit_code, error)
+    2 rounds is -1. It must be at least 0.
+    """
 
     exit_code = 1
 
 
-# The second bases let code that knows nothing of dmtl catch these errors by their usual names.
+# The second base classes let code that does not know dmtl catch these errors as built-in ones.
 class ConfigError(DmtlError, ValueError):
-    """Wrong input, found before round 0."""
+    """A setting or the data are invalid. It is raised before round 0, and the exit code is 2.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> try:
+    ...     dmtl.plan(dmtl.Config(algorithm="difusion"))
+    ... except dmtl.ConfigError as error:
+    ...     print(error)
+    unknown algorithm 'difusion'. Did you mean 'diffusion'? ...
+    """
 
     exit_code = 2
 
 
 class CompatibilityError(ConfigError):
-    """Pieces that are right one by one and do not work together."""
+    """Components that are each valid do not work together. The exit code is 2.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> config = dmtl.Config(algorithm="extra", link="age=3")
+    >>> try:
+    ...     dmtl.plan(config, ranks=4)
+    ... except dmtl.CompatibilityError as error:
+    ...     print(error)
+    'extra' needs every message in its own round, ...
+    """
 
 
 class DivergedError(DmtlError, ArithmeticError):
-    """A rank's own model, or its loss, grows without bound."""
+    """A rank's own model or its loss grows without bound. The exit code is 3.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> plan = dmtl.plan(dmtl.Config(), ranks=4)
+    >>> tasks = [plan.node(rank).task for rank in range(4)]
+    >>> try:
+    ...     dmtl.simulate("ring", tasks, "diffusion:step_size=1e9", rounds=99)
+    ... except dmtl.DivergedError as error:
+    ...     print(error)
+    rank ... diverged in round ... Lower the step size, or scale the features.
+    """
 
     exit_code = 3
 
 
 class TransportError(DmtlError, RuntimeError):
-    """MPI failed, or the ranks do not agree on what they run."""
+    """Communication failed, or the ranks do not agree on what they run. The exit code is 4.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> dmtl.TransportError.exit_code
+    4
+    >>> issubclass(dmtl.TransportError, RuntimeError)
+    True
+    """
 
     exit_code = 4
 
 
 class RevokedError(TransportError):
-    """Another rank has failed, has printed why, and ends the job: this rank prints nothing."""
+    """Another rank has failed, has printed the reason, and ends the job. This rank prints nothing."""
 
 
 class ResultsError(DmtlError, OSError):
-    """A run folder is missing, taken, of another configuration, or cannot be written."""
+    """A run folder is missing, in use, from another configuration, or cannot be written. The exit code is 5.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> try:
+    ...     dmtl.load("no-such-run")
+    ... except dmtl.ResultsError as error:
+    ...     print(error.exit_code)
+    5
+    """
 
     exit_code = 5
 
 
 def unknown(what: str, got: str, allowed: Iterable[str]) -> ConfigError:
-    """Make the error for an unknown name: what was got, the nearest right one, all that is allowed."""
+    """Create the error for an unknown name, which suggests the closest match and lists all allowed names."""
     # Sorted, so that all ranks make the same text and one of them can print it for all.
     names = sorted(allowed)
-    from difflib import get_close_matches  # here, because every rank imports this module
+    from difflib import get_close_matches  # It is imported late, because every rank loads this module.
 
     near = get_close_matches(got, names, n=1)
     hint = f" Did you mean {near[0]!r}?" if near else ""

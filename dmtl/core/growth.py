@@ -1,8 +1,8 @@
-"""A loss that grows without bound, noticed long before it is infinite.
+"""Detect divergence from a growing loss, long before the loss is infinite.
 
-The norm of a model says little, because raw data may have any scale, and so may the models that fit them. So a rank
-compares its loss with that at the start, and from one evaluation to the next. A malicious message can make the loss of
-an undefended rank as large as it likes, but an honest method that does not diverge then lowers it again.
+The norm of a model says little, because raw data may have any scale. So a rank compares its loss with the initial one,
+and from one evaluation to the next. A malicious message can make the loss of an undefended rank arbitrarily large, but
+a method that does not diverge then lowers it again.
 """
 
 from __future__ import annotations
@@ -15,44 +15,49 @@ from dmtl.core.node import NodeState
 
 __all__ = ["Growth"]
 
-_FAR = 1e30
-"""times the first loss, or 1 if that is smaller: models that are wrong by 1e15 times the data's scale"""
-_GROWN = 1e6
-"""times the smallest loss since it went so far: more than attacks of one size vary, and a slow growth gets there too"""
+_LIMIT_FACTOR = 1e30
+"""The limit is this multiple of the first loss, or of 1 if that is larger: predictions that are off by 1e15."""
+_GROWTH_FACTOR = 1e6
+"""The growth beyond the limit that counts as divergence. It exceeds the fluctuation under an attack of fixed size."""
 
 
 class Growth:
-    """What a rank remembers of its losses."""
+    """The divergence monitor of one rank. ``rounds`` is the length of the run."""
 
     __slots__ = ("_algorithm", "_last", "_least", "_limit", "_rounds")
 
     def __init__(self, algorithm: Any, rounds: int) -> None:
-        """``rounds`` is the number of the last round's end."""
-        self._algorithm, self._rounds = algorithm, rounds
+        self._algorithm = algorithm
+        self._rounds = rounds
         self._limit: float | None = None
-        self._last, self._least = 0.0, inf
+        self._last = 0.0
+        self._least = inf
 
     def is_calm(self, loss: float) -> bool:
-        """Note a loss and return True if it is far from the limit; otherwise ``check`` has to judge it."""
-        limit = _FAR * max(1.0, loss) if self._limit is None else self._limit
+        """Record a loss and return True if it is below the limit. Otherwise the caller must pass it to ``check``."""
+        limit = _LIMIT_FACTOR * max(1.0, loss) if self._limit is None else self._limit
         if loss < limit:
-            self._limit, self._last, self._least = limit, loss, inf
+            self._limit = limit
+            self._last = loss
+            self._least = inf
         return loss < limit
 
     def check(self, state: NodeState, loss: float) -> None:
         """Raise DivergedError if this evaluation shows that an honest rank has diverged.
 
-        That is a loss beyond the limit that has grown since it got there, or still grows at the end of the run.
+        That is the case if the loss is beyond the limit and has grown much further, or still grows at the end of the
+        run.
         """
-        view, last = state.view, self._last
+        view = state.view
+        last = self._last
         self._last = loss
         if self._limit is None:
-            self._limit = _FAR * max(1.0, loss)
-        if not loss >= self._limit or view.rank in view.colluders:  # a loss may be NaN
+            self._limit = _LIMIT_FACTOR * max(1.0, loss)
+        if not loss >= self._limit or view.rank in view.colluders:  # The loss may be NaN.
             self._least = inf
             return
         self._least = min(self._least, loss)
-        if loss >= _GROWN * self._least or (view.round >= self._rounds and loss > last):
+        if loss >= _GROWTH_FACTOR * self._least or (view.round >= self._rounds and loss > last):
             raise DivergedError(
                 f"rank {view.rank} diverged in round {view.round}: {self._algorithm} made a model whose loss "
                 f"has grown to {loss:.0e}. Lower the step size, or scale the features."

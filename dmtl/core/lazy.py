@@ -1,7 +1,7 @@
-"""Names of a package that are imported at their first use.
+"""Lazy imports: the names of a package are imported when they are first used.
 
-``import dmtl.screens`` loads no screen and no numpy: a thousand ranks may import it from one file system at the same
-time. Type checkers and editors read the imports under ``TYPE_CHECKING`` instead.
+``import dmtl.screens`` loads no screen and not even numpy, because a thousand ranks may import it from one file system
+at the same time. Type checkers and editors read the imports under ``TYPE_CHECKING`` instead.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ def lazy(
     are further names by module.
     """
     modules = {name: module for module, names in others.items() for name in names}
-    for places in pieces.values():
+    for paths in pieces.values():
         # The class name is enough: a command-line name such as ``trimmed-mean`` is no attribute.
-        modules |= {name: module for module, _, name in (place.partition(":") for place in places.values())}
+        modules |= {name: module for module, _, name in (path.partition(":") for path in paths.values())}
 
     def load(name: str) -> Any:
         if name not in modules:

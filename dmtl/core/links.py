@@ -1,4 +1,4 @@
-"""The base classes of what acts on links: time-varying graphs and compressors."""
+"""The base classes of components that act on links: time-varying graphs and compressors."""
 
 from __future__ import annotations
 
@@ -15,62 +15,141 @@ __all__ = ["Compressor", "TimeVarying"]
 
 
 class TimeVarying(Piece, ABC):
-    """Which links of the base graph are active in a round: a pure function, so that no rank needs to ask another."""
+    """The base class of time-varying graphs. Each is a pure function of the round, so ranks need not coordinate."""
 
     __slots__ = ()
 
     @abstractmethod
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
-        """(m,) which of the ``links`` (m, 2), each (source, target), carry messages in this round.
+        """Choose the links that carry messages in a round.
 
-        A link of an undirected base graph appears once, as (u, v) with u < v: its two directions are active together.
-        Raises ConfigError where the base graph lacks what the piece needs.
+        Parameters
+        ----------
+        links : ndarray of int, of shape (m, 2)
+            The links of the base graph as (source, target). An undirected link appears once, with source < target.
+        ranks : int
+            The number of ranks.
+        round : int
+            The round.
+        seed : int
+            The seed of the run.
+
+        Returns
+        -------
+        ndarray of bool, of shape (m,)
+            True for the active links. Both directions of an undirected link are active together.
+
+        Raises
+        ------
+        ConfigError
+            If the base graph lacks links that the schedule needs.
         """
 
     def link_weights(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Vec | None:
-        """(m,) its own mixing weights for undirected ``links``, 0 for inactive ones; None: ``--weights`` gives them."""
+        """Return mixing weights of its own for the undirected links of a round.
+
+        Parameters
+        ----------
+        links : ndarray of int, of shape (m, 2)
+            The links of the base graph as (source, target). An undirected link appears once, with source < target.
+        ranks : int
+            The number of ranks.
+        round : int
+            The round.
+        seed : int
+            The seed of the run.
+
+        Returns
+        -------
+        ndarray of shape (m,) or None
+            The weights, with 0 for inactive links. With None, the setting ``weights`` decides.
+        """
         return None
 
 
 class Compressor(Piece, ABC):
-    """A map of vectors to fewer bytes and back, the same on both ends of an edge, bit for bit.
+    """The base class of compressors, which encode vectors in fewer bytes.
 
-    The last number of the bytes is a floating-point number, so that no message is taken for silence.
+    Decoding must give the same bits on both ends of a link. The encoding must end with a floating-point number, so that
+    it cannot be mistaken for the marker of a missing message.
     """
 
     __slots__ = ()
 
     draws: ClassVar[bool] = False
-    """whether it takes a random stream, which both ends have"""
+    """Whether it needs a random stream, which both ends of a link share."""
 
     @default
     def feedback(self) -> bool:
-        """Whether it sends differences from what the other end already has."""
+        """Whether it uses error feedback: it encodes the difference from what the receiver already has."""
         return False
 
     @default
     def gamma(self) -> float | None:
-        """Step towards the average that the user has set; None: ``step`` chooses."""
+        """The consensus step size that the user has set. With None, `step` chooses it."""
         return None
 
     @default
     def step(self) -> float:
-        """Step towards the average for consensus methods, in (0, 1]; 1 without feedback."""
+        """The consensus step size, in (0, 1]. It is 1 without error feedback."""
         return 1.0
 
     @default
     def coarse(self) -> bool:
-        """Whether it leaves out so much of a message that a momentum of the averages can amplify the error."""
+        """Whether it discards so much of a message that momentum in the averages can amplify the error."""
         return self.step < 1
 
     @abstractmethod
     def size(self, d: int, dtype: DTypeLike) -> int:
-        """Bytes of one vector."""
+        """Return the size of one encoded vector.
+
+        Parameters
+        ----------
+        d : int
+            The length of the vector.
+        dtype : dtype
+            Its precision.
+
+        Returns
+        -------
+        int
+            The number of bytes.
+        """
 
     @abstractmethod
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> NDArray[np.uint8]:
-        """(f, size) the bytes of ``vectors`` (f, d)."""
+        """Encode vectors.
+
+        Parameters
+        ----------
+        vectors : ndarray of shape (f, d)
+            The vectors.
+        rng : numpy.random.Generator, optional
+            The stream that sender and receiver share, if the compressor `draws`.
+
+        Returns
+        -------
+        ndarray of uint8, of shape (f, size)
+            The bytes of each vector.
+        """
 
     @abstractmethod
     def unpack(self, raw: NDArray[np.uint8], d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
-        """(f, d) the vectors that ``raw`` (f, size) stands for; never an error, whatever the bytes are."""
+        """Decode vectors. The bytes may be malicious, and no content may raise an exception.
+
+        Parameters
+        ----------
+        raw : ndarray of uint8, of shape (f, size)
+            The received bytes.
+        d : int
+            The length of a vector.
+        dtype : dtype
+            Its precision.
+        rng : numpy.random.Generator, optional
+            The stream that sender and receiver share, if the compressor `draws`.
+
+        Returns
+        -------
+        ndarray of shape (f, d)
+            The vectors.
+        """

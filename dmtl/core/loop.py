@@ -1,4 +1,4 @@
-"""The loop of one rank on any transport."""
+"""The training loop of one rank, over any transport."""
 
 from __future__ import annotations
 
@@ -13,28 +13,28 @@ from dmtl.core.types import Exchange
 
 __all__ = ["Play", "Record", "Stop", "due", "play_round", "play_rushing", "run"]
 
-_TENTH = log(1.1)
+_LOG_GROWTH = log(1.1)
 
 Play = Callable[[Any, Exchange, Any], Any]
-"""(node, exchange, state) -> the state after one round"""
+"""A function of a node, its exchange and its state that returns the state after one round."""
 
 Record = Callable[[NodeState], None]
-"""Called with the state after a round."""
+"""A callback that receives the state after a round."""
 
 
 class Stop:
-    """Stop round and last complete state of a running loop; signal handlers change it."""
+    """The round at which a running loop stops, and its last complete state. Signal handlers change and read them."""
 
     __slots__ = ("round", "state")
 
     def __init__(self, round: int) -> None:
         self.round = round
-        """the loop stops before this round"""
+        """The loop stops before this round."""
         self.state: NodeState | None = None
-        """the state before the current round"""
+        """The state before the current round."""
 
 
-@np.errstate(over="ignore", invalid="ignore")  # malicious messages may hold anything; the node checks what matters
+@np.errstate(over="ignore", invalid="ignore")  # Malicious messages may hold anything. The node checks its model.
 def run(
     node: Node,
     exchange: Exchange,
@@ -45,33 +45,82 @@ def run(
     stop: Stop | None = None,
     play: Play | None = None,
 ) -> NodeState:
-    """Run a node from ``state`` (its start if None) to the end of round ``rounds`` - 1, or to ``stop`` before it.
+    """Run the rounds of one node over a transport.
 
-    ``record`` is called before round 0, after every ``every`` rounds and at the end. A method that has terminated ends
-    the loop, on all ranks in the same round. ``play`` plays a round in another way.
+    Every rank of the network calls this with its own node. A method that terminates ends the loop early, in the same
+    round on all ranks.
 
-    Raises DivergedError if the node's own model is no longer finite.
+    Parameters
+    ----------
+    node : Node
+        This rank's node.
+    exchange : Exchange
+        The transport to its neighbours.
+    rounds : int
+        The total number of rounds, including those that `state` has already done.
+    record : callable, optional
+        Called with the state before round 0, after every `every` rounds, and at the end.
+    every : int, default=1
+        The rounds between two calls of `record`. With 0, the interval is a tenth of the rounds so far.
+    state : NodeState, optional
+        The state from which to continue. By default the node starts afresh.
+    stop : Stop, optional
+        An object whose attribute ``round`` another party, such as a signal handler, may lower to end the loop.
+    play : callable, optional
+        A replacement for one round: ``play(node, exchange, state)`` returns the next state.
+
+    Returns
+    -------
+    NodeState
+        The final state.
+
+    Raises
+    ------
+    DivergedError
+        If the node's own model is no longer finite.
+
+    Examples
+    --------
+    A transport on which no message ever arrives leaves the node to learn alone:
+
+    >>> import dmtl
+    >>> class Offline(dmtl.Exchange):
+    ...     def __init__(self, node):
+    ...         self.mailbox = node.mailbox()
+    ...     def send(self, outbox):
+    ...         self.mailbox.clear()
+    ...         self.mailbox.post(outbox)
+    ...     def receive(self):
+    ...         return self.mailbox.open()
+    ...     def close(self):
+    ...         pass
+    >>> node = dmtl.plan(dmtl.Config(), ranks=4).node(0)
+    >>> state = dmtl.run(node, Offline(node), rounds=50)
+    >>> node.task.loss(state.x) < node.task.loss(node.start().x)
+    True
     """
     if state is None:
         state = node.start()
         if record:
             record(state)
     stop = stop or Stop(rounds)
-    play, done = play or (play_rushing if node.rushing else play_round), node.algorithm.done
-    round, over = state.view.round, done(state.model)
-    while round < stop.round and not over:
+    play = play or (play_rushing if node.rushing else play_round)
+    is_done = node.algorithm.done
+    round = state.view.round
+    terminated = is_done(state.model)
+    while round < stop.round and not terminated:
         round += 1
         # A signal may interrupt the round, and then this is the last state that is complete.
         stop.state = state
         state = play(node, exchange, state)
-        over = done(state.model)
-        if record and (over or due(round, every, rounds)):
+        terminated = is_done(state.model)
+        if record and (terminated or due(round, every, rounds)):
             record(state)
     return state
 
 
 def play_round(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
-    """Play one round."""
+    """Run one round: send, compute while the messages travel, receive and step."""
     outbox, state = node.send(state)
     exchange.send(outbox)
     state = node.meanwhile(state)
@@ -79,7 +128,7 @@ def play_round(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
 
 
 def play_rushing(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
-    """Play one round of an attacker that knows this round's messages before it sends its own."""
+    """Run one round of an attacker that reads this round's messages before it sends its own."""
     messages = exchange.receive()
     outbox, state = node.send(state, messages)
     exchange.send(outbox)
@@ -87,10 +136,10 @@ def play_rushing(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
 
 
 def due(done: int, every: int, rounds: int) -> bool:
-    """Return whether to record after ``done`` of ``rounds`` rounds.
+    """Return whether to record the state after ``done`` of ``rounds`` rounds.
 
-    With ``every`` 0 the time between two records grows with that of the run, by a tenth: its length is not known.
+    ``every=0`` is for runs of unknown length: a record is due whenever the run has grown by a tenth.
     """
     if done == rounds:
         return True
-    return done % every == 0 if every else int(log(done) / _TENTH) > int(log(max(done - 1, 1)) / _TENTH)
+    return done % every == 0 if every else int(log(done) / _LOG_GROWTH) > int(log(max(done - 1, 1)) / _LOG_GROWTH)

@@ -1,19 +1,17 @@
-"""The message buffers of one rank, and the one product that averages them.
+"""The message buffers of one rank, and the matrix product that averages them.
 
-Theory of operation
--------------------
-A mailbox is one contiguous block (1 + k, f, d): row 0 holds the vectors that this rank sends to all neighbours, the
-rows below those that it receives. A message is copied once, into row 0, and is sent from there. So the plain average is
-a single matrix-vector product over the block, and a screen measures all distances in one pass. Every transport fills a
-mailbox and does nothing else, which is why MPI and the simulator hand out the same bytes.
+A mailbox is one contiguous array of shape (1 + k, f, d). Row 0 holds the vectors that this rank sends to all
+neighbours, and the other rows hold those that it receives. A message is copied once, into row 0, and is sent from
+there. The plain average is then a single matrix-vector product, and a screen measures all distances in one pass. Every
+transport only fills a mailbox, which is why MPI and the simulator deliver the same bytes.
 
-*Silence* is a value: a quiet NaN with a payload of its own (``silence``) in the last number of a row. A transport
-writes it into every row before a round; a row that still has it afterwards holds no message, because nothing arrived or
-because the sender transmitted silence. That costs no time-out on a synchronous transport, and a watchdog can see which
-messages are missing without calling MPI.
+A missing message is marked by *silence*: a quiet NaN with a special payload in the last number of its row. A transport
+writes the marker into every row before a round. A row that still has it afterwards holds no message, because nothing
+arrived or because the sender transmitted silence. So a silent rank causes no time-out on a synchronous transport, and a
+watchdog can see which messages are missing without calling MPI.
 
-Invariants: rows handed out are read-only and valid for one round; row p is from ``view.sources[p]``; sums run in the
-order of the rows, so that all transports round alike.
+Invariants: the rows of an inbox are read-only and valid for one round; row p is from ``view.sources[p]``; and sums run
+in the order of the rows, so that all transports round alike.
 """
 
 from __future__ import annotations
@@ -41,80 +39,82 @@ __all__ = [
     "weighted_sum",
 ]
 
-# A quiet NaN: some processors change the payload of a signalling one when they copy it.
+# The marker by item size. It is a quiet NaN, because some processors alter a signalling one when they copy it.
 _SILENCE = {4: 0x7FC0D417, 8: 0x7FF8D417D417D417}
 
 CAP = {4: 1e15, 8: 1e100}
-"""Largest norm of a message by item size: far beyond any model, and its square still far from overflow."""
+"""The largest norm of a valid message, by item size. It is far beyond any model, and its square does not overflow."""
 
 _SMALL = 4096
-"""Numbers up to which ``dot`` is quicker to call than ``matmul``; beyond, ``dot`` would copy rows with gaps between."""
+"""Up to this many numbers ``dot`` has less overhead than ``matmul``. Above, it would copy non-contiguous rows."""
 
-_LONG, _BLOCK = 2**18, 2**16
-"""numbers in a row from which it is averaged in parts, and in each part"""
+_LONG = 2**18
+"""Rows with at least this many numbers are averaged in chunks."""
+_CHUNK = 2**16
 
 
 def silence(dtype: DTypeLike) -> Any:
-    """Return the number that marks a row without a message, as float32, float64 or uint32."""
+    """Return the marker of a missing message, as a float32, float64 or uint32."""
     size = np.dtype(dtype).itemsize
     return np.array([_SILENCE[size]], dtype=f"u{size}").view(dtype)[0]
 
 
 def silent_rows(block: Block) -> list[int]:
-    """Return the rows of ``block`` (k, f, d) that hold no message."""
+    """Return the indices of the rows of ``block`` (k, f, d) that hold no message."""
     tails = block.reshape(len(block), block[:1].size)[:, -1:].copy().view(f"u{block.itemsize}")
-    found: list[int] = np.flatnonzero(tails == _SILENCE[block.itemsize]).tolist()
-    return found
+    rows: list[int] = np.flatnonzero(tails == _SILENCE[block.itemsize]).tolist()
+    return rows
 
 
 def weighted_sum(weights: Vec, rows: Mat, out: Vec | None = None) -> tuple[Vec, float]:
-    """Return ``weights @ rows`` (d,) and its squared norm, which is not finite if any row was not.
+    """Return ``weights @ rows`` and its squared norm, which is not finite if any row is not.
 
-    Long sums are written into ``out``, if given.
-
-    The squared norm costs little and spares a search for NaN in all rows.
+    The squared norm is cheap, and saves searching all rows for NaN. A long result is written into ``out``, if given.
     """
     if rows.shape[1] >= _LONG or (out is not None and rows.size > _SMALL):
-        return _blockwise(weights, rows, np.empty(rows.shape[1], rows.dtype) if out is None else out)
+        return _sum_in_chunks(weights, rows, np.empty(rows.shape[1], rows.dtype) if out is None else out)
     value = weights.dot(rows) if rows.size <= _SMALL else np.matmul(weights, rows)
     return value, value.dot(value)
 
 
-def _blockwise(weights: Vec, rows: Mat, value: Vec) -> tuple[Vec, float]:
-    """Do the same for long rows: the norm of a part is computed while the processor's cache still has it."""
-    square = 0.0
-    for first in range(0, len(value), _BLOCK):
-        part = value[first : first + _BLOCK]
-        np.matmul(weights, rows[:, first : first + _BLOCK], out=part)
-        square += float(part.dot(part))
-    return value, square
+def _sum_in_chunks(weights: Vec, rows: Mat, value: Vec) -> tuple[Vec, float]:
+    """Compute ``weighted_sum`` in chunks, taking the norm of each while it is still in the processor's cache."""
+    squared_norm = 0.0
+    for start in range(0, len(value), _CHUNK):
+        chunk = value[start : start + _CHUNK]
+        np.matmul(weights, rows[:, start : start + _CHUNK], out=chunk)
+        squared_norm += float(chunk.dot(chunk))
+    return value, squared_norm
 
 
 class Mailbox:
-    """Buffers for messages of ``shape`` (f, d) between one rank and its neighbours."""
+    """The buffers for messages of ``shape`` (f, d) between one rank and its neighbours.
+
+    ``block`` (1 + k_in, f, d) is existing memory to use for them. By default the mailbox allocates its own.
+    """
 
     __slots__ = ("_common", "_fresh", "_silence", "_tails", "edges", "received", "sent")
 
     def __init__(
         self, view: View, shape: tuple[int, int], dtype: DTypeLike = np.float64, block: Block | None = None
     ) -> None:
-        """``block`` (1 + k_in, f, d) is the memory for its rows; None: its own."""
-        k, (f, d) = len(view.sources), shape
+        k = len(view.sources)
+        f, d = shape
         block = np.zeros((1 + k, f, d), dtype) if block is None else block
         self.sent: Mat = block[0]
-        """(f, d) the message to every target that gets none of its own"""
+        """The message for all targets, of shape (f, d)."""
         self.received: Block = block[1:]
-        """(k_in, f, d) where a transport writes; row p is from ``sources[p]``"""
+        """The buffer (k_in, f, d) into which a transport writes. Row p is from ``sources[p]``."""
         self.edges: Block = np.zeros((len(view.targets), f, d), dtype)
-        """(k_out, f, d) messages that differ by target"""
+        """The messages (k_out, f, d), if they differ between targets."""
         self._silence = _SILENCE[block.itemsize]
         self._tails = _last_numbers(block, f * d)
-        # These views are made once, because making them takes longer than to copy a short message.
+        # These views are created once, because that takes longer than copying a short message.
         self._common = [block[0, row] for row in range(f)]
         self._fresh = inbox_of(block, np.zeros(k, dtype=np.int64))
 
     def post(self, outbox: Outbox) -> bool:
-        """Copy an outbox in; return whether every target gets a message of its own."""
+        """Copy an outbox into the buffers. Return whether each target gets a separate message."""
         common, edges = outbox
         for row, vector in enumerate(common):
             if vector is not self._common[row]:
@@ -126,24 +126,24 @@ class Mailbox:
 
     @property
     def rooms(self) -> tuple[Vec, ...]:
-        """Where the next outbox may be written, so that it is not copied: once all messages of a round are sent."""
+        """The send buffers. Once a round is sent, the next outbox may be computed in them, which saves a copy."""
         return tuple(self._common)
 
     def clear(self) -> None:
-        """Mark all rows as silent."""
+        """Mark all messages as missing."""
         self._tails.fill(self._silence)
 
     def forget(self, rows: int | list[int]) -> None:
-        """Mark one row or several as silent."""
+        """Mark one message or several as missing."""
         self._tails[rows] = self._silence
 
     def missing(self) -> list[int]:
-        """Return the rows without a message since ``clear``."""
+        """Return the rows into which no message has arrived since ``clear``."""
         return [row for row, tail in enumerate(self._tails.tolist()) if tail == self._silence]
 
     def open(self, age: NDArray[np.int64] | None = None) -> Inbox:
-        """Return the messages received; ``age`` (k_in,) where not all are of this round."""
-        # Python compares a few integers sooner than numpy begins.
+        """Return the received messages as an inbox. Pass their ``age`` (k_in,) if some are from earlier rounds."""
+        # For a few integers, a Python list is faster than a call of numpy.
         if age is None and self._silence not in self._tails.tolist():
             return self._fresh
         age = self._fresh.age.copy() if age is None else age.copy()
@@ -153,31 +153,32 @@ class Mailbox:
 
 
 def inbox_of(block: Block, age: NDArray[np.int64]) -> Inbox:
-    """Return read-only views of ``block`` (1 + k, f, d), the local vectors first, as an inbox."""
-    shown = block.view()
-    shown.flags.writeable = False
+    """Wrap ``block`` (1 + k, f, d), whose first row is the local message, in a read-only inbox."""
+    read_only = block.view()
+    read_only.flags.writeable = False
     age.flags.writeable = False
-    rows = tuple(shown.swapaxes(0, 1))
-    return Inbox(shown[1:], age, rows, shown.reshape(len(block), -1), CAP[block.itemsize])
+    rows = tuple(read_only.swapaxes(0, 1))
+    return Inbox(read_only[1:], age, rows, read_only.reshape(len(block), -1), CAP[block.itemsize])
 
 
 def silent_inbox(sources: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Inbox:
-    """Return the inbox of a rank that has heard nothing; ranks share a small one, which is read-only."""
-    make = _silent if (1 + sources) * shape[0] * shape[1] <= _SMALL else _silent.__wrapped__
+    """Return an inbox in which all messages are missing. Small ones are shared between ranks."""
+    is_small = (1 + sources) * shape[0] * shape[1] <= _SMALL
+    make = _make_silent_inbox if is_small else _make_silent_inbox.__wrapped__
     return make(sources, *shape, dtype)
 
 
 @lru_cache(maxsize=64)
-def _silent(sources: int, f: int, d: int, dtype: np.dtype[Any]) -> Inbox:
+def _make_silent_inbox(sources: int, f: int, d: int, dtype: np.dtype[Any]) -> Inbox:
     block = np.zeros((1 + sources, f, d), dtype)
     _last_numbers(block, f * d).fill(_SILENCE[block.itemsize])
     return inbox_of(block, np.full(sources, -1 if f * d else 0, np.int64))
 
 
 def delayed(inbox: Inbox, ages: NDArray[np.int64], past: Sequence[Block]) -> Inbox:
-    """Return ``inbox`` with the message that is ``ages[p]`` rounds older in row p, or with silence where that is -1.
+    """Simulate late and lost messages: row p gets the message of ``ages[p]`` rounds ago, or silence if that is -1.
 
-    ``past`` holds the messages of the rounds before, the newest last.
+    ``past`` holds the messages of the previous rounds, the newest last.
     """
     block = inbox.flat.copy().reshape(len(inbox.flat), *inbox.messages.shape[1:])
     # Row 0 is the local vector, which no link delays.
@@ -185,12 +186,12 @@ def delayed(inbox: Inbox, ages: NDArray[np.int64], past: Sequence[Block]) -> Inb
         block[1 + row] = past[-ages[row]][row] if ages[row] > 0 else silence(block.dtype)
     tails = _last_numbers(block, inbox.flat.shape[1])
     # The delayed message may itself be silence, and has no age then.
-    there = tails != _SILENCE[block.itemsize] if len(tails) else ages >= 0
-    return inbox_of(block, np.where(there, ages + np.maximum(inbox.age, 0), -1))
+    present = tails != _SILENCE[block.itemsize] if len(tails) else ages >= 0
+    return inbox_of(block, np.where(present, ages + np.maximum(inbox.age, 0), -1))
 
 
 def per_edge(outbox: Outbox, targets: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Block:
-    """Return the honest messages (k_out, f, d), one per target and read-only, as an attack gets them."""
+    """Expand an outbox into one read-only message for each target, of shape (k_out, f, d), as an attack needs it."""
     if outbox.edges is not None:
         block = outbox.edges.view()
     else:
@@ -201,12 +202,15 @@ def per_edge(outbox: Outbox, targets: int, shape: tuple[int, int], dtype: np.dty
 
 
 def restrict(view: View, valid: Mask, renormalises: bool = False) -> View:
-    """Restrict a view to the neighbours in ``valid`` (k_in,); the self weight takes the rest, or all in proportion."""
+    """Restrict a view to the neighbours selected by ``valid``.
+
+    The weight of the others goes to the local vector, or with ``renormalises`` to all remaining rows in proportion.
+    """
     kept = np.concatenate(([True], valid))
     weights = view.weights[kept]
     if renormalises and weights.any():
         weights /= weights.sum()
-    weights[0] = 1 - weights[1:].sum()  # exactly 1 where no neighbour is left, so that the local vector stays as it is
+    weights[0] = 1 - weights[1:].sum()  # With no neighbour left this is exactly 1, so the local vector is unchanged.
     return view._replace(
         sources=tuple(compress(view.sources, valid)),
         weights=weights,
@@ -216,7 +220,7 @@ def restrict(view: View, valid: Mask, renormalises: bool = False) -> View:
 
 
 def _last_numbers(block: Block, size: int) -> NDArray[np.unsignedinteger[Any]]:
-    """Return the last number of each neighbour's message as bits; none if messages are empty."""
+    """Return a view of the bits of the last number in each neighbour's message, where silence is marked."""
     # A method without messages has rows of length 0, and no last number.
     if size == 0:
         return np.zeros(0, dtype=np.uint64)

@@ -1,4 +1,4 @@
-"""What pieces get and give in one round: the view of the network, outbox, inbox and the result of a screen."""
+"""The values that components receive and return in a round: view, outbox, inbox and the result of a screen."""
 
 from __future__ import annotations
 
@@ -13,88 +13,189 @@ from dmtl.core.random import NETWORK, Purpose, stream
 __all__ = ["Inbox", "Mixed", "Outbox", "View"]
 
 
-class View(NamedTuple):
-    """What one rank knows of the network in one round. Nothing in it depends on other ranks' data.
+class View(NamedTuple):  # It is a tuple because one is created in every round, and a dataclass is slower.
+    """What one rank knows about the network in one round. Nothing in it depends on other ranks' data.
 
-    A tuple and not a dataclass, because one is made in every round.
+    Methods, screens and attacks receive it as their argument ``view``. `Topology.view` creates that of round 0.
+
+    Parameters
+    ----------
+    rank : int
+        This rank.
+    sources : tuple of int
+        The ranks that send to it, in ascending order. Row ``p`` of an inbox is from ``sources[p]``.
+    targets : tuple of int
+        The ranks to which it sends, in ascending order. Row ``p`` of an outbox is for ``targets[p]``.
+    weights : ndarray of shape (1 + k_in,)
+        The mixing weights, its own first. They sum to one.
+    out_weights : ndarray of shape (1 + k_out,)
+        Its column of the mixing matrix, its own weight first. Only push-sum methods use it.
+    couplings : ndarray of shape (k_in,)
+        The edge weights of the graph, or ones if the graph has none.
+    seed : int
+        The seed of the run.
+    stochastic : bool
+        Whether gradients are taken on mini-batches.
+    colluders : tuple of int
+        The Byzantine ranks, which know each other. It is empty on an honest rank, unless its screen is an oracle.
+    trust : ndarray of shape (k_in,)
+        The fraction of each neighbour's message that the screen used in the last round; ones before round 0.
+    round : int
+        The current round, counted from 0.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> view = dmtl.plan(dmtl.Config(), ranks=4).topology.view(0)
+    >>> view.sources, view.weights.round(2)
+    ((1, 3), array([0.33, 0.33, 0.33]))
     """
 
     rank: int
     sources: tuple[int, ...]
-    """in-neighbours, ascending; row p of every inbox array is from ``sources[p]``"""
     targets: tuple[int, ...]
-    """out-neighbours, ascending; row p of an outbox is for ``targets[p]``"""
     weights: Vec
-    """(1 + k_in,) mixing weights, self first, summing to one"""
     out_weights: Vec
-    """(1 + k_out,) column weights, self first; for push-sum only"""
     couplings: Vec
-    """(k_in,) the graph's own edge weights, 1 where the graph has none"""
     seed: int
     stochastic: bool
-    """whether gradients are to be drawn on mini-batches"""
     colluders: tuple[int, ...]
-    """the Byzantine ranks, known to each other; empty on an honest rank unless its screen is an oracle"""
     trust: Vec
-    """(k_in,) share of each neighbour's message that the screen used last round, 1 at the start"""
     round: int
 
     def rng(self, purpose: Purpose) -> np.random.Generator:
-        """This rank's random stream for one purpose in this round."""
+        """Return this rank's random stream for one purpose in this round.
+
+        Parameters
+        ----------
+        purpose : Purpose
+            What the numbers are for, from ``dmtl.core.random``.
+
+        Returns
+        -------
+        numpy.random.Generator
+            A generator that depends only on the seed, the rank, the purpose and the round.
+        """
         return stream(self.seed, purpose, self.rank, self.round)
 
     def plan(self) -> np.random.Generator:
-        """The stream that all colluders share in this round, so that they need no messages to coordinate."""
+        """Return the random stream that all Byzantine ranks share in this round, to coordinate without messages.
+
+        Returns
+        -------
+        numpy.random.Generator
+            A generator that depends only on the seed and the round.
+        """
         return stream(self.seed, Purpose.COLLUSION, NETWORK, self.round)
 
     def batch(self, ahead: int = 0) -> np.random.Generator | None:
-        """The ``rng`` for ``Task.grad`` in this round, or ``ahead`` rounds later; None for the full batch."""
+        """Return the random stream that selects a mini-batch, for the argument ``rng`` of `Task.grad`.
+
+        Parameters
+        ----------
+        ahead : int, default=0
+            An offset to the current round, to get the mini-batch of a later one.
+
+        Returns
+        -------
+        numpy.random.Generator or None
+            None if gradients use all rows.
+        """
         return stream(self.seed, Purpose.BATCH, self.rank, self.round + ahead) if self.stochastic else None
 
 
 class Outbox(NamedTuple):
-    """The messages of one rank in one round."""
+    """The messages that one rank sends in one round.
+
+    Parameters
+    ----------
+    common : tuple of ndarray of shape (d,)
+        The ``f`` vectors that go to every neighbour. It is empty if the method has a separate message for each.
+    edges : ndarray of shape (k_out, f, d), optional
+        A separate message for each target, from the method or from an attack. If given, it is sent instead of `common`.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> node = dmtl.plan(dmtl.Config(), ranks=4).node(0)
+    >>> outbox, _ = node.send(node.start())
+    >>> len(outbox.common), outbox.edges
+    (1, None)
+    """
 
     common: tuple[Vec, ...]
-    """f vectors of length d for every neighbour; empty if the method has a message per edge"""
     edges: Block | None = None
-    """(k_out, f, d) one message per target: those of an edge-wise method or of an attack"""
 
 
 class Inbox(NamedTuple):
     """The messages that one rank received in one round.
 
-    The arrays are the transport's buffers, read-only, and valid until the next round: copy what you keep.
+    The arrays are the transport's buffers. They are read-only and are overwritten in the next round, so copy what you
+    keep. Any row may be malicious: check `valid` before using it.
+
+    Parameters
+    ----------
+    messages : ndarray of shape (k_in, f, d)
+        The message of each source.
+    age : ndarray of int, of shape (k_in,)
+        The rounds since each message was sent: 0 if it is fresh, and -1 if it is missing.
+    rows : tuple of ndarray of shape (1 + k_in, d)
+        For each of the ``f`` vectors, a matrix of this rank's own vector followed by those of its neighbours.
+    flat : ndarray of shape (1 + k_in, f * d)
+        All of these in one contiguous array.
+    cap : float
+        The largest Euclidean norm that a valid message may have.
+
+    Examples
+    --------
+    >>> import numpy as np
+    >>> import dmtl
+    >>> mailbox = dmtl.plan(dmtl.Config(), ranks=4).node(0).mailbox()
+    >>> mailbox.received[0] = 1.0
+    >>> mailbox.received[1] = np.nan
+    >>> mailbox.open().valid
+    array([ True, False])
     """
 
     messages: Block
-    """(k_in, f, d)"""
     age: NDArray[np.int64]
-    """(k_in,) rounds since it was sent: 0 fresh, -1 no message (lost, silent or dead)"""
     rows: tuple[Mat, ...]
-    """f matrices (1 + k_in, d): the local vector first, then the neighbours'; one product averages them"""
     flat: Mat
-    """(1 + k_in, f * d) all rows in one piece of memory"""
     cap: float
-    """largest Euclidean norm that a message may have"""
 
     @property
     def valid(self) -> Mask:
-        """(k_in,) received, finite, and no larger than the cap; computed anew at each call."""
+        """Which messages arrived, are finite and are within the cap, of shape (k_in,). It is not cached."""
         flat = self.messages.reshape(len(self.messages), self.messages[:1].size)
-        with np.errstate(all="ignore"):  # a malicious message may overflow, and inf <= cap is what rejects it
-            small: Mask = np.vecdot(flat, flat) <= self.cap**2
-        return small & (self.age >= 0)
+        with np.errstate(all="ignore"):  # A malicious message may overflow, and the comparison then rejects it.
+            within_cap: Mask = np.vecdot(flat, flat) <= self.cap**2
+        return within_cap & (self.age >= 0)
 
 
 class Mixed(NamedTuple):
-    """The answer of a screen."""
+    """The result of a screen.
+
+    Parameters
+    ----------
+    value : ndarray of shape (d,)
+        The aggregated vector.
+    trust : ndarray of shape (k,)
+        The fraction of each neighbour's message that was used, between 0 and 1.
+    memory : NamedTuple, optional
+        The screen's state for the next round, as arrays.
+    status : ndarray of int8, of shape (k,), optional
+        Why each message was not used in full, as codes of ``dmtl.core.message_status.Status``.
+
+    Examples
+    --------
+    >>> import numpy as np
+    >>> from dmtl import Mixed
+    >>> rows = np.array([[0.0], [2.0], [1e9]])  # own vector, then neighbours
+    >>> Mixed(rows[:2].mean(axis=0), trust=np.array([1.0, 0.0])).value
+    array([1.])
+    """
 
     value: Vec
-    """(d,)"""
     trust: Vec
-    """(k,) in [0, 1]: the share of each neighbour's message that was used"""
     memory: Any = ()
-    """the screen's state for the next round: a NamedTuple of arrays"""
     status: NDArray[np.int8] | None = None
-    """(k,) codes of ``message_status.Status``: why each message was not used in full; None: no reason given"""

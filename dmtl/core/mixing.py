@@ -1,16 +1,13 @@
-"""The screen, bound to the messages of one round: the function ``mix`` that methods call.
+"""The function ``mix`` that methods call: the screen, bound to the messages of one round.
 
-Theory of operation
--------------------
-A method that averages calls ``mix(row)`` and never looks at its neighbours' messages itself, so every such method works
-with every screen. Before a screen runs, invalid messages (NaN, infinity, a norm beyond the cap, silence) are rejected
-and their weight goes to the local vector: what a neighbour sends is never an exception. That keeps the sum over all
-ranks, on which many methods rely. Those that say ``renormalises`` give it to all that are left.
+An averaging method calls ``mix(row)`` and never reads its neighbours' messages itself, so it works with every screen.
+Before the screen runs, invalid messages are rejected: those that are missing, not finite, or larger than the cap. Their
+weight is added to the local vector's, which preserves the sum over all ranks on which many methods rely. For a method
+that ``renormalises``, it is spread over all remaining rows instead.
 
-The plain average skips that search. A NaN or an infinity in any row shows in the sum, and so does a row beyond the cap,
-unless two such rows cancel, and an average is not hurt by those. So the sum's squared norm is compared with a limit,
-and rows are examined one by one only above it. All f vectors of a message are averaged in one product and kept for
-later calls.
+The plain average takes a shortcut. A NaN, an infinity or a row beyond the cap shows in the weighted sum, unless two
+such rows cancel, and then they do no harm. So the squared norm of the sum is compared with a limit, and the rows are
+checked one by one only if it is above. All vectors of a message are averaged in one product, which later calls reuse.
 """
 
 from __future__ import annotations
@@ -23,14 +20,17 @@ from numpy.typing import NDArray
 
 from dmtl.core._batched.stacked import number
 from dmtl.core.mailbox import CAP, inbox_of, restrict, weighted_sum
-from dmtl.core.spent import only
+from dmtl.core.spent import select_rows
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Mixed, Screen, Task, Vec, View
 
 __all__ = ["Damped", "Mixer", "Rule"]
 
 
 class Rule:
-    """What ``mix`` needs that stays the same for a whole run."""
+    """The part of ``mix`` that stays the same for a whole run.
+
+    ``view`` is that of round 0, and ``vectors`` is the number of vectors in a message.
+    """
 
     __slots__ = (
         "algorithm",
@@ -48,26 +48,33 @@ class Rule:
     def __init__(
         self, screen: Screen, algorithm: Algorithm[Any], task: Task, view: View, vectors: int, dtype: np.dtype[Any]
     ) -> None:
-        """``view`` is that of round 0, ``vectors`` the number f of vectors in a message."""
-        self.screen, self.algorithm, self.task, self.vectors, self.dtype = screen, algorithm, task, vectors, dtype
-        # Copies, because ``mix`` reads them in every round and the originals may be computed.
-        self.linear, self.divides_rows = screen.linear, algorithm.divides_rows
+        self.screen = screen
+        self.algorithm = algorithm
+        self.task = task
+        self.vectors = vectors
+        self.dtype = dtype
+        # These are cached, because ``mix`` reads them in every round and the originals may be properties.
+        self.linear = screen.linear
+        self.divides_rows = algorithm.divides_rows
         self.renormalises = algorithm.renormalises
         self.limit = number(CAP[dtype.itemsize] * view.weights.min() / 2) ** 2
-        """a row beyond the cap leaves at least this in the squared norm of a plain sum, unless another cancels it"""
+        """A row beyond the cap raises the squared norm of a plain average above this, unless another cancels it."""
         self.ones = np.ones(len(view.sources), dtype)
-        """(k_in,) full trust"""
+        """Full trust in every neighbour."""
         self.ones.flags.writeable = False
 
     def tasks(self, model: Any, view: View) -> Sequence[Task]:
-        """Return the task by which a screen judges each vector of a message; ``model`` is the method's state."""
+        """Return the task on which a screen judges each vector of a message. ``model`` is the method's state."""
         if self.divides_rows:
             return self.algorithm.judging_tasks(model, self.task, view)
         return (self.algorithm.message_task(model, self.task),) * self.vectors
 
 
 class Mixer(Mix):
-    """The screen bound to one round's messages; lives for one step."""
+    """The screen, bound to one round's messages. It exists for one step, and collects the screen's trust and state.
+
+    ``model`` is the method's state before its step, and ``memory`` has the screen's state for each vector.
+    """
 
     __slots__ = (
         "inbox",
@@ -85,81 +92,84 @@ class Mixer(Mix):
     )
 
     def __init__(self, rule: Rule, view: View, model: Any, memory: tuple[Any, ...], inbox: Inbox) -> None:
-        """``model`` is the method's state before its step, ``memory`` the screen's, one per vector."""
         self.rule = rule
         self.view = view
         self.model = model
         self.memory = memory
         self.inbox = inbox
         self.linear = rule.linear
-        """whether one product over all rows is the answer, unless it shows a bad row"""
+        """Whether the shortcut of the plain average applies."""
         self.trusted = rule.ones
-        """(k_in,) the screen's trust for the first vector"""
+        """The screen's trust in each neighbour, judged by the first vector."""
         self.status: NDArray[np.int8] | None = None
-        """the screen's codes for the messages that reached it, from the first vector"""
+        """The screen's status codes for the messages that reached it, judged by the first vector."""
         self.sums: Mat | None = None
-        """(f, d) the plain sums of all rows, where a message has several vectors and no row was bad"""
+        """The plain averages (f, d), if a message has several vectors and all rows were valid."""
         self.sound: Vec | None = None
-        """the last plain sum, known to be finite, so that it is not checked twice"""
+        """The last plain average. It is known to be finite, so the node need not check it again."""
         self.out: Vec | None = None
-        """where a plain average may be written"""
+        """A buffer for the plain average."""
         self.tasks: Sequence[Task] | None = None
-        """the tasks by which the vectors are judged, once a screen runs"""
+        """The tasks on which the vectors are judged. They are created when a screen first runs."""
 
     def __call__(self, row: int = 0, own: Vec | None = None) -> Vec:
-        """Robust weighted average (d,) of vector ``row``."""
+        """Return the robust weighted average of vector ``row``."""
         if self.linear and own is None:
-            # The product over all vectors was made by the first call of this step.
+            # The first call of this step has already averaged all vectors.
             if self.sums is not None:
-                kept: Vec = self.sums[row]
-                return kept
-            value, square = weighted_sum(self.view.weights, self.inbox.flat, self.out)
-            if square <= self.rule.limit:  # false for NaN too
-                # One vector is the whole answer. Of several, all are kept, since the method will ask for each.
+                cached: Vec = self.sums[row]
+                return cached
+            value, squared_norm = weighted_sum(self.view.weights, self.inbox.flat, self.out)
+            if squared_norm <= self.rule.limit:  # This is false for NaN too.
                 if self.rule.vectors == 1:
                     self.sound = value
                     return value
-                self.sums = value.reshape(self.rule.vectors, -1)
+                self.sums = value.reshape(self.rule.vectors, -1)  # The method will ask for the other vectors too.
                 return self(row)
-        return self._screened(row, own).value
+        return self._run_screen(row, own).value
 
     def into(self, out: Vec) -> bool:
-        """Write a plain average of one vector into ``out`` (d,)."""
+        """Accept ``out`` as the buffer of the plain average, if a message has only one vector."""
         self.out = out if self.rule.vectors == 1 else None
         return self.out is not None
 
     def trust(self, row: int = 0, own: Vec | None = None) -> Vec:
-        """(k_in,) the screen's trust in each neighbour; 0 for a rejected message."""
+        """Return the screen's trust in each neighbour, with 0 for a rejected message."""
         if self.rule.linear:
             trust: Vec = self.inbox.valid.astype(self.rule.dtype)
             self.trusted = trust
             return trust
-        return self._screened(row, own).trust
+        return self._run_screen(row, own).trust
 
     def reject(self, rows: Mask) -> None:
-        """Treat the messages in ``rows`` (k_in,) as missing."""
+        """Treat the messages selected by ``rows`` as missing."""
         if rows.any():
             self.linear = False
             # An age of -1 is how every later step recognises a missing message.
             self.inbox = self.inbox._replace(age=np.where(rows, -1, self.inbox.age))
 
     def use(self, messages: Block, there: Mask, weights: Vec) -> None:
-        """Average ``messages`` (k_in, f, d) in place of those received, with these weights."""
-        # The limit of the plain sum holds for the usual weights and messages, so rows are examined now.
-        self.linear, self.sums = False, None
+        """Average other messages in place of the received ones, with other weights."""
+        # The limit of the shortcut holds only for the usual weights and messages.
+        self.linear = False
+        self.sums = None
         own = self.inbox.flat[:1].reshape(1, *messages.shape[1:])
         self.inbox = inbox_of(np.concatenate((own, messages)), np.where(there, 0, -1))
         self.view = self.view._replace(weights=weights)
 
-    def _screened(self, row: int, own: Vec | None) -> Mixed:
-        """Reject invalid messages and let the screen combine the rest."""
-        rule, rows, view, valid = self.rule, self.inbox.rows[row], self.view, self.inbox.valid
+    def _run_screen(self, row: int, own: Vec | None) -> Mixed:
+        """Reject invalid messages, and let the screen aggregate the rest."""
+        rule = self.rule
+        rows = self.inbox.rows[row]
+        view = self.view
+        valid = self.inbox.valid
         if not valid.all():
-            rows, view = only(rows, np.concatenate(([True], valid))), restrict(view, valid, rule.renormalises)
+            rows = select_rows(rows, np.concatenate(([True], valid)))
+            view = restrict(view, valid, rule.renormalises)
         if own is not None:
-            # A copy: the rows are the transport's buffers.
+            # This makes a copy, because the rows are the transport's buffers.
             rows = np.concatenate((own[None], rows[1:]))
-        # Not before, because making them may be costly and a plain average judges nothing.
+        # Creating the tasks may be costly, and a plain average does not need them.
         if self.tasks is None:
             self.tasks = rule.tasks(self.model, self.view)
         mixed = rule.screen(rows, view.weights, self.memory[row], self.tasks[row], view)
@@ -167,47 +177,53 @@ class Mixer(Mix):
         trust = np.zeros(len(valid), rule.dtype, like=valid)
         trust[valid] = mixed.trust
         self.memory = (*self.memory[:row], mixed.memory, *self.memory[row + 1 :])
-        # All vectors of a message have one sender, and its trust is that of the first.
+        # The vectors of a message have one sender, whose reported trust is that of the first vector.
         if row == 0:
-            self.trusted, self.status = trust, mixed.status
+            self.trusted = trust
+            self.status = mixed.status
         return mixed._replace(trust=trust)
 
 
 class Damped(Mix):
-    """CHOCO averaging: mix() = x + gamma (S(c) - c_own), S the screen, c the copies that both ends of an edge have.
+    """The averaging step of CHOCO-Gossip for compressed messages: ``mix() = x + gamma (S(c) - c_own)``.
 
-    What has not been transmitted of x stays in it, so the sum of all models is preserved where S is an average. ``own``
-    in the place of x moves its copy as far.
+    ``S`` is the screen, and ``c`` are the decoded copies that both ends of each link hold. The part of ``x`` that has
+    not been transmitted yet stays in it, so the sum of all models is preserved if ``S`` is an average. If the caller
+    replaces ``x`` by ``own``, the copy is shifted by the same amount.
+
+    ``sent`` (f, d) are the exact vectors of this round, and ``copies`` (f, d) is what the neighbours now have of them.
     """
 
     __slots__ = ("_current", "copies", "gamma", "mixer", "sent")
 
     def __init__(self, mixer: Mixer, sent: Mat, copies: Mat, gamma: float) -> None:
-        """``sent`` (f, d) are the vectors of this round, ``copies`` (f, d) what the neighbours now have of them."""
-        self.mixer, self.sent, self.copies, self.gamma = mixer, sent, copies, gamma
+        self.mixer = mixer
+        self.sent = sent
+        self.copies = copies
+        self.gamma = gamma
         self._current = True
-        """whether the messages are copies of what was sent in this round"""
+        """Whether the messages are copies of what was sent in this round."""
 
     def __call__(self, row: int = 0, own: Vec | None = None) -> Vec:
-        """Robust weighted average (d,) of vector ``row``, and what has not been transmitted."""
+        """Return vector ``row`` after a damped step towards the robust average."""
         x = self.sent[row] if own is None else own
         # Older messages have no counterpart among the copies of this round.
         if not self._current:
             return self.mixer(row, x)
         copy: Vec = self.copies[row] if own is None else own - (self.sent[row] - self.copies[row])
         mixed = self.mixer(row, None if own is None else copy)
-        found: Vec = x + self.gamma * (mixed - copy)
-        return found
+        damped: Vec = x + self.gamma * (mixed - copy)
+        return damped
 
     def trust(self, row: int = 0, own: Vec | None = None) -> Vec:
-        """(k_in,) the screen's trust in each neighbour."""
+        """Return the screen's trust in each neighbour."""
         return self.mixer.trust(row, own)
 
     def reject(self, rows: Mask) -> None:
-        """Treat the messages in ``rows`` (k_in,) as missing."""
+        """Treat the messages selected by ``rows`` as missing."""
         self.mixer.reject(rows)
 
     def use(self, messages: Block, there: Mask, weights: Vec) -> None:
-        """Average other messages as they are, with the local vector as it is."""
+        """Average other messages with the exact local vector, without damping."""
         self._current = False
         self.mixer.use(messages, there, weights)

@@ -1,15 +1,14 @@
-"""One task node: a task, a method, a screen and, on a Byzantine rank, an attack.
+"""The node of one rank: a task, a method, a screen and, on a Byzantine rank, an attack.
 
-Theory of operation
--------------------
 A node is pure. It calls no transport, opens no file and keeps no state: ``send`` and ``step`` are functions of a
-``NodeState``, which holds everything that one round leaves to the next and is what a checkpoint saves. So one node runs
-unchanged on MPI and in the simulator, and a run that is cut in two ends with the same bits.
+``NodeState``, which holds everything that one round passes to the next and is what a checkpoint saves. The same node
+therefore runs on MPI and in the simulator, and a resumed run ends with the same bits as an uninterrupted one.
 
-A round is ``send``, an exchange, ``step``. A rushing attacker receives before it sends: its driver hands the messages
-to ``send`` first and to ``step`` afterwards. What links do to messages is the channel's; without one they are perfect.
+A round is ``send``, an exchange of messages, and ``step``. A rushing attacker receives before it sends, so its driver
+passes the messages to ``send`` first and to ``step`` afterwards. A ``Channel`` applies loss, delay and compression;
+without one the links are perfect.
 
-A Byzantine rank runs the honest method as well. The attack gets its honest messages and replaces them.
+A Byzantine rank runs the honest method too. Its attack receives the honest messages and replaces them.
 """
 
 from __future__ import annotations
@@ -31,39 +30,104 @@ from dmtl.core.types import Algorithm, Attack, Inbox, Outbox, Screen, Vec, View
 
 __all__ = ["Node", "NodeState"]
 
-_new = tuple.__new__  # made in every round: the bare constructor takes half the time of the class call
+# Calling this constructor takes half the time of calling a NamedTuple class, which matters in every round.
+_new_tuple = tuple.__new__
 
-
-_MILDER = "Data or settings are too extreme for this method."
+_TOO_EXTREME = "Data or settings are too extreme for this method."
 
 
 class NodeState(NamedTuple):
-    """Everything that a node carries from one round to the next."""
+    """Everything that a node carries from one round to the next.
+
+    Parameters
+    ----------
+    view : View
+        The view of the next round.
+    model : NamedTuple
+        The method's state. Its field ``x`` is the model.
+    memory : tuple
+        The screen's state for each vector of a message.
+    attack : NamedTuple
+        The attack's state, or ``()``.
+    inbox : Inbox
+        The messages of the last round. Before round 0 all are missing.
+    status : ndarray of int8, optional
+        The screen's reasons for the messages that reached it, or None if it gave none.
+    channel : ChannelState, optional
+        The messages that are still in transit.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> state = dmtl.plan(dmtl.Config(), ranks=4).node(0).start()
+    >>> state.view.round, state.x.any()
+    (0, np.False_)
+    """
 
     view: View
-    """the view of the next round"""
     model: Any
-    """the method's state; its field ``x`` is the model"""
     memory: tuple[Any, ...]
-    """the screen's state, one per vector of a message"""
     attack: Any
-    """the attack's state"""
     inbox: Inbox
-    """the messages of the last round; all silent before round 0"""
     status: NDArray[np.int8] | None = None
-    """the screen's codes for the messages that reached it; None: it gave no reasons"""
     channel: ChannelState = ChannelState()
-    """messages in transit"""
 
     @property
     def x(self) -> Vec:
-        """(d,) the local model."""
+        """The local model, of shape (d,)."""
         x: Vec = self.model.x
         return x
 
 
 class Node:
-    """What stays the same on a rank for a whole run."""
+    """The parts of a rank that stay the same for a whole run, with the pure functions of one round.
+
+    `Plan.node` creates a node from a configuration, and `dmtl.run` drives it over a transport.
+
+    Parameters
+    ----------
+    view : View
+        The rank's view of round 0, from `Topology.view`.
+    task : Task
+        The local data and loss: a `Task`, or any object with ``dim``, ``loss``, ``grad`` and ``evaluate``.
+    algorithm : Algorithm
+        The learning method.
+    screen : Screen
+        The rule that aggregates the neighbours' messages.
+    attack : Attack, optional
+        What replaces the messages of a Byzantine rank.
+    channel : Channel, optional
+        Loss, delay and compression of messages. By default the links are perfect.
+    dtype : {numpy.float64, numpy.float32}, default=numpy.float64
+        The precision of models and messages.
+
+    Attributes
+    ----------
+    first : ndarray of shape (d,) or None
+        The initial model. With None, the task chooses it.
+    message_shape : tuple of int
+        The number ``f`` of vectors in a message, and their length ``d``.
+
+    Raises
+    ------
+    ConfigError
+        If `task` lacks one of the four members.
+
+    Examples
+    --------
+    One round between two nodes, with the messages delivered by hand:
+
+    >>> import dmtl
+    >>> nodes = dmtl.plan(dmtl.Config(), ranks=2).nodes([0, 1])
+    >>> states = [node.start() for node in nodes]
+    >>> outbox, state = nodes[0].send(states[0])
+    >>> reply, _ = nodes[1].send(states[1])
+    >>> mailbox = nodes[0].mailbox()
+    >>> _ = mailbox.post(outbox)
+    >>> mailbox.received[0] = reply.common
+    >>> nodes[0].step(state, mailbox.open()).view.round
+    1
+    """
 
     __slots__ = ("algorithm", "attack", "channel", "dtype", "first", "message_shape", "rule", "screen", "task", "view")
 
@@ -77,125 +141,216 @@ class Node:
         channel: Channel | None = None,
         dtype: DTypeLike = np.float64,
     ) -> None:
-        """``view`` is that of round 0; ``dtype`` float64 or float32 is that of models and messages.
-
-        ``channel`` None: links are perfect. Raises ConfigError if ``task`` is no task.
-        """
         self.first: Vec | None = None
-        """(d,) the model before round 0; None: where the task starts"""
         self.dtype = np.dtype(dtype)
         self.task: Task = as_task(task)
-        self.algorithm, self.screen, self.attack = algorithm, screen, attack
+        self.algorithm = algorithm
+        self.screen = screen
+        self.attack = attack
         self.message_shape = algorithm.message_shape(self.task)
-        """(f, d) of a message as vectors"""
         self.rule = Rule(screen, algorithm, self.task, view, self.message_shape[0], self.dtype)
-        # In the precision of the models, or numpy would compute each average in double precision.
+        # The weights get the precision of the models, or numpy would compute each average in double precision.
         self.view = view._replace(
             weights=view.weights.astype(self.dtype),
             out_weights=view.out_weights.astype(self.dtype),
             couplings=view.couplings.astype(self.dtype),
             trust=self.rule.ones,
         )
-        # A rushing attacker keeps its last messages for the others of its kind, on perfect links too.
+        # A rushing attacker needs a channel even on perfect links, to keep its last messages for other such attackers.
         if channel is None and self.rushing:
             channel = Channel(self.view, self.message_shape, self.dtype, rushing=(view.rank,))
         self.channel = channel
 
     @property
     def rushing(self) -> bool:
-        """Whether it receives before it sends."""
+        """Whether the node is an attacker that receives before it sends."""
         return self.attack is not None and self.attack.rushing
 
     @property
     def message_format(self) -> tuple[tuple[int, int], np.dtype[Any]]:
-        """Shape and type of a message as it is transmitted."""
+        """The shape and type of a message on the wire, after any compression."""
         return (self.message_shape, self.dtype) if self.channel is None else self.channel.format
 
     @property
     def message_bytes(self) -> int:
-        """Bytes of a message as it is transmitted."""
+        """The size of a message on the wire, in bytes."""
         (f, d), dtype = self.message_format
         return f * d * dtype.itemsize
 
     def bytes_sent(self, rounds: int) -> int:
-        """Return the bytes of its messages in the first ``rounds``, on the links that are active in each."""
-        view, schedule = self.view, self.channel.schedule if self.channel else None
-        return self.message_bytes * (schedule.messages(view.rank, rounds) if schedule else len(view.targets) * rounds)
+        """Count the bytes that the node sends over its active links.
+
+        Parameters
+        ----------
+        rounds : int
+            The number of rounds, from round 0.
+
+        Returns
+        -------
+        int
+            The total size of its messages.
+        """
+        schedule = self.channel.schedule if self.channel else None
+        messages = schedule.messages(self.view.rank, rounds) if schedule else len(self.view.targets) * rounds
+        return self.message_bytes * messages
 
     def active(self, round: int) -> tuple[list[int], list[int]]:
-        """Return the neighbours that send to this rank in a round, and those that it sends to."""
-        view, schedule = self.view, self.channel.schedule if self.channel else None
+        """List the neighbours whose links are active in a round.
+
+        Parameters
+        ----------
+        round : int
+            The round.
+
+        Returns
+        -------
+        sources : list of int
+            The ranks that send to this one.
+        targets : list of int
+            The ranks to which this one sends.
+        """
+        view = self.view
+        schedule = self.channel.schedule if self.channel else None
         if schedule is None:
             return list(view.sources), list(view.targets)
         links = schedule.row(view.rank, round)
         return list(compress(view.sources, links.receives)), list(compress(view.targets, links.sends))
 
     def mailbox(self) -> Mailbox:
-        """Return buffers for messages as they are transmitted."""
+        """Allocate the buffers that a transport needs for this node's messages.
+
+        Returns
+        -------
+        Mailbox
+            Buffers in the format of the wire.
+        """
         return Mailbox(self.view, *self.message_format)
 
     def start(self, x0: Vec | None = None) -> NodeState:
-        """Return the state before round 0, at the model ``x0`` (d,), or at ``first``, or where the task starts."""
-        x0 = self.first if x0 is None else x0
-        if x0 is None and type(self.task).start is Task.start:  # making a stream takes longer than all the rest
-            x0 = np.zeros(self.task.dim)
-        x = self.task.start(stream(self.view.seed, Purpose.START)) if x0 is None else x0
+        """Create the state before round 0.
+
+        Parameters
+        ----------
+        x0 : ndarray of shape (d,), optional
+            The initial model. The default is the attribute `first`, or else the task's own start.
+
+        Returns
+        -------
+        NodeState
+            The initial state.
+
+        Raises
+        ------
+        DivergedError
+            If the method's initialisation overflows or meets a singular matrix.
+        """
+        x = self._choose_initial_model() if x0 is None else x0
         view = self.at_round(self.view)
         try:
             model = self.algorithm.init(np.asarray(x, self.dtype), self.task, view)
         except (np.linalg.LinAlgError, OverflowError) as error:
-            raise DivergedError(f"rank {view.rank} diverged before round 0: {error}. {_MILDER}") from error
-        # One state per vector, because a screen judges each vector of a message by itself.
+            raise DivergedError(f"rank {view.rank} diverged before round 0: {error}. {_TOO_EXTREME}") from error
+        # A screen judges each vector of a message separately, so it has a state for each.
         memory = tuple([self.screen.init(task, self.view) for task in self.rule.tasks(model, self.view)])
-        plot = () if self.attack is None else self.attack.init(self.algorithm.message_task(model, self.task), self.view)
-        # Attacks and methods may look at the last round's messages. Before round 0 these are silent.
-        silent = silent_inbox(len(self.view.sources), self.message_shape, self.dtype)
-        channel = ChannelState() if self.channel is None else self.channel.start(silent.messages)
-        return NodeState(view, model, memory, plot, silent, None, channel)
+        attack_state = ()
+        if self.attack is not None:
+            attack_state = self.attack.init(self.algorithm.message_task(model, self.task), self.view)
+        # Attacks and methods may read the last round's messages. Before round 0 all of them are missing.
+        inbox = silent_inbox(len(self.view.sources), self.message_shape, self.dtype)
+        channel_state = ChannelState() if self.channel is None else self.channel.start(inbox.messages)
+        return NodeState(view, model, memory, attack_state, inbox, None, channel_state)
+
+    def _choose_initial_model(self) -> Vec:
+        if self.first is not None:
+            return self.first
+        if type(self.task).start is Task.start:  # Creating a random stream would take longer than all the rest.
+            return np.zeros(self.task.dim)
+        return self.task.start(stream(self.view.seed, Purpose.START))
 
     def send(self, state: NodeState, messages: Inbox | None = None) -> tuple[Outbox, NodeState]:
-        """Return this round's messages, and the state after it.
+        """Compute this round's outgoing messages.
 
-        ``messages`` are those that the transport has delivered in this round: a rushing attacker needs them, all others
-        send before they receive.
+        Parameters
+        ----------
+        state : NodeState
+            The state at the beginning of the round.
+        messages : Inbox, optional
+            This round's incoming messages. Only a rushing attacker needs them; other nodes send before they receive.
+
+        Returns
+        -------
+        outbox : Outbox
+            The messages in the format of the wire.
+        state : NodeState
+            The state to pass to `step`.
         """
         sent = self.algorithm.send(state.model, state.view)
-        outbox: Outbox = _new(Outbox, (sent, None) if isinstance(sent, tuple) else ((), sent))
+        outbox: Outbox = _new_tuple(Outbox, (sent, None) if isinstance(sent, tuple) else ((), sent))
         if self.attack is not None:
-            outbox, state = self._attacked(outbox, state, messages)
+            outbox, state = self._apply_attack(outbox, state, messages)
         if self.channel is None:
             return outbox, state
-        outbox, channel = self.channel.send(outbox, state.channel, state.view.round)
-        return outbox, state._replace(channel=channel)
+        outbox, channel_state = self.channel.send(outbox, state.channel, state.view.round)
+        return outbox, state._replace(channel=channel_state)
 
     def meanwhile(self, state: NodeState) -> NodeState:
-        """Return the state after what the method computes while messages travel."""
+        """Let the method compute while its messages are in transit. Calling this is optional.
+
+        Parameters
+        ----------
+        state : NodeState
+            The state that `send` returned.
+
+        Returns
+        -------
+        NodeState
+            The state to pass to `step`.
+        """
         if self.channel is not None and state.view.round < self.channel.joins:
             return state
         model = self.algorithm.meanwhile(state.model, self.task, state.view)
         return state if model is state.model else state._replace(model=model)
 
     def step(self, state: NodeState, messages: Inbox) -> NodeState:
-        """Return the state after this round's ``messages``, as the transport delivered them.
+        """Screen this round's messages and update the model.
 
-        Raises DivergedError if the model is no longer finite. A Byzantine rank keeps its last model instead: what
-        becomes of it must not end the run of the others.
+        Parameters
+        ----------
+        state : NodeState
+            The state that `send` or `meanwhile` returned.
+        messages : Inbox
+            The messages as the transport delivered them.
+
+        Returns
+        -------
+        NodeState
+            The state at the beginning of the next round.
+
+        Raises
+        ------
+        DivergedError
+            If the model is no longer finite. A Byzantine rank keeps its last model instead, because its fate must not
+            end the run of the others.
         """
-        view, ends, channel = state.view, self.channel, state.channel
-        if ends is not None:
-            messages, channel = ends.receive(messages, channel, view)
-            # It already receives, so that its late messages are there when it joins.
-            if view.round < ends.joins:
-                later = self.at_round(view._replace(round=view.round + 1))
-                return state._replace(view=later, inbox=messages, channel=channel)
+        view = state.view
+        channel = self.channel
+        channel_state = state.channel
+        if channel is not None:
+            messages, channel_state = channel.receive(messages, channel_state, view)
+            # A rank that has not joined yet only receives, so that delayed messages are there when it joins.
+            if view.round < channel.joins:
+                waiting_view = self.at_round(view._replace(round=view.round + 1))
+                return state._replace(view=waiting_view, inbox=messages, channel=channel_state)
+
         mixer = Mixer(self.rule, view, state.model, state.memory, messages)
-        mix = mixer if ends is None else ends.mix(mixer, channel)
+        mix = mixer if channel is None else channel.mix(mixer, channel_state)
         try:
             model = self.algorithm.step(state.model, messages, mix, self.task, view)
         except (np.linalg.LinAlgError, OverflowError) as error:
-            raise DivergedError(f"rank {view.rank} diverged in round {view.round}: {error}. {_MILDER}") from error
+            raise DivergedError(f"rank {view.rank} diverged in round {view.round}: {error}. {_TOO_EXTREME}") from error
+
         x = model.x
-        # A plain average that is the new model has been found finite by its own check.
+        # If the new model is the plain average, the mixer has already checked that it is finite.
         if x is not mixer.sound and not x.dot(x) < math.inf:
             if view.rank not in view.colluders:
                 raise DivergedError(
@@ -203,26 +358,40 @@ class Node:
                     f"finite. Lower the step size, or scale the features."
                 )
             model = state.model
-        # ``_replace`` takes several times as long.
-        after: View = _new(View, view[:-2] + (mixer.trusted, view.round + 1))  # noqa: RUF005
-        if ends is not None:
-            after, channel = self.at_round(after), ends.settled(channel)
-        return _new(NodeState, (after, model, mixer.memory, state.attack, messages, mixer.status, channel))
+
+        # This replaces the last two fields, trust and round, several times faster than ``_replace``.
+        next_view: View = _new_tuple(View, view[:-2] + (mixer.trusted, view.round + 1))  # noqa: RUF005
+        if channel is not None:
+            next_view = self.at_round(next_view)
+            channel_state = channel.end_round(channel_state)
+        fields = (next_view, model, mixer.memory, state.attack, messages, mixer.status, channel_state)
+        return _new_tuple(NodeState, fields)
 
     def at_round(self, view: View) -> View:
-        """Return a view with the mixing weights of its round."""
+        """Give a view the mixing weights of its round, which change on a time-varying graph.
+
+        Parameters
+        ----------
+        view : View
+            A view of this rank.
+
+        Returns
+        -------
+        View
+            The view with the weights of round ``view.round``.
+        """
         return view if self.channel is None else self.channel.weights(view)
 
-    def _attacked(self, outbox: Outbox, state: NodeState, messages: Inbox | None) -> tuple[Outbox, NodeState]:
-        """Replace honest messages by those of the attack."""
+    def _apply_attack(self, outbox: Outbox, state: NodeState, messages: Inbox | None) -> tuple[Outbox, NodeState]:
+        """Replace the honest messages by those of the attack."""
         assert self.attack is not None
-        known = state.inbox
+        inbox = state.inbox
         if messages is not None and self.attack.rushing:
             # ``step`` will receive the same messages again, so the channel's new state is not kept here.
-            known = messages if self.channel is None else self.channel.receive(messages, state.channel, state.view)[0]
+            inbox = messages if self.channel is None else self.channel.receive(messages, state.channel, state.view)[0]
         honest = per_edge(outbox, len(state.view.targets), self.message_shape, self.dtype)
         task = self.algorithm.message_task(state.model, self.task)
         attack = self.attack.against(self.algorithm, state.model)
-        malicious, memory = attack(honest, known, state.attack, task, state.view)
-        # The honest vectors stay, because they are this rank's own part of its average.
-        return Outbox(outbox.common, malicious), state._replace(attack=memory)
+        malicious, attack_state = attack(honest, inbox, state.attack, task, state.view)
+        # The honest vectors stay in the outbox, because they are this rank's own part of its average.
+        return Outbox(outbox.common, malicious), state._replace(attack=attack_state)

@@ -1,11 +1,11 @@
-"""What the base classes of pieces share: defaults that a setting or a subclass may replace.
+"""The root class of all components ("pieces"): methods, screens, attacks, tasks, data sources and so on.
 
-A piece inherits from its base class (``Algorithm``, ``Screen``, ``Attack``, ``Task`` ...), so an ability is declared
-and never guessed from the name of an attribute. Two rules keep the names of settings free:
+A component inherits from the base class of its kind, so its abilities are declared and never guessed from attribute
+names. Two rules let a subclass name its settings freely:
 
-* a default that is a plain value is a ``default`` and no ``property``. An instance may set it (``self.dim = 3``), a
-  field of a dataclass may have its name, and ``dataclasses`` does not take it for the default of such a field;
-* a setting with the name of a method of the base class would hide that method. The class is then refused at once.
+* A default value of a base class is a ``default`` and not a ``property``. An instance may set it (``self.dim = 3``), a
+  dataclass field may have its name, and ``dataclasses`` does not mistake it for that field's default.
+* A setting with the name of a base class's method would hide that method, so such a class is refused at once.
 """
 
 from __future__ import annotations
@@ -23,34 +23,35 @@ if TYPE_CHECKING:
     default = property
 else:
 
-    class default:  # used as ``property`` is
+    class default:  # It is used like ``property``.
         """A read-only value of a base class that subclasses and instances may replace."""
 
         def __init__(self, get: Callable[[Any], Any]) -> None:
-            self.get, self.__doc__ = get, get.__doc__
+            self.get = get
+            self.__doc__ = get.__doc__
 
         def __set_name__(self, owner: type, name: str) -> None:
             self.name = name
 
         def __get__(self, instance: Any, owner: type | None = None) -> Any:
-            if instance is None:  # a dataclass asks its class for the default of a field
+            if instance is None:  # A dataclass looks on the class for the default of a field.
                 raise AttributeError(self.name)
             return self.get(instance)
 
 
 class Piece:
-    """Root of all base classes: refuses a setting that would hide a method."""
+    """The root of all base classes. It refuses a subclass with a setting that would hide a method."""
 
     __slots__ = ()
 
     example: ClassVar[Mapping[str, Any]] = MappingProxyType({})
-    """settings with which to try it, where some have no default or the defaults do nothing in a short run"""
+    """Settings for examples and tests, if some have no default or the defaults have no effect in a short run."""
     stackable: ClassVar[bool] = False
-    """whether nodes may run it together, for which it must be pure; a class of another package does not inherit this"""
+    """Whether it is pure and may be batched over nodes. A class outside dmtl must declare this itself."""
 
     def __init_subclass__(cls, **more: Any) -> None:
         super().__init_subclass__(**more)
-        # Annotations of this class alone: its bases were checked when they were made.
+        # Only the annotations of this class are new. Its bases were checked when they were defined.
         for name in inspect.get_annotations(cls):
             for base in cls.__mro__[1:]:
                 # A class that defines the method again has no setting of that name.

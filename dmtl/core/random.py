@@ -1,6 +1,6 @@
-"""Random streams: one per (seed, rank, purpose, round), so that nothing about randomness is ever stored.
+"""Random streams, one for each seed, rank, purpose and round, so that no random state is ever stored.
 
-Adding a draw in one place changes no other place, and a run resumed at round t draws what it would have drawn.
+A new draw in one place changes no other place, and a resumed run draws what the uninterrupted run would have drawn.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from numpy.typing import NDArray
 __all__ = ["NETWORK", "Purpose", "stream", "streams"]
 
 NETWORK = 2**32 - 1
-"""Stands for a rank where a draw is common to the whole network."""
+"""The rank to use for a draw that the whole network shares."""
 
 
 class Purpose(enum.IntEnum):
-    """What a stream is drawn for. Numbers are part of every result: append, never renumber."""
+    """What a stream is used for. Results depend on these numbers, so append new ones and never renumber."""
 
     INIT = 0
     BATCH = 1
@@ -43,7 +43,7 @@ class Purpose(enum.IntEnum):
 
 def stream(seed: int, purpose: Purpose, rank: int = NETWORK, round: int = 0) -> np.random.Generator:
     """Return the generator of one (seed, rank, purpose, round); the same arguments give the same draws."""
-    # A key and not a sum: seed 1 of rank 2 must not draw the numbers of seed 2 of rank 1.
+    # A key keeps streams apart that a sum would confuse, such as seed 1 of rank 2 and seed 2 of rank 1.
     key = (rank, int(purpose), round)
     return np.random.default_rng(np.random.SeedSequence(seed, spawn_key=key))
 
@@ -51,8 +51,8 @@ def stream(seed: int, purpose: Purpose, rank: int = NETWORK, round: int = 0) -> 
 def streams(seed: int, purpose: Purpose, ranks: Sequence[int]) -> Iterator[np.random.Generator]:
     """Yield the ``stream`` of each rank in round 0.
 
-    Hashing a key takes longer than the few draws of a small task, so the keys of many are hashed together. If numpy
-    makes something else of the first, it hashes all.
+    Hashing a key takes longer than the few draws of a small task, so all keys are hashed in one vectorised pass. The
+    first is compared with numpy's own result, and if they differ numpy hashes all of them.
     """
     if len(ranks) > 1:
         states = _hashed(seed, (np.array(ranks, np.uint32), *np.array([[purpose], [0]], np.uint32)))
@@ -63,7 +63,7 @@ def streams(seed: int, purpose: Purpose, ranks: Sequence[int]) -> Iterator[np.ra
 
 
 class _Hashed(ISeedSequence):
-    """The four words with which PCG64 starts."""
+    """A seed sequence that returns four precomputed words, the initial state of PCG64."""
 
     def __init__(self, state: NDArray[np.uint64]) -> None:
         self._state = state
@@ -73,9 +73,10 @@ class _Hashed(ISeedSequence):
 
 
 def _hashed(seed: int, key: Sequence[Any]) -> NDArray[np.uint64]:
-    """Return (n, 4) the states of ``SeedSequence`` for a seed below 2^128 and the words of n keys, each (n,) or (1,).
+    """Return the states (n, 4) that ``SeedSequence`` gives for a seed below 2^128 and n keys.
 
-    That is O'Neill's seed_seq_fe with a pool of four words, into which the seed has taken 16 steps.
+    Each word of ``key`` has the shape (n,) or (1,). The algorithm is O'Neill's seed_seq_fe with a pool of four words,
+    of which mixing in the seed has taken the first 16 steps.
     """
 
     def factors(first: int, ratio: int, start: int, count: int) -> NDArray[np.uint32]:
@@ -88,8 +89,8 @@ def _hashed(seed: int, key: Sequence[Any]) -> NDArray[np.uint64]:
         return words ^ (words >> 16)
 
     pool = np.random.SeedSequence(seed).pool
-    for place, word in enumerate(key):
-        added = hashes(word[:, None], factors(0x43B0D7E5, 0x931E8875, 16 + 4 * place, 4))
+    for position, word in enumerate(key):
+        added = hashes(word[:, None], factors(0x43B0D7E5, 0x931E8875, 16 + 4 * position, 4))
         pool = folded(np.uint32(0xCA01F9DD) * pool - np.uint32(0x4973F715) * added)
-    found: NDArray[np.uint64] = hashes(np.tile(pool, 2), factors(0x8B51F9DD, 0x58F38DED, 0, 8)).view(np.uint64)
-    return found
+    states: NDArray[np.uint64] = hashes(np.tile(pool, 2), factors(0x8B51F9DD, 0x58F38DED, 0, 8)).view(np.uint64)
+    return states

@@ -1,4 +1,4 @@
-"""Step sizes: a number, a rule that falls with the rounds, or taken from the task's own curvature."""
+"""Step sizes: a constant, a decaying schedule, or a default from the Lipschitz constant of the task's gradient."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ __all__ = ["Schedule", "check_schedule", "is_limit", "rate", "step_size"]
 Schedule = float | str
 """``0.1``, or ``0.1/t``, ``0.1/sqrt(t)``, ``0.1*0.99^t``, where t is 1 in round 0.
 
-Some methods take a limit too, ``<=0.1``: they shorten a step that would raise the loss of its own rows.
+Some methods also accept an upper limit, ``<=0.1``, and shorten any step that would raise the loss on its own rows.
 """
 
 
@@ -26,9 +26,9 @@ def rate(schedule: Schedule, round: int) -> float:
 
 
 def step_size(schedule: Schedule | None, round: int, task: Task, coupling: float = 0.0) -> float:
-    """Return a schedule's value, or for None 1 / (L + coupling), L the Lipschitz constant of the task's gradient.
+    """Return a schedule's value in a round. None stands for 1 / (L + coupling), with L the task's Lipschitz constant.
 
-    ``coupling`` is what the method's own terms add to that constant. The builder refuses None for a task without L.
+    ``coupling`` is what the method's own terms add to that constant. Planning refuses None for a task without L.
     """
     if schedule is None:
         return 1.0 / (cast(Smooth, task).smoothness + coupling)
@@ -36,14 +36,14 @@ def step_size(schedule: Schedule | None, round: int, task: Task, coupling: float
 
 
 def is_limit(schedule: Schedule) -> bool:
-    """Return whether a schedule has the largest steps, and not the steps themselves."""
+    """Return whether a schedule gives upper limits for the steps, and not the steps themselves."""
     return isinstance(schedule, str) and schedule.lstrip().startswith("<=")
 
 
 def check_schedule(schedule: Schedule | None, where: str, limits: bool = False) -> None:
-    """Refuse what is no schedule, or not a positive one; ``where`` is the piece and its setting.
+    """Raise ConfigError for an invalid or negative schedule.
 
-    ``limits``: whether the piece can shorten steps.
+    ``where`` names the component and its setting, and ``limits`` says whether the component accepts upper limits.
     """
     if schedule is None:
         return
@@ -59,7 +59,7 @@ def check_schedule(schedule: Schedule | None, where: str, limits: bool = False) 
 
 @cache
 def _parse(text: str) -> Callable[[int], float]:
-    # Four fixed forms and no expression: a setting must never run code.
+    # Only four fixed forms are parsed, because a setting must never run code.
     plain = text.replace(" ", "").removeprefix("<=")
     try:
         if plain.endswith("/sqrt(t)"):

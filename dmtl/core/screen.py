@@ -1,4 +1,4 @@
-"""The base classes of screens and pre-screens."""
+"""The base classes of screens, the robust aggregation rules, and of pre-screens, which run before them."""
 
 from __future__ import annotations
 
@@ -20,122 +20,325 @@ __all__ = ["Bound", "PreScreen", "Screen"]
 
 
 class Bound(NamedTuple):
-    """|value - own| <= factor max_j |x_j - own| + length, j the honest neighbours: what malicious messages can do."""
+    """A proven limit on what malicious messages can do: ``|value - own| <= factor * max_j |x_j - own| + length``.
+
+    Here ``own`` is the local vector, and ``j`` ranges over the honest neighbours.
+    """
 
     factor: float
     length: float = 0.0
-    """in the units of the model"""
+    """A distance in the units of the model."""
 
 
 class _Rule(Piece, ABC):
-    """What screens and pre-screens say of themselves."""
+    """The properties that both screens and pre-screens declare."""
 
     __slots__ = ()
 
     units: ClassVar[Mapping[str, Literal["length", "coordinate"]]] = MappingProxyType({})
-    """settings in the units of the model: the norm of a vector, or the value of one coordinate"""
+    """The settings that are in the units of the model: the norm of a vector, or the value of one coordinate."""
 
     def least_neighbours(self) -> int:
-        """Fewest neighbours it can work with; with fewer the run is refused."""
+        """Return the smallest number of neighbours with which it works.
+
+        Returns
+        -------
+        int
+            A run in which an honest rank has fewer is refused.
+        """
         return 0
 
     def capacity(self, neighbours: int) -> int:
-        """Most Byzantine ranks among that many neighbours whose influence it bounds."""
+        """Return how many Byzantine neighbours it tolerates.
+
+        Parameters
+        ----------
+        neighbours : int
+            The number of all neighbours of a rank.
+
+        Returns
+        -------
+        int
+            The largest number of Byzantine ranks among them whose influence it bounds.
+        """
         return 0
 
     @default
     def needs_held_out(self) -> bool:
-        """Whether it judges models on held-out rows."""
+        """Whether it validates models on held-out rows."""
         return False
 
     @default
     def judges(self) -> bool:
-        """Whether it computes losses of the received vectors, which must be models of the task."""
+        """Whether it computes losses of the received vectors, which must then be models of the task."""
         return self.needs_held_out
 
     @default
     def needs_byzantine(self) -> bool:
-        """Whether ``View.colluders`` must name the Byzantine ranks: an oracle, for comparison."""
+        """Whether it is an oracle, a baseline for which ``View.colluders`` must name the Byzantine ranks."""
         return False
 
 
 class Screen(_Rule):
-    """A robust replacement for the weighted average."""
+    """The base class of screens: robust replacements for the weighted average of the neighbours' vectors.
+
+    A subclass is a frozen dataclass whose fields are its settings, and it implements `__call__`. Messages that are
+    missing, not finite or absurdly large have been removed before it runs.
+
+    Examples
+    --------
+    >>> from dataclasses import dataclass
+    >>> import numpy as np
+    >>> import dmtl
+    >>> @dataclass(frozen=True)
+    ... class Nearest(dmtl.Screen):
+    ...     def __call__(self, rows, weights, memory, task, view):
+    ...         distances = np.linalg.norm(rows[1:] - rows[0], axis=1)
+    ...         trust = np.zeros(len(distances))
+    ...         trust[np.argsort(distances)[:1]] = 1
+    ...         value = np.average(rows, axis=0, weights=[1, *trust])
+    ...         return dmtl.Mixed(value, trust)
+    >>> plan = dmtl.plan(dmtl.Config(), ranks=4)
+    >>> tasks = [plan.node(rank).task for rank in range(4)]
+    >>> result = dmtl.simulate(
+    ...     "ring", tasks, "diffusion", screen=Nearest(), rounds=5
+    ... )
+    >>> float(result.states[0].view.trust.sum())
+    1.0
+    """
 
     __slots__ = ()
 
     linear: ClassVar[bool] = False
-    """True for a fixed weighted sum: a bad row then shows in the result, and rows are examined only if it does"""
+    """Whether it is a fixed weighted sum. An invalid row then shows in the result, so rows need no check before."""
     by_coordinate: ClassVar[bool] = False
-    """whether it has no memory and each coordinate of its answer depends on that coordinate of the rows alone"""
+    """Whether it has no state, and each coordinate of its result depends only on that coordinate of the rows."""
     measures_from_zero: ClassVar[bool] = False
-    """whether a common shift of all vectors changes its choice, as the paper has it"""
+    """Whether adding the same vector to all rows changes its choice, because its paper defines it so."""
 
     @default
     def anchored(self) -> bool:
-        """Whether its answer stays near a point that no message moves, so that a method must take it undamped."""
+        """Whether its result stays near a point that no message can move, so that a method must not damp it."""
         return False
 
     @default
     def by_neighbour(self) -> bool:
-        """Whether it tells neighbours apart by their ranks, so that no pre-screen may merge them."""
+        """Whether it distinguishes neighbours by their ranks, so that no pre-screen may merge them."""
         return self.needs_byzantine
 
     def most_neighbours(self) -> int:
-        """Most neighbours among which it ends in bearable time."""
+        """Return the largest number of neighbours for which it is fast enough.
+
+        Returns
+        -------
+        int
+            A run in which an honest rank has more is refused.
+        """
         return maxsize
 
     def lacks(self, task: Task, halves: bool) -> str:
-        """What it needs of a task that this one does not have, and the way out; empty where nothing is missing.
+        """Describe what the screen needs that a task does not offer.
 
-        ``halves``: whether both halves of the task's rows can be used.
+        Parameters
+        ----------
+        task : Task
+            The task of a rank.
+        halves : bool
+            Whether the task's rows can be split into two halves; see ``Halving``.
+
+        Returns
+        -------
+        str
+            A sentence that ends with a remedy, or an empty string if nothing is missing.
         """
         return ""
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
-        """Proven bound on its answer with ``byzantine`` malicious rows, first after the local one; None: none known."""
+        """Return a proven bound on how far malicious messages can move the result.
+
+        Parameters
+        ----------
+        weights : ndarray of shape (1 + k,)
+            The mixing weights, the rank's own first.
+        byzantine : int
+            The number of malicious rows. They directly follow the local one.
+        d : int
+            The length of a vector.
+
+        Returns
+        -------
+        Bound or None
+            The bound, or None if none is known.
+        """
         return None
 
     def agreement(self, graph: Any) -> Any:
-        """What is proven of agreement on a graph, a ``network.guarantees.Finding``; None: nothing."""
+        """State what is proven about consensus among the honest ranks of a graph.
+
+        Parameters
+        ----------
+        graph : HonestGraph
+            The graph with its Byzantine ranks, from ``dmtl.network.guarantees``.
+
+        Returns
+        -------
+        Finding or None
+            The guarantee, or None if nothing is proven.
+        """
         return None
 
     def init(self, task: Task, view: View) -> Any:
-        """Its state before round 0, per vector of a message; ``()`` for most."""
+        """Create the screen's state before round 0. There is one for each vector of a message.
+
+        Parameters
+        ----------
+        task : Task
+            The task of which the vectors are models.
+        view : View
+            This rank's neighbours and mixing weights.
+
+        Returns
+        -------
+        NamedTuple
+            Arrays, or ``()`` for a screen without state.
+        """
         return ()
 
     @abstractmethod
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        """Combine ``rows`` (1 + k, d), the local vector first, with ``weights`` (1 + k,).
+        """Aggregate this rank's vector and those of its neighbours.
 
-        Rejected rows are missing here and in ``view``: row 1 + p is from ``view.sources[p]``.
+        Parameters
+        ----------
+        rows : ndarray of shape (1 + k, d)
+            The local vector, followed by the valid messages. Row ``1 + p`` is from ``view.sources[p]``. It is
+            read-only, and ``k`` may be 0.
+        weights : ndarray of shape (1 + k,)
+            The mixing weights of the rows. They sum to one.
+        memory : NamedTuple
+            The screen's state.
+        task : Task
+            The task of which the rows are models.
+        view : View
+            This rank's view of the round, restricted to the neighbours in `rows`.
+
+        Returns
+        -------
+        Mixed
+            The aggregated vector, the trust in each neighbour, and the next state.
         """
 
 
 class PreScreen(_Rule):
-    """A map of the rows before a screen sees them; joined by ``+``."""
+    """The base class of pre-screens, which transform the rows before a screen aggregates them.
+
+    On the command line a plus sign joins them: ``--screen nnm+median``. In Python they form a list.
+
+    Examples
+    --------
+    >>> from dataclasses import dataclass
+    >>> import numpy as np
+    >>> import dmtl
+    >>> @dataclass(frozen=True)
+    ... class Box(dmtl.PreScreen):
+    ...     width: float = 1.0
+    ...     def __call__(self, rows, weights, task, view):
+    ...         return rows.clip(rows[0] - self.width, rows[0] + self.width)
+    >>> plan = dmtl.plan(dmtl.Config(), ranks=4)
+    >>> tasks = [plan.node(rank).task for rank in range(4)]
+    >>> result = dmtl.simulate(
+    ...     "ring", tasks, "diffusion", screen=[Box(), "average"], rounds=5
+    ... )
+    >>> bool(np.isfinite(result.models).all())
+    True
+    """
 
     __slots__ = ()
 
     merges: ClassVar[bool] = False
-    """whether its rows are groups of neighbours, as ``groups`` says"""
+    """Whether its output rows stand for groups of neighbours; see `groups`."""
 
     def spread(self, rows: int) -> float:
-        """How much farther from the local vector it may put honest rows, as a factor; ``rows`` is 1 + k."""
+        """Return the factor by which it may increase the distance of honest rows from the local vector.
+
+        Parameters
+        ----------
+        rows : int
+            The number of rows, including the local one.
+
+        Returns
+        -------
+        float
+            The factor.
+        """
         return 1.0
 
     def bound(self, neighbours: int, byzantine: int) -> Bound | None:
-        """Proven bound on the distance of all its rows from the local vector, malicious ones too; None: none known."""
+        """Return a proven bound on the distance of all output rows, malicious ones too, from the local vector.
+
+        Parameters
+        ----------
+        neighbours : int
+            The number of neighbours.
+        byzantine : int
+            The number of Byzantine ranks among them.
+
+        Returns
+        -------
+        Bound or None
+            The bound, or None if none is known.
+        """
         return None
 
     def left(self, neighbours: int) -> int:
-        """Number of rows beside the local one that come out of that many; more of more."""
+        """Count the output rows, without the local one.
+
+        Parameters
+        ----------
+        neighbours : int
+            The number of input rows, without the local one.
+
+        Returns
+        -------
+        int
+            The count, which must not decrease as `neighbours` grows.
+        """
         return neighbours
 
     def groups(self, neighbours: int, view: View) -> NDArray[np.intp] | None:
-        """(k,) the row into which each neighbour is merged in this round; None: rows are not merged."""
+        """Say which neighbours are merged in this round.
+
+        Parameters
+        ----------
+        neighbours : int
+            The number of input rows, without the local one.
+        view : View
+            This rank's view of the round.
+
+        Returns
+        -------
+        ndarray of int, of shape (k,), or None
+            The output row of each neighbour, or None if rows are not merged.
+        """
         return None
 
     @abstractmethod
     def __call__(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mat:
-        """Return new rows (1 + k, d), or fewer if it merges them; row 0, the local one, is unchanged."""
+        """Transform the rows.
+
+        Parameters
+        ----------
+        rows : ndarray of shape (1 + k, d)
+            The local vector, followed by the valid messages. It is read-only.
+        weights : ndarray of shape (1 + k,)
+            The mixing weights of the rows.
+        task : Task
+            The task of which the rows are models.
+        view : View
+            This rank's view of the round.
+
+        Returns
+        -------
+        ndarray of shape (1 + k, d)
+            The new rows, or fewer if it merges some. Row 0 must be unchanged.
+        """

@@ -10,11 +10,11 @@ __all__ = ["Solved"]
 
 
 class Solved(Task):
-    """A task that may have found the minimiser of its loss when it was made, as one with ``l2=auto`` has."""
+    """A task that may have found the minimiser of its loss when it was built, as one with ``l2=auto`` does."""
 
     __slots__ = ()
 
     @default
     def solution(self) -> Vec | None:
-        """(d,) the minimiser of the full-batch loss; None: it is not known."""
+        """The minimiser (d,) of the full-batch loss, or None if it is not known."""
         return None

@@ -1,11 +1,8 @@
-"""Rows that nobody reads after the screen, which may therefore compute in their memory.
+"""Buffer donation: let a screen overwrite its input, to avoid copying a large model.
 
-Theory of operation
--------------------
-Screens are pure and return new vectors. For a model of many gigabytes each of these counts, so a caller that has no
-further use for its rows, nor for the screen's last state, declares them ``spent``. The functions here then hand out the
-memory of the rows in place of new memory; everywhere else they allocate.
-``answer`` overwrites the local row, and so is for a screen's last step only.
+Screens are pure and return new vectors. For a model of many gigabytes each copy counts, so a caller that no longer
+needs its rows, nor the screen's last state, can declare them ``donated``. The functions here then reuse the memory of
+the rows. For all other rows they allocate.
 """
 
 from __future__ import annotations
@@ -19,66 +16,72 @@ from numpy.typing import NDArray
 
 from dmtl.core.arrays import Mask, Mat, Vec
 
-__all__ = ["answer", "changeable", "mapped", "only", "overwritable", "row_of", "spent"]
+__all__ = ["donated", "multiply_rows", "output_buffer", "overwritable", "select_rows", "spent", "take_row", "writable"]
 
-_TILE = 2**16
-_rows: ContextVar[Mat | None] = ContextVar("spent", default=None)
+_CHUNK = 2**16
+_donated_rows: ContextVar[Mat | None] = ContextVar("donated", default=None)
 
 
 @contextmanager
-def spent(rows: Mat) -> Iterator[None]:
-    """Let screens overwrite ``rows`` (1 + k, d), which are writable, once."""
-    token = _rows.set(rows)
+def donated(rows: Mat) -> Iterator[None]:
+    """Allow one call of a screen to overwrite ``rows`` (1 + k, d), which must be writable."""
+    token = _donated_rows.set(rows)
     try:
         yield
     finally:
-        _rows.reset(token)
+        _donated_rows.reset(token)
+
+
+spent = donated
 
 
 def overwritable(rows: Mat) -> Mat | None:
-    """Return ``rows`` (m, d) as a writable array if they are the first of spent ones; else None."""
-    known = _rows.get()
-    if known is None or rows.ctypes.data != known.ctypes.data or rows.shape[1:] != known.shape[1:]:
+    """Return a writable view of ``rows`` if they are the leading rows of a donated buffer, or else None."""
+    buffer = _donated_rows.get()
+    if buffer is None or rows.ctypes.data != buffer.ctypes.data or rows.shape[1:] != buffer.shape[1:]:
         return None
-    return known[: len(rows)]
+    return buffer[: len(rows)]
 
 
-def answer(rows: Mat) -> Vec | None:
-    """Return memory (d,) for an answer whose every column follows from that column of the rows; None: there is none."""
-    own = overwritable(rows)
-    return None if own is None else own[0]
+def output_buffer(rows: Mat) -> Vec | None:
+    """Return memory (d,) for a result that is computed column by column, or None if the rows are not donated.
+
+    That memory is the local row, so only the last step of a screen may use it.
+    """
+    buffer = overwritable(rows)
+    return None if buffer is None else buffer[0]
 
 
-def row_of(rows: Mat, row: int = 0) -> Vec:
-    """Return one of the rows (d,) as an answer."""
-    own = overwritable(rows)
-    found: Vec = rows[row].copy() if own is None else own[row]
-    return found
+def take_row(rows: Mat, row: int = 0) -> Vec:
+    """Return one row as the result of a screen. It is copied unless the rows are donated."""
+    buffer = overwritable(rows)
+    result: Vec = rows[row].copy() if buffer is None else buffer[row]
+    return result
 
 
-def changeable(rows: Mat) -> Mat:
-    """Return the rows as an array that may be changed."""
-    own = overwritable(rows)
-    return rows.copy() if own is None else own
+def writable(rows: Mat) -> Mat:
+    """Return the rows as an array that may be modified. They are copied unless they are donated."""
+    buffer = overwritable(rows)
+    return rows.copy() if buffer is None else buffer
 
 
-def only(rows: Mat, kept: Mask) -> Mat:
-    """Return the rows that are ``kept``."""
-    own = overwritable(rows)
-    if own is None:
+def select_rows(rows: Mat, kept: Mask) -> Mat:
+    """Return ``rows[kept]``. Donated rows are compacted in place."""
+    buffer = overwritable(rows)
+    if buffer is None:
         return rows[kept]
-    for place, row in enumerate(np.flatnonzero(kept)):
-        own[place] = own[row]
-    return own[: np.count_nonzero(kept)]
+    for index, row in enumerate(np.flatnonzero(kept)):
+        buffer[index] = buffer[row]
+    return buffer[: np.count_nonzero(kept)]
 
 
-def mapped(matrix: Mat, rows: Mat, which: NDArray[np.intp] | slice = slice(None)) -> Mat:
-    """Return the rows ``which`` of ``matrix @ rows``; they are no more than those given."""
-    own = overwritable(rows)
-    if own is None:
-        found: Mat = np.matmul(matrix, rows)[which]
-        return found
-    for first in range(0, rows.shape[1], _TILE):
-        part = np.matmul(matrix, rows[:, first : first + _TILE])[which]
-        own[: len(part), first : first + _TILE] = part
-    return own[: len(part)]
+def multiply_rows(matrix: Mat, rows: Mat, which: NDArray[np.intp] | slice = slice(None)) -> Mat:
+    """Return ``(matrix @ rows)[which]``, which must not have more rows than ``rows``."""
+    buffer = overwritable(rows)
+    if buffer is None:
+        product: Mat = np.matmul(matrix, rows)[which]
+        return product
+    for start in range(0, rows.shape[1], _CHUNK):
+        chunk = np.matmul(matrix, rows[:, start : start + _CHUNK])[which]
+        buffer[: len(chunk), start : start + _CHUNK] = chunk
+    return buffer[: len(chunk)]

@@ -30,27 +30,52 @@ Matrix = NDArray[np.float64]
 
 @former_keywords(matrix="weights")
 class Topology:
-    """A graph and its mixing weights."""
+    """A communication graph with its mixing weights.
+
+    Parameters
+    ----------
+    graph : networkx.Graph or networkx.DiGraph
+        A graph on the vertices ``0 .. n - 1``. A directed edge ``j -> i`` carries messages from ``j`` to ``i``.
+    weights : ndarray of shape (n, n), or Mixing
+        The mixing matrix. Row ``i`` has the weights that rank ``i`` gives to itself and to its sources, and sums to
+        one.
+
+    Attributes
+    ----------
+    given : networkx.Graph, networkx.DiGraph or Links
+        The graph as it was given.
+    mixing : Mixing
+        The weights in a sparse format.
+
+    Raises
+    ------
+    ConfigError
+        If a row does not sum to one, or gives weight to a rank without a link.
+
+    Examples
+    --------
+    >>> import networkx as nx
+    >>> import numpy as np
+    >>> from dmtl import Topology
+    >>> weights = np.array([[2, 1, 0], [1, 1, 1], [0, 1, 2]]) / 3
+    >>> topology = Topology(nx.path_graph(3), weights)
+    >>> topology.size, topology.sources(1)
+    (3, (0, 2))
+    """
 
     def __init__(self, graph: Graph, weights: Mixing | Matrix) -> None:
-        """``graph`` has the nodes 0 .. n-1. ``weights`` are a ``Mixing``, or a matrix (n, n) whose rows sum to 1.
-
-        Raises ConfigError if they do not fit the graph.
-        """
         self.given = graph
-        """the graph as it was given"""
         self.mixing = weights if isinstance(weights, Mixing) else _mixing(graph, weights)
-        """row i: the weights that rank i gives to itself and to its sources, summing to 1"""
         self._outgoing = self.mixing.links.reversed()
 
     @cached_property
     def graph(self) -> nx.Graph | nx.DiGraph:
-        """The graph of networkx, made when it is first asked for if only the links were given."""
+        """The graph as an object of networkx. It is created on first use if only its links were given."""
         return as_networkx(self.given)
 
     @property
     def node_links(self) -> dict[str, Any]:
-        """The graph as networkx writes it into JSON."""
+        """The graph in the node-link format that networkx uses for JSON."""
         given = self.given
         if isinstance(given, Links):
             nodes = [{"id": rank} for rank in range(given.size)]
@@ -63,34 +88,78 @@ class Topology:
 
     @property
     def text(self) -> str:
-        """All links with their attributes."""
+        """All links and their attributes as text, for hashing."""
         return as_text(self.given)
 
     @property
     def directed(self) -> bool:
-        """Whether links go one way."""
+        """Whether the graph is directed."""
         return self.mixing.links.directed
 
     @cached_property
     def matrix(self) -> Matrix:
-        """(n, n) the mixing weights as a matrix, made when it is first asked for."""
+        """The mixing weights as a dense matrix of shape (n, n). It is created on first use."""
         return self.mixing.dense()
 
     @property
     def size(self) -> int:
-        """Number of ranks."""
+        """The number of ranks."""
         return self.mixing.links.size
 
     def sources(self, rank: int) -> tuple[int, ...]:
-        """Return the in-neighbours of ``rank``, ascending."""
+        """Return the ranks that send to a rank.
+
+        Parameters
+        ----------
+        rank : int
+            The rank.
+
+        Returns
+        -------
+        tuple of int
+            Its in-neighbours, in ascending order.
+        """
         return _neighbours(self.mixing.links, rank)
 
     def targets(self, rank: int) -> tuple[int, ...]:
-        """Return the out-neighbours of ``rank``, ascending."""
+        """Return the ranks to which a rank sends.
+
+        Parameters
+        ----------
+        rank : int
+            The rank.
+
+        Returns
+        -------
+        tuple of int
+            Its out-neighbours, in ascending order.
+        """
         return _neighbours(self._outgoing, rank)
 
     def view(self, rank: int, seed: int = 0, stochastic: bool = False, colluders: tuple[int, ...] = ()) -> View:
-        """Return the view of ``rank`` in round 0, with full trust in every neighbour; its arrays are read-only."""
+        """Create a rank's view of round 0.
+
+        Parameters
+        ----------
+        rank : int
+            The rank.
+        seed : int, default=0
+            The seed of the run.
+        stochastic : bool, default=False
+            Whether gradients are taken on mini-batches.
+        colluders : tuple of int, optional
+            The Byzantine ranks, if this rank knows them.
+
+        Returns
+        -------
+        View
+            The view, with read-only arrays and full trust in every neighbour.
+
+        Raises
+        ------
+        ConfigError
+            If there is no such rank.
+        """
         if not 0 <= rank < self.size:
             raise ConfigError(f"there is no rank {rank} among {self.size}. A rank is 0 .. {self.size - 1}.")
         sources, targets = self.sources(rank), self.targets(rank)

@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from dmtl.core._batched.stacked import number
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
-from dmtl.core.spent import answer, changeable, row_of
+from dmtl.core.spent import output_buffer, take_row, writable
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens import compiled
 from dmtl.screens._status import codes
@@ -159,7 +159,7 @@ def clipped_average(rows: Mat, weights: Vec, share: NDArray[np.float64]) -> Mixe
 
 def clipped_rows(rows: Mat, distance: NDArray[np.float64], tau: float) -> Mat:
     """Return the vectors (1 + k, d) pulled into the ball of radius ``tau`` around the local one."""
-    share, pulled = clip_shares(distance, tau), changeable(rows)
+    share, pulled = clip_shares(distance, tau), writable(rows)
     for row in np.flatnonzero(share < 1):
         for tile in tiles(rows.shape[1]):
             own = rows[0, tile]
@@ -180,5 +180,5 @@ def combined(rows: Mat, factors: Vec, share: NDArray[np.float64]) -> Mixed:
 
     A neighbour with a share below 1 has the status FAR.
     """
-    value = weighted_sum(factors.astype(rows.dtype), rows, answer(rows))[0] if share.any() else row_of(rows)
+    value = weighted_sum(factors.astype(rows.dtype), rows, output_buffer(rows))[0] if share.any() else take_row(rows)
     return Mixed(value, share, (), codes(share, Status.FAR))

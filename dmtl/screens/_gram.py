@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
-from dmtl.core.spent import answer, row_of
+from dmtl.core.spent import output_buffer, take_row
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens import compiled
 from dmtl.screens._distances import TILE
@@ -123,5 +123,5 @@ def combined(rows: Mat, factors: NDArray[np.float64]) -> Vec:
     """Return ``factors`` (m,), which sum to one, times ``rows`` (m, d); a single row is copied bit for bit."""
     used = np.flatnonzero(factors)
     if len(used) == 1:
-        return row_of(rows, used[0])
-    return weighted_sum(factors.astype(rows.dtype), rows, answer(rows))[0]
+        return take_row(rows, used[0])
+    return weighted_sum(factors.astype(rows.dtype), rows, output_buffer(rows))[0]

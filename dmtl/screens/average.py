@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from dmtl.core.mailbox import weighted_sum
-from dmtl.core.spent import answer
+from dmtl.core.spent import output_buffer
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
 from dmtl.screens._distances import neighbour_weight
 
@@ -48,4 +48,4 @@ class Average(Screen):
         return graph.averaging()
 
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
-        return Mixed(weighted_sum(weights, rows, answer(rows))[0], _ones(len(rows) - 1))
+        return Mixed(weighted_sum(weights, rows, output_buffer(rows))[0], _ones(len(rows) - 1))

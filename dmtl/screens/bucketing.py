@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
-from dmtl.core.spent import mapped
+from dmtl.core.spent import multiply_rows
 from dmtl.core.types import Mat, PreScreen, Task, Vec, View
 
 __all__ = ["Bucketing"]
@@ -56,4 +56,4 @@ class Bucketing(PreScreen):
         mixing = np.zeros((1 + self.left(k), 1 + k))
         mixing[0, 0] = 1.0
         mixing[1 + bucket, np.arange(1, 1 + k)] = share / total[bucket]
-        return mapped(mixing.astype(rows.dtype), rows)
+        return multiply_rows(mixing.astype(rows.dtype), rows)

@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.message_status import Status
-from dmtl.core.spent import answer
+from dmtl.core.spent import output_buffer
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
 from dmtl.screens._distances import tiles
@@ -90,7 +90,7 @@ def _first(rows: Mat, equal: list[int], distances: NDArray[np.float64]) -> int:
 def _middle(rows: Mat, chosen: list[int], keep: int) -> tuple[Vec, NDArray[np.float64]]:
     """Return the mean (d,) of the ``keep`` values closest to the median, and the share of each row (theta,) kept."""
     theta, d = len(chosen), rows.shape[1]
-    room, kept = answer(rows), np.zeros(theta)
+    room, kept = output_buffer(rows), np.zeros(theta)
     value = np.empty(d, rows.dtype) if room is None else room
     for tile in tiles(d):
         part = rows[chosen, tile]

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.spent import changeable
+from dmtl.core.spent import writable
 from dmtl.core.types import Bound, Mat, PreScreen, Task, Vec, View
 from dmtl.screens._distances import distances
 
@@ -49,7 +49,7 @@ class Gate(PreScreen):
         with np.errstate(all="ignore"):  # vectors that are not finite, or overflow, are what it looks for
             distance = distances(rows)
         finite = np.sort(distance[np.isfinite(distance)])
-        passed = changeable(rows)
+        passed = writable(rows)
         if len(finite):
             most = self.factor * finite[(len(finite) - 1) // 2] * _SLACK
             passed[1:][~(distance <= most)] = rows[0]

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 from dmtl.core._batched.stacked import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
-from dmtl.core.spent import row_of
+from dmtl.core.spent import take_row
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
 from dmtl.screens._gram import combined, gram
 from dmtl.screens._status import codes
@@ -64,7 +64,7 @@ class GeometricMedian(Screen):
         nu = self.nu * number(np.sort(lengths)[(len(lengths) - 1) // 2]) if len(lengths) else 0.0
         if nu == 0:
             trust = (lengths == 0).astype(np.float64)
-            return Mixed(row_of(rows), trust, (), codes(trust, Status.FAR))
+            return Mixed(take_row(rows), trust, (), codes(trust, Status.FAR))
         factors = _weiszfeld(product, nu, self.steps)
         trust = np.minimum(factors[1:] * len(rows), 1.0)
         return Mixed(combined(rows, factors), trust, (), codes(trust, Status.FAR))

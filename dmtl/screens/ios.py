@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
-from dmtl.core.spent import answer
+from dmtl.core.spent import output_buffer
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
 from dmtl.screens._farthest import removal_reach, without_outliers
@@ -49,7 +49,7 @@ class IOS(Budgeted):
     def __call__(self, rows: Mat, weights: Vec, memory: Any, task: Task, view: View) -> Mixed:
         f = self.feasible(len(rows) - 1)
         if f == 0:
-            return Mixed(weighted_sum(weights, rows, answer(rows))[0], np.ones(len(rows) - 1))
+            return Mixed(weighted_sum(weights, rows, output_buffer(rows))[0], np.ones(len(rows) - 1))
         capped = _capped(weights)
         share = without_outliers(squares(rows), capped, f, first=1)
         used = capped * share

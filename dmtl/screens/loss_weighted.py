@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
-from dmtl.core.spent import answer
+from dmtl.core.spent import output_buffer
 from dmtl.core.types import Mask, Mat, Mixed, Screen, Task, Vec, View
 from dmtl.screens._judging import losses, places
 from dmtl.screens._status import codes
@@ -99,7 +99,10 @@ class LossWeighted(Screen):
         kept = (phi[1:] <= phi[0]) & (loss[1:] <= self.worst * loss[0]) & np.isfinite(loss[0])
         trust, factors = kept.astype(np.float64), self._weights(phi, kept)
         return Mixed(
-            weighted_sum(factors.astype(rows.dtype), rows, answer(rows))[0], trust, memory, codes(trust, Status.USELESS)
+            weighted_sum(factors.astype(rows.dtype), rows, output_buffer(rows))[0],
+            trust,
+            memory,
+            codes(trust, Status.USELESS),
         )
 
     def _accumulated(self, memory: Memory, here: NDArray[np.int64], loss: NDArray[np.float64]) -> Memory:

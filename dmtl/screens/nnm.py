@@ -8,7 +8,7 @@ from types import MappingProxyType
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.core.spent import mapped
+from dmtl.core.spent import multiply_rows
 from dmtl.core.types import Mat, PreScreen, Task, Vec, View
 from dmtl.screens._gram import smallest, squares
 
@@ -56,4 +56,4 @@ class NNM(PreScreen):
         # Vectors with the same nearest ones are one vector: computed apart they may differ in the last digit, and then
         # the next screen would choose between them by it.
         sets, which = np.unique(mixing, axis=0, return_inverse=True)
-        return mapped(sets.astype(rows.dtype), rows, which.ravel())
+        return multiply_rows(sets.astype(rows.dtype), rows, which.ravel())

@@ -13,11 +13,26 @@ from numpydoc.docscrape import get_doc_object
 from numpydoc.validate import validate
 
 import dmtl
-from dmtl.core import types
+from dmtl.core import task, types
 
 API = {name: getattr(dmtl, name) for name in dmtl.__all__}
-UNDOCUMENTED = set(API) - {"Algorithm", "Attack", "Needs", "Plan", "plan"}
-BASE_CLASSES = {name: getattr(types, name) for name in ("Mix", "ProtocolAttack")}
+UNDOCUMENTED = {
+    "Config",
+    "MultiTaskClassifier",
+    "MultiTaskRegressor",
+    "Peer",
+    "Trained",
+    "join",
+    "launch",
+    "load",
+    "spawn",
+    "lightning_callback",
+    "trainer_callback",
+}
+BASE_CLASSES = {
+    **{name: getattr(types, name) for name in ("Compressor", "Mix", "ProtocolAttack", "TimeVarying")},
+    **{name: getattr(task, name) for name in task.__all__ if name not in ("Layer", "PlainTask", "Task", "as_task")},
+}
 """Further classes that users extend or receive. They need no example of their own."""
 
 OPTIONAL = {"GL01", "ES01", "SA01", "EX01"}
@@ -31,7 +46,8 @@ def documented_objects(name: str, public: Any) -> Iterator[tuple[str, Any]]:
         for member in dir(public):
             method = inspect.getattr_static(public, member)
             is_public = member == "__call__" or not member.startswith("_")
-            is_ours = inspect.isfunction(method) and inspect.unwrap(method).__module__.startswith("dmtl")
+            module = inspect.unwrap(method).__module__ if inspect.isfunction(method) else ""
+            is_ours = module.startswith("dmtl") and not module.startswith("dmtl.legacy")
             # scikit-learn generates set_fit_request and its like.
             if is_public and is_ours and not member.endswith("_request"):
                 yield f"{name}.{member}", method
