@@ -24,7 +24,7 @@ from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.average import Average
 from dmtl.tasks.least_squares import LeastSquares
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import metropolis, parser, table
 

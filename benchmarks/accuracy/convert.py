@@ -25,7 +25,7 @@ import numpy as np
 import pandas as pd
 from scipy.io import loadmat
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser
 

@@ -27,7 +27,7 @@ from dmtl.core.types import Vec
 from dmtl.data import Dataset
 from dmtl.tasks.least_squares import LeastSquares, LeastSquaresTask
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, table
 

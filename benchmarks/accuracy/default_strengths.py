@@ -23,7 +23,7 @@ from dmtl.algorithms.penalties import norms, spectral, sums
 from dmtl.algorithms.penalties.penalty import columns
 from dmtl.core.strengths import absolute
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.accuracy.real_tasks import SETS, Penalised, Stacked
 from benchmarks.accuracy.real_tasks_data import Rows

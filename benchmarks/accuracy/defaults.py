@@ -32,7 +32,7 @@ from dmtl.core.errors import DmtlError
 from dmtl.experiment.registry import names
 from dmtl.runtime.simulated import run_nodes
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, say, table
 from benchmarks.tools import exactness

@@ -17,7 +17,7 @@ import numpy as np
 
 from dmtl.data.scale import Scale, Statistics, common_scale, statistics
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser
 

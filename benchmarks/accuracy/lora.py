@@ -29,7 +29,7 @@ from peft import LoraConfig, inject_adapter_in_model
 from scipy import stats
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import dmtl
 from benchmarks import harness

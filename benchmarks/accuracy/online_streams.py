@@ -23,7 +23,7 @@ import numpy as np
 from dmtl.core.errors import DivergedError
 from dmtl.runtime.simulated import run_nodes
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, planned
 

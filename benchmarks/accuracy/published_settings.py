@@ -21,7 +21,7 @@ from dmtl.core.errors import DivergedError
 from dmtl.runtime.memory import keep_pages
 from dmtl.study.published import STUDIES
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, say, table
 

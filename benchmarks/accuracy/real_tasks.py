@@ -38,7 +38,7 @@ from dmtl.data.pool import Dataset
 from dmtl.tasks.least_squares import LeastSquares
 from dmtl.tasks.logistic import Logistic
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.accuracy.real_tasks_data import Rows, exam, har, landmine, school, selection
 from benchmarks.harness import parser, require_data, say, table

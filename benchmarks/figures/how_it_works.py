@@ -27,7 +27,7 @@ from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.experiment.registry import find
 from dmtl.runtime.local.simulated_async import simulate_async, synchronous_times
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import drawn, metropolis
 from benchmarks.speed import stragglers

@@ -46,7 +46,7 @@ from dmtl.formats.host_files import members
 from dmtl.results.files import list_ranks, read_arrays, read_events
 from dmtl.runtime.simulated import run_nodes
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks import harness
 from benchmarks.harness import mpi_job, say, table

@@ -22,7 +22,7 @@ import numpy as np
 
 from dmtl.results.files import list_ranks, read_events
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import mpi_job, parser
 

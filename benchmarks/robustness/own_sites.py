@@ -16,7 +16,7 @@ import warnings
 from pathlib import Path
 from statistics import mean
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 import torch
 

@@ -27,7 +27,7 @@ from dmtl.core.loop import Stop
 from dmtl.core.node import Node, NodeState
 from dmtl.runtime.simulated import run_nodes
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, planned, save_csv, say, table
 from benchmarks.speed.costs_problems import BLOCKS, Block, central, missing

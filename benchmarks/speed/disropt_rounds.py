@@ -30,7 +30,7 @@ from dmtl.runtime.memory import keep_pages
 from dmtl.runtime.mpi.sync import connect
 from dmtl.screens.average import Average
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks import harness
 from benchmarks.harness import Quadratic, alternated, label, line, rounds_for, start_of, timed, topology

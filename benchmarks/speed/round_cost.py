@@ -22,7 +22,7 @@ from dmtl.core.loop import run
 from dmtl.core.types import Vec, View
 from dmtl.runtime.memory import keep_pages
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks import harness
 from benchmarks.harness import alternated, label, line, rounds_for, spread, start_of, timed

@@ -44,7 +44,7 @@ from dmtl.core.node import Node
 from dmtl.core.task import Smooth
 from dmtl.core.types import Vec
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks import harness
 from benchmarks.harness import (

@@ -31,7 +31,7 @@ from dmtl.core.types import Mat, Vec, View
 from dmtl.experiment.registry import find, names
 from dmtl.runtime.memory import keep_pages
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks import harness
 from benchmarks.speed.screen_peers import Peer, peer

@@ -24,7 +24,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError
 from dmtl.core.types import Mat
 from dmtl.runtime.simulated import run_nodes
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, planned, say, table
 

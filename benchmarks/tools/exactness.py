@@ -38,7 +38,7 @@ from dmtl.core.task import Curved
 from dmtl.network.topology import Topology
 from dmtl.runtime.simulated import run_nodes
 
-sys.path.append(str(Path(__file__).resolve().parents[2]))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, planned, say, table
 
