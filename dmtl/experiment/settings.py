@@ -23,7 +23,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from dmtl._inputs.files import read_input
+from dmtl._inputs.files import NESTING, check_nesting, read_input
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import PreScreen
 from dmtl.data.pool import Poison
@@ -52,7 +52,8 @@ def gathered(flags: Mapping[str, Any], stored: Mapping[str, Any] | None = None) 
     An option that is None was not given. ``stored`` are the settings of a run that is resumed, below all others.
     """
     given = {key: value for key, value in flags.items() if not (value is None or (type(value) is tuple and not value))}
-    path, assignments = given.pop("config", None), given.pop("assignments", ())
+    path = given.pop("config", None)
+    assignments = given.pop("assignments", ())
     file = numbered(read_file(os.fspath(path)), path) if path else {}
     if stored:
         file = {**overridden(stored, file), "format": stored["format"], "out": stored["out"]}
@@ -63,6 +64,8 @@ def read_file(path: str) -> dict[str, Any]:
     """Return the settings in a TOML file."""
     try:
         return tomllib.loads(read_input(path))
+    except ConfigError:  # It is a ValueError too, and already says what is wrong.
+        raise
     except OSError as error:
         raise ConfigError(f"--config {path}: {error.strerror or error}. Give the path of a TOML file.") from None
     except (ValueError, RecursionError) as error:  # the parser passes on those of numbers and of brackets
@@ -76,28 +79,35 @@ def combine(file: Mapping[str, Any], flags: Mapping[str, Any], assignments: Sequ
         path, equals, value = text.partition("=")
         if not equals:
             raise ConfigError(f"--set {text!r} has no '='. Write --set algorithm.step_size=0.1.")
-        _assign(raw, path.strip().replace("-", "_").split("."), _value(value.strip()))
+        keys = path.strip().replace("-", "_").split(".")
+        NESTING.check(f"--set {keys[0]}", len(keys))
+        check_nesting(f"--set {keys[0]}", value)
+        _assign(raw, keys, _parse_value(value.strip()))
     return raw
 
 
 def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
     """Return settings with changes in any spelling; an attack or poison alone is that of all Byzantine ranks."""
-    new = {_FLAGS.get(key, str(key).replace("-", "_")): _plain(value) for key, value in changes.items()}
-    if isinstance(new.get("tune"), bool):  # as the option without a value
-        new["tune"] = "auto" * new["tune"]
-    if isinstance(new.get("splits"), str):
-        new["splits"] = [new["splits"]]
-    if isinstance(parts := new.get("partition"), tuple | str):  # with an @ it divides the network and not the data
-        del new["partition"]
+    changed = {_FLAGS.get(key, str(key).replace("-", "_")): _to_builtin(value) for key, value in changes.items()}
+    for key, value in changed.items():
+        _check_depth(key, value)
+    if isinstance(changed.get("tune"), bool):  # as the option without a value
+        changed["tune"] = "auto" if changed["tune"] else ""
+    if isinstance(changed.get("splits"), str):
+        changed["splits"] = [changed["splits"]]
+    if isinstance(parts := changed.get("partition"), tuple | str):  # with an @ it divides the network and not the data
+        del changed["partition"]
         for part in [parts] if isinstance(parts, str) else parts:
-            new |= {"splits": [*new.get("splits", ()), part]} if "@" in part else {"partition": part}
-    faults = {key: fault for key in _FAULTS if (fault := new.pop(key, None)) is not None}
-    ranks = new.pop("byzantine", None)
+            changed |= {"splits": [*changed.get("splits", ()), part]} if "@" in part else {"partition": part}
+    faults = {key: fault for key in _FAULTS if (fault := changed.pop(key, None)) is not None}
+    ranks = changed.pop("byzantine", None)
     if ranks is None and faults and not settings.get("byzantine"):
         raise ConfigError("--attack and --poison need Byzantine ranks. Add --byzantine COUNT or --byzantine RANKS.")
     if ranks is not None or faults:
-        new["byzantine"] = [group | faults for group in _groups(settings["byzantine"] if ranks is None else ranks)]
-    return {**settings, **new}
+        changed["byzantine"] = [
+            group | faults for group in _parse_groups(settings["byzantine"] if ranks is None else ranks)
+        ]
+    return {**settings, **changed}
 
 
 def spelled(key: str, value: Any) -> Any:
@@ -114,14 +124,15 @@ def spelled(key: str, value: Any) -> Any:
     if key == "byzantine":
         return [
             group | {kind: piece(kind, group[kind], f"{key} {kind}") for kind in _FAULTS if group.get(kind) is not None}
-            for group in _groups(value)
+            for group in _parse_groups(value)
         ]
     return value
 
 
 def piece(kind: str, given: Any, where: str) -> Spec:
     """Return the spec of a piece in any spelling; ``where`` is its setting."""
-    given, networkx = _plain(given), sys.modules.get("networkx")
+    given = _to_builtin(given)
+    networkx = sys.modules.get("networkx")
     if kind == "topology" and networkx and isinstance(given, networkx.Graph):
         return Given({"name": "graph", "crc": f"{zlib.crc32(as_text(given).encode()):08x}"}, GivenGraph(given))
     if isinstance(given, type):
@@ -136,30 +147,43 @@ def piece(kind: str, given: Any, where: str) -> Spec:
     return parse(f"file:{given}" if kind == "data" and isinstance(given, str) and _is_file(given) else given, where)
 
 
-def _plain(value: Any) -> Any:
+def _check_depth(setting: str, value: Any) -> None:
+    """Raise ConfigError for tables and lists that are nested too deeply for the recursive code that reads them."""
+    level = [value]
+    depth = 0
+    # By identity, so that a list which contains itself twice does not double in each level.
+    while containers := {id(item): item for item in level if isinstance(item, dict | list | tuple)}:
+        depth += 1
+        NESTING.check(setting, depth)
+        level = [item for each in containers.values() for item in (each.values() if isinstance(each, dict) else each)]
+
+
+def _to_builtin(value: Any) -> Any:
     """Return a path as text, and a number of numpy as one of Python."""
     if isinstance(value, os.PathLike):
         return os.fspath(value)
     return value.item() if isinstance(value, np.generic) else value
 
 
-def _groups(given: Any) -> list[dict[str, Any]]:
+def _parse_groups(given: Any) -> list[dict[str, Any]]:
     """Return Byzantine ranks in any spelling as groups."""
-    found = _plain(given)
-    if isinstance(found, str):
+    value = _to_builtin(given)
+    if isinstance(value, str):
         try:
-            found = [int(part) for part in found.split(",") if part.strip()] if "," in found else int(found)
+            value = [int(part) for part in value.split(",") if part.strip()] if "," in value else int(value)
         except ValueError:
             raise ConfigError(
                 f"--byzantine is {given!r}. Give a number of ranks, 2, or a list, 3,7 (one rank: 3,)."
             ) from None
-    if found is None or type(found) is int:
-        return [{"attack": None, "poison": None, "count": found}] if found else []
-    if isinstance(found, Mapping):
-        if all(type(_plain(rank)) is int for rank in found):
-            return [{"ranks": [int(rank)], _FAULTS[isinstance(fault, Poison)]: fault} for rank, fault in found.items()]
-    elif isinstance(found, Iterable):
-        parts = [msgspec.structs.asdict(part) if isinstance(part, msgspec.Struct) else _plain(part) for part in found]
+    if value is None or type(value) is int:
+        return [{"attack": None, "poison": None, "count": value}] if value else []
+    if isinstance(value, Mapping):
+        if all(type(_to_builtin(rank)) is int for rank in value):
+            return [{"ranks": [int(rank)], _name_fault(fault): fault} for rank, fault in value.items()]
+    elif isinstance(value, Iterable):
+        parts = [
+            msgspec.structs.asdict(part) if isinstance(part, msgspec.Struct) else _to_builtin(part) for part in value
+        ]
         if all(isinstance(part, Mapping) for part in parts):
             return [dict(part) for part in parts]
         if all(type(part) is int for part in parts):
@@ -168,6 +192,10 @@ def _groups(given: Any) -> list[dict[str, Any]]:
         f"byzantine is {given!r}. Write a number, a list of ranks, a dictionary from ranks to attacks, or a list of "
         f'tables: [{{ count = 1, attack = "NAME" }}].'
     )
+
+
+def _name_fault(fault: Any) -> str:
+    return "poison" if isinstance(fault, Poison) else "attack"
 
 
 def _is_file(text: str) -> bool:
@@ -194,9 +222,9 @@ def _assign(raw: dict[str, Any], path: list[str], value: Any) -> None:
     _assign(raw[head], rest, value)
 
 
-def _value(text: str) -> Any:
+def _parse_value(text: str) -> Any:
     """Return ``text`` as a TOML value, or as a plain string if it is none."""
     try:
         return tomllib.loads(f"value = {text}")["value"]
-    except tomllib.TOMLDecodeError:
+    except ValueError:  # also of a number with thousands of digits
         return text

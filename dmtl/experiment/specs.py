@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from dmtl._inputs.files import NESTING
 from dmtl.algorithms.penalties.penalty import Linked, Penalty
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.types import Attack, Screen
@@ -77,13 +78,14 @@ def parse(text: Any, where: str) -> Spec:
     if not name:
         raise ConfigError(f"{where} is empty. Write a name, or name:key=value.")
     spec: Spec = {"name": name}
-    for part in _parts(rest) if rest else []:
+    for part in _split_settings(rest) if rest else []:
         key, equals, value = part.partition("=")
         if not equals:
-            key, value = "", part
+            key = ""
+            value = part
         if key.strip() in spec or not value.strip():
             raise ConfigError(f"{where} is {text!r}: {part!r} is not understood. Write name:value,key=value.")
-        spec[key.strip().replace("-", "_")] = _unquoted(value.strip())
+        spec[key.strip().replace("-", "_")] = _strip_quotes(value.strip())
     return spec
 
 
@@ -103,11 +105,11 @@ def parse_chain(text: Any, where: str) -> list[Spec]:
 
 def settings(kind: str, name: str) -> dict[str, Any]:
     """Return the fields of a piece and their types, in order."""
-    return _settings(find(kind, name))
+    return _get_field_types(find(kind, name))
 
 
 @cache
-def _settings(piece: Any) -> dict[str, Any]:
+def _get_field_types(piece: Any) -> dict[str, Any]:
     if not dataclasses.is_dataclass(piece):
         return {}
     hints = typing.get_type_hints(piece)
@@ -116,6 +118,13 @@ def _settings(piece: Any) -> dict[str, Any]:
 
 def make(kind: str, spec: Spec) -> Any:
     """Return the piece of a spec; raise ConfigError for the first wrong setting."""
+    return _make_nested(kind, spec, 0)
+
+
+def _make_nested(kind: str, spec: Spec, depth: int) -> Any:
+    """Return the piece of a spec that is a setting of ``depth`` other pieces."""
+    if depth:
+        NESTING.check(kind, depth)
     if isinstance(spec, Given):
         return spec.piece
     name = spec["name"]
@@ -131,10 +140,11 @@ def make(kind: str, spec: Spec) -> Any:
         if field in values:
             raise ConfigError(f"{kind} {name!r} has {field!r} twice. Give it once.")
         if hints[field] in PIECES:
-            values[field] = make(PIECES[hints[field]], parse(_bare(value), f"{field} of {kind} {name!r}"))
+            inner = parse(_strip_brackets(value), f"{field} of {kind} {name!r}")
+            values[field] = _make_nested(PIECES[hints[field]], inner, depth + 1)
         else:
             values[field] = _convert(value, hints[field], f"{kind} {name!r} has {field}={value!r}")
-    missing = [field.name for field in dataclasses.fields(piece) if _required(field) and field.name not in values]
+    missing = [field.name for field in dataclasses.fields(piece) if _is_required(field) and field.name not in values]
     if missing:
         raise ConfigError(f"{kind} {name!r} needs {missing[0]!r}. Write {name}:{missing[0]}=VALUE.")
     return piece(**values)
@@ -157,10 +167,10 @@ def describe(kind: str, piece: Any) -> Spec:
     name = named(kind, f"{type(piece).__module__}:{type(piece).__qualname__}")
     fields = dataclasses.fields(piece) if dataclasses.is_dataclass(piece) else ()
     given = {field.name: value for field in fields if (value := getattr(piece, field.name)) is not None}
-    return {"name": name, **{key: _described(value) for key, value in given.items()}}
+    return {"name": name, **{key: _describe_value(value) for key, value in given.items()}}
 
 
-def _described(value: Any) -> Any:
+def _describe_value(value: Any) -> Any:
     """Return the value of a setting, and the spec of one that is a piece itself."""
     kind = next((kind for base, kind in PIECES.items() if isinstance(value, base)), "")
     return describe(kind, value) if kind else value
@@ -168,15 +178,15 @@ def _described(value: Any) -> Any:
 
 def make_screen(specs: list[Spec]) -> Screen:
     """Return the screen of the last spec, with the pre-screens of the others in front."""
-    before = tuple(make("pre-screen", spec) for spec in specs[:-1])
+    pre_screens = tuple(make("pre-screen", spec) for spec in specs[:-1])
     screen: Screen = make("screen", specs[-1])
-    merging = next((spec["name"] for spec, part in zip(specs, before, strict=False) if part.merges), "")
+    merging = next((spec["name"] for spec, part in zip(specs, pre_screens, strict=False) if part.merges), "")
     if merging and screen.by_neighbour:
         raise CompatibilityError(
             f"{merging!r} merges neighbours, and {specs[-1]['name']!r} judges each of them by itself. "
             f"Leave {merging!r} out, or use the pre-screen 'nnm'."
         )
-    return Piped(before, screen) if before else screen
+    return Piped(pre_screens, screen) if pre_screens else screen
 
 
 def weighted(graph: Graph, weights: str) -> Topology:
@@ -196,13 +206,16 @@ def weighted(graph: Graph, weights: str) -> Topology:
 
 def describe_screen(screen: Screen) -> list[Spec]:
     """Return the full specs of pre-screens and screen, from which ``make_screen`` makes it."""
-    before, last = (screen.pre, screen.screen) if isinstance(screen, Piped) else ((), screen)
-    return [*(describe("pre-screen", part) for part in before), describe("screen", last)]
+    if not isinstance(screen, Piped):
+        return [describe("screen", screen)]
+    return [*(describe("pre-screen", part) for part in screen.pre), describe("screen", screen.screen)]
 
 
-def _parts(text: str) -> list[str]:
+def _split_settings(text: str) -> list[str]:
     """Split at the commas outside brackets and quotation marks."""
-    parts, depth, quoted = [""], 0, False
+    parts = [""]
+    depth = 0
+    quoted = False
     for character in text:
         quoted ^= character == '"'
         depth += (character == "(") - (character == ")")
@@ -213,18 +226,18 @@ def _parts(text: str) -> list[str]:
     return parts
 
 
-def _unquoted(value: str) -> str:
+def _strip_quotes(value: str) -> str:
     """Return a value without the quotation marks around it, as a path with a comma needs."""
     return value[1:-1] if len(value) > 1 and value[0] == value[-1] == '"' and '"' not in value[1:-1] else value
 
 
-def _bare(value: Any) -> Any:
+def _strip_brackets(value: Any) -> Any:
     """Return a spec without the brackets or quotation marks around it."""
     enclosed = isinstance(value, str) and value[:1] + value[-1:] in ("()", '""', "''")
     return value[1:-1] if enclosed else value
 
 
-def _required(field: dataclasses.Field[Any]) -> bool:
+def _is_required(field: dataclasses.Field[Any]) -> bool:
     return field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
 
 
@@ -243,12 +256,17 @@ def _convert(value: Any, hint: Any, where: str) -> Any:
         except ValueError:
             return value
     try:
-        found = msgspec.convert(value, hint, strict=False)
+        converted = msgspec.convert(value, hint, strict=False)
     except msgspec.ValidationError as error:
         reason = str(error).replace("`", "")
         raise ConfigError(f"{where}. {reason[0].upper()}{reason[1:]}.") from None
-    if isinstance(found, int) and abs(found) > LARGEST:
+    if isinstance(converted, int) and abs(converted) > LARGEST:
         raise ConfigError(f"{where}. It is at most {LARGEST:,}.")
-    if isinstance(found, float) and isfinite(found) and found and not 1 / EXTREME <= abs(found) <= EXTREME:
+    if (
+        isinstance(converted, float)
+        and isfinite(converted)
+        and converted
+        and not 1 / EXTREME <= abs(converted) <= EXTREME
+    ):
         raise ConfigError(f"{where}. It is 0 or between {1 / EXTREME:g} and {EXTREME:g}.")
-    return found
+    return converted

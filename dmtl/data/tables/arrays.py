@@ -1,25 +1,25 @@
-"""Files of arrays: those of numpy, libsvm, LEAF, MATLAB and HDF5. None of them can run code."""
+"""Files of arrays: those of numpy, libsvm, LEAF and MATLAB. None of them can run code."""
 
 from __future__ import annotations
 
 import re
 import zlib
-from collections.abc import Iterator, Mapping
 from math import prod
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, Literal
 from zipfile import is_zipfile
 
 import msgspec
 import numpy as np
 
-from dmtl._inputs.files import FEATURES, NESTING, check_nesting, check_unpacked
-from dmtl._inputs.text import folded, name_order, tidy
+from dmtl._inputs.files import FEATURES, check_nesting, check_unpacked
+from dmtl._inputs.text import folded, tidy
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
 from dmtl.data.sparse import compressed
+from dmtl.data.tables._hdf5 import DatasetReader, flatten_rows, list_members, read_hdf5
 from dmtl.data.tables.streams import check_archive, check_file, open_bytes, open_text
-from dmtl.data.tables.table import Reading, Table, Text, shown, unreadable
+from dmtl.data.tables.table import Reading, Table, shown, unreadable
 
 __all__ = ["is_libsvm", "leaf_files", "read_hdf5", "read_leaf", "read_libsvm", "read_matlab", "read_npz"]
 
@@ -27,11 +27,15 @@ _LIBSVM = re.compile(
     rb"(\xef\xbb\xbf)?(#.*\n|\s*\n)*[+-]?[\d.][\d.eE+-]*([ \t]+(qid|\d+):[\d.eE+-]+)+[ \t]*(#|\r?$)", re.M
 )
 _MATLAB_TYPES = frozenset(range(1, 19)) - {8, 10, 11}
+_MATLAB_MATRIX = 14
+_MATLAB_COMPRESSED = 15
+_BYTE_ORDERS: dict[bytes, Literal["little", "big"]] = {b"IM": "little", b"MI": "big"}
 
 
 def read_npz(path: Path, how: Reading) -> list[Table]:
     """Read the arrays of a .npz file; pickled objects are never loaded."""
-    columns, place = dict[str, Any](), repr(str(path))
+    columns: dict[str, Any] = {}
+    location = repr(str(path))
     try:
         if not is_zipfile(path):
             raise ValueError("it is no .npz file")
@@ -40,12 +44,12 @@ def read_npz(path: Path, how: Reading) -> list[Table]:
         with path.open("rb") as file, np.load(file, allow_pickle=False) as archive:
             needed = {*map(folded, how.only)}
             for name in (name for name in archive.files if not needed or folded(name) in needed):
-                place = f"{str(path)!r}, array {name!r}"
+                location = f"{str(path)!r}, array {name!r}"
                 columns[name] = archive[name]
                 if not isinstance(columns[name], np.ndarray):
                     raise ValueError("it is no array")
     except Exception as error:
-        raise unreadable(place, error, "Save plain arrays with numpy.savez.") from error
+        raise unreadable(location, error, "Save plain arrays with numpy.savez.") from error
     return [Table(str(path), "array", columns)]
 
 
@@ -80,47 +84,45 @@ class _Leaf(msgspec.Struct):
 
 def leaf_files(folder: Path) -> list[Path]:
     """Return the files of a folder that LEAF has made: .json files alone, or those in its folders train and test."""
-    divided = [sorted((folder / part).glob("*.json")) for part in ("train", "test")]
-    return [*divided[0], *divided[1]] if all(divided) else sorted(folder.glob("[!.]*.json"))
+    train, test = (sorted((folder / split).glob("*.json")) for split in ("train", "test"))
+    return [*train, *test] if train and test else sorted(folder.glob("[!.]*.json"))
 
 
 def read_leaf(path: Path, how: Reading) -> list[Table]:
     """Read a file or a folder of LEAF: each user is a task, and the rows in the folder ``test`` are test rows."""
-    tables, number = list[Table](), 0
+    tables = []
+    number = 0
     for file in leaf_files(path) if path.is_dir() else [path]:
         check_file(file)
-        place = repr(str(file))
+        location = repr(str(file))
         try:
             with open_text(file, how.encoding) as opened:
                 text = opened.read()
             check_nesting(file, text[: 2**20])
             for user, arrays in msgspec.json.decode(text, type=_Leaf).user_data.items():
-                number, place = number + 1, f"{str(file)!r}, user {user!r}"
+                number += 1
+                location = f"{str(file)!r}, user {user!r}"
                 if how.keep and not how.keep(tidy(user)):
                     continue
-                columns = {name: _flat(np.array(msgspec.json.decode(raw))) for name, raw in arrays.items()}
-                if not (rows := max((len(one) for one in columns.values() if one.ndim), default=0)):
+                columns = {name: flatten_rows(np.array(msgspec.json.decode(raw))) for name, raw in arrays.items()}
+                rows = max((len(column) for column in columns.values() if column.ndim), default=0)
+                if not rows:
                     continue
                 if path.is_dir() and file.parent != path:
                     columns["test"] = np.full(rows, file.parent.name == "test")
                 tables.append(Table(str(file), "array", columns, tidy(user), f"user {user!r}", number))
         except (ValueError, RecursionError, OverflowError, msgspec.DecodeError) as error:
-            way = 'JSON is read in the form of LEAF: {"user_data": {"NAME": {"x": rows, "y": targets}}}.'
-            raise unreadable(place, error, way) from error
+            advice = 'JSON is read in the form of LEAF: {"user_data": {"NAME": {"x": rows, "y": targets}}}.'
+            raise unreadable(location, error, advice) from error
     return tables
-
-
-def _flat(array: Any) -> Any:
-    """Return an array with the numbers of each row, such as the pixels of an image, side by side."""
-    return array.reshape(len(array), prod(array.shape[1:])) if array.ndim > 2 else array
 
 
 def read_matlab(path: Path, how: Reading) -> list[Table]:
     """Read cell arrays X and Y with a cell for each task, or plain arrays."""
     try:
         with path.open("rb") as file:
-            large = file.read(10) == b"MATLAB 7.3"
-            variables = _matlab_73(path) if large else _matlab_5(path, file)
+            is_hdf5 = file.read(10) == b"MATLAB 7.3"
+            variables = _read_matlab_73(path) if is_hdf5 else _read_matlab_5(path, file)
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Save cell arrays X and Y with a cell for each task.") from error
     cells = {name: value for name, value in variables.items() if isinstance(value, list)}
@@ -128,16 +130,16 @@ def read_matlab(path: Path, how: Reading) -> list[Table]:
     if not count and cells and not {"x", "X"} & variables.keys():
         raise ConfigError(f"{str(path)!r} has the cell arrays {shown(', '.join(cells))}. Save those to use as X and Y.")
     if not count:
-        plain = {name: _matlab_array(name, value) for name, value in variables.items() if name not in cells}
+        plain = {name: _convert_matlab_array(name, value) for name, value in variables.items() if name not in cells}
         return [Table(str(path), "array", plain)]
     tables = list[Table]()
     for cell in range(count):
-        columns = {name: _matlab_array(name, one[cell]) for name, one in cells.items() if len(one) == count}
+        columns = {name: _convert_matlab_array(name, row[cell]) for name, row in cells.items() if len(row) == count}
         tables.append(Table(str(path), "array", columns, str(cell + 1), f"cell {cell + 1}"))
     return tables
 
 
-def _matlab_array(name: str, value: Any) -> Any:
+def _convert_matlab_array(name: str, value: Any) -> Any:
     """Return features as they are, and a matrix of one row or column as a vector."""
     if not isinstance(value, np.ndarray):
         if name.lower() == "x" or 1 not in value.shape:
@@ -146,96 +148,49 @@ def _matlab_array(name: str, value: Any) -> Any:
     return value.ravel() if name.lower() != "x" and value.ndim == 2 and 1 in value.shape else value
 
 
-def _matlab_5(path: Path, file: IO[bytes]) -> dict[str, Any]:
+def _read_matlab_5(path: Path, file: IO[bytes]) -> dict[str, Any]:
+    """Read the variables of a file up to version 7.2; a cell array becomes a list."""
     from scipy.io import loadmat, whosmat
 
-    size, unpacked = path.stat().st_size, 0
+    _check_matlab_elements(path, file)
+    file.seek(0)
+    containers = sum(prod(shape) * 8 for _, shape, kind in whosmat(file) if kind in ("cell", "struct"))
+    check_unpacked(path, path.stat().st_size, containers)
+    variables = {name: value for name, value in loadmat(file).items() if not name.startswith("__")}
+    return {name: list(value.ravel("F")) if value.dtype.kind == "O" else value for name, value in variables.items()}
+
+
+def _check_matlab_elements(path: Path, file: IO[bytes]) -> None:
+    """Refuse unknown types, on which scipy crashes, and too large contents, which it unpacks without a bound."""
+    size = path.stat().st_size
+    unpacked = 0
     file.seek(126)
-    order = {b"IM": "little", b"MI": "big"}.get(file.read(2))
-    while order and len(tag := file.read(8)) == 8:  # scipy unpacks a variable without a bound
-        kind, length = (int.from_bytes(part, "little" if order == "little" else "big") for part in (tag[:4], tag[4:]))
-        if kind & 0xFFFF not in _MATLAB_TYPES:  # scipy would crash
+    byte_order = _BYTE_ORDERS.get(file.read(2))
+    while byte_order and len(tag := file.read(8)) == 8:
+        kind = int.from_bytes(tag[:4], byte_order)
+        length = int.from_bytes(tag[4:], byte_order)
+        if kind & 0xFFFF not in _MATLAB_TYPES:
             raise ValueError(f"it is damaged at byte {file.tell() - 8}")
-        if kind == 14 or kind >> 16:  # the parts of a matrix follow, and a small part is within its tag
+        if kind == _MATLAB_MATRIX or kind >> 16:  # The parts of a matrix follow, and a small part is within its tag.
             continue
-        end, packed = file.tell() + length + (-length % 8) * (kind != 15), zlib.decompressobj()
-        while kind == 15 and (block := file.read(min(2**14, end - file.tell()))):
-            unpacked += len(packed.decompress(block))
+        padding = 0 if kind == _MATLAB_COMPRESSED else -length % 8
+        end = file.tell() + length + padding
+        decompressor = zlib.decompressobj()
+        while kind == _MATLAB_COMPRESSED and (block := file.read(min(2**14, end - file.tell()))):
+            unpacked += len(decompressor.decompress(block))
             check_unpacked(path, size, unpacked)
         file.seek(end)
-    file.seek(0)
-    check_unpacked(path, size, sum(prod(shape) * 8 for _, shape, kind in whosmat(file) if kind in ("cell", "struct")))
-    found = {name: value for name, value in loadmat(file).items() if not name.startswith("__")}
-    return {name: list(value.ravel("F")) if value.dtype.kind == "O" else value for name, value in found.items()}
 
 
-def _matlab_73(path: Path) -> dict[str, Any]:
+def _read_matlab_73(path: Path) -> dict[str, Any]:
     """Read the variables of a file that is HDF5 inside, where axes are in reverse and cells are references."""
     h5py = optional_module("file", "h5py", "h5py", "formats")
-    found, read = dict[str, Any](), _Datasets(path)
+    variables: dict[str, Any] = {}
+    read_dataset = DatasetReader(path)
     with h5py.File(path, "r") as file:
-        for name, member in _members(h5py, file).items():
+        for name, member in list_members(h5py, file).items():
             if isinstance(member, h5py.Dataset):
-                value = read(member)
-                cells = value.dtype.kind == "O"
-                found[name] = [read(file[cell]).T for cell in value.ravel()] if cells else value.T
-    return found
-
-
-class _Datasets:
-    """Reads the data sets of one HDF5 file, which may declare any size."""
-
-    def __init__(self, path: Path) -> None:
-        self._path, self._size, self._unpacked = path, path.stat().st_size, 0
-
-    def __call__(self, dataset: Any) -> Any:
-        if dataset.external or dataset.is_virtual:
-            raise ValueError(f"the data of {dataset.name} are in another file")
-        self._unpacked += prod(dataset.shape) * dataset.dtype.itemsize
-        check_unpacked(self._path, self._size, self._unpacked)
-        return np.asarray(dataset[()])
-
-
-def _members(h5py: Any, group: Any) -> dict[str, Any]:
-    """Return the members of a group without its links to other places."""
-    return {name: group[name] for name in group if isinstance(group.get(name, getlink=True), h5py.HardLink)}
-
-
-def read_hdf5(path: Path, how: Reading) -> list[Table]:
-    """Read a group of arrays for each task, at any depth, or the arrays at the top."""
-    h5py = optional_module("file", "h5py", "h5py", "formats")
-    tables, read = list[Table](), _Datasets(path)
-    try:
-        with h5py.File(path, "r") as file:
-            groups = dict(_groups(h5py, path, file, (), set()))
-            having = {at: sets for at, sets in groups.items() if {*sets} & {*how.wanted, "x", "X"}}
-            groups = having or {at: sets for at, sets in groups.items() if at or len(groups) == 1}
-            divided = {"train", "test"} <= {part for at in groups for part in at}
-            for number, at in enumerate(sorted(groups, key=lambda at: [*map(name_order, at)])):
-                parts = [part for part in at if not (divided and part in ("train", "test"))]
-                name = tidy(parts[-1]) if parts else ""
-                if how.keep and name and not how.keep(name):
-                    continue
-                columns = {key: _flat(read(dataset)) for key, dataset in groups[at].items() if dataset.shape}
-                columns = {key: Text.of(one) if one.dtype.kind == "O" else one for key, one in columns.items()}
-                if divided and columns:
-                    columns["test"] = np.full(len(next(iter(columns.values()))), "test" in at)
-                unit = "array" if any(one.ndim > 1 for one in columns.values()) else "column"
-                tables.append(Table(str(path), unit, columns, name, f"group {'/'.join(at)!r}" * bool(at), number + 1))
-    except Exception as error:
-        raise unreadable(repr(str(path)), error, "Write a group with arrays x and y for each task.") from error
-    return tables
-
-
-def _groups(
-    h5py: Any, path: Path, group: Any, at: tuple[str, ...], seen: set[Any]
-) -> Iterator[tuple[tuple[str, ...], Mapping[str, Any]]]:
-    """Yield the place and the data sets of each group that has any."""
-    NESTING.check(path, len(at))
-    seen.add(group.id)
-    members = _members(h5py, group)
-    if datasets := {name: one for name, one in members.items() if isinstance(one, h5py.Dataset)}:
-        yield at, datasets
-    for name, member in members.items():
-        if isinstance(member, h5py.Group) and member.id not in seen:
-            yield from _groups(h5py, path, member, (*at, name), seen)
+                value = read_dataset(member)
+                has_cells = value.dtype.kind == "O"
+                variables[name] = [read_dataset(file[cell]).T for cell in value.ravel()] if has_cells else value.T
+    return variables

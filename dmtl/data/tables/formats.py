@@ -12,9 +12,10 @@ import numpy as np
 from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables import former
-from dmtl.data.tables.arrays import is_libsvm, leaf_files, read_hdf5, read_leaf, read_libsvm, read_matlab, read_npz
+from dmtl.data.tables._hdf5 import read_hdf5
+from dmtl.data.tables._parquet import concatenate_tables, is_partitioned, read_parquet, read_partitioned
+from dmtl.data.tables.arrays import is_libsvm, leaf_files, read_leaf, read_libsvm, read_matlab, read_npz
 from dmtl.data.tables.delimited import read_delimited
-from dmtl.data.tables.frames import read_parquet
 from dmtl.data.tables.streams import check_file, stem, suffix
 from dmtl.data.tables.table import Reading, Table, Text
 from dmtl.data.tables.workbook import read_workbook
@@ -22,7 +23,7 @@ from dmtl.data.tables.workbook import read_workbook
 __all__ = ["READERS", "files_of", "names_data", "read", "read_task"]
 
 
-def _by_content(path: Path, how: Reading) -> list[Table]:
+def _read_by_content(path: Path, how: Reading) -> list[Table]:
     return (read_libsvm if is_libsvm(path) else read_delimited)(path, how)
 
 
@@ -37,11 +38,11 @@ READERS: Mapping[str, Callable[[Path, Reading], list[Table]]] = MappingProxyType
         ".mat": read_matlab,
         **dict.fromkeys((".h5", ".hdf5"), read_hdf5),
         ".json": read_leaf,
-        **dict.fromkeys((".data", ".dat", ".tab", ".txt"), _by_content),
+        **dict.fromkeys((".data", ".dat", ".tab", ".txt"), _read_by_content),
     }
 )
 _TIERS = ((*former.SUFFIXES, ".xlsx", ".xlsm"), (".mat", ".h5", ".hdf5", ".data", ".dat", ".tab"), (".txt",))
-"""the files of a folder are those of the first tier that it has: notes and results often lie beside them"""
+"""the files of a folder are those of the first tier that it has: notes and results often lie next to them"""
 _ALLOWED = f"{', '.join(READERS)}; text also with .gz, .bz2 or .xz"
 
 
@@ -60,26 +61,26 @@ def names_data(text: str) -> bool:
 def read(path: Path, how: Reading) -> list[Table]:
     """Return the tables of a file, with the rows that ``how.keep`` chooses; a task that it refuses may have none."""
     if path.is_dir():
-        reader = READERS[".json"]
+        reader: Callable[[Path, Reading], list[Table]] = read_leaf if leaf_files(path) else read_partitioned
     elif suffix(path) not in READERS and suffix(path)[1:].strip("0123456789") not in ("", "t"):  # a9a.t is libsvm
         raise ConfigError(f"{str(path)!r} has an unknown suffix. Allowed: {_ALLOWED}. Save it as one of these.")
     else:
         check_file(path)
-        reader = READERS.get(suffix(path), _by_content)
+        reader = READERS.get(suffix(path), _read_by_content)
     reader = former.read_guessed if how.former and reader is read_delimited else reader
-    found = list[Table]()
+    tables = []
     for number, table in enumerate(reader(path, how)):
-        columns = {name: _text(column, how) for name, column in table.columns.items()}
+        columns = {name: _convert_strings(column, how) for name, column in table.columns.items()}
         table = table._replace(columns=columns, number=table.number or number)
         table = table if how.former else table.renamed(how.known)
         if how.task in table.columns or not (how.keep and table.name) or how.keep(table.name):
-            found.append(table.kept(how))
-    if not found and not how.keep:
+            tables.append(table.kept(how))
+    if not tables and not how.keep:
         raise ConfigError(f"{str(path)!r} has no rows.")
-    return found
+    return tables
 
 
-def _text(column: object, how: Reading) -> object:
+def _convert_strings(column: object, how: Reading) -> object:
     """Return an array of strings as text, and anything else as it is."""
     if not (isinstance(column, np.ndarray) and column.ndim == 1 and column.dtype.kind in "SU"):
         return column
@@ -89,51 +90,64 @@ def _text(column: object, how: Reading) -> object:
 def read_task(name: str, number: int, path: Path, how: Reading) -> Table:
     """Return the one table of a file that is one task; raise ConfigError if it names several."""
     table, *others = read(path, how._replace(keep=None))
-    if others:
+    if others and path.is_dir() and not table.name:  # the parts of a partitioned folder
+        table = concatenate_tables([table, *others])._replace(file=str(path), lines=None)
+    elif others:
+        alternative = ", or choose sheet=NAME" if table.part.startswith("sheet") else ""
         raise ConfigError(
-            f"{str(path)!r} has several tasks, and in a folder each file is one task. Give the file alone"
-            f"{', or choose sheet=NAME' * table.part.startswith('sheet')}."
+            f"{str(path)!r} has several tasks, and in a folder each file is one task. Give the file alone{alternative}."
         )
     if how.task in table.columns and how.task not in how.drop and len(table.text(how.task).values) > 1:
         raise ConfigError(
             f"{table.at(how.task)}: in a folder each file is one task. Give the file alone, or drop={how.task}."
         )
     columns = {key: column for key, column in table.columns.items() if key != how.task}
-    dropped = (*table.dropped, *[how.task] * (how.task in table.columns))
+    dropped = (*table.dropped, how.task) if how.task in table.columns else table.dropped
     return table._replace(columns=columns, name=name, number=number, dropped=dropped)
 
 
 def files_of(place: Path, how: Reading) -> tuple[dict[str, Path], list[str]]:
     """Return the file of each task in a folder or pattern, none for a single source, and notes on other files."""
-    others = list[Path]()
+    ignored: list[Path] = []
     if "{task}" in str(place):
-        before, _, after = str(place).partition("{task}")
-        matching = glob.glob(f"{glob.escape(before)}*{glob.escape(after)}")
-        named = [(file[len(before) : len(file) - len(after)], Path(file)) for file in matching]
-        named = [(name, file) for name, file in named if _is_visible(file)]
+        named = _match_pattern(str(place))
     elif place.is_dir():
-        inside = [file for file in sorted(place.iterdir()) if _is_visible(file)]
-        inside = [file for file in inside if how.former or stem(file).upper() not in ("README", "LICENSE")]
-        tiers = [former.SUFFIXES] if how.former else _TIERS
-        files = next(filter(None, ([file for file in inside if suffix(file) in tier] for tier in tiers)), [])
-        if not files and leaf_files(place):
+        named, ignored = _list_folder(place, how)
+        if not named and (leaf_files(place) or is_partitioned(place)):
             return {}, []
-        exported = {stem(file) for file in files if READERS[suffix(file)] is not read_workbook}
-        named = [
-            (stem(one), one) for one in files if READERS[suffix(one)] is not read_workbook or stem(one) not in exported
-        ]
-        others = sorted({*inside} - {file for _, file in named})
     elif place.exists():
         return {}, []
     else:
         raise ConfigError(f"{str(place)!r} cannot be read: there is no file of that name. Give one of {_ALLOWED}.")
     if not named:
         raise ConfigError(f"{str(place)!r} has no files of {_ALLOWED}.")
-    found = {name if how.former else tidy(name): file for name, file in named}
-    if len(found) < len(named):
+    files = {name if how.former else tidy(name): file for name, file in named}
+    if len(files) < len(named):
         raise ConfigError(f"folder {str(place)!r} has two files that differ only in the suffix. Remove one.")
-    listed = ", ".join(repr(file.name) for file in others[:5]) + f" and {len(others) - 5} more" * (len(others) > 5)
-    return found, [f"other files of {str(place)!r} are not read: {listed}"] * bool(others)
+    listed = ", ".join(repr(file.name) for file in ignored[:5])
+    if len(ignored) > 5:
+        listed += f" and {len(ignored) - 5} more"
+    return files, [f"other files of {str(place)!r} are not read: {listed}"] if ignored else []
+
+
+def _match_pattern(pattern: str) -> list[tuple[str, Path]]:
+    """Return the files that match a path with {task} in it, each with the text that stands for the task."""
+    prefix, _, ending = pattern.partition("{task}")
+    matches = glob.glob(f"{glob.escape(prefix)}*{glob.escape(ending)}")
+    return [(file[len(prefix) : len(file) - len(ending)], Path(file)) for file in matches if _is_visible(Path(file))]
+
+
+def _list_folder(folder: Path, how: Reading) -> tuple[list[tuple[str, Path]], list[Path]]:
+    """Return the data files of a folder with the names of their tasks, and its other files."""
+    visible = [file for file in sorted(folder.iterdir()) if _is_visible(file)]
+    visible = [file for file in visible if how.former or stem(file).upper() not in ("README", "LICENSE")]
+    tiers = [former.SUFFIXES] if how.former else _TIERS
+    files = next(filter(None, ([file for file in visible if suffix(file) in tier] for tier in tiers)), [])
+    # A workbook gives way to a file of the same name that was exported from it.
+    workbooks = {file for file in files if READERS[suffix(file)] is read_workbook}
+    exported = {stem(file) for file in files if file not in workbooks}
+    chosen = [file for file in files if file not in workbooks or stem(file) not in exported]
+    return [(stem(file), file) for file in chosen], sorted({*visible} - {*chosen})
 
 
 def _is_visible(file: Path) -> bool:

@@ -6,6 +6,7 @@ import csv
 import datetime
 import re
 import warnings
+from collections.abc import Iterable, Iterator
 from functools import partial
 from io import StringIO
 from pathlib import Path
@@ -26,7 +27,15 @@ ROWS = 2**20
 """of a sheet of Excel"""
 TOP = 40
 """rows among which the header is"""
-_MERGED = re.compile(rb'mergeCell ref="([A-Z]{1,3})(\d{1,7}):\1(\d{1,7})"')
+_MERGED = re.compile(rb'mergeCell ref="([A-Z]{1,3})(\d{1,7}):([A-Z]{1,3})(\d{1,7})"')
+
+
+class _Merge(NamedTuple):
+    """A range of merged cells, whose value is in its first one. Columns count from 0, and rows from 1."""
+
+    first_column: int
+    last_column: int
+    last_row: int
 
 
 class _Sheet(NamedTuple):
@@ -39,15 +48,11 @@ class _Sheet(NamedTuple):
 
 def read_workbook(path: Path, how: Reading) -> list[Table]:
     """Return the sheets that have the wanted columns; if there are several, each is named as its task."""
-    sheets, hidden = _sheets(path, how.sheet)
+    sheets, hidden = _read_sheets(path, how.sheet)
     if not sheets:
         raise ConfigError(f"{str(path)!r} has no rows.")
     wanted = {*map(name_key, how.wanted)}
-    rows = [(sheet.numbers, row) for sheet in sheets.values() for row in sheet.top if row & wanted]
-    # The header is the row with most of the wanted names, in the sheet with most numbers.
-    header = max(
-        rows, key=lambda pair: (pair[0] > 0, len(pair[1] & wanted), pair[0], len(pair[1])), default=(0, set())
-    )[1]
+    header = _find_header(sheets.values(), wanted)
 
     def is_header(row: set[str]) -> bool:
         # A sheet that lacks only the wanted column is a fault, and one that explains a column in each row is none.
@@ -60,13 +65,25 @@ def read_workbook(path: Path, how: Reading) -> list[Table]:
         notes.append(f"the rows of {len(chosen)} sheets are read as one table; sheet=NAME chooses one")
     tables = list[Table]()
     for name in chosen:
-        empty = Table(str(path), "column", {}, tidy(name) * (len(chosen) > 1), f"sheet {name!r}")
+        task = tidy(name) if len(chosen) > 1 else ""
+        empty = Table(str(path), "column", {}, task, f"sheet {name!r}")
         table = parsed(empty, partial(StringIO, sheets[name].text), how, ",")
         tables.append(table._replace(notes=(*table.notes, *notes), separator=""))
     return tables
 
 
-def _sheets(path: Path, asked: str) -> tuple[dict[str, _Sheet], list[str]]:
+def _find_header(sheets: Iterable[_Sheet], wanted: set[str]) -> set[str]:
+    """Return the row with most of the wanted names, in the sheet with most numbers; empty if no row has one."""
+
+    def rate(candidate: tuple[int, set[str]]) -> tuple[bool, int, int, int]:
+        numbers, row = candidate
+        return numbers > 0, len(row & wanted), numbers, len(row)
+
+    candidates = [(sheet.numbers, row) for sheet in sheets for row in sheet.top if row & wanted]
+    return max(candidates, key=rate)[1] if candidates else set()
+
+
+def _read_sheets(path: Path, asked: str) -> tuple[dict[str, _Sheet], list[str]]:
     """Return the visible sheets that are not empty, and the names of the hidden ones."""
     openpyxl = optional_module("file", "openpyxl", "openpyxl", "formats")
     try:
@@ -78,49 +95,82 @@ def _sheets(path: Path, asked: str) -> tuple[dict[str, _Sheet], list[str]]:
             if asked and asked not in sheets:
                 raise unknown(f"sheet of {str(path)!r}:", asked, sheets)
             hidden = [] if asked else [name for name, sheet in sheets.items() if sheet.sheet_state != "visible"]
-            found = {name: _read(path, sheets[name]) for name in ([asked] if asked else sheets) if name not in hidden}
-            return {name: sheet for name, sheet in found.items() if sheet.top}, hidden
+            names = [asked] if asked else [name for name in sheets if name not in hidden]
+            contents = {name: _read_sheet(path, sheets[name]) for name in names}
+            return {name: sheet for name, sheet in contents.items() if sheet.top}, hidden
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Save it again as .xlsx.") from error
 
 
-def _read(path: Path, sheet: Any) -> _Sheet:
-    file, top, size, cells, numbers = StringIO(), list[set[str]](), path.stat().st_size, 0, 0
-    writer, merged, spanning = csv.writer(file, lineterminator="\n"), _merged(sheet), dict[int, tuple[int, str]]()
-    sheet.reset_dimensions()  # some programs declare wrong ones
-    for number, row in enumerate(sheet.iter_rows(values_only=True), 1):
+def _read_sheet(path: Path, sheet: Any) -> _Sheet:
+    """Return a sheet as comma-separated text, from its first row that is not empty."""
+    file = StringIO()
+    writer = csv.writer(file, lineterminator="\n")
+    size = path.stat().st_size
+    top: list[set[str]] = []
+    cells = 0
+    numbers = 0
+    for row in _iterate_rows(sheet):
         cells += len(row)
-        if number > ROWS:
-            raise ValueError(f"a sheet has more than {ROWS:,} rows")
         if row:
             check_unpacked(path, size, 8 * cells + file.tell())
-        texts = [_cell(value) for value in row] if row.count(None) < len(row) else []
+        texts = [_format_cell(value) for value in row] if row.count(None) < len(row) else []
         if texts and len(top) < TOP:
             top.append({name_key(text) for text in texts if text})
             numbers += sum(isinstance(value, int | float) for value in row)
-        spanning |= {column: (last, texts[column]) for column, last in merged.get(number, ()) if column < len(texts)}
-        spanning = {column: span for column, span in spanning.items() if number <= span[0]}
-        for column, (_, text) in spanning.items() if texts else ():
-            texts += [""] * (column + 1 - len(texts))
-            texts[column] = text
         if top:
             writer.writerow(texts)
     return _Sheet(file.getvalue(), top, numbers)
 
 
-def _merged(sheet: Any) -> dict[int, list[tuple[int, int]]]:
-    """Return, for the first row of cells that are merged downwards, their column and last row."""
-    found, rest = dict[int, list[tuple[int, int]]](), b""
-    with sheet._get_source() as source:  # openpyxl tells them only if it holds all cells of a sheet as objects
+def _iterate_rows(sheet: Any) -> Iterator[list[Any]]:
+    """Yield the values of each row, with merged cells filled in.
+
+    A merged cell holds for all its rows that are not empty otherwise. A merged number also holds for those of its
+    columns that have had a cell of their own. A text across columns is a title, a remark or just a wide cell.
+    """
+    merges = _find_merges(sheet)
+    open_merges: dict[_Merge, Any] = {}
+    used_columns: set[int] = set()
+    sheet.reset_dimensions()  # Some programs declare wrong ones.
+    for number, values in enumerate(sheet.iter_rows(values_only=True), 1):
+        if number > ROWS:
+            raise ValueError(f"a sheet has more than {ROWS:,} rows")
+        row = list(values)
+        open_merges = {merge: value for merge, value in open_merges.items() if number <= merge.last_row}
+        open_merges |= {
+            merge: row[merge.first_column] for merge in merges.get(number, ()) if merge.first_column < len(row)
+        }
+        if merges and row.count(None) < len(row):
+            for merge, value in open_merges.items():
+                last_column = merge.last_column if type(value) in (int, float) else merge.first_column
+                covered = used_columns.intersection(range(merge.first_column, last_column + 1))
+                for column in covered | {merge.first_column}:
+                    row += [None] * (column + 1 - len(row))
+                    row[column] = value
+            used_columns.update(column for column, value in enumerate(row) if value is not None)
+        yield row
+
+
+def _find_merges(sheet: Any) -> dict[int, list[_Merge]]:
+    """Return the ranges of merged cells by their first row."""
+    merges: dict[int, list[_Merge]] = {}
+    tail = b""
+    with sheet._get_source() as source:  # openpyxl reports them only if it holds all cells of a sheet as objects.
         while block := source.read(2**22):
-            for column, first, last in _MERGED.findall(rest + block):
-                number = sum((letter - 64) * 26**place for place, letter in enumerate(column[::-1]))  # A is 1, AA 27
-                found.setdefault(int(first), []).append((number - 1, int(last)))
-            rest = block[-64:]
-    return found
+            for first_column, first_row, last_column, last_row in _MERGED.findall(tail + block):
+                merge = _Merge(_parse_column(first_column), _parse_column(last_column), int(last_row))
+                merges.setdefault(int(first_row), []).append(merge)
+            tail = block[-64:]
+    return merges
 
 
-def _cell(value: Any) -> str:
+def _parse_column(letters: bytes) -> int:
+    """Return the index of a column: A is 0, and AA is 26."""
+    return sum((letter - 64) * 26**power for power, letter in enumerate(letters[::-1])) - 1
+
+
+def _format_cell(value: Any) -> str:
     if isinstance(value, datetime.datetime) and value.time() == datetime.time():
         value = value.date()
     text = "" if value is None else str(value)

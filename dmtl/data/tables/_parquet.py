@@ -1,0 +1,148 @@
+"""Parquet files, and folders of them that are partitioned by columns: ``visits/clinic=north/part-0.parquet``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+from urllib.parse import unquote
+
+import numpy as np
+
+from dmtl._inputs.cells import NUMBERS
+from dmtl._inputs.files import COLUMNS, check_unpacked
+from dmtl._inputs.text import name_order, tidy
+from dmtl.core.errors import ConfigError
+from dmtl.data.optional import optional_module
+from dmtl.data.tables.frames import frame_table
+from dmtl.data.tables.streams import check_file
+from dmtl.data.tables.table import Reading, Table, Text, joined, name_key, shown, unreadable
+
+__all__ = ["concatenate_tables", "is_partitioned", "read_parquet", "read_partitioned"]
+
+_BATCH_ROWS = 2**16
+"""rows that are read at a time"""
+_NULL_PARTITION = "__HIVE_DEFAULT_PARTITION__"
+"""the name that writers give to a missing value of a partition column"""
+
+
+def read_parquet(path: Path, how: Reading) -> list[Table]:
+    """Read a Parquet file."""
+    table = _read_file(path, how)
+    if table is None:
+        raise ConfigError(f"{str(path)!r} has no rows.")
+    return [table]
+
+
+def is_partitioned(folder: Path) -> bool:
+    """Return whether a folder has Parquet files in subfolders that are named COLUMN=VALUE."""
+    return next(_list_partitions(folder, {}), None) is not None
+
+
+def read_partitioned(folder: Path, how: Reading) -> list[Table]:
+    """Read the files of a partitioned folder, with the partitions as columns; no file of an unwanted task is opened."""
+    tables = []
+    for number, (path, partition) in enumerate(_list_partitions(folder, {}), 1):
+        task = next((value for name, value in partition.items() if name_key(name) == name_key(how.task)), None)
+        if how.keep and task is not None and not how.keep(task):
+            continue
+        check_file(path)
+        table = _read_file(path, how)
+        if table is None:  # Spark writes empty parts.
+            continue
+        if how.keep and task is None and how.task not in table.columns:
+            name = next(iter(partition))
+            raise ConfigError(
+                f"{str(folder)!r} has no column {how.task!r}, and is partitioned by {shown(name)}. "
+                f"Name the column of tasks with task=NAME."
+            )
+        assert table.lines is not None
+        columns = {name: Text.repeated(value, len(table.lines)) for name, value in partition.items()}
+        tables.append(table._replace(columns={**columns, **table.columns}, number=number))
+    return tables
+
+
+def concatenate_tables(tables: list[Table]) -> Table:
+    """Return the rows of tables one below the other, under the name of the first; they must have the same columns."""
+    first = tables[0]
+    for table in tables:
+        if table.columns.keys() != first.columns.keys():
+            raise ConfigError(f"{table.place} has other columns than {first.place}. Make them alike.")
+    columns = {name: joined([table.columns[name] for table in tables]) for name in first.columns}
+    return first._replace(columns=columns, lines=joined([table.lines for table in tables]))
+
+
+def _list_partitions(folder: Path, partition: Mapping[str, str]) -> Iterator[tuple[Path, Mapping[str, str]]]:
+    """Yield each Parquet file below ``folder``, in order, and the values of the columns that its path names."""
+    for path in sorted(folder.iterdir(), key=lambda path: name_order(path.name)):
+        name, equals, value = path.name.partition("=")
+        if path.name.startswith((".", "_")) and not equals:
+            continue
+        column = tidy(unquote(name))
+        if equals and column and column not in partition and path.is_dir():
+            cell = "" if value == _NULL_PARTITION else tidy(unquote(value))
+            yield from _list_partitions(path, {**partition, column: cell})
+        elif partition and path.suffix.lower() == ".parquet" and path.is_file():
+            yield path, partition
+
+
+def _read_file(path: Path, how: Reading) -> Table | None:
+    """Return the rows of the wanted tasks, read in batches; None if the file has no rows at all."""
+    optional_module("file", "pandas", "pandas")
+    parquet = optional_module("file", "pyarrow", "pyarrow.parquet")
+    batches = []
+    first_row = 0
+    try:
+        with parquet.ParquetFile(path) as file:
+            _check_size(path, file.metadata)
+            names = file.schema_arrow.names
+            dropped = tuple(name for name in names if name in how.drop)
+            categorical = [] if how.former else _list_categorical(file.schema_arrow)
+            for batch in file.iter_batches(_BATCH_ROWS, columns=[name for name in names if name not in dropped]):
+                # Parquet stores categories that are numbers as plain numbers.
+                frame = batch.to_pandas()
+                frame = frame.assign(**{name: _as_categories(frame[name]) for name in categorical if name in frame})
+                table = frame_table(str(path), frame, how)
+                batches.append(table._replace(lines=np.arange(first_row, first_row + batch.num_rows)).kept(how))
+                first_row += batch.num_rows
+    except Exception as error:
+        raise unreadable(repr(str(path)), error, "Write it again.") from error
+    if not first_row:
+        return None
+    table = concatenate_tables(batches)
+    notes = () if how.former else _describe_columns(table, frame, names, how)
+    return table._replace(dropped=dropped, notes=(*table.notes, *notes))
+
+
+def _check_size(path: Path, metadata: Any) -> None:
+    COLUMNS.check(path, metadata.num_columns)
+    declared = sum(metadata.row_group(number).total_byte_size for number in range(metadata.num_row_groups))
+    check_unpacked(path, path.stat().st_size, max(declared, metadata.num_rows * metadata.num_columns))
+
+
+def _list_categorical(schema: Any) -> list[str]:
+    """Return the columns that pandas has written as categories."""
+    columns = (schema.pandas_metadata or {}).get("columns", ())
+    return [column["name"] for column in columns if column.get("pandas_type") == "categorical"]
+
+
+def _as_categories(series: Any) -> Any:
+    """Return a column of whole numbers as categories, and any other as it is."""
+    if series.dtype.kind not in "iuf" or (series.dropna() % 1 != 0).any():
+        return series
+    return series.astype("Int64").astype("string").astype("category")
+
+
+def _describe_columns(table: Table, frame: Any, stored_names: list[str], how: Reading) -> Iterator[str]:
+    """Yield notes on a stored index that is left out, and on categories that are read as numbers."""
+    present = {*map(name_key, table.columns)}
+    for name in frame.index.names:
+        if name in stored_names and name_key(name) not in present:
+            yield f"the stored index {name!r} is left out; write the frame with reset_index() to make it a feature"
+    has_role = {*map(name_key, how.known)}
+    for name, dtype in frame.dtypes.items():
+        column = table.columns.get(tidy(str(name)))
+        if how.onehot or dtype.name != "category" or name_key(str(name)) in has_role or not isinstance(column, Text):
+            continue
+        if np.isin(column.kinds(), NUMBERS).any():
+            yield f"the column {name!r} is stored as categories and read as numbers; categories=onehot keeps them"
