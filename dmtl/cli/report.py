@@ -1,8 +1,9 @@
 """``dmtl report``: compares runs in a table, as JSON, or as a page with figures.
 
 The JSON document has four keys: ``version`` (2; it rises when a key is removed or changes its meaning), ``warnings``
-(sentences), ``runs`` (in the order given, with the keys of ``results.report.summary.Summary``) and ``grid`` (errors by
-screen and attack, with the keys of ``results.report.grid.Grid``; null if no two runs share a screen or an attack).
+(sentences), ``runs`` (in the order given, with the keys of ``results.report.summary.Summary``, and ``flagged``: the
+name and reason of each task that does not fit) and ``grid`` (errors by screen and attack, with the keys of
+``results.report.grid.Grid``; null if no two runs share a screen or an attack).
 ``legacy.keys`` adds the keys of version 1.
 """
 
@@ -12,11 +13,12 @@ import json
 import sys
 import textwrap
 from collections.abc import Iterable, Sequence
-from math import isnan
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from dmtl.cli._columns import Column, in_lines, tables
 from dmtl.legacy.keys import in_report
+from dmtl.results.report._fitted import read_fitted
 from dmtl.results.report.answer import answers, baseline_advice
 from dmtl.results.report.formatting import (
     MANY_RANKS,
@@ -33,8 +35,11 @@ from dmtl.results.report.message_status import StatusShares, status_shares
 from dmtl.results.report.metrics import compare
 from dmtl.results.report.page import errors_by_task, write_page
 from dmtl.results.report.reader import read_run
-from dmtl.results.report.summary import Outcome, Summary
+from dmtl.results.report.summary import Classes, Outcome, Summary, judge_gain
 from dmtl.results.timeline import waiting
+
+if TYPE_CHECKING:
+    from rich.text import Text
 
 __all__ = ["print_report"]
 
@@ -51,27 +56,35 @@ def print_report(folders: tuple[str, ...], as_json: bool, html: bool, out: str |
     runs = [read_run(folder) for folder in folders]
     summaries, warnings = compare(runs)
     table = grid(summaries)
+    fitted = read_fitted(runs, [summary.name for summary in summaries]) if as_json or len(runs) <= MANY_RUNS else []
+    sentences = [sentence for fit in fitted for sentence in fit.describe()]
+    sentences += [*answers(summaries), *baseline_advice(runs, summaries)]
     for sentence in warnings:
         print(f"dmtl: warning: {sentence}", file=sys.stderr, flush=True)
     if as_json:
+        flagged = {
+            fit.name: [{"name": task.name, "reason": task.reason} for task in fit.model.flagged] for fit in fitted
+        }
         document = {
             "version": 2,
             "warnings": warnings,
-            "runs": [summary.plain() for summary in summaries],
+            "runs": [summary.plain() | {"flagged": flagged.get(summary.name, [])} for summary in summaries],
             "grid": table and table.plain(),
         }
         print(json.dumps(in_report(document), indent=1))
     else:
-        _print_tables(summaries, table, [*answers(summaries), *baseline_advice(runs, summaries)], everything)
+        _print_tables(summaries, table, sentences, everything, any(run.trust_varies for run in runs))
         for run in runs:
             if text := waiting(run.folder):
                 print(f"\n{run.folder}: {text}")
     if html or out:
-        page = write_page(runs, summaries, table, warnings, Path(out) if out else runs[0].folder)
+        page = write_page(runs, summaries, table, warnings, Path(out) if out else runs[0].folder, fitted)
         print(f"page with figures: {page}", file=sys.stderr if as_json else sys.stdout)
 
 
-def _print_tables(summaries: Sequence[Summary], table: Grid | None, answer: Sequence[str], everything: bool) -> None:
+def _print_tables(
+    summaries: Sequence[Summary], table: Grid | None, answer: Sequence[str], everything: bool, with_trust: bool
+) -> None:
     output = console()
 
     def show(columns: Sequence[Column], keys: int = 1) -> None:
@@ -87,6 +100,9 @@ def _print_tables(summaries: Sequence[Summary], table: Grid | None, answer: Sequ
     grid_only = table if len(summaries) > MANY_RUNS else None
     show(_grid(grid_only) if grid_only else _overview(summaries))
     output.print()
+    if not grid_only and any(summary.classes for summary in summaries):
+        show(_classes(summaries))
+        output.print()
     for sentence in answer:
         output.print(folded(sentence, "  "))
     if grid_only:
@@ -95,11 +111,12 @@ def _print_tables(summaries: Sequence[Summary], table: Grid | None, answer: Sequ
         return
     if not everything:
         error = f"error: {_metrics(summaries)}, mean over honest ranks. --all shows more tables."
-        explain([held_out_note(summaries), error])
+        tested = any(summary.metric for summary in summaries)
+        explain([held_out_note(summaries), error if tested else "No rows were set aside for a test."])
         return
     output.print()
     shares = status_shares(summaries)
-    details = (_errors(summaries), _traffic(summaries), _online(summaries), _message_status(shares))
+    details = (_errors(summaries), _traffic(summaries, with_trust), _online(summaries), _message_status(shares))
     for columns in (*details, _grid(table) if table else []):
         if columns:
             show(columns, 2 if columns[0].head == "messages of" else 1)
@@ -109,12 +126,7 @@ def _print_tables(summaries: Sequence[Summary], table: Grid | None, answer: Sequ
 
 def _overview(summaries: Sequence[Summary]) -> list[Column]:
     """Return a table with a row per run: what it reached, and how."""
-    from rich.text import Text
-
-    gains = [
-        Text(number(one.gain, sign=True), "" if one.gain is None else "green" if one.gain > 0 else "red")
-        for one in summaries
-    ]
+    gains = [_coloured_gain(one.gain, one.classes.gain if one.classes else None) for one in summaries]
     attacks = [
         f"{one.byzantine} {short(one.attack.replace(' ', '+'))}".replace("+", " ") if one.byzantine else "none"
         for one in summaries
@@ -131,13 +143,35 @@ def _overview(summaries: Sequence[Summary]) -> list[Column]:
     ]
 
 
-def _traffic(summaries: Sequence[Summary]) -> list[Column]:
+def _coloured_gain(gain: float | None, log_loss_gain: float | None = None) -> Text:
+    from rich.text import Text
+
+    return Text(number(gain, sign=True), {"good": "green", "bad": "red", "": ""}[judge_gain(gain, log_loss_gain)])
+
+
+def _classes(summaries: Sequence[Summary]) -> list[Column]:
+    """Return a table of how good the predicted probabilities are."""
+    scored = [(summary, summary.classes) for summary in summaries if summary.classes]
+    return [
+        _names([summary for summary, _ in scored]),
+        _numbers("log\nloss", (classes.log_loss for _, classes in scored)),
+        Column("gain", [_coloured_gain(classes.gain) for _, classes in scored]),
+        Column("better\n/worse", [_changed(classes) for _, classes in scored]),
+        _numbers("AUC", (classes.auc for _, classes in scored)),
+        _numbers("calibration\nerror", (classes.calibration_error for _, classes in scored)),
+    ]
+
+
+def _traffic(summaries: Sequence[Summary], with_trust: bool) -> list[Column]:
     """Return a table of the messages and the time of each run."""
+    trust = [
+        _numbers("trust\nhonest", (one.trust_honest for one in summaries)),
+        _numbers("trust\nByz.", (one.trust_byzantine for one in summaries)),
+    ]
     return [
         _names(summaries),
         _numbers("disagree", (one.disagreement for one in summaries)),
-        _numbers("trust\nhonest", (one.trust_honest for one in summaries)),
-        _numbers("trust\nByz.", (one.trust_byzantine for one in summaries)),
+        *(trust if with_trust else []),
         _numbers("kB/msg", (one.bytes_per_link and one.bytes_per_link / 1000 for one in summaries)),
         _numbers("s", (one.seconds for one in summaries)),
     ]
@@ -155,7 +189,7 @@ def _method(summary: Summary) -> str:
     return short(summary.algorithm) + (f"\non {short(summary.features)}" if summary.features else "")
 
 
-def _changed(summary: Summary) -> str:
+def _changed(summary: Summary | Classes) -> str:
     return "-" if summary.improved is None else f"{summary.improved}/{summary.worsened}"
 
 
@@ -256,5 +290,7 @@ def _error_cell(outcome: Outcome | None) -> str:
         return "-"
     if outcome.byzantine:
         return "Byzantine"
-    worse = outcome.gain is not None and (outcome.gain < 0 or isnan(outcome.gain))
+    if outcome.dead:
+        return "dead"
+    worse = judge_gain(outcome.gain, outcome.log_loss_gain) == "bad"
     return number(outcome.error) + ("!" if worse else " ")

@@ -23,6 +23,7 @@ from tests.support.runs import (
     ATTACK,
     attacked_run,
     baseline_run,
+    end,
     evaluation,
     judged_run,
     neighbours,
@@ -105,7 +106,7 @@ def test_histories_have_a_row_per_link_to_an_honest_receiver(tmp_path: Path) -> 
     assert byzantine.links == [(3, 0), (3, 1), (3, 2)]
     np.testing.assert_array_equal(honest.trust, [[1, 0.25], [1, 0.75]] * 3)
     np.testing.assert_array_equal(byzantine.trust, [[0.5, 0.25]] * 3)
-    write_rank(folder, 1, [start(1, [0, 2, 3]), evaluation(7, 0.1, [1, 0, 0.5], [1.0] * 3)])
+    write_rank(folder, 1, [start(1, [0, 2, 3]), evaluation(7, 0.1, [1, 0, 0.5], [1.0] * 3), end()])
     rounds, honest, _ = histories(read_run(folder))
     assert rounds == [5, 7, 10]
     np.testing.assert_array_equal(honest.trust[honest.links.index((0, 1))], [nan, 1.0, nan])
@@ -289,7 +290,7 @@ def test_the_table_of_screens_is_printed_and_in_the_json(tmp_path: Path) -> None
         write_config(folder, name=folder.name, screen=[{"name": "median"}], **attack)
         if not attack:
             last = evaluation(10, 0.8, [1, 1, 1], [1.0] * 3)
-            write_rank(folder, 3, [start(3, [0, 1, 2], byzantine=False), last])
+            write_rank(folder, 3, [start(3, [0, 1, 2], byzantine=False), last, end()])
         folders.append(folder)
     runs = list(map(str, folders))
     found = json.loads(report(*runs, "--json"))["grid"]

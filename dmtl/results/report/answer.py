@@ -32,6 +32,8 @@ def answers(summaries: Sequence[Summary]) -> list[str]:
 
 def baseline_advice(runs: Sequence[Run], summaries: Sequence[Summary]) -> list[str]:
     """Return a sentence if there is no local baseline, or if gains count against one that could be stronger."""
+    if not any(summary.metric for summary in summaries):  # Without test rows there are no gains.
+        return []
     if not any(run.algorithm == "local" for run in runs):
         options = better_baseline(runs[0].config) or "--algorithm local"
         return [f"To see which ranks gain, add a run on the same data with {options}."]
@@ -42,6 +44,14 @@ def baseline_advice(runs: Sequence[Run], summaries: Sequence[Summary]) -> list[s
 
 
 def _gains(summary: Summary) -> str:
+    """Return how many ranks gain over the baseline; for classes by the log loss first, then by the error rate."""
+    if summary.classes is None or summary.classes.gain is None:
+        return _count_gains(summary)
+    by_error = f"the error rate is lower for {summary.improved} and higher for {summary.worsened}"
+    return f"in log loss, {_count_gains(summary.by_log_loss())}; {by_error}"
+
+
+def _count_gains(summary: Summary) -> str:
     """Return how many ranks have a lower error than in the baseline, and which have a higher one."""
     compared = [outcome for outcome in summary.outcomes if outcome.gain is not None]
     if not compared:

@@ -19,7 +19,21 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["BASELINE", "RED", "curves", "errors", "literal", "metric_text", "new_figure", "png", "streams"]
+__all__ = [
+    "BASELINE",
+    "CEILING",
+    "COLOURS",
+    "MOST_BARS",
+    "RED",
+    "curves",
+    "errors",
+    "literal",
+    "metric_text",
+    "new_figure",
+    "png",
+    "run_colour",
+    "streams",
+]
 
 COLOURS = ("#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#d55e00", "#8c6d1f", "#777777")
 """the palette of Okabe and Ito for colour-blind readers; black is for the local baseline"""
@@ -62,23 +76,25 @@ def errors(summaries: Sequence[Summary]) -> Figure:
 
 def curves(summaries: Sequence[Summary]) -> Figure:
     """Return training loss, test error and disagreement of the honest ranks by round."""
-    figure = new_figure(12, 3.9)
-    parts = figure.subplots(1, 3)
-    titles = ("training loss", _metric(summaries), "disagreement of neighbours")
-    for axes, key, title in zip(parts, ("loss", "error", "disagreement"), titles, strict=True):
+    titles = {"loss": "training loss", "error": _metric(summaries), "disagreement": "disagreement of neighbours"}
+    keys = [key for key in titles if any(np.isfinite(getattr(one.series, key)).any() for one in summaries)] or ["loss"]
+    figure = new_figure(1.5 + 3.5 * len(keys), 3.9)
+    parts = figure.subplots(1, len(keys), squeeze=False)[0]
+    for axes, key in zip(parts, keys, strict=True):
         _bare(axes)
         for number, summary in enumerate(summaries):
             values = _drawable(getattr(summary.series, key))
-            style = {"color": _colour(summaries, number), "linestyle": STYLES[number % len(STYLES)]}
+            style = {"color": run_colour(summaries, number), "linestyle": STYLES[number % len(STYLES)]}
             axes.plot(summary.series.rounds, values, label=literal(summary.name), linewidth=1.8, **style)
         _scale(axes)
-        axes.set_title(title, fontsize=10)
+        axes.set_title(titles[key], fontsize=10)
         axes.set_xlabel("round")
     _legend(figure, parts[0])
     return figure
 
 
-def _colour(summaries: Sequence[Summary], number: int) -> str:
+def run_colour(summaries: Sequence[Summary], number: int) -> str:
+    """Return the colour of a run in all figures."""
     return "black" if _is_baseline(summaries, summaries[number]) else COLOURS[number % len(COLOURS)]
 
 
@@ -125,7 +141,7 @@ def _bars(axes: Axes, summaries: Sequence[Summary]) -> None:
     for position, number in enumerate(drawn):
         shift = (position - (len(drawn) - 1) / 2) * width
         at = {rank: x + shift for rank, x in x_of.items()}
-        _run_bars(axes, summaries[number], _colour(summaries, number), width * 0.92, at)
+        _run_bars(axes, summaries[number], run_colour(summaries, number), width * 0.92, at)
     axes.set_xticks(list(x_of.values()), [names[rank] for rank in x_of])
     axes.set_xlim(-0.6, len(x_of) - 0.4)
     if max(map(len, names.values())) > 4:
@@ -169,7 +185,7 @@ def _distribution(axes: Axes, summaries: Sequence[Summary]) -> None:
         style = STYLES[number % len(STYLES)]
         if found:
             axes.ecdf(
-                found, label=literal(summary.name), color=_colour(summaries, number), linestyle=style, linewidth=1.8
+                found, label=literal(summary.name), color=run_colour(summaries, number), linestyle=style, linewidth=1.8
             )
     axes.set_xlabel(f"{_metric(summaries)}  (lower is better)")
     axes.set_ylabel("share of honest ranks with at most this error")
@@ -212,7 +228,7 @@ def streams(summaries: Sequence[Summary]) -> Figure | None:
         for number, name, online in shown:
             spread = getattr(online, key)
             mean, low, high = (_drawable(values) for values in (spread.mean, spread.low, spread.high))
-            colour = _colour(summaries, number)
+            colour = run_colour(summaries, number)
             style = STYLES[number % len(STYLES)]
             axes.plot(spread.rounds, mean, label=literal(name), color=colour, linestyle=style, linewidth=1.8)
             axes.fill_between(spread.rounds, low, high, color=colour, alpha=0.15, linewidth=0)

@@ -26,6 +26,8 @@ __all__ = [
     "number",
     "quartiles",
     "short",
+    "shortened",
+    "significant",
     "terminal_width",
 ]
 
@@ -79,6 +81,18 @@ def number(value: float | None, sign: bool = False) -> str:
     else:
         form = ".3f" if size < 1 else ".2f" if size < 10 else ".1f" if size < 100 else ".0f"
     return f"{value:+{form}}" if sign else f"{value:{form}}"
+
+
+def significant(value: float | None) -> str:
+    """Return four significant digits of an estimate, whatever its units; '-' for None."""
+    if value is None:
+        return "-"
+    return f"{value:,.0f}" if 1e3 <= abs(value) < 1e9 else f"{value:.4g}"
+
+
+def shortened(name: str, most: int = 28) -> str:
+    """Return a name of at most ``most`` characters for a figure; its end is kept, where names often differ."""
+    return name if len(name) <= most else f"{name[: most // 2]}…{name[most // 2 + 1 - most :]}"
 
 
 def short(spec: str) -> str:

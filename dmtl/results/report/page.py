@@ -7,7 +7,6 @@ import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from importlib.resources import files
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -16,14 +15,18 @@ from dmtl._inputs.files import read_text
 from dmtl.core.errors import ConfigError
 from dmtl.results.files import LARGEST_CONFIG
 from dmtl.results.folder import replacing, writing
+from dmtl.results.report._fitted import Fitted
 from dmtl.results.report.answer import answers, baseline_advice
-from dmtl.results.report.formatting import MANY_RANKS, MANY_RUNS, held_out_note, number, quartiles
+from dmtl.results.report.formatting import MANY_RANKS, MANY_RUNS, held_out_note, number, quartiles, short, significant
 from dmtl.results.report.grid import Grid
 from dmtl.results.report.message_status import status_shares
 from dmtl.results.report.reader import Run
-from dmtl.results.report.summary import Outcome, Summary
+from dmtl.results.report.summary import Outcome, Summary, difference, judge_gain
 
 __all__ = ["errors_by_task", "write_page"]
+
+_MOST_DETAILED = 4
+"""Runs that get figures of their own effects and gains."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +34,7 @@ class Picture:
     """A figure with its texts."""
 
     section: str
-    """where it goes: overview, graph, history or matrix"""
+    """where it goes: forest, validation, errors, gain, calibration, overview, graph, history or matrix"""
     file: str
     """name of its PNG file"""
     content: bytes
@@ -39,6 +42,8 @@ class Picture:
     alt: str
     """what it shows, for readers who cannot see it"""
     caption: str
+    run: str = ""
+    """name of the run, for sections that each run has"""
 
     @property
     def embedded(self) -> str:
@@ -47,16 +52,22 @@ class Picture:
 
 
 def write_page(
-    runs: Sequence[Run], summaries: Sequence[Summary], table: Grid | None, warnings: Sequence[str], folder: Path
+    runs: Sequence[Run],
+    summaries: Sequence[Summary],
+    table: Grid | None,
+    warnings: Sequence[str],
+    folder: Path,
+    fitted: Sequence[Fitted] = (),
 ) -> Path:
     """Write report.html and its figures into ``folder`` and return the path of the page.
 
-    ``table`` is the ``grid`` of the summaries. Raises ConfigError if matplotlib or jinja2 is not installed.
+    ``table`` is the ``grid`` of the summaries, and ``fitted`` are the runs with a summary of their models.
+    Raises ConfigError if matplotlib or jinja2 is not installed.
     """
     if not (find_spec("matplotlib") and find_spec("jinja2")):
         raise ConfigError("report figures need matplotlib and jinja2: pip install 'dmtl[report]'.")
-    pictures = _pictures(runs, summaries, table)
-    html = _render(runs, summaries, table, warnings, pictures)
+    pictures = [*_pictures_of_models(fitted[:_MOST_DETAILED]), *_pictures(runs, summaries, table)]
+    html = _render(runs, summaries, table, warnings, pictures, fitted)
     with writing(folder):
         folder.mkdir(parents=True, exist_ok=True)
         for name, content in (*((one.file, one.content) for one in pictures), ("report.html", html.encode())):
@@ -81,17 +92,33 @@ def _render(
     table: Grid | None,
     warnings: Sequence[str],
     pictures: Sequence[Picture],
+    fitted: Sequence[Fitted],
 ) -> str:
-    from jinja2 import Environment, StrictUndefined
+    from jinja2 import Environment, PackageLoader, StrictUndefined
 
-    environment = Environment(autoescape=True, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True)
-    environment.filters["number"] = number
-    template = environment.from_string(files("dmtl.results.report").joinpath("page.html.j2").read_text("utf-8"))
+    from dmtl.results.report.figures import metric_text
+
+    loader = PackageLoader("dmtl.results.report", ".")
+    environment = Environment(
+        loader=loader, autoescape=True, undefined=StrictUndefined, trim_blocks=True, lstrip_blocks=True
+    )
+    environment.filters.update(number=number, significant=significant, short=short)
+    environment.globals.update(difference=difference, judge_gain=judge_gain)
+    template = environment.get_template("page.html.j2")
     grid_only = _grid_only(summaries, table)
     shown = [] if grid_only else list(zip(runs, summaries, strict=True))
     return template.render(
         summaries=summaries,
-        answers=[*answers(summaries), *baseline_advice(runs, summaries)],
+        answers=[
+            *(sentence for fit in fitted for sentence in fit.describe()),
+            *answers(summaries),
+            *baseline_advice(runs, summaries),
+        ],
+        fitted=fitted[:_MOST_DETAILED],
+        tested=any(summary.metric for summary in summaries),
+        with_trust=any(run.trust_varies for run in runs),
+        open_ended=[bool(run.config.get("stop")) and any(rank.ended for rank in run.ranks) for run in runs],
+        with_classes=any(summary.classes for summary in summaries),
         pictures=pictures,
         grid=table,
         status_shares=status_shares(summaries),
@@ -101,7 +128,7 @@ def _render(
         held_out=held_out_note(summaries),
         many_ranks=max(summary.ranks for summary in summaries) > MANY_RANKS,
         quartiles=[quartiles(summary) for _, summary in shown],
-        metrics=", ".join(dict.fromkeys(summary.metric or "unknown" for summary in summaries)),
+        metrics=", ".join(dict.fromkeys(metric_text(summary.metric) for summary in summaries)),
         first_command=_command(runs[0]),
         setups=[_setup(run, summary) for run, summary in shown],
     )
@@ -149,58 +176,133 @@ def _environment(run: Run) -> Mapping[str, str]:
     }
 
 
+def _file_name(kind: str, index: int, run: str) -> str:
+    slug = re.sub(r"[^\w-]+", "-", run).strip("-")
+    return f"{kind}-{index + 1}-{slug}.png"
+
+
+def _pictures_of_models(fitted: Sequence[Fitted]) -> Iterator[Picture]:
+    """Yield the forest plot of each run, and its cross-validated gains and calibration."""
+    from dmtl.results.report._forest import can_draw_forest, forest_plot
+    from dmtl.results.report._score_figures import calibration_plot, gain_plot
+    from dmtl.results.report.figures import png
+
+    for index, fit in enumerate(fitted):
+        figures = []
+        if can_draw_forest(fit.model):
+            figures.append(("forest", "forest", forest_plot(fit.model), _FOREST_ALT, _FOREST))
+        if fit.gains:
+            figures.append(("validation", "validated-gain", gain_plot(fit.gains, fit.metric), _GAIN_ALT, _GAIN))
+        if fit.class_scores:
+            figure = calibration_plot({fit.name: fit.class_scores.calibration.curve}, {})
+            figures.append(("validation", "validated-calibration", figure, _CALIBRATION_ALT, _CALIBRATION))
+        for section, kind, figure, alt, caption in figures:
+            yield Picture(section, _file_name(kind, index, fit.name), png(figure), fit.name, alt, caption, fit.name)
+
+
 def _pictures(runs: Sequence[Run], summaries: Sequence[Summary], table: Grid | None) -> list[Picture]:
-    from dmtl.results.report.figures import curves, errors, png, streams
+    from dmtl.results.report.figures import curves, png, streams
     from dmtl.results.report.heat_map import heat_map
 
+    grid_only = _grid_only(summaries, table)
     heat = []
     if table:
         alt = f"Errors of {len(table.rows)} screens under {len(table.columns)} attacks. The numbers are in the table."
-        heat.append(Picture("overview", "heat.png", png(heat_map(table)), "Screens and attacks", alt, _HEAT))
-    if _grid_only(summaries, table):
+        section = "errors" if grid_only else "overview"
+        heat.append(Picture(section, "heat.png", png(heat_map(table)), "Screens and attacks", alt, _HEAT))
+    if grid_only:
         return heat
-    alts = _errors_alt(summaries), _curves_alt(summaries)
     stream = streams(summaries)
     alt = "Errors on new rows by round, mean and range over honest ranks. The last values are in the table."
     return [
-        Picture("overview", "errors.png", png(errors(summaries)), "Errors by task", alts[0], _ERRORS),
-        Picture("overview", "curves.png", png(curves(summaries)), "Learning curves", alts[1], _CURVES),
+        *_pictures_of_test_rows(summaries),
+        Picture("overview", "curves.png", png(curves(summaries)), "Learning curves", _curves_alt(summaries), _CURVES),
         *([Picture("overview", "stream.png", png(stream), "Errors on new rows", alt, _STREAM)] if stream else []),
         *heat,
-        *_pictures_of_runs(runs, summaries),
+        *_pictures_of_trust(runs, summaries),
     ]
 
 
-def _pictures_of_runs(runs: Sequence[Run], summaries: Sequence[Summary]) -> Iterator[Picture]:
-    """Yield the graphs of all runs, then their trust by link over time, then their trust as matrices."""
+def _pictures_of_test_rows(summaries: Sequence[Summary]) -> Iterator[Picture]:
+    """Yield the errors by task, each run's gains and the calibration. Probabilities are judged by their log loss."""
+    from dmtl.results.report._score_figures import calibration_plot, gain_plot
+    from dmtl.results.report.figures import MOST_BARS, errors, metric_text, png, run_colour
+
+    judged = [summary.by_log_loss() for summary in summaries]
+    if len({summary.metric for summary in judged}) > 1:
+        judged = list(summaries)
+    if any(summary.metric for summary in judged):
+        caption = _DISTRIBUTIONS if max(len(summary.outcomes) for summary in judged) > MOST_BARS else _ERRORS
+        if any(summary.baseline for summary in judged):
+            caption += " The black line is the local baseline, which learns without cooperation."
+        yield Picture("errors", "errors.png", png(errors(judged)), "Errors by task", _errors_alt(judged), caption)
+    compared = [(index, summary) for index, summary in enumerate(judged) if summary.gain is not None]
+    for index, summary in compared[:_MOST_DETAILED]:
+        gains = [(outcome.label, outcome.gain) for outcome in summary.outcomes if outcome.gain is not None]
+        content = png(gain_plot(gains, metric_text(summary.metric)))
+        caption = f"{summary.name} against {summary.baseline}. {_GAIN}"
+        yield Picture("gain", _file_name("gain", index, summary.name), content, summary.name, _GAIN_ALT, caption)
+    if curves := {one.name: one.classes.calibration for one in summaries if one.classes and one.classes.calibration}:
+        colours = {one.name: run_colour(summaries, index) for index, one in enumerate(summaries)}
+        content = png(calibration_plot(curves, colours))
+        yield Picture("calibration", "calibration.png", content, "Calibration", _CALIBRATION_ALT, _CALIBRATION)
+
+
+def _pictures_of_trust(runs: Sequence[Run], summaries: Sequence[Summary]) -> Iterator[Picture]:
+    """Yield the graphs of the runs in which trust varies, then their trust over time, then their trust as matrices."""
     from dmtl.results.report.figures import png
     from dmtl.results.report.trust_history import trust_history
     from dmtl.results.report.trust_map import trust_map
     from dmtl.results.report.trust_matrices import trust_matrices
 
-    slugs = (re.sub(r"[^\w-]+", "-", summary.name).strip("-") for summary in summaries)
-    names = [f"{number}-{slug}.png" for number, slug in enumerate(slugs, 1)]
-    each = list(zip(runs, summaries, names, strict=True))
-    for run, summary, name in each:
+    pairs = enumerate(zip(runs, summaries, strict=True))
+    varying = [(index, run, summary) for index, (run, summary) in pairs if run.trust_varies]
+    for index, run, summary in varying:
         alt = f"Graph of {summary.name}, its links coloured by trust."
         content = png(trust_map(run, summary.name))
-        yield Picture("graph", f"trust-{name}", content, summary.name, alt, _trust_caption(summary))
-    for run, summary, name in each:
+        yield Picture(
+            "graph", _file_name("trust", index, summary.name), content, summary.name, alt, _trust_caption(summary)
+        )
+    for index, run, summary in varying:
         if figure := trust_history(run, summary.name):
             alt = f"Trust over time in {summary.name}: a row per link, honest and Byzantine neighbours in two panels."
-            yield Picture("history", f"history-{name}", png(figure), summary.name, alt, _status_caption(summary))
-    for run, summary, name in each:
+            yield Picture(
+                "history",
+                _file_name("history", index, summary.name),
+                png(figure),
+                summary.name,
+                alt,
+                _status_caption(summary),
+            )
+    for index, run, summary in varying:
         if figure := trust_matrices(run, summary.name):
             alt = f"Matrices of trust in {summary.name} at some rounds: receivers by senders."
-            yield Picture("matrix", f"matrix-{name}", png(figure), summary.name, alt, _trust_caption(summary))
+            yield Picture(
+                "matrix",
+                _file_name("matrix", index, summary.name),
+                png(figure),
+                summary.name,
+                alt,
+                _trust_caption(summary),
+            )
 
 
-_ERRORS = (
-    "Test error of each task, one bar per run; lower is better. The black line is the local baseline, which learns "
-    "without cooperation: a bar below it is a gain, a bar above it is negative transfer. Hollow bars with a red square "
-    "are Byzantine ranks; no mean includes them. With more than 24 ranks, each line is the cumulative distribution of "
-    "a run's errors: further left is better."
+_FOREST = (
+    "Above: the effect of each column in the population of tasks. An interval that crosses the vertical line is "
+    "compatible with no effect. Below: each task's level, and the effects that differ most between tasks. An arrow at "
+    "the edge is a task that lies far outside."
 )
+_FOREST_ALT = "Forest plot of the population effects and of the tasks. The numbers are in the tables below."
+_GAIN = "Each task's error when it learns alone, less its error when it cooperates. Green is a gain, red a loss."
+_GAIN_ALT = "The gain of each task over learning alone, sorted. The numbers are in the table of tasks."
+_CALIBRATION = (
+    "Rows that were not trained on, grouped by their predicted probability: that of the second class if there are "
+    "two, and otherwise that of the predicted class. Points below the diagonal were predicted too high. Larger points "
+    "have more rows."
+)
+_CALIBRATION_ALT = "Observed share against predicted probability. The calibration error is given above."
+_ERRORS = "Test error of each task, one bar per run; lower is better. Byzantine ranks, if any, have hollow bars."
+_DISTRIBUTIONS = "The cumulative distribution of the tasks' test errors in each run; further left is better."
 _CURVES = (
     "Means over honest ranks by round: training loss, test error, and the root mean square distance between the "
     "messages of neighbours. A training loss that falls while the test error rises is overfitting. Disagreement that "

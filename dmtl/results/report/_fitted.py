@@ -1,0 +1,65 @@
+"""What the report says about a run whose method has estimated population effects, or that was cross-validated."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from dmtl._inputs.text import visible
+from dmtl.results._class_scores import ClassScores
+from dmtl.results._flagged import describe_flagged, read_model_summary
+from dmtl.results._summary import Summary as ModelSummary
+from dmtl.results.report.formatting import number
+from dmtl.results.report.reader import Run
+
+__all__ = ["Fitted", "read_fitted"]
+
+
+class Fitted(NamedTuple):
+    """The summary of the models of a run."""
+
+    name: str
+    """The name of the run in the report."""
+    model: ModelSummary
+
+    @property
+    def gains(self) -> list[tuple[str, float]]:
+        """Each task's cross-validated error alone less that of the model, in the first metric."""
+        scores = [(task.name, task.scores[0]) for task in self.model.tasks if task.scores]
+        return [(name, score.alone - score.model) for name, score in scores if score.alone is not None]
+
+    @property
+    def metric(self) -> str:
+        """The metric of the ``gains``."""
+        return next((task.scores[0].metric for task in self.model.tasks if task.scores), "")
+
+    @property
+    def class_scores(self) -> ClassScores | None:
+        """AUC and calibration on the cross-validated rows."""
+        return getattr(self.model.validation, "classes", None)
+
+    def describe(self) -> list[str]:
+        """Return sentences on the cross-validated error and on the tasks that do not fit."""
+        judged = [task for task in self.model.tasks if task.flagged is not None]
+        all_fit = f"none of the {len(judged):,} tasks is flagged as unlike the others." if judged else ""
+        sentences = [self._describe_validation(), *(describe_flagged(self.model) or [all_fit])]
+        return [visible(f"{self.name}: {sentence}") for sentence in sentences if sentence]
+
+    def _describe_validation(self) -> str:
+        if not (self.model.validation and self.model.validation.scores):
+            return ""
+        score = self.model.validation.scores[0]
+        baselines = {"for each task alone": score.alone, "for one pooled model": score.pooled}
+        others = " and ".join(f"{number(error)} {way}" for way, error in baselines.items() if error is not None)
+        sentence = f"the cross-validated {score.metric} is {number(score.model)}"
+        if others:
+            sentence += f", against {others}"
+        if gains := self.gains:
+            sentence += f"; it is lower than alone for {sum(gain > 0 for _, gain in gains):,} of {len(gains):,} tasks"
+        return f"{sentence}."
+
+
+def read_fitted(runs: Sequence[Run], names: Sequence[str]) -> list[Fitted]:
+    """Return the summary of each run that has one."""
+    models = (read_model_summary(run.folder, run.algorithm) for run in runs)
+    return [Fitted(name, model) for name, model in zip(names, models, strict=True) if model]

@@ -1,0 +1,118 @@
+"""The report answers the user's questions first: flagged tasks, effects, gains; and trust only where it varies."""
+
+import json
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from msgspec.structs import replace as changed
+
+from dmtl.core.errors import ResultsError
+from dmtl.results._flagged import describe_flagged
+from dmtl.results._summary import Between, Effect, Summary, TaskSummary
+from dmtl.results.report._forest import forest_plot
+from dmtl.results.report._score_figures import gain_plot
+from dmtl.results.report.answer import answers
+from dmtl.results.report.summary import Classes, Outcome, judge_gain
+from tests.support.commands import dmtl
+from tests.support.runs import summary_of
+
+pytest.importorskip("matplotlib")
+pytest.importorskip("jinja2")
+
+
+def effect(name, estimate, se=0.5):
+    return Effect(name, estimate, se, estimate - 2 * se, estimate + 2 * se)
+
+
+def model_summary(tasks, income=3.0):
+    """Return a summary in which the effect of age varies, and the first task is flagged and far from all others."""
+    levels = [1e6, *np.linspace(1, -1, tasks - 1)]
+    own = [
+        TaskSummary(
+            f"site {index}",
+            flagged=index == 0,
+            reason="of its units",
+            level=effect("level", level),
+            effects=(effect("intercept", 500), effect("age", 2 + index / tasks), effect("income", income, income / 9)),
+        )
+        for index, level in enumerate(levels)
+    ]
+    return Summary(
+        target="dose",
+        task_column="site",
+        method="mixed-model",
+        loss="least-squares",
+        scale="units of dose",
+        effects=(effect("intercept", 500), effect("age", 2.5), effect("income", income, income / 9), Effect("fixed")),
+        level=effect("level", 0.0),
+        between=Between({"intercept": 1.0, "age": 0.3, "income": 0.0}, (), 1.0, 1.0, 0.5),
+        tasks=tuple(own),
+    )
+
+
+def labels(axes):
+    return [label.get_text() for label in axes.get_yticklabels()]
+
+
+def test_the_forest_plot_has_the_intervals_and_keeps_an_outlier_from_flattening_the_tasks(tmp_path):
+    figure = forest_plot(model_summary(4))
+    population, level, age = figure.axes
+    assert labels(population) == ["age", "income"]
+    assert population.collections[0].get_segments()[0].tolist() == [[1.5, 0], [3.5, 0]]
+    assert (level.get_title(), age.get_title()) == ("level at a typical row", "effect of age")
+    assert labels(level) == ["site 3", "site 2", "site 1", "site 0"]
+    assert level.get_xlim()[1] < 3
+    assert [line.get_ydata().tolist() for line in level.lines if line.get_marker() == ">"] == [[3]]
+    figure.savefig(tmp_path / "forest.png")
+    assert (tmp_path / "forest.png").read_bytes().startswith(b"\x89PNG")
+
+
+def test_effects_of_other_sizes_have_their_own_scales_and_many_tasks_no_names():
+    population, level, _ = forest_plot(model_summary(200, income=1e-5)).axes
+    assert "each row has its own scale" in population.get_xlabel()
+    assert population.collections[0].get_segments()[1][1, 0] == pytest.approx(1)
+    assert labels(level) == []
+
+
+def test_a_method_without_effects_has_no_forest_plot():
+    with pytest.raises(ResultsError, match=r"no population effects to draw\. Use another"):
+        forest_plot(changed(model_summary(4), effects=(), notes=("Use another.",)))
+
+
+def test_many_flagged_tasks_take_ten_lines():
+    summary = model_summary(30)
+    lines = describe_flagged(changed(summary, tasks=tuple(changed(task, flagged=True) for task in summary.tasks)))
+    assert lines[0] == "task 'site 0' does not fit the others: of its units."
+    assert (len(lines), lines[-1].split()[0]) == (10, "21")
+
+
+def test_gains_are_sorted_and_those_of_diverged_tasks_left_out():
+    (axes,) = gain_plot([("a", -1.0), ("b", float("nan")), ("c", 2.0)], "RMSE").axes
+    assert [label.get_text() for label in axes.get_xticklabels()] == ["c", "a"]
+    assert [bar.get_height() for bar in axes.patches] == [2, -1]
+
+
+def test_a_higher_error_rate_is_no_loss_where_the_log_loss_fell():
+    assert [judge_gain(-0.1, other) for other in (0.2, -0.2, None)] == ["", "bad", "bad"]
+    outcome = Outcome(0, "north", False, 0.3, 0.5, -0.1, log_loss=0.5, log_loss_gain=0.2)
+    classes = Classes(0.5, 0.2, 1, 0, None, None, ())
+    run = replace(summary_of([0.3], "run", "alone"), outcomes=(outcome,), improved=0, worsened=1, classes=classes)
+    assert answers([run]) == [
+        "run: in log loss, 1 of 1 rank gains over alone; the error rate is lower for 0 and higher for 1."
+    ]
+
+
+def test_a_page_on_classes_has_their_scores_and_no_trust_without_a_screen(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(120, 2))
+    np.savez("rows.npz", x=x, y=(x[:, 0] + rng.normal(size=120) > 0).astype(int), task=np.arange(120) % 4)
+    for method in ("local", "diffusion"):
+        assert dmtl("run", "--data", "rows.npz", "--algorithm", method, "--rounds", "10", "--out", method).code == 0
+    done = dmtl("report", "local", "diffusion", "--json", "--out", "page")
+    page = (tmp_path / "page" / "report.html").read_text("utf-8")
+    assert f"<td>{json.loads(done.stdout)['runs'][1]['classes']['auc']:.3f}</td>" in page
+    assert "Trust" not in page
+    figures = sorted(file.name for file in (tmp_path / "page").glob("*.png"))
+    assert figures == ["calibration.png", "curves.png", "errors.png", "gain-2-diffusion.png"]
