@@ -15,7 +15,7 @@ PIECES = {
         "logistic": "logistic:Logistic",
         "many": "many:Many",
         "mlp": "mlp:MLP",
-        "poisson": "poisson:Poisson",
+        "poisson": "_poisson:Poisson",
         "softmax": "softmax:Softmax",
         "torch": "torch:Torch",
     },
@@ -23,6 +23,7 @@ PIECES = {
 """kind -> command-line name -> module:class"""
 
 if TYPE_CHECKING:
+    from dmtl.tasks._poisson import Poisson as Poisson
     from dmtl.tasks.bearing import Bearing as Bearing
     from dmtl.tasks.gp_features import GPFeatures as GPFeatures
     from dmtl.tasks.hinge import Hinge as Hinge
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
     from dmtl.tasks.logistic import Logistic as Logistic
     from dmtl.tasks.many import Many as Many
     from dmtl.tasks.mlp import MLP as MLP
-    from dmtl.tasks.poisson import Poisson as Poisson
     from dmtl.tasks.softmax import Softmax as Softmax
     from dmtl.tasks.torch import Torch as Torch
 else:

@@ -12,7 +12,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Clipping, Curved, Dual, Proximable, Reweighting, Smooth, Weighted
 from dmtl.data.pool import Dataset
 from dmtl.experiment.registry import find, names
-from dmtl.tasks.poisson import PoissonTask
+from dmtl.tasks._poisson import PoissonTask
 from dmtl.tasks.rows import RidgeTask
 
 P = 4
