@@ -10,11 +10,13 @@ from typing import ClassVar, Literal
 
 from dmtl._inputs.text import name_list, name_order, tidy
 from dmtl.core.errors import ConfigError
+from dmtl.data._disclosure import MIN_COUNT, Gate
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
 from dmtl.data.tables.formats import files_of, read, read_task
 from dmtl.data.tables.own import own_pool
 from dmtl.data.tables.pooling import pooled
+from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.streams import suffix
 from dmtl.data.tables.survey import Sources
 from dmtl.data.tables.table import NONE, Reading, Table
@@ -39,10 +41,12 @@ class File(Data):
     is left out of that task alone.
     A column or array ``group`` has the same value for rows that must not be divided between training and test, and
     ``test`` has 1 for test rows. They are no features then; group=none and test=none make them features again.
+    row_weights and exposure name columns that are no features either.
     Text has classes, and so have at most ten different whole numbers; other targets are quantities. target_kind decides
     otherwise.
     Under mpirun each rank keeps only the rows of its own task, and opens no file of another: there may be another file
-    on every host. The ranks agree on the type of each column, on categories and on classes before round 0.
+    on every host. The ranks agree on the type of each column, on categories and on classes before round 0,
+    and min_count limits what they tell each other for that.
     """
 
     own: ClassVar[bool] = True
@@ -65,8 +69,9 @@ class File(Data):
     """-1: as many as there are; 0: as target_kind=numbers; c >= 2: 0 .. c-1, or up to c different values in order"""
     categories: Literal["refuse", "onehot"] = "refuse"
     """onehot: a column of text becomes one of 0 and 1 for each different text"""
-    missing: Literal["refuse", "mean"] = "refuse"
-    """mean: the mean of a rank's training rows replaces missing features; rows without a target are left out"""
+    missing: Literal["refuse", "mean", "shrunk"] = "refuse"
+    """mean: a task's mean replaces missing features, or that of all tasks if it has none; shrunk: the fewer values it
+    has, the nearer to that of all tasks. With both, rows without a target are left out"""
     least: int = 1
     """tasks with fewer rows are left out"""
     encoding: str = "utf-8"
@@ -85,6 +90,15 @@ class File(Data):
     """the one sheet of a workbook to read; empty: all that have the target"""
     guessed: bool = False
     """pandas guesses the types of each file and nothing doubtful is refused, as in the runs of formats 1 and 2"""
+    row_weights: str = ""
+    """column or array with the weight of each row in the loss, at least 0; empty: all rows count the same"""
+    exposure: str = ""
+    """column or array with the time or size, above 0, over which each target was counted; for the loss poisson"""
+    min_count: int = 0
+    """a site's file tells others only texts and statistics of so many rows; 1: all; 0: 3 if sites cannot read each
+    other's files or the path has {rank}, {host} or {task}, else 1"""
+    min_groups: int = 4
+    """a column called ``group`` that no setting names is a feature if it has fewer different values"""
 
     def __post_init__(self) -> None:
         if self.classes < -1 or self.classes == 1:
@@ -93,24 +107,53 @@ class File(Data):
             )
         if not self.target.strip("+"):
             raise ConfigError("'file' has no target. Name the column to predict: target=NAME.")
-        named = [*name_list(self.target), *filter(None, (self.task, self.group)), self.test or "test"]
-        named = [name for name in named if name != NONE]
+        for key in ("min_count", "min_groups"):
+            if getattr(self, key) < 0:
+                raise ConfigError(f"'file' has {key}={getattr(self, key)}. It is a whole number of at least 0.")
+        named = [*name_list(self.target), self.task, self.group, self.test or "test", self.row_weights, self.exposure]
+        named = [name for name in named if name not in ("", NONE)]
         if len(set(named)) < len(named):
             raise ConfigError(f"'file' has the same name twice among {', '.join(named)}. Name different columns.")
 
     def load(self, ranks: int, seed: int) -> Pool:
-        how = self.reading
-        files, notes = self.files(ranks)
-
-        def tables(how: Reading) -> list[Table]:
-            found = [read_task(name, number, file, how) for number, (name, file) in enumerate(files.items())]
-            return found or read(self.place(0), how)
-
-        pool = pooled(Sources(tables), how, self._asked, self.least)
-        return replace(pool, notes=(*notes, *pool.notes))
+        return self._load(ranks, self.reading, self._asked)
 
     def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
-        return own_pool(self.path, self.place, own, arranged, self.reading, self._asked)
+        return self._load_ranks(own, arranged, self.reading, self._asked)
+
+    def _load(self, ranks: int, how: Reading, asked: Asked) -> Pool:
+        files, notes = self.files(ranks)
+
+        def read_tables(settings: Reading) -> list[Table]:
+            tables = [read_task(name, number, file, settings) for number, (name, file) in enumerate(files.items())]
+            return tables or read(self.place(0), settings)
+
+        gate = Gate(max(self._min_count, 1) if files else 1)
+        pool = pooled(Sources(read_tables, gate=gate), how, asked, self.least)
+        return replace(pool, notes=(*notes, *pool.notes))
+
+    def _load_ranks(
+        self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]], how: Reading, asked: Asked
+    ) -> Pool:
+        return own_pool(self.path, self.place, own, arranged, how, asked, self._min_count)
+
+    def _counting(self) -> Data:
+        """Return this source for a loss of counts, whose targets are never classes."""
+        return _Adapted(self, self.reading, self._asked._replace(kind="numbers")) if self._auto_kind else self
+
+    def _continuing(self, schema: Schema, classes: tuple[str, ...]) -> Data:
+        """Return this source with the columns, categories and classes of an earlier run."""
+        how = self.reading
+        how = how._replace(
+            stored=schema,
+            group=how.group or (NONE if "group" in schema.columns else ""),
+            test=how.test or (NONE if "test" in schema.columns else ""),
+            min_groups=0,
+            text=tuple(dict.fromkeys((*schema.text, *how.text))),
+            gaps=tuple(dict.fromkeys((*schema.gaps, *how.gaps))),
+            names=(*schema.categories, *(how.targets if classes else ())),
+        )
+        return _Adapted(self, how, self._asked._replace(kind="classes" if classes else "numbers", stored=classes))
 
     @property
     def splits(self) -> bool:
@@ -129,17 +172,29 @@ class File(Data):
         """The settings as the readers take them."""
         former = self.guessed or self.by_type
         clean = str if former else tidy
-        targets, drop, text, gaps = (
-            tuple(map(clean, name_list(names))) for names in (self.target, self.drop, self.text, self.gaps)
-        )
+
+        def names(joined: str) -> tuple[str, ...]:
+            return tuple(map(clean, name_list(joined)))
+
         return Reading(
-            *(clean(self.task), targets, clean(self.group), clean(self.test), drop, text, gaps, self.encoding),
+            task=clean(self.task),
+            targets=names(self.target),
+            group=clean(self.group),
+            test=clean(self.test),
+            drop=names(self.drop),
+            text=names(self.text),
+            gaps=names(self.gaps),
+            encoding=self.encoding,
             decimal={"point": ".", "comma": ","}.get(self.decimal, ""),
             header=self.header,
             sheet=self.sheet,
             onehot=self.categories == "onehot",
-            fill=self.missing == "mean",
+            fill=self.missing != "refuse",
             former=former,
+            row_weights=clean(self.row_weights),
+            exposure=clean(self.exposure),
+            min_groups=self.min_groups,
+            missing="" if self.missing == "refuse" else self.missing,
         )
 
     def files(self, ranks: int) -> tuple[dict[str, Path], list[str]]:
@@ -155,5 +210,37 @@ class File(Data):
         return Path(self.path.replace("{rank}", str(rank)).replace("{host}", socket.gethostname())).expanduser()
 
     @property
+    def _min_count(self) -> int:
+        """The minimum count; 0 if it depends on whether all ranks find the same files."""
+        has_pattern = any(field in self.path for field in ("{rank}", "{host}", "{task}"))
+        return self.min_count or (MIN_COUNT if has_pattern else 0)
+
+    @property
+    def _auto_kind(self) -> bool:
+        return self.target_kind == "auto" and self.classes < 0
+
+    @property
     def _asked(self) -> Asked:
-        return Asked(f"{self.path!r}, target {self.target!r}", self.target_kind, self.classes, self.by_type)
+        kind = "numbers" if self.exposure and self._auto_kind else self.target_kind
+        return Asked(f"{self.path!r}, target {self.target!r}", kind, self.classes, self.by_type)
+
+
+@dataclass(frozen=True)
+class _Adapted(Data):
+    """A file that is read with what a run knows beyond the file's own settings."""
+
+    own: ClassVar[bool] = True
+
+    file: File
+    how: Reading
+    asked: Asked
+
+    @property
+    def splits(self) -> bool:
+        return self.file.splits
+
+    def load(self, ranks: int, seed: int) -> Pool:
+        return self.file._load(ranks, self.how, self.asked)
+
+    def load_ranks(self, own: OwnRanks, arranged: Callable[[tuple[str, ...]], list[str]]) -> Pool:
+        return self.file._load_ranks(own, arranged, self.how, self.asked)

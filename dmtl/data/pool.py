@@ -69,6 +69,12 @@ class Pool:
     """(m,) the factor of each row's loss, at least 0; None: 1"""
     exposure: Vec | None = None
     """(m,) the time or size over which each row's events were counted, above 0; None: 1"""
+    missing: str = ""
+    """what replaces NaN in ``x``, also in new rows: 'mean' or 'shrunk' as in ``File``; empty: no gaps are expected"""
+    min_count: int = 1
+    """fewest rows of a task from which a statistic may be told to others; 1: the tasks keep nothing from each other"""
+    private_notes: tuple[str, ...] = ()
+    """notes that quote cells, and so stay at their site"""
 
     def take_rows(self, rows: NDArray[np.int64]) -> Pool:
         """Return the pool of these rows, with the same tasks and classes."""

@@ -12,10 +12,23 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.sparse import is_sparse, moments, scaled
 
-__all__ = ["Scale", "Statistics", "common_scale", "own_scale", "standardise", "statistics", "with_targets"]
+__all__ = [
+    "Scale",
+    "Statistics",
+    "common_scale",
+    "deviation_ratios",
+    "own_scale",
+    "standardise",
+    "statistics",
+    "with_targets",
+]
 
 _ROUNDING = 1e-10
 """deviations below this share of the mean are those of a constant feature"""
+_DISPUTED = 100.0
+"""ratio of two variances beyond which they are not of the same scale"""
+_OTHER_UNITS = 1e4
+"""ratio to the common variance, either way, beyond which a rank has other units"""
 
 
 class Scale(NamedTuple):
@@ -31,7 +44,7 @@ class Statistics(NamedTuple):
     """What one rank tells the others of its training rows."""
 
     mean: Vec
-    """(p,)"""
+    """(p,) NaN for a feature of which the rank tells nothing"""
     variance: Vec
     """(p,) 0 for a constant feature"""
 
@@ -41,35 +54,67 @@ def statistics(x: Mat) -> Statistics:
     return Statistics(*moments(x))
 
 
-def common_scale(ranks: Sequence[Statistics]) -> Scale | None:
+def common_scale(ranks: Sequence[Statistics], robust: bool = True) -> Scale | None:
     """Return the scale on which all ranks agree, from the numbers that they exchanged; None without an honest majority.
 
     The mean is the median over ranks of their means, feature by feature. The variance is the median of their variances
     around it, s_k^2 + (mean_k - mean)^2, which a rank with a single row has as well. So any false numbers of fewer than
-    half of the ranks leave both within the range of the honest ones. Of a feature that is constant on most ranks, the
-    ranks on which it varies decide, and false numbers can too if they are more; one that is constant everywhere is only
-    shifted.
+    half of the ranks leave both within the range of the honest ones. A feature that is constant everywhere is only
+    shifted, and one of which no rank tells anything is left as it is.
+
+    Of a feature that is constant on some ranks, the ranks on which it varies decide, and these may be few. If
+    ``robust``, those of them have no say whose other features are in other units. Where the rest are split evenly
+    between two scales, the one nearer to the feature's own unit is taken, so that neither side decides alone.
 
     Ours: the two medians in place of the moments of all rows, which a single Byzantine rank can move at will.
     """
     means = np.array([rank.mean for rank in ranks], np.float64)
-    mean = _median(means)
+    mean = np.where(np.isnan(means).all(axis=0), 0.0, _middles(means)[0])
     if not np.isfinite(mean).all():
         return None
+    variances = _variances_around(ranks, mean)
+    varying = np.where((variances > 0) & np.isfinite(variances), variances, np.nan)
+    median = _middles(variances)[0]
+    variance = np.where(median > 0, median, np.nan_to_num(_middles(varying)[0], nan=1.0))
+    if not np.isfinite(variance).all():
+        return None
+    partly_constant = (variances == 0).any(axis=0)
+    if robust and partly_constant.any():
+        ratios = varying[:, ~partly_constant] / variance[~partly_constant]
+        varying[((ratios > _OTHER_UNITS) | (ratios < 1 / _OTHER_UNITS)).any(axis=1)] = np.nan
+        variance[partly_constant] = _settle(varying[:, partly_constant], variance[partly_constant])
+    return Scale(mean, np.sqrt(variance))
+
+
+def deviation_ratios(ranks: Sequence[Statistics], scale: Scale) -> Mat:
+    """Return (n, p) each rank's root mean square distance from the common mean, in common deviations."""
+    ratios: Mat = np.sqrt(_variances_around(ranks, scale.mean)) / scale.deviation
+    return ratios
+
+
+def _variances_around(ranks: Sequence[Statistics], mean: Vec) -> Mat:
+    """Return (n, p) the variance of each rank's features around a common mean; NaN where the rank tells nothing."""
+    means = np.array([rank.mean for rank in ranks], np.float64)
     with np.errstate(invalid="ignore", over="ignore"):  # false numbers may be infinite
-        variances = np.array([rank.variance for rank in ranks], np.float64) + (means - mean) ** 2
+        variances: Mat = np.array([rank.variance for rank in ranks], np.float64) + (means - mean) ** 2
     variances[variances <= (_ROUNDING * mean) ** 2] = 0.0
-    variance = _median(variances)
-    for feature in np.flatnonzero(variance == 0):
-        varying = variances[(variances[:, feature] > 0) & np.isfinite(variances[:, feature]), feature]
-        variance[feature] = _median(varying) if len(varying) else 1.0
-    return Scale(mean, np.sqrt(variance)) if np.isfinite(variance).all() else None
+    return variances
 
 
-def _median(values: Mat) -> Vec:
-    """Return the median over the first axis; of an even number the lower one, which exists among the ``values``."""
-    median: Vec = np.sort(values, axis=0)[(len(values) - 1) // 2]
-    return median
+def _settle(votes: Mat, median: Vec) -> Vec:
+    """Return the variances (p,) that ``votes`` (n, p) support: the ``median`` of all ranks unless that is far off."""
+    lower, upper = _middles(votes)
+    upper_is_nearer = (upper / _DISPUTED > lower) & (np.abs(np.log(upper)) < np.abs(np.log(lower)))
+    supported = np.where(upper_is_nearer, upper, lower)
+    return np.where((supported / _DISPUTED > median) | (median / _DISPUTED > supported), supported, median)
+
+
+def _middles(values: Mat) -> tuple[Vec, Vec]:
+    """Return the lower and the upper median of each column, without NaN; NaN for a column that has nothing else."""
+    ordered = np.sort(values, axis=0)
+    count = (~np.isnan(values)).sum(axis=0)
+    columns = np.arange(values.shape[1])
+    return ordered[(count - 1) // 2, columns], ordered[count // 2, columns]
 
 
 def standardise(data: Dataset, scale: Scale | None = None) -> Dataset:

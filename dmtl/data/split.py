@@ -16,7 +16,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, streams
 from dmtl.core.types import Mask, Vec
 from dmtl.data.pool import Dataset, Origin, Pool, RowValues
-from dmtl.data.sparse import entries, filled_with, known_means
+from dmtl.data.sparse import filled_with
 
 __all__ = [
     "choose_tasks",
@@ -26,7 +26,6 @@ __all__ = [
     "division",
     "divisions",
     "filled",
-    "filling",
     "groups_of",
     "in_precision",
     "reordered",
@@ -86,7 +85,7 @@ def division(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, ra
     ``test`` is the share of all groups used for testing, unless the source fixes the test rows; 0: none are, and rows
     that the source fixes are learnt too. ``held_out`` is the share of the others that is kept out of training. One
     group of each class stays in training where possible, so fewer groups are held out, or none, where a class has a
-    single group left.
+    single group left. A rank with a single group has no test rows.
     """
     (part,) = divisions(pool, [rows], test, held_out, seed, [rank])
     return part
@@ -101,11 +100,13 @@ def divisions(
     every, sizes = np.concatenate(rows), np.array([*map(len, rows)])
     owner, fixed = np.arange(len(rows)).repeat(sizes), None if pool.test is None or not test else pool.test[every]
     part = _parts(pool, every, owner, (test, held_out), fixed, list(streams(seed, Purpose.PARTITION, ranks)))
-    train, tested = (np.bincount(owner[chosen], minlength=len(rows)) for chosen in (part % 3 == 0, part == 2))
-    for place in np.flatnonzero(train * (tested if test else 1) == 0).tolist():
-        task = _single_task(pool, rows[place])
+    training = np.bincount(owner[part % 3 == 0], minlength=len(rows))
+    for index in np.flatnonzero(training == 0).tolist():
+        task = _single_task(pool, rows[index])
         label = f" ({pool.labels[task]!r})" if task is not None and pool.labels else ""
-        raise _too_few(f"rank {ranks[place]}{label}", not train[place])
+        raise ConfigError(
+            f"rank {ranks[index]}{label} has no rows to train on. Give it more groups of rows, or leave out its task."
+        )
     return [part[start:end] for start, end in pairwise([0, *sizes.cumsum().tolist()])]
 
 
@@ -160,20 +161,6 @@ def _single_task(pool: Pool, rows: Rows) -> int | None:
     return int(tasks[0]) if len(tasks) and (tasks == tasks[0]).all() else None
 
 
-def filling(data: Dataset) -> Vec | None:
-    """Return what replaces missing features, (p,): the mean of the training rows; None where none is missing."""
-    if not any(np.isnan(entries(part)).any() for part in (data.x, data.held_x, data.test_x)):
-        return None
-    mean, count = known_means(data.x)
-    if not count.all():
-        rank = f" of task {data.label!r}" * bool(data.label)
-        raise ConfigError(
-            f"feature {int(np.argmin(count))} has no value in the training rows{rank}. Leave the feature out with "
-            f"drop=NAME, or the task."
-        )
-    return mean
-
-
 def filled(data: Dataset, row: Vec) -> Dataset:
     """Return the data with the numbers in ``row`` (p,) for missing features."""
     x, held_x, test_x = (filled_with(part, row) for part in (data.x, data.held_x, data.test_x))
@@ -222,19 +209,6 @@ def _parts(
 def _whole(fraction: float, counts: Rows) -> Rows:
     """Return ``fraction`` of each count, rounded to nearest, halves upwards."""
     return (fraction * counts + 0.5).astype(np.int64)
-
-
-def _too_few(name: str, training: bool) -> ConfigError:
-    """Make the error for a rank without ``training`` rows, or else without test rows.
-
-    One class is enough: the rank learns the others from its neighbours.
-    """
-    if training:
-        return ConfigError(f"{name} has no rows to train on. Give it more groups of rows, or leave out its task.")
-    return ConfigError(
-        f"{name} has no rows to test on. Give it more groups of rows, leave out its task, or train on all rows: "
-        f"--test 0."
-    )
 
 
 def with_training_rows(data: Dataset, other: Dataset) -> Dataset:

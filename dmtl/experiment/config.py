@@ -157,6 +157,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     """where ranks listen for TCP: 'ib0', '10.1.0.0/16' or 'all'; auto: loopback on one machine, else all"""
     returns: bool = True
     """whether ranks may return to a job that outlives them, for which the others keep a port open"""
+    preprocessing: Literal["robust", "plain"] = "robust"
+    """plain, as in format 3: any rank may decide the scale of a rare feature, and --start-from matches no names"""
 
     def __post_init__(self) -> None:
         for key in _SPELLED:

@@ -1,26 +1,28 @@
 """From the rows of a rank to the data of its task: divided, filled, shifted, scaled, poisoned and mapped.
 
 What all ranks have in common, such as the scale of the features, comes from a few numbers that each rank tells.
+They all pass through ``Datasets.told``, and so through the gate of ``data._disclosure``.
 """
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cache, cached_property
 from itertools import pairwise
 from math import hypot
-from pathlib import Path
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core._batched.stacked import each, number, unstacked
 from dmtl.core._batched.stacked_task import FEWEST
-from dmtl.core.errors import CompatibilityError, ConfigError, unknown
+from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.random import Purpose, stream
-from dmtl.core.types import Mat, Vec
+from dmtl.core.types import Mask, Mat, Vec
+from dmtl.data._disclosure import ROWS_PER_PARAMETER, Gate
+from dmtl.data._gaps import KnownValues, Population, describe_known, estimate_population
 from dmtl.data.collective import ROWS, OwnRanks
 from dmtl.data.features import mapped
 from dmtl.data.pool import Dataset, Pool, Shift
@@ -32,14 +34,17 @@ from dmtl.data.split import (
     division,
     divisions,
     filled,
-    filling,
     groups_of,
     in_precision,
     with_training_rows,
 )
-from dmtl.experiment.ahead import Ahead
+from dmtl.data.tables._notes import list_names
+from dmtl.data.tables.columns import setting
+from dmtl.experiment._data_warnings import column_name, warn_of_gaps, warn_of_scales
+from dmtl.experiment._earlier_run import EarlierRun
+from dmtl.experiment.ahead import BatchedCache
 from dmtl.experiment.config import Config
-from dmtl.experiment.saved_models import Model, read_models
+from dmtl.experiment.saved_models import Model
 from dmtl.experiment.stages.data import NATURAL
 from dmtl.experiment.stages.network import Byzantine
 
@@ -63,17 +68,76 @@ class Datasets:
     apart: bool
     centred: bool
     """whether the task may have the mean of its targets subtracted"""
+    _withheld: dict[int, int] = field(default_factory=dict)
+    """rank -> the parameters of a summary for which it had too few rows"""
 
     def told(self, topic: str, fact: Callable[[int], Sequence[Vec]]) -> Sequence[Sequence[Vec]]:
-        """Return what each rank says of its data: computed here, or told by its process."""
+        """Return what each rank says of its data: computed here, or told by its process.
+
+        The answer of a rank with too few rows is blanked; see ``Gate.blank``.
+        """
+
+        def answer(rank: int) -> Sequence[Vec]:
+            arrays = fact(rank)  # on every rank, because it may ask the others for the scale
+            return arrays if self.may_disclose(rank) else [*map(Gate.blank, arrays)]
+
         if self.own is None:
-            return [fact(rank) for rank in range(len(self.rows))]
-        return self.own.ask_numbers(f"{topic}, {self.config.held_out:g}", fact)
+            return [answer(rank) for rank in range(len(self.rows))]
+        return self.own.ask_numbers(f"{topic}, {self.config.held_out:g}", answer)
+
+    def may_disclose(self, rank: int, parameters: int = 0) -> bool:
+        """Return whether an own rank has enough rows to send a statistic, or the summary of so many parameters.
+
+        If it has not, ``private_notes`` tells its site so.
+        """
+        if not self._gate.active or self._gate.allows(self._training_rows(rank), parameters):
+            return True
+        self._withheld[rank] = max(parameters, self._withheld.get(rank, 0))
+        return False
+
+    def private_notes(self, ranks: Sequence[int]) -> list[str]:
+        """Return what only the sites of these own ranks are told."""
+        notes = []
+        for rank in ranks:
+            if not self.may_disclose(rank):
+                needed = f"min_count={self.pool.min_count} training rows"
+                effect = "adds nothing to common statistics"
+            elif rank in self._withheld:
+                needed = f"{ROWS_PER_PARAMETER} training rows for each of {self._withheld[rank]} parameters"
+                effect = "sends no summary"
+            else:
+                continue
+            notes.append(f"{self.label(rank)!r} has fewer than {needed}, so it {effect}; it still learns from others")
+        return [*self.pool.private_notes, *notes] if self.ranks[0] in ranks else notes
+
+    def warnings(self) -> list[str]:
+        """Return warnings about the user's columns, the same in all processes; call ``agree`` first."""
+        if not (self.pool.schema or self.pool.missing):
+            return []
+        names = [self.label(rank) for rank in range(len(self.rows))]
+        warnings = warn_of_gaps(self.pool, names, self._known_values) if self._has_population else []
+        if self.config.start_from:
+            if new := [self.label(rank) for rank in self.ranks if self.label(rank) not in self._earlier.models]:
+                warnings.append(f"new tasks begin at the mean of the earlier models: {list_names(new)}.")
+        elif self._scale:
+            warnings += warn_of_scales(self.pool, names, self._feature_statistics, self._scale)
+        return warnings
 
     def agree(self) -> None:
-        """Work out the common scales."""
+        """Work out the common scales, and the means that fill gaps."""
+        _ = self._population
         if not self.config.start_from:
             _ = self._scale, self._target_scale
+
+    @cached_property
+    def _gate(self) -> Gate:
+        return Gate(self.pool.min_count)
+
+    def _training_rows(self, rank: int) -> int:
+        training = self._division(rank) % 3 == 0
+        if self.pool.weights is not None:
+            training &= self.pool.weights[self.rows[rank]] > 0
+        return int(training.sum())
 
     def attacks(self, rank: int) -> bool:
         """Return whether a rank has an attack; before round 0 it claims the most extreme numbers."""
@@ -102,7 +166,8 @@ class Datasets:
             digest = hashlib.sha256()
             for array in (*arrays(x if len(ranks) == 1 else x[start:end]), *[own[start:end] for own in columns]):
                 digest.update(np.ascontiguousarray(array).data)
-            found.append(digest.hexdigest())
+            # A few rows could be guessed from their hash.
+            found.append(digest.hexdigest() if self._gate.allows(end - start) else f"{end - start} rows")
         return found
 
     @cached_property
@@ -158,7 +223,9 @@ class Datasets:
 
     def _raw_data(self, rank: int) -> Dataset:
         data = self.unscaled(rank)
-        data = data if (row := self._filling(data)) is None else filled(data, row)
+        _ = self._population  # A process without gaps must take part in the question too.
+        if not self._complete and _has_gaps(data):
+            data = filled(data, self._filling(data))
         return self.shift.shifted(data, rank, len(self.rows), self.config.seed) if self.shift else data
 
     def unscaled(self, rank: int) -> Dataset:
@@ -178,14 +245,49 @@ class Datasets:
         def many(ranks: Sequence[int]) -> Iterable[tuple[int, NDArray[np.int64]]]:
             return zip(ranks, divisions(self.pool, [self.rows[rank] for rank in ranks], *settings, ranks), strict=True)
 
-        return cache(Ahead(lambda rank: division(self.pool, self.rows[rank], *settings, rank), many, *self._blocks))
+        def one(rank: int) -> NDArray[np.int64]:
+            return division(self.pool, self.rows[rank], *settings, rank)
+
+        return cache(BatchedCache(one, many, *self._blocks))
 
     @property
     def _blocks(self) -> tuple[Sequence[int], int]:
         return self.ranks, self.block
 
-    def _filling(self, data: Dataset) -> Vec | None:
-        return None if self._complete else filling(data)
+    def _filling(self, data: Dataset) -> Vec:
+        """Return (p,) what replaces the missing features of a rank; raise ConfigError if one has no known value."""
+        known = describe_known(data.x)
+        if self._population:
+            row = self._population.filling(known, shrink=self.pool.missing == "shrunk")
+        else:
+            row = np.where(known.count > 0, known.mean, np.nan)
+        if np.isnan(row).any():
+            column = column_name(self.pool, int(np.isnan(row).argmax()))
+            task = f" of {data.label!r}" if data.label else ""
+            raise ConfigError(
+                f"{column!r} has no value in the training rows{task}, and no other task tells a mean of it. Leave it "
+                f"out: {setting('drop', (), column)}."
+            )
+        return row
+
+    @property
+    def _has_population(self) -> bool:
+        """Whether ranks tell the means of their known values. No process may decide that by rows that it alone has."""
+        return bool(self.pool.missing) or not (self.apart or self._complete)
+
+    @cached_property
+    def _population(self) -> Population | None:
+        return estimate_population(self._known_values) if self._has_population else None
+
+    @cached_property
+    def _known_values(self) -> list[KnownValues]:
+        def fact(rank: int) -> KnownValues:
+            if self.attacks(rank):
+                return KnownValues(*np.full((3, self.pool.x.shape[1]), np.inf))
+            known = describe_known(self.unscaled(rank).x)
+            return known.where((known.count >= self.pool.min_count) & self.may_disclose(rank))
+
+        return [KnownValues(*answer) for answer in self.told("known values", fact)]
 
     @cached_property
     def _complete(self) -> bool:
@@ -194,24 +296,26 @@ class Datasets:
 
     def scaling(self, rank: int) -> tuple[Scale, Vec | None]:
         """Return what ``Plan.scaling`` does."""
-        if self._complete and not self.config.start_from and self._scale:
+        if self._complete and not (self.pool.missing or self.config.start_from) and self._scale:
             return self._scale, None
         data = self.unscaled(rank)
-        row, count = self._filling(data), data.x.shape[1]
+        row = self._filling(data) if self.pool.missing or _has_gaps(data) else None
         if self.config.start_from:
-            return self._earlier_scale(rank), row
-        if self.config.standardise == "none":
-            return Scale(np.zeros(count), np.ones(count)), row
-        return self._scale or own_scale((data if row is None else filled(data, row)).x), row
+            scale = self._earlier_scale(rank)
+        elif self.config.standardise == "none":
+            scale = Scale(np.zeros(data.x.shape[1]), np.ones(data.x.shape[1]))
+        else:
+            scale = self._scale
+        return scale or own_scale((filled(data, row) if row is not None and _has_gaps(data) else data).x), row
 
     def units(self, rank: int, y: Vec | None = None) -> tuple[float, float]:
         """Return what ``Plan.units`` does; ``y`` (m,) are the rank's training targets, where they are at hand."""
-        if self.config.start_from:
-            facts = self._earlier(rank).facts
-            return facts.level, facts.unit
+        if model := self._earlier_model(rank):
+            return model.facts.level, model.facts.unit
         if self.config.targets not in ("common", "own"):
             return 0.0, 1.0
-        scale = self._target_scale or own_scale((self.unscaled(rank).y if y is None else y)[:, None])
+        common = None if self.config.start_from else self._target_scale
+        scale = common or own_scale((self.unscaled(rank).y if y is None else y)[:, None])
         level, unit = number(scale.mean[0]), number(scale.deviation[0])
         return (level, unit) if self.centred else (0.0, each(hypot, level, unit))
 
@@ -220,35 +324,54 @@ class Datasets:
         """The scale of the features on which all ranks agree; None: each rank has its own."""
         if self.config.standardise != "common":
             return None
-        found = self._common("features", self.pool.x.shape[1], self._raw_data, lambda data: data.x)
+        scale = common_scale(self._feature_statistics, self.config.preprocessing == "robust")
         # A shift would fill sparse rows, and the intercept makes up for it.
-        return found._replace(mean=np.zeros_like(found.mean)) if found and is_sparse(self.pool.x) else found
+        return scale._replace(mean=np.zeros_like(scale.mean)) if scale and is_sparse(self.pool.x) else scale
+
+    @cached_property
+    def _feature_statistics(self) -> list[Statistics]:
+        known = self._known_values if self._has_population else None
+
+        def measured(rank: int) -> Mask | bool:
+            return known[rank].count > 0 if known else True
+
+        return self._gather("features", self.pool.x.shape[1], self._raw_data, lambda data: data.x, measured)
 
     @cached_property
     def _target_scale(self) -> Scale | None:
         """The same of the targets, as that of a feature."""
         if self.config.targets != "common":
             return None
-        return self._common("targets", 1, self.unscaled, lambda data: data.y[:, None].astype(np.float64))
+        ranks = self._gather("targets", 1, self.unscaled, lambda data: data.y[:, None].astype(np.float64))
+        return common_scale(ranks, self.config.preprocessing == "robust")
 
-    def _common(
-        self, topic: str, count: int, data: Callable[[int], Dataset], columns: Callable[[Dataset], Mat]
-    ) -> Scale | None:
+    def _gather(
+        self,
+        topic: str,
+        count: int,
+        data: Callable[[int], Dataset],
+        columns: Callable[[Dataset], Mat],
+        measured: Callable[[int], Mask | bool] = lambda rank: True,
+    ) -> list[Statistics]:
+        """Return the statistics of ``count`` columns of all ranks; each tells those of its ``measured`` columns."""
+
         def many(block: Sequence[int]) -> Iterator[tuple[int, Statistics]]:
             for ranks, together in self._raw_stacks(block):
                 yield from zip(ranks, unstacked(statistics(columns(together)), len(ranks)), strict=True)
 
-        own = Ahead(lambda rank: statistics(columns(data(rank))), many, *self._blocks)
+        own = BatchedCache(lambda rank: statistics(columns(data(rank))), many, *self._blocks)
 
         def fact(rank: int) -> Statistics:
-            return Statistics(*np.full((2, count), np.inf)) if self.attacks(rank) else own(rank)
+            if self.attacks(rank):
+                return Statistics(*np.full((2, count), np.inf))
+            disclosed = measured(rank) & self.may_disclose(rank)
+            return own(rank) if disclosed is True else Statistics(*np.where(disclosed, own(rank), np.nan))
 
-        return common_scale([Statistics(*told) for told in self.told(topic, fact)])
+        return [Statistics(*answer) for answer in self.told(topic, fact)]
 
     def first_model(self, rank: int, parameters: int) -> Vec:
         """Return the model with which a rank begins, from --start-from."""
-        found = self._earlier(rank)
-        model: Vec = found.shares @ found.models
+        model = self._earlier.first_model(self.label(rank))
         if len(model) != parameters:
             raise ConfigError(
                 f"--start-from {self.config.start_from}: the model of {self.label(rank)!r} has {len(model)} parameters "
@@ -256,25 +379,26 @@ class Datasets:
             )
         return model
 
-    def _earlier_scale(self, rank: int) -> Scale:
-        model = self._earlier(rank)
-        if len(model.mean) != self.pool.x.shape[1]:
+    def _earlier_scale(self, rank: int) -> Scale | None:
+        """Return the scale of a rank's features in the earlier run; None for a new task if each had its own."""
+        model = self._earlier_model(rank)
+        if model and len(model.mean) != self.pool.x.shape[1]:
             raise ConfigError(
                 f"--start-from {self.config.start_from}: that run had {len(model.mean)} features, and these data have "
                 f"{self.pool.x.shape[1]}. Use the same."
             )
-        return Scale(model.mean, model.deviation)
+        return Scale(model.mean, model.deviation) if model else None
 
-    def _earlier(self, rank: int) -> Model:
-        """Return the model of this rank's task in the run from which this one starts."""
-        label = self.label(rank)
-        if label not in self._earlier_models:
-            raise unknown(f"task in {self.config.start_from}:", label, self._earlier_models)
-        return self._earlier_models[label]
+    def _earlier_model(self, rank: int) -> Model | None:
+        return self._earlier.scaled_like(self.label(rank)) if self.config.start_from else None
 
     @cached_property
-    def _earlier_models(self) -> Mapping[str, Model]:
-        return read_models(Path(self.config.start_from))
+    def _earlier(self) -> EarlierRun:
+        return EarlierRun(self.config.start_from)
+
+
+def _has_gaps(data: Dataset) -> bool:
+    return any(np.isnan(entries(part)).any() for part in (data.x, data.held_x, data.test_x))
 
 
 def _groups(items: Iterable[int], keys: Iterable[Hashable]) -> list[list[int]]:

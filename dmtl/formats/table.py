@@ -12,7 +12,7 @@ from typing import Any
 
 __all__ = ["ARRAYS", "FORMAT", "SETTINGS"]
 
-FORMAT = 3
+FORMAT = 4
 """the format that this version writes"""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
@@ -55,11 +55,16 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         **{f"algorithm {name}": {"solver": "gradient"} for name in ("clustered", "robust-mtl", "rmtfl")},
         "attack loss-hugging": {"whole": False},
     },
+    4: {
+        "config": {"preprocessing": "plain"},
+        "data file": {"row_weights": "", "exposure": "", "min_count": 1, "min_groups": 0},
+    },
 }
 """format that added them -> 'config' or 'KIND NAME' of a piece -> setting -> its value in all earlier formats"""
 
 ARRAYS: Mapping[int, tuple[str, ...]] = {
     2: ("*.moments.*", "*.unit", "*.solved", "*.floor", "*.curvature", "*.root", "model.whole", "model.told"),
     3: (),
+    4: (),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""

@@ -188,7 +188,7 @@ def test_totals_that_could_be_data_are_named(tmp_path):
 
 def test_a_table_without_a_header_has_numbered_columns_and_loses_no_row(tmp_path):
     (tmp_path / "t.data").write_text("3,?,y,0.5\n1,4,n,1.5\n2,3,y,2.5\n")
-    with pytest.raises(ConfigError, match=r"no header.* target=4"):
+    with pytest.raises(ConfigError, match=r"no header.* 1, 2, 3, 4. .* target=NAME"):
         load(tmp_path / "t.data")
     assert load(tmp_path / "t.data", ",target=4,missing=mean").y.tolist() == [0.5, 1.5, 2.5]
     (tmp_path / "t.csv").write_text("0,1,2\n5,6,0.5\n7,8,1.5\n")

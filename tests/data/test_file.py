@@ -111,7 +111,7 @@ def test_each_file_of_a_folder_is_a_task(suffix: str, tmp_path: Path) -> None:
         arrays = {"x": GOOD["x"] + number, "y": GOOD["y"] * 0.5 + number, "group": [0, 0, 0, 1, 1, 1]}
         write(tmp_path, arrays, suffix).rename(tmp_path / f"{name}.{suffix}")
     (tmp_path / "README.md").write_text("not data")
-    pool = load(tmp_path)
+    pool = load(tmp_path, group="group")
     assert pool.labels == ("ten", "two")
     assert pool.task.tolist() == [0] * 6 + [1] * 6
     assert np.array_equal(pool.x, np.concatenate([GOOD["x"] + 1, GOOD["x"]]))

@@ -7,10 +7,11 @@ import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Clipping, Curved, Proximable, Reweighting, Weighted
+from dmtl.data._gaps import describe_known
 from dmtl.data.file import File
 from dmtl.data.pool import Dataset
 from dmtl.data.scale import standardise
-from dmtl.data.split import filled, filling
+from dmtl.data.split import filled
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
 from dmtl.results.trained import Trained
@@ -70,8 +71,8 @@ def test_gaps_and_scales_are_those_of_the_dense_rows_without_their_shift():
     holes = data.x.copy()
     holes.data[::7] = np.nan
     data, twin = replace(data, x=holes), replace(twin, x=holes.toarray())
-    row = filling(data)
-    np.testing.assert_allclose(row, filling(twin), rtol=1e-12)
+    row = describe_known(data.x).mean
+    np.testing.assert_allclose(describe_known(data.x), describe_known(twin.x), rtol=1e-12)
     data, twin = filled(data, row), filled(twin, row)
     assert np.array_equal(data.x.toarray(), twin.x)
     scaled, thick = standardise(data).x, standardise(twin).x

@@ -87,14 +87,12 @@ def test_test_rows_fixed_by_the_source_are_kept() -> None:
 @pytest.mark.parametrize(
     ("pool", "named"),
     [
-        (pool_of(np.zeros(1), 9), r"rank 3 \('Ann'\) .* test"),
         (pool_of(np.zeros(0)), "rank 3 .* train"),
-        (pool_of(np.zeros(5), test=np.ones(5, dtype=bool)), "train"),
-        (pool_of(np.zeros(5), test=np.zeros(5, dtype=bool)), "test"),
+        (pool_of(np.zeros(5), test=np.ones(5, dtype=bool)), r"rank 3 \('Ann'\) .* train"),
         (pool_of(np.zeros(4), 2, test=np.array([1, 1, 0, 0, 1, 0, 0, 0], dtype=bool)), "group 2"),
     ],
 )
-def test_a_rank_that_cannot_be_trained_or_tested_is_refused(pool: Pool, named: str) -> None:
+def test_a_rank_that_cannot_be_trained_is_refused(pool: Pool, named: str) -> None:
     with pytest.raises(ConfigError, match=named):
         split(pool, 0.5, 0.2, rank=3)
 

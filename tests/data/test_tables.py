@@ -120,8 +120,8 @@ def test_several_targets_are_several_tasks_without_the_rows_that_lack_one(tmp_pa
 
 
 def test_columns_named_group_and_test_are_features_if_asked(tmp_path):
-    rows = [("n", 1, 0, 0.5), ("n", 2, 1, 1.5), ("n", 3, 0, 2.5)]
-    for name in ("group", "test"):
+    for name, values in (("group", [0, 1, 2, 3]), ("test", [0, 1, 0, 1])):
+        rows = [("n", row, value, row + 0.5) for row, value in enumerate(values)]
         (tmp_path / "own.csv").write_text(table(rows, ("task", "a", name, "y")))
         pool = read(tmp_path / "own.csv")
         assert pool.features == ("a",)
@@ -132,11 +132,11 @@ def test_columns_named_group_and_test_are_features_if_asked(tmp_path):
 def test_a_file_without_tasks_needs_a_partition_and_one_without_y_a_target(tmp_path):
     path = tmp_path / "houses.csv"
     path.write_text("area,town,price\n" + "".join(f"{n},{'uv'[n % 2]},{n}.5\n" for n in range(12)))
-    with pytest.raises(ConfigError, match=r"no column 'y'.*target=price,task=town.*area, town, price"):
+    with pytest.raises(ConfigError, match=r"no column 'y'\. It has: area, town, price.*target=NAME"):
         plan(load({"data": str(path)}))
     with pytest.raises(ConfigError, match=r"'town'.*holds text.*task=town"):
         plan(load({"data": f"{path},target=price"}))
-    with pytest.raises(ConfigError, match=r"no column 'task'.*task=town.*--partition iid"):
+    with pytest.raises(ConfigError, match=r"no column 'task'.*repeat in: town.*task=NAME.*--partition iid"):
         plan(load({"data": f"{path},target=price,categories=onehot"}))
     job = plan(load({"data": f"{path},target=price,drop=town", "partition": "iid", "ranks": 3}))
     assert job.topology.size == 3

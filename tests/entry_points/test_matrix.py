@@ -180,7 +180,7 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
     """A new setting that changes no result is for a backend or the files, and has to be placed here."""
     everything = {"compressor": {}, "features": {}, "shift": {}}
     planned = {*identity(Config(transport="async")), *everything, "private", "start_from", "stream", "tune"}
-    planned |= {"targets", "agreement", "own_vector", "sums", "format", "force", "ranks"}
+    planned |= {"targets", "agreement", "own_vector", "sums", "preprocessing", "format", "force", "ranks"}
     features = {key for settings in FEATURES.values() for key in settings}
     of_files, of_waiting = {"name", "out", "overwrite"}, {"patience", "stall_warn", "interface", "returns"}
     assert set(Config.__struct_fields__) <= planned | features | of_files | of_waiting

@@ -12,6 +12,7 @@ from dmtl._inputs.cells import GAPS, MARKED, NUMBERS, Kind, is_quantity, kind_of
 from dmtl._inputs.text import folded
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
+from dmtl.data._disclosure import TableError
 from dmtl.data.optional import optional_module
 from dmtl.data.tables.table import Reading, Table, Text, shown
 
@@ -35,6 +36,11 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
     commas: bool = False
     """whether a number has a comma"""
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no cell has a value."""
+        return not (self.numbers or self.texts or self.truths)
+
     def __add__(self, other: Seen) -> Seen:
         return Seen(
             *(self.numbers + other.numbers, self.texts + other.texts, self.truths + other.truths),
@@ -55,7 +61,7 @@ def seen(table: Table, name: str, how: Reading) -> Seen:
             return Seen(truths=len(known))
         fractions = bool((known != np.rint(known)).any())
         return Seen(len(known), gaps=len(numbers) - len(known), fractions=fractions, marks="." * fractions)
-    if how.former or name in how.text:
+    if how.is_exact(name):
         gaps = int(np.count_nonzero(column.where(("", *how.gaps).__contains__)))
         return Seen(texts=len(column) - gaps, gaps=gaps)
     count = np.bincount(column.kinds(how.gaps)[column.codes], minlength=len(Kind)).tolist()
@@ -96,7 +102,8 @@ def _typed(table: Table, name: str, how: Reading) -> Vec:
         raise ConfigError(f"{table.at(name)} has {column.ndim} axes; it needs one, a value for each row.")
     if column.dtype.kind == "M" and len(column):
         way = f"Convert it to a number, or leave it out: {setting('drop', how.drop, name)}."
-        raise ConfigError(f"{table.at(name, 0)} is {str(column[0])[:10]}, a date. {way}")
+        place = table.at(name, 0)
+        raise TableError(f"{place} is {str(column[0])[:10]}, a date. {way}", f"{place} is a date. {way}")
     if column.dtype.kind not in "biufM":
         raise ConfigError(f"{table.at(name)} holds {column.dtype}, not numbers or text. Convert it.")
     return without_gaps(column.astype(np.float64, copy=False), how)
@@ -110,29 +117,48 @@ def without_gaps(numbers: Vec, how: Reading) -> Vec:
 
 def _mark(table: Table, name: str, how: Reading, kinds: Any) -> str:
     """Return the decimal mark of the cells that allow both; raise ConfigError where the table leaves it open."""
-    column, own = table.columns[name], table.marks.get(name, "")
-    # Between commas, "1,2" beside numbers with a point is more likely a list than a number.
-    mixed = len(own) > 1 or (own == "," and table.separator == "," and len(table.marks[""]) > 1)
-    if mixed and not how.decimal and Kind.COMMA in kinds:
-        points, commas = (kinds[column.codes] == kind for kind in (Kind.POINT, Kind.COMMA))
-        row = int((points if 0 < points.sum() < commas.sum() else commas).argmax())
-        raise ConfigError(
-            f"{table.at(name, row)} is {shown(column.cell(row))}, and other numbers have another decimal mark. "
-            f"Correct it; if both marks are meant, give decimal=point or decimal=comma for numbers such as 1,234."
-        )
-    if not (either := column.of_kind(Kind.EITHER, how.gaps)):
+    column = table.columns[name]
+    proven = table.marks.get(name, "")
+    if not how.decimal and Kind.COMMA in kinds:
+        _check_one_mark(table, name, kinds[column.codes])
+    ambiguous = column.of_kind(Kind.EITHER, how.gaps)
+    if not ambiguous:
         return ""
-    point = not own and table.separator != ";" and all("." in cell for cell in either)  # usual where nothing tells
-    mark = own if len(own) == 1 else table.usual or "." * point
-    expected = "" if how.decimal else table.expected
-    if mark and expected in ("", mark):
+    mark = proven if len(proven) == 1 else table.usual
+    if not (mark or proven) and table.separator != ";" and all("." in cell for cell in ambiguous):
+        mark = "."
+    if mark and (how.decimal or table.expected in ("", mark)):
         return mark
-    row = int((kinds == Kind.EITHER)[column.codes].argmax())
-    cell = column.cell(row)
-    why = f" The data of the run had a decimal {MARKS[expected]}, and this file has not." if mark else ""
-    raise ConfigError(
+    raise _ambiguous_number(table, name, int((kinds == Kind.EITHER)[column.codes].argmax()), bool(mark))
+
+
+def _check_one_mark(table: Table, name: str, row_kinds: Any) -> None:
+    """Raise ConfigError if a column has numbers with a decimal comma, and others have a point."""
+    proven = table.marks.get(name, "")
+    # Between commas, "1,2" in a table with decimal points is more likely a list than a number.
+    if len(proven) > 1 or (proven == "," and table.separator == "," and len(table.marks[""]) > 1):
+        points = row_kinds == Kind.POINT
+        commas = row_kinds == Kind.COMMA
+        row = int((points if 0 < points.sum() < commas.sum() else commas).argmax())
+        advice = (
+            "and other numbers have another decimal mark. Correct it; if both marks are meant, give decimal=point or "
+            "decimal=comma for numbers such as 1,234."
+        )
+        place = table.at(name, row)
+        raise TableError(
+            f"{place} is {shown(table.columns[name].cell(row))}, {advice}", f"{place} is a number, {advice}"
+        )
+
+
+def _ambiguous_number(table: Table, name: str, row: int, unexpected_mark: bool) -> TableError:
+    cell = table.columns[name].cell(row)
+    reason = ""
+    if unexpected_mark:
+        reason = f" The data of the run had a decimal {MARKS[table.expected]}, and this file has not."
+    return TableError(
         f"{table.at(name, row)} is {shown(cell)}, which is {plain(cell, Kind.EITHER, '.')} with decimal=point and "
-        f"{plain(cell, Kind.EITHER, ',')} with decimal=comma.{why} Give one of the two."
+        f"{plain(cell, Kind.EITHER, ',')} with decimal=comma.{reason} Give one of the two.",
+        f"{table.at(name, row)} leaves its decimal mark open. Give decimal=point or decimal=comma.",
     )
 
 
@@ -143,33 +169,51 @@ def setting(key: str, given: Sequence[str], *added: str) -> str:
 
 
 def _no_number(table: Table, name: str, how: Reading, row: int) -> ConfigError:
-    column = table.columns[name]
-    cell, count = column.cell(row), seen(table, name, how._replace(former=False, text=()))
-    start, text = f"{table.at(name, row)} is {shown(cell)}", setting("text", how.text, name)
+    cell = table.columns[name].cell(row)
+    gap_advice = ""
+    if len(cell) <= 60 and '"' not in cell:
+        gap_advice = f" If it means no value, give {_gap_settings(cell, how)}."
+    place = table.at(name, row)
+    return TableError(
+        f"{place} is {shown(cell)}{_advise_on_text(table, name, how, cell, gap_advice)}",
+        f"{place} is a text{_advise_on_text(table, name, how, cell, '')}",
+    )
+
+
+def _gap_settings(cell: str, how: Reading) -> str:
+    gaps = setting("gaps", how.gaps, cell)
+    return gaps if how.fill or how.features else f"{gaps},missing=mean"
+
+
+def _advise_on_text(table: Table, name: str, how: Reading, cell: str, gap_advice: str) -> str:
+    """Return the end of the message on a text in a column of numbers."""
+    as_text = setting("text", how.text, name)
     drop = f"leave it out: {setting('drop', how.drop, name)}"
-    sayable = len(cell) <= 60 and '"' not in cell
-    gap = f" If it means no value, give {setting('gaps', how.gaps, cell)}{',missing=mean' * (not how.fill)}." * sayable
-    if how.features:
-        return ConfigError(f"{start}, and the run had numbers there. Correct it.{gap.replace(',missing=mean', '')}")
+    if name in how.row_values:
+        return ", which is no number. Correct it or remove the row."
+    if how.features or how.stored:
+        return f", and the run had numbers there. Correct it.{gap_advice}"
     if name in how.targets:
-        return ConfigError(f"{start}, which is no number. Correct it.{gap} If the targets are classes, give {text}.")
-    if count.numbers or kind_of(cell) == Kind.ERROR:
-        return ConfigError(f"{start}, among numbers. Correct it.{gap} If all are categories, give {text}. Or {drop}.")
+        return f", which is no number. Correct it.{gap_advice} If the targets are classes, give {as_text}."
+    if seen(table, name, how._replace(former=False, text=())).numbers or kind_of(cell) == Kind.ERROR:
+        return f", among numbers. Correct it.{gap_advice} If all are categories, give {as_text}. Or {drop}."
     if is_quantity(cell) or how.onehot:
-        return ConfigError(f"{start}, no plain number. Convert the column, read it as categories: {text}, or {drop}.")
-    task = f" If it names the tasks, give task={name}." * (how.task not in table.columns and not table.name)
-    return ConfigError(f"{start}: it holds text. Give categories=onehot, or {drop}.{task}")
+        return f", no plain number. Convert the column, read it as categories: {as_text}, or {drop}."
+    as_task = "" if how.task in table.columns or table.name else f" If it names the tasks, give task={name}."
+    return f": it holds text. Give categories=onehot, or {drop}.{as_task}"
 
 
 def as_names(table: Table, name: str, how: Reading) -> Text:
     """Return a column of categories or classes, empty where it has no value."""
-    column, exact = table.text(name), how.former or name in how.text
-    gaps = {*how.gaps} if exact else {*how.gaps, *column.of_kind(Kind.GAP), *("?", ".") * (name in how.targets)}
-    for error in () if exact else column.of_kind(Kind.ERROR, gaps):
-        raise ConfigError(
-            f"{table.at(name, int(column.where(error.__eq__).argmax()))} is {shown(error)}, an error of a spreadsheet. "
-            f"Correct it, or give {setting('gaps', how.gaps, error)}{',missing=mean' * (not how.fill)}."
-        )
+    column = table.text(name)
+    gaps = {*how.gaps}
+    if not how.is_exact(name):
+        gaps.update(column.of_kind(Kind.GAP), ("?", ".") if name in how.targets else ())
+        if errors := column.of_kind(Kind.ERROR, gaps):
+            raise TableError(
+                f"{table.at(name, int(column.where(errors[0].__eq__).argmax()))} is {shown(errors[0])}, an error of a "
+                f"spreadsheet. Correct it, or give {_gap_settings(errors[0], how)}."
+            )
     return column.mapped(lambda value: "" if value in gaps else value) if gaps & {*column.values} else column
 
 
@@ -183,7 +227,7 @@ def check_distinct(
     table: Table, name: str, column: Text, names: Iterable[str], how: Reading, key: Callable[[str], Any] = likeness
 ) -> None:
     """Raise ConfigError where a column has one of several spellings among the ``names`` of all tables."""
-    if how.former or name in how.text:
+    if how.is_exact(name):
         return
     spellings = dict[Any, list[str]]()
     for one in names:
@@ -193,7 +237,9 @@ def check_distinct(
         rarest = min(own, key=np.bincount(column.codes).__getitem__)
         cell = column.values[rarest]
         other = next(one for one in doubled[cell] if one != cell)
-        raise ConfigError(
-            f"{table.at(name, int((column.codes == rarest).argmax()))} is {shown(cell)}, and other rows have "
-            f"{shown(other)}. Spell them alike, or give {setting('text', how.text, name)} if they differ."
+        place = table.at(name, int((column.codes == rarest).argmax()))
+        advice = f"Spell them alike, or give {setting('text', how.text, name)} if they differ."
+        raise TableError(
+            f"{place} is {shown(cell)}, and other rows have {shown(other)}. {advice}",
+            f"{place} differs from other rows only in its spelling. {advice}",
         )

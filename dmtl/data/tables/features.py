@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 from dmtl._inputs.files import FEATURES
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat
+from dmtl.data._disclosure import TableError
 from dmtl.data.sparse import compressed, entries, is_sparse, with_entries
 from dmtl.data.tables.columns import as_names, as_numbers, check_distinct, likeness, without_gaps
 from dmtl.data.tables.schema import Schema
@@ -54,6 +55,8 @@ def features(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Ma
     """Return the features (m, p), NaN where one is missing; add to ``notes`` what the schema does not know."""
     if table.unit == "array":
         return _array(table, schema, how, notes)
+    if not schema.columns:
+        return np.zeros((len(next(iter(table.columns.values()))), 0))
     blocks = [
         _coded(table, name, schema.categories[name], how, notes)
         if name in schema.categories
@@ -105,7 +108,8 @@ def _finite(table: Table, name: str, how: Reading) -> NDArray[Any]:
 
 def _not_finite(table: Table, name: str, row: int, cell: str, gap: bool) -> ConfigError:
     way = ", no value. Fill it in, or give missing=mean." if gap else ". Correct it or remove the row."
-    return ConfigError(f"{table.at(name, row)} is {cell[:60] or 'empty'}{way}")
+    place = table.at(name, row)
+    return TableError(f"{place} is {cell[:60] or 'empty'}{way}", f"{place} is {'a gap' if gap else 'infinite'}{way}")
 
 
 class _Block(NamedTuple):
@@ -138,31 +142,45 @@ class _Block(NamedTuple):
 
 def _coded(table: Table, name: str, categories: Sequence[str], how: Reading, notes: list[str]) -> _Block:
     given = table.columns[name]
-    typed = not isinstance(given, Text)
-    if typed and how.former:  # 1.0 was not 1
-        table = table._replace(columns={name: Text.of(given.astype(str)).mapped(lambda text: text * (text != "nan"))})
+    if how.former and not isinstance(given, Text):  # 1.0 was not 1
+        as_text = Text.of(given.astype(str)).mapped(lambda text: "" if text == "nan" else text)
+        table = table._replace(columns={name: as_text})
     column = as_names(table, name, how)
-    place = {"": GAP} | {kind: number for number, kind in enumerate(categories)}
-    if not how.features:
-        check_distinct(table, name, column, categories, how)
-    elif unknown := [value for value in column.values if value not in place]:
-        exact = how.former or (name in how.text and not typed)
-        alike = dict[Any, list[str]]()
-        for kind in () if exact else categories:
-            alike.setdefault(likeness(kind), []).append(kind)
-        meant = {value: found[0] for value in unknown if len(found := alike.get(likeness(value), [])) == 1}
-        place |= {value: place[kind] for value, kind in meant.items()}
+    index = {"": GAP} | {category: number for number, category in enumerate(categories)}
+    unknown = [value for value in column.values if value not in index]
+    if not (how.features or how.stored):
+        check_distinct(table, name, column, [*categories, *unknown], how)
+    elif unknown:
         # A frame has the codes 01 and 02 as numbers, and nobody has misspelt them.
-        for chosen in (set() if typed else {*meant}, {*unknown} - {*meant}):
-            if len(rows := np.flatnonzero(column.where(chosen.__contains__))):
-                cell = column.cell(rows[0])
-                what = f"read as {shown(meant[cell])}" if cell in meant else "all its features are 0"
-                notes.append(
-                    f"{table.at(name, rows[0])} is {shown(cell)}, a category that the run has not seen: {what}. "
-                    f"Rows of this kind: {len(rows)}."
-                )
-    codes = np.array([place.get(value, OTHER) for value in column.values], np.int64)[column.codes]
+        typed = not (how.former or isinstance(given, Text))
+        meant = _match_spellings(unknown, categories) if typed or not how.is_exact(name) else {}
+        index |= {value: index[category] for value, category in meant.items()}
+        notes += _describe_unseen(table, name, column, {} if typed else meant)
+        notes += _describe_unseen(table, name, column, {value: "" for value in unknown if value not in meant})
+    codes = np.array([index.get(value, OTHER) for value in column.values], np.int64)[column.codes]
     if not how.fill and (codes == GAP).any():
         row = int((codes == GAP).argmax())
         raise _not_finite(table, name, row, table.text(name).cell(row), True)
     return _Block(codes, len(categories))
+
+
+def _match_spellings(texts: Sequence[str], categories: Sequence[str]) -> dict[str, str]:
+    """Return the category of each text that differs from exactly one category only in its spelling."""
+    spellings: dict[Any, list[str]] = {}
+    for category in categories:
+        spellings.setdefault(likeness(category), []).append(category)
+    matches = {text: spellings.get(likeness(text), []) for text in texts}
+    return {text: alike[0] for text, alike in matches.items() if len(alike) == 1}
+
+
+def _describe_unseen(table: Table, name: str, column: Text, read_as: Mapping[str, str]) -> list[str]:
+    """Return a note on the rows with these unseen texts, each of which is read as a category or as none."""
+    rows = np.flatnonzero(column.where(read_as.__contains__))
+    if not len(rows):
+        return []
+    cell = column.cell(rows[0])
+    effect = f"read as {shown(read_as[cell])}" if read_as[cell] else "all its features are 0"
+    return [
+        f"{table.at(name, rows[0])} is {shown(cell)}, a category that the run has not seen: {effect}. "
+        f"Rows of this kind: {len(rows)}."
+    ]

@@ -11,7 +11,7 @@ from dmtl._inputs.files import CELL, COLUMNS, check_unpacked
 from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
-from dmtl.data.tables.table import Reading, Table, Text, joined, matched, shown, unreadable
+from dmtl.data.tables.table import Reading, Table, Text, joined, shown, unreadable
 
 __all__ = ["frame_table", "read_parquet"]
 
@@ -48,7 +48,7 @@ def frame_table(place: str, frame: Any, how: Reading) -> Table:
     frame = frame.reset_index(levels) if levels and not how.former else frame
     clean = str if how.former else tidy
     names = [clean(str(name).strip()) for name in frame.columns]
-    new, columns, notes = {} if how.former else matched(names, how.known), dict[str, Any](), list[str]()
+    new, columns, notes = how.match_names(names, how.known), dict[str, Any](), list[str]()
     for name, (_, series) in zip(names, frame.items(), strict=True):
         if name == "Unnamed: 0":
             notes.append("the first column has no name and numbers the rows: it is left out")

@@ -9,41 +9,46 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import NamedTuple
 
+import msgspec
 import numpy as np
 
 from dmtl._inputs.text import name_order, visible
 from dmtl.core.errors import ConfigError
+from dmtl.data._disclosure import MIN_COUNT, Gate, TableError, mark_private
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Pool
+from dmtl.data.tables._advice import undivided
+from dmtl.data.tables._sources import RankSources
 from dmtl.data.tables.formats import files_of, read, read_task
-from dmtl.data.tables.pooling import pooled, undivided
+from dmtl.data.tables.pooling import pooled
 from dmtl.data.tables.streams import stem
-from dmtl.data.tables.survey import Sources
 from dmtl.data.tables.table import NONE, Reading, Table
 from dmtl.data.tables.targets import Asked
 
 __all__ = ["own_pool"]
 
-T = TypeVar("T")
+_Asking = RankSources
 
 
-class _Asking(Sources):
-    def __init__(self, read: Callable[[Reading], list[Table]], labels: Sequence[str], own: OwnRanks) -> None:
-        super().__init__(read, labels)
-        self._own = own
+class _Listing(NamedTuple):
+    """What a process finds under a path."""
 
-    def ask(self, topic: str, tables: Sequence[Table], fact: Callable[[Table], T], kind: Any) -> list[T]:
-        having: dict[int, list[Table]] = {rank: [] for rank in self._own.ranks}
-        for table in tables:
-            having[table.rank].append(table)
+    files: dict[str, Path]
+    """The file of each task; empty if one source has all rows."""
+    tasks: tuple[str, ...]
+    notes: list[str]
 
-        def answer(rank: int) -> list[tuple[int, T]]:
-            return [(table.number, fact(table)) for table in having[rank]]
 
-        answers = self._own.ask(topic, answer, list[tuple[int, kind]])
-        return [found for _, found in sorted((pair for one in answers for pair in one), key=lambda pair: pair[0])]
+class _Tasks(msgspec.Struct, frozen=True):
+    """What a rank tells of the tasks that it finds. Several names may be those of patients, so they are not told."""
+
+    count: int
+    name: str = ""
+    """The name of the only task."""
+    digest: str = ""
+    """A hash of all names."""
 
 
 def own_pool(
@@ -53,96 +58,184 @@ def own_pool(
     arranged: Callable[[tuple[str, ...]], list[str]],
     how: Reading,
     asked: Asked,
+    min_count: int = 0,
 ) -> Pool:
-    """Return the pool of some ranks, whose tasks are numbered as the ranks; ``place`` is the ``path`` of a rank."""
+    """Return the pool of some ranks, whose tasks are numbered as the ranks; ``place`` is the ``path`` of a rank.
+
+    ``min_count`` is that of ``File``, with 0 where it depends on whether all ranks find the same files.
+    """
 
     @cache
-    def listed(at: Path) -> tuple[dict[str, Path], tuple[str, ...], list[str]]:
+    def list_path(at: Path) -> _Listing:
         files, notes = files_of(at, how)
-        return files, tuple(sorted(files or _tasks_in(at, how), key=name_order)), notes
+        return _Listing(files, tuple(sorted(files or _tasks_in(at, how), key=name_order)), notes)
 
-    seen = own.ask("tasks", lambda rank: listed(place(rank))[1], tuple[str, ...])
-    shared = all(other == seen[0] for other in seen) and len(seen[0]) > 1
-    if not shared and any(len(other) > 1 for other in seen):
-        rank = next(rank for rank, other in enumerate(seen) if other != seen[0])
-        found, first = (visible(", ".join(seen[one][:5])) or "none" for one in (rank, 0))
-        raise ConfigError(
-            f"rank {rank} finds other tasks in {path!r} than rank 0: {found} against {first}. Give all ranks the same, "
-            f"or each the rows of one task."
-        )
-    files = {rank: next(iter(listed(place(rank))[0].values()), place(rank)) for rank in own.ranks}
-    order = arranged(seen[0]) if shared else _distinct([other[0] if other else "" for other in seen], files, own)
-    if not any(seen) and "{" not in path and own.size > 1:
-        _check_different(files, own, how)
-    if not (shared or own.one_each or "{rank}" in path):
-        raise ConfigError(
-            f"each process finds a single task in {path!r}, so it must be the rank of its number. Start {own.size} "
-            f"processes without --place, or put {{rank}} into the path."
-        )
-    # One process takes its categories and classes from all tasks, also from those that are not chosen.
-    spare = {*seen[0]} - {*order} if shared and 0 in own.ranks and not how.former else set()
-    numbers = {name: number for number, name in enumerate(seen[0])}
+    listings = _list_together(own, place, list_path, Gate(min_count or MIN_COUNT))
+    first = listings[own.ranks[0]]
+    names = ask_task_names(own, lambda rank: listings[rank].tasks, repr(path))
+    if names is None:
+        gate = Gate(max(min_count, 1) if first.files else 1)
+        labels = arranged(first.tasks)
+        # One process takes its categories and classes from all tasks, also from those that are not chosen.
+        spare = sorted({*first.tasks} - {*labels}) if 0 in own.ranks and not how.former else []
+        ranks = {labels[rank]: rank for rank in own.ranks} | dict.fromkeys(spare, 0)
 
-    def tables(how: Reading) -> list[Table]:
-        if not shared:
-            return [read_task(order[rank], rank, files[rank], how)._replace(rank=rank) for rank in own.ranks]
-        wanted = dict[Path, dict[str, int]]()
-        for name, rank in [*((order[rank], rank) for rank in own.ranks), *((name, 0) for name in sorted(spare))]:
-            wanted.setdefault(place(rank), {})[name] = rank
-        found = list[Table]()
-        for at, ranks in wanted.items():
-            if named := listed(at)[0]:
-                found += [
-                    read_task(name, numbers[name], named[name], how)._replace(rank=one) for name, one in ranks.items()
-                ]
-            else:
-                kept = read(at, how._replace(keep={"", *ranks}.__contains__))
-                found += [table._replace(rank=min(ranks.values())) for table in kept]
-        return found
+        def read_tables(settings: Reading) -> list[Table]:
+            return _read_shared(ranks, place, listings, settings)
+    else:
+        gate = Gate(min_count or (MIN_COUNT if own.size > 1 else 1))
+        files = {rank: next(iter(listing.files.values()), place(rank)) for rank, listing in listings.items()}
+        labels = _name_sites(names, files, own)
+        _check_separate(path, names, files, own, how)
 
-    pool = pooled(_Asking(tables, order, own), how, asked, tasks=seen[0] if shared else ())
+        def read_tables(settings: Reading) -> list[Table]:
+            return [read_task(labels[rank], rank, files[rank], settings)._replace(rank=rank) for rank in own.ranks]
+
+    sources = RankSources(read_tables, labels, own, gate)
+    pool = pool_of_ranks(sources, own, labels, how, asked, first.tasks if names is None else ())
     if pool.schema and len(pool.schema.targets) > 1:
         raise ConfigError(f"{path!r} has several targets, so no rank has rows of its own. Save it as .npz or a table.")
-    ranks, having = {name: rank for rank, name in enumerate(order)}, {*pool.labels}
-    if lacking := next((order[rank] for rank in own.ranks if order[rank] not in having), ""):
-        raise ConfigError(f"{path!r} has no rows with a target for the task {lacking!r}. Leave it out with --tasks.")
-    task = np.array([ranks.get(label, -1) for label in pool.labels])[pool.task]
-    pool = replace(pool, task=task, labels=tuple(order), notes=(*listed(place(own.ranks[0]))[2], *pool.notes))
-    return pool.take_rows(np.flatnonzero(task >= 0)) if spare else pool
+    return replace(pool, notes=(*map(gate.redact, first.notes), *pool.notes))
+
+
+def pool_of_ranks(
+    sources: RankSources, own: OwnRanks, labels: Sequence[str], how: Reading, asked: Asked, all_tasks: Sequence[str]
+) -> Pool:
+    """Return the pool of the own ranks, with a row's rank as its task; ``all_tasks`` are those of a shared source."""
+    rank = own.ranks[0]
+    site = f"rank {rank} ({labels[rank]!r})" if len(own.ranks) == 1 else f"the process of rank {rank}"
+    with sources.gate.guard(site):
+        pool = pooled(sources, how, asked, tasks=all_tasks)
+    if lacking := sorted({labels[rank] for rank in own.ranks}.difference(pool.labels)):
+        raise ConfigError(f"{asked.place}: no row of the task {lacking[0]!r} has one. Leave it out with --tasks.")
+    rank_of = {label: rank for rank, label in enumerate(labels)}
+    task = np.array([rank_of.get(label, -1) for label in pool.labels])[pool.task]
+    pool = replace(pool, task=task, labels=tuple(labels))
+    return pool if (task >= 0).all() else pool.take_rows(np.flatnonzero(task >= 0))
+
+
+def ask_task_names(own: OwnRanks, tasks_of: Callable[[int], tuple[str, ...]], source: str) -> list[str] | None:
+    """Return the name of each rank's one task, empty if it has none; None if all ranks find the same tasks.
+
+    Raises ConfigError if some rank finds several tasks and another finds others.
+    """
+
+    def answer(rank: int) -> _Tasks:
+        tasks = tasks_of(rank)
+        if len(tasks) <= 1:
+            return _Tasks(len(tasks), "".join(tasks))
+        return _Tasks(len(tasks), digest=hashlib.sha256(msgspec.msgpack.encode(tasks)).hexdigest())
+
+    answers = own.ask("tasks", answer, _Tasks)
+    if all(tasks.count <= 1 for tasks in answers):
+        return [tasks.name for tasks in answers]
+    for rank, tasks in enumerate(answers):
+        if tasks != answers[0]:
+            raise ConfigError(
+                f"rank {rank} finds other tasks in {source} than rank 0: {tasks.count} against {answers[0].count}. "
+                f"Give all ranks the same, or each the rows of one task."
+            )
+    return None
+
+
+def number_equal_names(names: Sequence[str]) -> list[str]:
+    """Return the names of the ranks' tasks, with the rank after those that occur twice."""
+    counts = Counter(names)
+    return [visible(name if counts[name] == 1 else f"{name} ({rank})") for rank, name in enumerate(names)]
+
+
+def _list_together(
+    own: OwnRanks, place: Callable[[int], Path], list_path: Callable[[Path], _Listing], gate: Gate
+) -> dict[int, _Listing]:
+    """Return what each own rank finds; raise ConfigError if one of them cannot read its path.
+
+    It is not yet known whether the ranks have files of their own. So an error is private unless all ranks have it.
+    """
+    listings: dict[int, _Listing] = {}
+    errors: dict[int, ConfigError] = {}
+    for rank in own.ranks:
+        if errors and place(rank) == place(min(errors)):
+            errors[rank] = errors[min(errors)]
+            continue
+        try:
+            listings[rank] = list_path(place(rank))
+        except ConfigError as error:
+            errors[rank] = error if place(rank).exists() else TableError(str(error))
+    all_alike = all(own.ask("faults", errors.__contains__, bool)) and _are_equal(own, "kinds of faults", errors.get)
+    if errors:
+        rank = min(errors)
+        if gate.active and not all_alike:
+            mark_private(errors[rank], f"rank {rank}")
+        raise errors[rank]
+    return listings
+
+
+def _are_equal(own: OwnRanks, topic: str, value: Callable[[int], object]) -> bool:
+    """Return whether all ranks have a value with the same text, which they do not tell."""
+    return len({*own.ask(topic, lambda rank: hashlib.sha256(str(value(rank)).encode()).hexdigest(), str)}) == 1
+
+
+def _read_shared(
+    ranks: dict[str, int], place: Callable[[int], Path], listings: dict[int, _Listing], how: Reading
+) -> list[Table]:
+    """Return the tables of some tasks from a source that has all; ``ranks`` has the rank that answers for each."""
+    by_path: dict[Path, dict[str, int]] = {}
+    for name, rank in ranks.items():
+        by_path.setdefault(place(rank), {})[name] = rank
+    tables = []
+    for at, tasks in by_path.items():
+        first_rank = min(tasks.values())
+        files, all_tasks, _ = listings[first_rank]
+        if files:
+            numbers = {name: number for number, name in enumerate(all_tasks)}
+            tables += [read_task(name, numbers[name], files[name], how)._replace(rank=tasks[name]) for name in tasks]
+        else:
+            kept = read(at, how._replace(keep={"", *tasks}.__contains__))
+            tables += [table._replace(rank=first_rank) for table in kept]
+    return tables
 
 
 def _tasks_in(path: Path, how: Reading) -> set[str]:
     """Return the names of the tasks in a file, without keeping a row; none if nothing names them."""
-    found = set[str]()
+    names: set[str] = set()
 
     def note(name: str) -> bool:
-        found.add(name)
+        names.add(name)
         return False
 
     read(path, how._replace(keep=note, only=(how.task,)))
-    return found - {""}
+    return names - {""}
 
 
-def _distinct(names: list[str], files: dict[int, Path], own: OwnRanks) -> list[str]:
+def _name_sites(names: list[str], files: dict[int, Path], own: OwnRanks) -> list[str]:
     """Return a name for the task of each rank that has only its own rows: of its task, its file or its host."""
     if not all(names):
         names = own.ask("name of file", lambda rank: stem(files[rank]), str)
         hosts = own.ask("host", lambda rank: socket.gethostname(), str)
         names = hosts if len(set(names)) < len(names) == len(set(hosts)) else names
-    counts = Counter(names)
-    return [visible(name if counts[name] == 1 else f"{name} ({rank})") for rank, name in enumerate(names)]
+    return number_equal_names(names)
 
 
-def _check_different(files: dict[int, Path], own: OwnRanks, how: Reading) -> None:
-    """Raise ConfigError where all ranks read the same file, which has no column that names the tasks."""
+def _check_separate(path: str, names: Sequence[str], files: dict[int, Path], own: OwnRanks, how: Reading) -> None:
+    """Raise ConfigError unless each rank can have a file of its own."""
+    if not any(names) and "{" not in path and own.size > 1 and _have_equal_files(files, own):
+        table = read(files[own.ranks[0]], how)[0]
+        if how.task not in ("task", NONE):
+            table.get(how.task, "task")
+        raise ConfigError(undivided(table, how))
+    if not (own.one_each or "{rank}" in path):
+        raise ConfigError(
+            f"each process finds a single task in {path!r}, so it must be the rank of its number. Start {own.size} "
+            f"processes without --place, or put {{rank}} into the path."
+        )
 
+
+def _have_equal_files(files: dict[int, Path], own: OwnRanks) -> bool:
     @cache
     def digest(path: Path) -> str:
         with path.open("rb") as file:
             return hashlib.file_digest(file, "sha256").hexdigest()
 
-    if len(set(own.ask("content", lambda rank: digest(files[rank]), str))) == 1:
-        table = read(files[own.ranks[0]], how)[0]
-        if how.task not in ("task", NONE):
-            table.get(how.task, "task")
-        raise ConfigError(undivided(table, how))
+    # A small file could be guessed from its hash, so that is told only where the sizes do not settle it.
+    sizes = own.ask("size of file", lambda rank: files[rank].stat().st_size, int)
+    return len({*sizes}) == 1 and _are_equal(own, "content", lambda rank: digest(files[rank]))

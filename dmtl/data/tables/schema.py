@@ -33,3 +33,6 @@ class Schema(msgspec.Struct, frozen=True, omit_defaults=True):
     gaps: tuple[str, ...] = ()
     encoding: str = "utf-8"
     """these four are the settings of ``data.File``"""
+    row_weights: str = ""
+    exposure: str = ""
+    """columns of the weights and of the exposure of the rows; empty: none"""

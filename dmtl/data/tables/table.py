@@ -16,6 +16,8 @@ from dmtl._inputs.cells import Kind, kind_of
 from dmtl._inputs.text import folded, tidy, visible
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask
+from dmtl.data._disclosure import TableError
+from dmtl.data.tables.schema import Schema
 
 __all__ = [
     "IDENTIFIER",
@@ -153,6 +155,26 @@ class Reading(NamedTuple):
     """the columns that are needed, for readers that can leave out others; empty: all"""
     keep: Callable[[str], bool] | None = None
     """from the name of a task to whether its rows are kept; None: all are"""
+    row_weights: str = ""
+    exposure: str = ""
+    min_groups: int = 0
+    missing: str = ""
+    """how missing features are filled in; see ``Pool.missing``"""
+    stored: Schema | None = None
+    """the schema of the run that this one continues"""
+
+    @property
+    def row_values(self) -> tuple[str, ...]:
+        """The columns of weights and exposure that are named."""
+        return tuple(name for name in (self.row_weights, self.exposure) if name)
+
+    def is_exact(self, column: str) -> bool:
+        """Return whether the cells of a column are taken as they are spelt, however doubtful."""
+        return self.former or column in self.text
+
+    def match_names(self, names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
+        """Return the ``wanted`` spelling of each name that has another."""
+        return {} if self.former else matched(names, wanted)
 
     @property
     def wanted(self) -> tuple[str, ...]:
@@ -168,7 +190,8 @@ class Reading(NamedTuple):
     def known(self) -> list[str]:
         """All names of columns that the caller has."""
         named = (self.task, *self.targets, self.group, self.test, *self.drop, *self.text, *self.features, *self.names)
-        return [name for name in named if name not in ("", NONE)]
+        stored = self.stored.columns if self.stored else ()
+        return [name for name in (*named, *self.row_values, *stored) if name not in ("", NONE)]
 
 
 class Table(NamedTuple):
@@ -240,7 +263,9 @@ class Table(NamedTuple):
             way = f"A + joins names, so write {role}=[{near[0]}]."
         elif role in ("drop", "text"):
             way = f"Correct the setting {role}."
-        raise ConfigError(f"{self.place} has no {self.unit} {name!r}.{guess} It has: {self.held}. {way}")
+        # A table without a header has cells in place of names, so the summary lists none.
+        fault = f"{self.place} has no {self.unit} {name!r}."
+        raise TableError(f"{fault}{guess} It has: {self.held}. {way}", f"{fault} {way}")
 
     def text(self, name: str) -> Text:
         """Return a column as text; raise ConfigError if it holds no names or numbers."""

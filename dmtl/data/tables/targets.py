@@ -2,26 +2,28 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
 
 from dmtl._inputs.text import visible
-from dmtl.core.errors import ConfigError
-from dmtl.core.types import Vec
-from dmtl.data.tables.columns import as_names, as_numbers, check_distinct, setting
+from dmtl.core.types import Mask, Vec
+from dmtl.data._disclosure import SharedError, TableError
+from dmtl.data.tables._categories import are_quantities, may_be_text
+from dmtl.data.tables._sources import Sources
+from dmtl.data.tables.columns import Seen, as_names, as_numbers, check_distinct, likeness, setting
 from dmtl.data.tables.former import NO_NUMBER
-from dmtl.data.tables.survey import Agreed, Sources, are_quantities, may_be_text
+from dmtl.data.tables.survey import Agreed
 from dmtl.data.tables.table import Reading, Table, Text, shown
 
 __all__ = ["Asked", "Targets", "targets"]
 
 MANY = 10
-"""more distinct whole numbers than this are quantities and not classes"""
+"""More different whole numbers than this are quantities, not classes."""
 MOST_CLASSES = 100
-"""more distinct texts than this are names and not classes"""
+"""More different texts than this are names, not classes."""
 
 
 class Asked(NamedTuple):
@@ -31,15 +33,17 @@ class Asked(NamedTuple):
     kind: str
     classes: int
     by_type: bool
+    stored: tuple[str, ...] = ()
+    """The classes of the run that this one continues."""
 
     @property
     def numbers(self) -> bool:
-        """Whether they must be quantities."""
+        """Whether the targets must be quantities."""
         return self.classes == 0 or self.kind == "numbers"
 
     @property
     def named(self) -> bool:
-        """Whether they must be classes."""
+        """Whether the targets must be classes."""
         return not self.numbers and (self.classes > 0 or self.kind == "classes")
 
 
@@ -47,132 +51,281 @@ class Targets(NamedTuple):
     """The targets of the tables of this process."""
 
     y: list[list[Vec]]
-    """for each table and target (m,) numbers or the numbers of classes; NaN where a row has none"""
+    """For each table and target, (m,) quantities or numbers of classes; NaN where a row has none."""
     classes: tuple[str, ...]
     notes: list[str]
-    """the last one says why they are classes or not"""
+    """The last one says why they are classes or not."""
 
 
 class _Values(msgspec.Struct, frozen=True):
-    """What a table tells of its targets: their different values only if they can be classes."""
+    """What a table tells of its targets: their different values only if these can be classes."""
 
     numbers: list[float] = []
     texts: list[str] = []
     many: bool = False
     fractions: bool = False
     decimals: bool = False
-    """whether their type has decimals"""
+    """Whether their type has decimals."""
     gaps: int = 0
+    withheld: bool = False
+    """Whether some values are too rare to be told."""
+
+
+class _Unnamed(msgspec.Struct, frozen=True):
+    """What a table tells of its rare values that no site has named."""
+
+    place: str
+    values: int
+    rows: int
+    all_rows: int
+    codes: bool
+    """Whether they are 0 or 1, or numbers of the classes that were asked for."""
 
 
 def targets(sources: Sources, found: Agreed, how: Reading, asked: Asked) -> Targets:
     """Return the targets; raise ConfigError where they are not what was asked for. All ranks call it."""
-    counts = [found.counts[name] for name in how.targets]
-    texts = {may_be_text(count, how) or (asked.named and count.texts > 0) for count in counts}
-    if len(texts) > 1 and not any(count.texts and count.numbers for count in counts):
-        raise ConfigError(f"{asked.place}: some targets are text and others numbers. Give targets of one kind.")
-    text = texts == {True} and not (asked.numbers and any(count.numbers for count in counts))
-    limit = max(MOST_CLASSES, asked.classes) if text or asked.named or asked.by_type else 0 if asked.numbers else MANY
-    columns = {id(table): [_column(table, name, how, text) for name in how.targets] for table in found.tables}
+    if asked.stored:
+        y = [[_read_stored_classes(table, name, how, asked.stored) for name in how.targets] for table in found.tables]
+        return Targets(y, asked.stored, [_describe_classes(how, asked.stored, len(asked.stored))])
+    reader = _TargetReader(sources, found, how, asked)
+    answers = reader.ask_values()
+    result = reader.read_texts(answers) if reader.is_text else reader.read_numbers(answers)
+    if gaps := sum(answer.gaps for answer in answers):
+        result.notes.insert(0, f"rows without a target, which are left out: {gaps}")
+    return result
 
-    def own(table: Table) -> _Values:
-        return _values(table, columns[id(table)], how, limit)
 
-    answers = sources.ask("targets", found.tables, own, _Values)
-    gaps = sum(answer.gaps for answer in answers)
-    notes = [f"rows without a target, which are left out: {gaps}"] * bool(gaps)
-    if text:
+class _TargetReader:
+    """The target columns of this process, as texts or as numbers, and the questions that decide on their classes."""
+
+    def __init__(self, sources: Sources, agreement: Agreed, how: Reading, asked: Asked) -> None:
+        self._sources = sources
+        self._tables = agreement.tables
+        self._how = how
+        self._asked = asked
+        self._counts = [agreement.counts[name] for name in how.targets]
+        self.is_text = _are_texts(self._counts, how, asked)
+        self._limit = _most_classes(self.is_text, asked)
+        self._columns = {
+            id(table): [_read_column(table, name, how, self.is_text) for name in how.targets] for table in self._tables
+        }
+
+    def ask_values(self) -> list[_Values]:
+        """Return what each table of the run tells of its targets."""
+        return self._sources.ask("targets", self._tables, self._tell_values, _Values)
+
+    def read_texts(self, answers: Sequence[_Values]) -> Targets:
+        """Return texts as classes."""
+        how = self._how
         names = sorted({name for answer in answers for name in answer.texts})
-        exact = how.former or asked.named or how.targets[0] in how.text
-        if not exact and names and are_quantities({*names}, counts[0]):
-            for table in found.tables:
-                as_numbers(table, how.targets[0], how)  # names the cell
-        if asked.numbers:
-            some = shown(min(names, default=""))
-            raise ConfigError(f"{asked.place} holds text, such as {some}, and numbers were asked for. Convert it.")
-        classes = _named(names, asked, limit)
-        gone = NO_NUMBER if how.former else ()  # these were classes without rows
-        number = {name: float(place) for place, name in enumerate(names) if name not in gone}
-        y = [
-            [
-                _numbered(table, name, column, number, how)
-                for name, column in zip(how.targets, columns[id(table)], strict=True)
-            ]
-            for table in found.tables
-        ]
-        if word := next((word for word in ("NA", "None") if word in names), ""):
-            notes.append(f"{word} is a class; {setting('gaps', how.gaps, word)} makes it a missing value")
-        return Targets(y, classes, [*notes, _why(how, classes, len(names))])
+        self._check_texts(names)
+        if unnamed := self._ask_unnamed(answers, names):
+            raise self._rare_class_error(unnamed[0], "Code the classes as 0, 1 .. and give classes=N")
+        classes = _name_classes(names, self._asked, self._limit)
+        without_rows = NO_NUMBER if how.former else ()
+        index = {name: float(number) for number, name in enumerate(names) if name not in without_rows}
+        y = [self._number_texts(table, index) for table in self._tables]
+        gap_words = [word for word in ("NA", "None") if word in names][:1]
+        notes = [f"{word} is a class; {setting('gaps', how.gaps, word)} makes it a missing value" for word in gap_words]
+        return Targets(y, classes, [*notes, _describe_classes(how, classes, len(names))])
 
-    y = [columns[id(table)] for table in found.tables]
-    values = np.unique([number for answer in answers for number in answer.numbers])
-    fractions, many = any(one.fractions for one in answers), len(values) > limit or any(one.many for one in answers)
-    typed = asked.by_type and not any(answer.decimals for answer in answers)
-    few = not (many or fractions) and (typed if asked.by_type else len(values) >= 2)
-    if asked.numbers or not (asked.named or few):
-        held = "fractions" if fractions else f"more than {limit} different whole numbers" if many else "one value"
-        why = "is read as numbers, as asked" if asked.numbers else f"has {held}: quantities, not classes"
-        return Targets(y, (), [*notes, f"{'+'.join(how.targets)!r} {why}"])
-    if fractions:
-        some = next((f" such as {part[part % 1 > 0][0]}" for parts in y for part in parts if (part % 1 > 0).any()), "")
-        raise ConfigError(f"{asked.place} has fractions{some}, which are no classes.")
-    truths = not any(count.numbers for count in counts)
-    if asked.classes > 0 and not (many or truths) and len(values) and values[0] >= 0 and values[-1] < asked.classes:
-        why = f"{'+'.join(how.targets)!r} has {asked.classes} classes, as asked"
-        return Targets(y, tuple(map(str, range(asked.classes))), [*notes, why])
-    classes = _named([str(bool(value) if truths else int(value)) for value in values], asked, limit, many)
-    y = [[np.where(np.isnan(part), np.nan, np.searchsorted(values, part)) for part in parts] for parts in y]
-    return Targets(y, classes, [*notes, _why(how, classes, len(values))])
+    def read_numbers(self, answers: Sequence[_Values]) -> Targets:
+        """Return numbers as quantities, or as classes if they are few and whole."""
+        if self._asked.numbers:
+            return self._as_quantities("is read as numbers, as asked")
+        if any(answer.fractions for answer in answers):
+            self._refuse_fractions_as_classes()
+            return self._as_quantities("has fractions: quantities, not classes")
+        values = self._agree_on_values(answers)
+        if self._asked.named:
+            return self._as_classes(values)
+        if values is None:
+            return self._as_quantities(f"has more than {self._limit} different whole numbers: quantities, not classes")
+        if self._asked.by_type and any(answer.decimals for answer in answers):
+            return self._as_quantities("has a type with decimals: quantities, not classes")
+        if len(values) < 2 and not self._asked.by_type:
+            return self._as_quantities("has one value: quantities, not classes")
+        return self._as_classes(values)
+
+    def _count_values(self, table: Table) -> tuple[list[Any], list[int]]:
+        """Return the different targets of a table, in order, and the number of rows of each."""
+        columns = self._columns[id(table)]
+        if self.is_text:
+            column = Text.joined(columns)
+            counts = dict(zip(column.values, np.bincount(column.codes).tolist(), strict=True))
+            texts = sorted(counts.keys() - {""})
+            return texts, [counts[text] for text in texts]
+        numbers = np.concatenate(columns)
+        values, rows = np.unique(numbers[~np.isnan(numbers)], return_counts=True)
+        return values.tolist(), rows.tolist()
+
+    def _tell_values(self, table: Table) -> _Values:
+        columns = self._columns[id(table)]
+        gaps = sum(int(np.count_nonzero(_find_gaps(column))) for column in columns)
+        if not self.is_text and any((column % 1 > 0).any() for column in columns):
+            return _Values(fractions=True, gaps=gaps)
+        values, counts = self._count_values(table)
+        if not self.is_text and len(values) > self._limit:
+            return _Values(many=True, gaps=gaps)
+        frequent = self._sources.gate.select_frequent(values, counts)
+        withheld = len(frequent) < len(values)
+        if self.is_text:
+            return _Values(texts=frequent[: self._limit + 1], gaps=gaps, withheld=withheld)
+        types = [getattr(table.columns[name], "dtype", np.dtype(float)) for name in self._how.targets]
+        return _Values(frequent, decimals=any(dtype.kind == "f" for dtype in types), gaps=gaps, withheld=withheld)
+
+    def _ask_unnamed(self, answers: Sequence[_Values], named: Collection[Any]) -> list[_Unnamed]:
+        """Return the answers of the tables that have values which are not among the ``named`` ones."""
+        if not any(answer.withheld for answer in answers):
+            return []
+        codes = range(max(self._asked.classes, 2))
+
+        def answer(table: Table) -> _Unnamed:
+            values, counts = self._count_values(table)
+            unnamed = {value: count for value, count in zip(values, counts, strict=True) if value not in named}
+            are_codes = all(value in codes for value in unnamed)
+            return _Unnamed(self._sources.who(table), len(unnamed), sum(unnamed.values()), sum(counts), are_codes)
+
+        unnamed = self._sources.ask("rare targets", self._tables, answer, _Unnamed)
+        return sorted(unnamed, key=lambda table: -table.values) if any(table.values for table in unnamed) else []
+
+    def _agree_on_values(self, answers: Sequence[_Values]) -> list[float] | None:
+        """Return the different whole numbers of all tables, in order; None if they are too many for classes."""
+        values = {number for answer in answers for number in answer.numbers}
+        if len(values) > self._limit or any(answer.many for answer in answers):
+            return None
+        unnamed = self._ask_unnamed(answers, values)
+        if not unnamed:
+            return sorted(values)
+        codes = {*map(float, range(max(self._asked.classes, 2)))}
+        if values <= codes and all(table.codes for table in unnamed):
+            return sorted(codes)
+        mostly_unnamed = 2 * sum(table.rows for table in unnamed) > sum(table.all_rows for table in unnamed)
+        if not self._asked.named and (mostly_unnamed or len(values) + unnamed[0].values > self._limit):
+            return None
+        raise self._rare_class_error(unnamed[0], "Give target_kind=numbers, or classes=N for the classes 0 .. N - 1")
+
+    def _rare_class_error(self, table: _Unnamed, advice: str) -> SharedError:
+        return SharedError(
+            f"{visible(table.place)} has a value of the target {'+'.join(self._how.targets)!r} that no site has in "
+            f"{self._sources.gate.min_count} rows, so none may name it as a class. {advice}, or lower min_count."
+        )
+
+    def _check_texts(self, names: Sequence[str]) -> None:
+        """Raise ConfigError if texts are amounts, or if numbers were asked for."""
+        target = self._how.targets[0]
+        if (
+            names
+            and not (self._how.is_exact(target) or self._asked.named)
+            and are_quantities({*names}, self._counts[0])
+        ):
+            for table in self._tables:
+                as_numbers(table, target, self._how)  # raises, and names the cell
+        if self._asked.numbers:
+            example = f", such as {shown(names[0])}," if names else ","
+            raise SharedError(f"{self._asked.place} holds text{example} and numbers were asked for. Convert it.")
+
+    def _number_texts(self, table: Table, index: Mapping[str, float]) -> list[Vec]:
+        y = []
+        for name, column in zip(self._how.targets, self._columns[id(table)], strict=True):
+            check_distinct(table, name, column, index, self._how)
+            y.append(np.array([index.get(value, np.nan) for value in column.values])[column.codes])
+        return y
+
+    def _refuse_fractions_as_classes(self) -> None:
+        if not self._asked.named:
+            return
+        numbers = np.concatenate([column for columns in self._columns.values() for column in columns])
+        example = "".join(f" such as {number}" for number in numbers[numbers % 1 > 0][:1])
+        raise TableError(
+            f"{self._asked.place} has fractions{example}, which are no classes.",
+            f"{self._asked.place} has fractions, which are no classes.",
+        )
+
+    def _as_quantities(self, reason: str) -> Targets:
+        return Targets([*self._columns.values()], (), [f"{'+'.join(self._how.targets)!r} {reason}"])
+
+    def _as_classes(self, values: Sequence[float] | None) -> Targets:
+        """Return whole numbers as classes; ``values`` are the different ones, or None for too many."""
+        if values is None:
+            raise _class_count_error(self._asked, f"above {self._limit}", too_many=True)
+        y = [*self._columns.values()]
+        count = self._asked.classes
+        are_truths = not any(cells.numbers for cells in self._counts)
+        if values and not are_truths and 0 <= values[0] <= values[-1] < count:
+            reason = f"{'+'.join(self._how.targets)!r} has {count} classes, as asked"
+            return Targets(y, tuple(map(str, range(count))), [reason])
+        names = [str(bool(value) if are_truths else int(value)) for value in values]
+        classes = _name_classes(names, self._asked, self._limit)
+        y = [[np.where(np.isnan(part), np.nan, np.searchsorted(values, part)) for part in parts] for parts in y]
+        return Targets(y, classes, [_describe_classes(self._how, classes, len(values))])
 
 
-def _column(table: Table, name: str, how: Reading, text: bool) -> Any:
+def _are_texts(counts: Sequence[Seen], how: Reading, asked: Asked) -> bool:
+    """Return whether the targets are read as texts; raise ConfigError if only some of them are texts."""
+    textual = [may_be_text(count, how) or (asked.named and count.texts > 0) for count in counts]
+    has_mistakes = any(count.texts and count.numbers for count in counts)
+    if any(textual) != all(textual) and not has_mistakes:
+        raise SharedError(f"{asked.place}: some targets are text and others numbers. Give targets of one kind.")
+    return all(textual) and not (asked.numbers and any(count.numbers for count in counts))
+
+
+def _most_classes(is_text: bool, asked: Asked) -> int:
+    if is_text or asked.named or asked.by_type:
+        return max(MOST_CLASSES, asked.classes)
+    return 0 if asked.numbers else MANY
+
+
+def _read_column(table: Table, name: str, how: Reading, as_text: bool) -> Any:
     """Return a target as text or as numbers; raise ConfigError where it is infinite, or missing and needed."""
-    column: Any = as_names(table, name, how) if text else as_numbers(table, name, how)
-    if not text and np.isinf(column).any():
-        raise ConfigError(f"{table.at(name, int(np.isinf(column).argmax()))} is infinite. Give a finite number.")
-    if len(how.targets) == 1 and not how.fill and (gaps := _gaps(column)).any():
+    column: Any = as_names(table, name, how) if as_text else as_numbers(table, name, how)
+    if not as_text and np.isinf(column).any():
+        raise TableError(f"{table.at(name, int(np.isinf(column).argmax()))} is infinite. Give a finite number.")
+    if len(how.targets) == 1 and not how.fill and (gaps := _find_gaps(column)).any():
         row = int(gaps.argmax())
         cell = Text.of(table.columns[name][row : row + 1]).cell(0)
-        raise ConfigError(
-            f"{table.at(name, row)} has no value{f' but {shown(cell)}' * bool(cell)}. Fill it in, or leave such rows "
-            f"out: missing=mean."
-        )
+        fault = f"{table.at(name, row)} has no value"
+        advice = "Fill it in, or leave such rows out: missing=mean."
+        raise TableError(f"{fault} but {shown(cell)}. {advice}" if cell else f"{fault}. {advice}", f"{fault}. {advice}")
     return column
 
 
-def _gaps(column: Any) -> Any:
+def _read_stored_classes(table: Table, name: str, how: Reading, classes: Sequence[str]) -> Vec:
+    """Return the number of each row's class among those of an earlier run; raise ConfigError for another class."""
+    column = _read_column(table, name, how, as_text=True)
+    by_likeness = {likeness(text): float(number) for number, text in enumerate(classes)}
+    index = {value: by_likeness[likeness(value)] for value in column.values if likeness(value) in by_likeness}
+    index |= {text: float(number) for number, text in enumerate(classes)} | {"": np.nan}
+    if not (known := column.where(index.__contains__)).all():
+        row = int(known.argmin())
+        advice = f"a class that the earlier run had not. Allowed: {visible(', '.join(classes[:10]))}."
+        raise TableError(
+            f"{table.at(name, row)} is {shown(column.cell(row))}, {advice}", f"{table.at(name, row)} is {advice}"
+        )
+    numbers: Vec = np.array([index[value] for value in column.values])[column.codes]
+    return numbers
+
+
+def _find_gaps(column: Any) -> Mask:
     return ~column.where(bool) if isinstance(column, Text) else np.isnan(column)
 
 
-def _values(table: Table, columns: Sequence[Any], how: Reading, limit: int) -> _Values:
-    gaps = sum(int(np.count_nonzero(_gaps(column))) for column in columns)
-    if isinstance(columns[0], Text):
-        return _Values(
-            texts=sorted({text for column in columns for text in column.values} - {""})[: limit + 1], gaps=gaps
-        )
-    values = np.unique(np.concatenate([column[~np.isnan(column)] for column in columns]))
-    fractions, many = bool((values % 1).any()), len(values) > limit
-    decimals = any(getattr(table.columns[name], "dtype", np.dtype(float)).kind == "f" for name in how.targets)
-    return _Values([] if fractions or many else values.tolist(), [], many, fractions, decimals, gaps)
-
-
-def _named(names: Sequence[str], asked: Asked, limit: int, many: bool = False) -> tuple[str, ...]:
+def _name_classes(names: Sequence[str], asked: Asked, limit: int) -> tuple[str, ...]:
     """Return the names of the classes; raise ConfigError if there are too few or too many."""
     most = asked.classes if asked.classes > 0 else MOST_CLASSES
-    if many or not 2 <= len(names) <= most:
-        count = f"above {limit}" if many or len(names) > limit else len(names)
-        way = " Give classes=N for more." * (many or len(names) > most)
-        raise ConfigError(
-            f"{asked.place}: the number of different values is {count}; allowed are 2 to {most} classes.{way}"
-        )
+    if not 2 <= len(names) <= most:
+        count = f"above {limit}" if len(names) > limit else str(len(names))
+        raise _class_count_error(asked, count, too_many=len(names) > most)
     return (*names, *(f"class {number}" for number in range(len(names), asked.classes)))
 
 
-def _numbered(table: Table, name: str, column: Text, number: dict[str, float], how: Reading) -> Vec:
-    check_distinct(table, name, column, number, how)
-    found: Vec = np.array([number.get(value, np.nan) for value in column.values])[column.codes]
-    return found
+def _class_count_error(asked: Asked, count: str, too_many: bool) -> SharedError:
+    most = asked.classes if asked.classes > 0 else MOST_CLASSES
+    advice = " Give classes=N for more." if too_many else ""
+    return SharedError(
+        f"{asked.place}: the number of different values is {count}; allowed are 2 to {most} classes.{advice}"
+    )
 
 
-def _why(how: Reading, classes: Sequence[str], count: int) -> str:
+def _describe_classes(how: Reading, classes: Sequence[str], count: int) -> str:
     return visible(f"{'+'.join(how.targets)!r} has {count} classes: {', '.join(classes[:10])}")

@@ -15,15 +15,19 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Needs
 from dmtl.data.collective import Collective, OwnRanks
+from dmtl.data.file import File
 from dmtl.data.partition import check_count
 from dmtl.data.pool import Data, Poison, Pool
 from dmtl.data.sparse import dense, is_sparse
 from dmtl.data.split import choose_tasks, chosen, reordered
+from dmtl.data.tables._notes import list_names
+from dmtl.experiment._earlier_run import EarlierRun
 from dmtl.experiment.config import Config
 from dmtl.experiment.placement import placed
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
 from dmtl.experiment.user_code import is_place
 from dmtl.network.weights import Graph, Links, links_of
+from dmtl.tasks._row_values import check_support
 from dmtl.tasks.rows import Rescalable
 
 __all__ = ["NATURAL", "GivenTasks", "Rows", "given_rows", "read_rows", "with_scales"]
@@ -84,6 +88,10 @@ def read_rows(
     ``graph`` returns that of so many ranks; ``named``: if its nodes have names, the user means those of the tasks.
     """
     data: Data = make("data", config.data)
+    earlier = EarlierRun(config.start_from) if config.start_from and config.preprocessing == "robust" else None
+    source = earlier.adapt(data) if earlier else data
+    if isinstance(source, File) and config.task and config.task["name"] == "poisson":
+        source = source._counting()
 
     def on_nodes(labels: Sequence[str]) -> list[int]:
         return _on_nodes(labels, graph(len(labels)), named and data.own)
@@ -99,7 +107,7 @@ def read_rows(
     # Nobody knows the numbers of rows before they are read.
     own = holding(seat, [1] * ranks) if seat and _splits(data, config) else None
     if own and (own.one_each or type(data).load_ranks is not Data.load_ranks):
-        apart, spec, pool = True, NATURAL, data.load_ranks(own, arranged)
+        apart, spec, pool = True, NATURAL, source.load_ranks(own, arranged)
         if (order := on_nodes(pool.labels)) != sorted(order):
             raise ConfigError(
                 f"rank 0 has the rows of {pool.labels[0]!r}, and node 0 of the graph is {pool.labels[order[0]]!r}. "
@@ -108,7 +116,7 @@ def read_rows(
         rows = [np.flatnonzero(pool.task == rank) if rank in own.ranks else np.arange(0) for rank in range(ranks)]
         partition, longest = make("partition", spec), max(own.ask("number of rows", lambda rank: len(rows[rank]), int))
     else:
-        apart, pool = False, data.load(ranks or 8, config.seed)
+        apart, pool = False, source.load(ranks or 8, config.seed)
         pool = choose_tasks(pool, config.tasks) if config.tasks else pool
         if pool.undivided and not config.partition:
             raise ConfigError(pool.undivided)
@@ -122,13 +130,24 @@ def read_rows(
         rows = partition.assign(pool, ranks, config.seed)
         longest = max(map(len, rows))
         own = own or (holding(seat, [*map(len, rows)]) if seat else None)
-    task = make("task", config.task or {"name": {0: "least-squares", 2: "logistic"}.get(pool.classes, "softmax")})
+    pool = earlier.order_features(pool) if earlier else pool
+    task = make("task", config.task or {"name": _usual_loss(pool)})
+    check_support(describe("task", task)["name"], task, pool, bool(config.stream))
     if is_sparse(pool.x) and (reason := _needs_arrays(config, task, method)):
         pool = replace(pool, x=dense(pool.x, reason))
     pieces = {"data": data, "partition": partition, "task": task}
     settings = {kind: explicit(kind, piece, getattr(config, kind)) for kind, piece in pieces.items()}
-    warnings = _unlearnt(pool, rows, own if apart else None) if config.test else []
+    warnings: list[str] = []
+    if config.test:
+        asking = own if apart else None
+        warnings += _untested(pool, rows, asking, spec == NATURAL) + _unlearnt(pool, rows, asking)
     return Rows({**settings}, pool, rows, task, longest, warnings, own, apart)
+
+
+def _usual_loss(pool: Pool) -> str:
+    if pool.exposure is not None:
+        return "poisson"
+    return {0: "least-squares", 2: "logistic"}.get(pool.classes, "softmax")
 
 
 def with_scales(config: Config, pool: Pool, task: TaskSettings, alone: bool) -> Config:
@@ -170,12 +189,31 @@ def _splits(data: Data, config: Config) -> bool:
     return data.splits and config.partition in (None, NATURAL) and not (knowing or taking)
 
 
+def _untested(pool: Pool, rows: list[NDArray[np.int64]], own: OwnRanks | None, natural: bool) -> list[str]:
+    """Return a warning that names the ranks without test rows; raise ConfigError if no rank has any."""
+
+    def has_test_rows(rank: int) -> bool:
+        if pool.test is not None:
+            return bool(pool.test[rows[rank]].any())
+        groups = pool.group[rows[rank]]
+        return bool((groups != groups[:1]).any())
+
+    tested = own.ask("test rows", has_test_rows, bool) if own else [*map(has_test_rows, range(len(rows)))]
+    untested = [rank for rank, has_rows in enumerate(tested) if not has_rows]
+    if len(untested) == len(rows):
+        raise ConfigError("no rank has rows to test on. Give more groups of rows, or train on all rows: --test 0.")
+    names = list_names(pool.labels[rank] if natural and pool.labels else f"rank {rank}" for rank in untested)
+    return [f"tasks without rows to test on are trained, and are in no test error: {names}."] if untested else []
+
+
 def _unlearnt(pool: Pool, rows: list[NDArray[np.int64]], own: OwnRanks | None) -> list[str]:
     """Return a warning for each class that is tested and never learnt; ``own``: the pool has only their rows."""
     if (test := pool.test) is None or not pool.classes:
         return []
 
     def classes(rank: int) -> tuple[list[int], list[int]]:
+        if len(rows[rank]) < pool.min_count:
+            return [], []
         y, tested = pool.y[rows[rank]].astype(np.int64), test[rows[rank]]
         return np.unique(y[~tested]).tolist(), np.unique(y[tested]).tolist()
 

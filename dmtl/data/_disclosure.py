@@ -1,0 +1,99 @@
+"""The gate for everything that a site tells the others about its rows, apart from its models.
+
+Theory of operation
+-------------------
+One number, the minimum count, decides. A text is named only if that many rows of the site have it, and a statistic is
+sent only if it covers that many rows. The rules depend on the site's own rows alone, so a simulation of the same files
+withholds the same and reaches the same bits. With a minimum count of 1 nothing is withheld.
+
+Errors fail safe. The text of an error stays at its site, and the others get its ``public`` attribute: the summary of a
+``TableError``, or else only that the site has a fault. A ``SharedError`` is made of what all sites know already.
+
+The thresholds follow ``nfilter.tab`` and ``nfilter.glm`` of DataSHIELD.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import NamedTuple, TypeVar
+
+import numpy as np
+
+from dmtl.core.errors import ConfigError
+from dmtl.core.types import Vec
+
+__all__ = ["MIN_COUNT", "ROWS_PER_PARAMETER", "Gate", "SharedError", "TableError", "mark_private"]
+
+T = TypeVar("T")
+
+MIN_COUNT = 3
+"""The default minimum count of sites that have files of their own."""
+ROWS_PER_PARAMETER = 3
+"""The rows that a site needs for each parameter of a model whose summary it sends."""
+
+
+class TableError(ConfigError):
+    """A fault in a table, with a summary that quotes none of its cells."""
+
+    def __init__(self, message: str, summary: str | None = None) -> None:
+        """Without a ``summary`` the message itself quotes no cell."""
+        super().__init__(message)
+        self.summary = message if summary is None else summary
+
+
+class SharedError(ConfigError):
+    """A fault that all sites find in what they have told each other."""
+
+
+class Gate(NamedTuple):
+    """The rules for what may leave a site."""
+
+    min_count: int = 1
+
+    @property
+    def active(self) -> bool:
+        """Whether anything is withheld."""
+        return self.min_count > 1
+
+    def allows(self, rows: int, parameters: int = 0) -> bool:
+        """Return whether a statistic of so many rows may leave, or the summary of a model of so many parameters."""
+        return not self.active or rows >= max(self.min_count, ROWS_PER_PARAMETER * parameters)
+
+    def select_frequent(self, values: Sequence[T], counts: Sequence[int]) -> list[T]:
+        """Return the values that may be named, given the number of rows that have each."""
+        return [value for value, count in zip(values, counts, strict=True) if count >= self.min_count]
+
+    def redact(self, note: str) -> str:
+        """Return a reader's note without the cells that it quotes."""
+        return re.sub(r"""(, )?['"].*['"],?""", "", note, flags=re.DOTALL) if self.active else note
+
+    @staticmethod
+    def blank(numbers: Vec) -> Vec:
+        """Return what a site that is too small sends in place of some numbers.
+
+        A single number, such as the curvature on which every step size depends, is rounded away from 0 to a power of
+        two. Vectors become 0. NaN and infinity, which say nothing about rows, stay.
+        """
+        numbers = np.asarray(numbers, np.float64)
+        mantissa, exponent = np.frexp(numbers)
+        coarse = np.ldexp(np.sign(mantissa), exponent) if numbers.size == 1 else 0.0
+        return np.where(np.isfinite(numbers), coarse, numbers)
+
+    @contextmanager
+    def guard(self, site: str) -> Iterator[None]:
+        """Mark the errors that arise while a site reads its own file."""
+        try:
+            yield
+        except ConfigError as error:
+            if self.active and not isinstance(error, SharedError):
+                mark_private(error, site)
+            raise
+
+
+def mark_private(error: ConfigError, site: str) -> None:
+    """Name the site in an error, and set ``error.public`` to all that other sites may learn of it."""
+    summary = getattr(error, "summary", "its data cannot be read. Run 'dmtl check' there to see why.")
+    error.args = (f"{site}: {error}",)
+    error.public = f"{site}: {summary}"  # type: ignore[attr-defined]

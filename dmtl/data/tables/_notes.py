@@ -1,0 +1,68 @@
+"""Notes for the user on what was decided about columns and could have been otherwise."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+
+from dmtl._inputs.cells import NUMBERS, kind_of
+from dmtl.data.tables._categories import CODES
+from dmtl.data.tables.columns import Seen, setting
+from dmtl.data.tables.schema import Schema
+from dmtl.data.tables.table import IDENTIFIER, Reading, shown
+
+__all__ = ["describe_schema", "list_names"]
+
+
+def list_names(names: Iterable[str], most: int = 10) -> str:
+    """Return the first of some names for a message, and how many more there are."""
+    names = list(names)
+    listed = ", ".join(map(shown, names[:most]))
+    return f"{listed} and {len(names) - most} more" if len(names) > most else listed
+
+
+def describe_schema(schema: Schema, counts: Mapping[str, Seen], empty: Sequence[str], how: Reading) -> Iterator[str]:
+    """Yield the notes on a schema; ``empty`` are the columns without a value."""
+    if empty:
+        yield f"columns without a value are left out: {list_names(empty)}"
+    if not (schema.columns or schema.width):
+        yield "there are no features, so only intercepts are learnt"
+    yield from _describe_role("group", "decides which rows stay together", schema, how)
+    yield from _describe_role("test", "marks the test rows", schema, how)
+    numeric = {name: counts[name] for name in schema.columns if name not in schema.categories}
+    yield from _describe_numbers(numeric, how)
+    if schema.categories:
+        yield f"columns of categories: {list_names(schema.categories)}"
+    for name, texts in schema.categories.items():
+        yield from _describe_categories(name, texts, counts[name], how)
+    gaps = {name: count.gaps for name, count in numeric.items() if count.gaps}
+    if how.fill and gaps:
+        yield f"missing numbers, which are filled in: {sum(gaps.values())} in {list_names(gaps)}"
+
+
+def _describe_role(role: str, effect: str, schema: Schema, how: Reading) -> Iterator[str]:
+    if getattr(how, role):
+        return
+    similar = [name for name in schema.columns if name.lower() == role]
+    if getattr(schema, role):
+        yield f"the column {role!r} {effect} and is no feature; {role}=none makes it one"
+    elif similar:
+        yield f"the column {similar[0]!r} is a feature; with {role}={similar[0]} it {effect}"
+
+
+def _describe_numbers(counts: Mapping[str, Seen], how: Reading) -> Iterator[str]:
+    identifiers = [name for name, count in counts.items() if IDENTIFIER.fullmatch(name) and not count.fractions]
+    for name in identifiers[:10]:
+        yield f"the column {name!r} is a feature; {setting('drop', how.drop, name)} leaves identifiers out"
+    for name in [name for name, count in counts.items() if count.padded][:10]:
+        as_text = setting("text", how.text, name)
+        yield f"the column {name!r} has leading zeros and is read as numbers; {as_text} makes them categories"
+
+
+def _describe_categories(name: str, texts: Sequence[str], count: Seen, how: Reading) -> Iterator[str]:
+    example = next((text for text in texts if kind_of(text) not in NUMBERS), "")
+    if count.numbers and example and not how.is_exact(name):
+        yield f"the column {name!r} has numbers and texts such as {shown(example)}: all are categories"
+    if word := next((word for word in ("NA", "None") if word in texts), ""):
+        yield f"{word} is a category of {name!r}; {setting('gaps', how.gaps, word)} makes it a missing value"
+    if len(texts) > max(CODES, 0.9 * (count.texts + count.numbers)):
+        yield f"nearly every row has its own {name!r}; {setting('drop', how.drop, name)} leaves that out"

@@ -1,0 +1,55 @@
+"""The finished run that ``--start-from`` names: how it read its rows, and the models at which the tasks begin."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import cached_property
+from pathlib import Path
+
+import numpy as np
+
+from dmtl.core.types import Vec
+from dmtl.data.file import File
+from dmtl.data.pool import Data, Pool
+from dmtl.experiment.saved_models import Model, read_models
+
+__all__ = ["EarlierRun"]
+
+
+class EarlierRun:
+    """The models in a run folder. A site's folder may hold its own model alone."""
+
+    def __init__(self, folder: str) -> None:
+        """Read the models; raise ResultsError if there are none."""
+        self.models = read_models(Path(folder))
+        self._honest = [model for model in self.models.values() if not model.facts.byzantine] or [*self.models.values()]
+        self._facts = self._honest[0].facts
+
+    def adapt(self, data: Data) -> Data:
+        """Return a source that reads the user's tables by the stored schema; any other source as it is."""
+        if isinstance(data, File) and self._facts.schema and not data.reading.former:
+            return data._continuing(self._facts.schema, self._facts.kinds)
+        return data
+
+    def order_features(self, pool: Pool) -> Pool:
+        """Return the pool with its features in the stored order, if it has the same ones."""
+        stored = self._facts.features
+        if pool.features == stored or sorted(pool.features) != sorted(stored):
+            return pool
+        index = {name: column for column, name in enumerate(pool.features)}
+        return replace(pool, x=pool.x[:, [index[name] for name in stored]], features=stored)
+
+    def scaled_like(self, label: str) -> Model | None:
+        """Return the model whose scales a task takes; None for a new task if each had scales of its own."""
+        return self.models.get(label) or self._common_scale
+
+    def first_model(self, label: str) -> Vec:
+        """Return the parameters of a task; for a new task their mean over the honest ones."""
+        models = [self.models[label]] if label in self.models else self._honest
+        parameters: Vec = np.mean([model.shares @ model.models for model in models], axis=0)
+        return parameters
+
+    @cached_property
+    def _common_scale(self) -> Model | None:
+        scales = [[*model.mean, *model.deviation, model.facts.level, model.facts.unit] for model in self._honest]
+        return self._honest[0] if all(scale == scales[0] for scale in scales) else None
