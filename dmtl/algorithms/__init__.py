@@ -12,6 +12,7 @@ PIECES = {
         "amtl": "coupled.amtl:AMTL",
         "apfl": "local_steps.apfl:APFL",
         "auto": "bayes.empirical_bayes:EmpiricalBayes",
+        "bounded-pull": "coupled._bounded_pull:BoundedPull",
         "cagrad": "task_weights.cagrad:CAGrad",
         "central-fista": "regularised.central:CentralFISTA",
         "central-ista": "regularised.central:CentralISTA",
@@ -88,6 +89,7 @@ PIECES = {
 
 if TYPE_CHECKING:
     from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes as EmpiricalBayes
+    from dmtl.algorithms.coupled._bounded_pull import BoundedPull as BoundedPull
     from dmtl.algorithms.coupled.amtl import AMTL as AMTL
     from dmtl.algorithms.coupled.collaborative import Collaborative as Collaborative
     from dmtl.algorithms.coupled.coordinate_descent import PrivateCoordinateDescent as PrivateCoordinateDescent

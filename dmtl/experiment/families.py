@@ -37,7 +37,7 @@ _METHODS = (
     _family(
         "coupled",
         "a model for each task, tied to those of its neighbours",
-        """amtl collaborative cross-stitch dada laplacian laplacian-diffusion local many-task-hierarchy
+        """amtl bounded-pull collaborative cross-stitch dada laplacian laplacian-diffusion local many-task-hierarchy
         model-propagation network-lasso private-coordinate-descent relationship-network""",
     ),
     _family(

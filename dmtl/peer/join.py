@@ -94,6 +94,8 @@ def join(
     loop = Loop()
     make: Callable[[dict[str, Any], Loop], Turns] = getattr(place, "turns", _of_process)
     turns = make(given, loop)
+    if isinstance(chosen, Coupling) and turns.rank == 0:
+        _warn_of_substitute(chosen)
     if isinstance(chosen, InnerOuter):
         chosen = chosen.for_links(turns.plain_links)
     private, buffers = (
@@ -106,6 +108,17 @@ def join(
     else:
         place.peers.append(peer)
     return peer
+
+
+def _warn_of_substitute(coupling: Coupling) -> None:
+    """Warn if a training loop runs another method than the one named; 'auto' promises no particular one."""
+    from dmtl.experiment.registry import find, named
+
+    kind = coupling.form.kind
+    if coupling.name != "auto" and find("algorithm", coupling.name) is not kind:
+        actual = named("algorithm", f"{kind.__module__}:{kind.__name__}")
+        text = f"in a training loop, method={coupling.name!r} runs {actual!r}, which 'dmtl show {actual}' describes."
+        warn([f"{text} Write method={actual!r} for new runs."])
 
 
 def method_of(method: str | Method) -> InnerOuter | Coupling | None:

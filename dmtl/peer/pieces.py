@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms.coupled.in_a_loop import FORMS, Coupling
+from dmtl.algorithms.coupled.in_a_loop import Coupling, form_of
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Inbox, Mat, Method, Mix, Needs, Vec, View
@@ -196,15 +196,19 @@ class OwnLoop(Algorithm[State]):
 
 
 def coupling_of(method: Any) -> Coupling:
-    """Return a multi-task method for a loop, from any spelling; raise ConfigError for wrong settings."""
+    """Return a multi-task method for a training loop, from any spelling; raise ConfigError for wrong settings."""
     spec = piece("algorithm", method, "method")
-    name, given = spec["name"], {key: value for key, value in spec.items() if key != "name"}
+    name = spec["name"]
+    given = {key: value for key, value in spec.items() if key != "name"}
     kind = type(method) if isinstance(method, Method) else find("algorithm", name)
-    if isinstance(method, Method):  # of an object only that is known to be given which is not the default
+    if isinstance(method, Method):  # an object cannot tell which settings were given, only which are not the default
         given = {key: getattr(method, key) for key in given if getattr(method, key) != getattr(kind(), key)}
-    form, known = FORMS[kind], list(settings("algorithm", name))
-    given = {"strength" if key == "" and "strength" in form.settings else key or known[0]: given[key] for key in given}
+    form = form_of(kind)
+    assert form is not None
+    if "" in given:  # a value without a name, as in "laplacian:0.3"
+        first_setting = "strength" if "strength" in form.settings else next(iter(settings("algorithm", name)))
+        given[first_setting] = given.pop("")
     if wrong := sorted(given.keys() - form.settings):
         raise ConfigError(f"in your own loop {name!r} has no setting {wrong[0]}. It has: {', '.join(form.settings)}.")
-    made = make("algorithm", {"name": f"{form.kind.__module__}:{form.kind.__name__}", **form.defaults, **given})
-    return Coupling(name, made, tuple(sorted(given)), form)
+    algorithm = make("algorithm", {"name": f"{form.kind.__module__}:{form.kind.__name__}", **form.defaults, **given})
+    return Coupling(name, algorithm, tuple(sorted(given)), form)

@@ -10,7 +10,7 @@ from dmtl.experiment.registry import find, names
 from tests.peer.test_own_loop import regression, tasks_of_loop
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
-METHODS = ("auto", "laplacian", "network-lasso", "ditto", "mean-regularised", "pfedme", "apfl", "fedala")
+METHODS = ("auto", "laplacian", "network-lasso", "ditto", "pfedme", "apfl", "fedala")
 
 
 @pytest.mark.parametrize(
@@ -68,6 +68,31 @@ def test_the_defaults_gain_and_do_not_depend_on_the_scale(method):
     found = error(sites(method))
     assert found < 0.6 * error(sites(None))
     assert error(sites(method, scale=2.0**-20)) == pytest.approx(found, rel=1e-6)
+
+
+@pytest.mark.parametrize(("former", "actual"), [("empirical-bayes", "bounded-pull"), ("mean-regularised", "ditto")])
+def test_a_name_that_stands_for_another_method_in_a_loop_says_so(former, actual):
+    with pytest.warns(UserWarning, match=f"method='{former}' runs '{actual}'"):
+        substituted = error(sites(former, rounds=4))
+    assert substituted == error(sites(actual, rounds=4))
+
+
+def test_auto_is_the_bounded_pull_and_that_has_the_models_of_a_run():
+    def train(method):
+        w = np.zeros(3)
+        with dmtl.join(topology="complete", method=method) as peer:
+            peer.average(w)  # so that the first updates are measured from the start
+            x, y = (part.astype(float) for part in regression(peer.rank))
+            for _ in range(6):
+                for _ in range(5):
+                    w -= 0.05 * x.T @ (x @ w - y) / len(y)
+                peer.average(w)
+        return w.tolist()
+
+    models = dmtl.spawn(lambda: train("bounded-pull"), ranks=4)
+    assert models == dmtl.spawn(lambda: train("auto"), ranks=4)
+    run = dmtl.simulate(nx.complete_graph(4), tasks_of_loop(), "bounded-pull:step_size=0.05", rounds=6)
+    np.testing.assert_allclose(models, run.models, rtol=1e-9)
 
 
 def test_resilient_mtl_gains_by_a_judge_and_says_that_it_needs_one():

@@ -1,14 +1,16 @@
-"""The form of 'auto' for neural networks: a pull towards the neighbours whose force the rank's own updates bound."""
+"""A pull towards the neighbours' models, bounded by the length of the rank's own updates."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
+from dmtl.algorithms.local_steps.steps import check_training, descent
 from dmtl.core.errors import ConfigError
+from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
 
 __all__ = ["BoundedPull", "State"]
@@ -17,8 +19,11 @@ RADIUS = 2.0
 """in lengths of the rank's own path: two ranks that go opposite ways are that far apart"""
 BEYOND = 2.0
 """times the radius from which on a message is not used at all"""
-ERRORS, CLEAR, _ROWS = 2.0, 0.05, 8
-"""a loss is clearly higher by so many standard errors; by that share of it where there are fewer than so many rows"""
+ERRORS = 2.0
+"""standard errors by which a loss must rise to count as clearly higher"""
+CLEAR = 0.05
+"""the relative rise that counts as clear where there are fewer than ``_ROWS`` held-out rows"""
+_ROWS = 8
 HALVINGS = 3
 """of s in a round, at most: ranks that stop pulling drift apart, and then every pull does harm"""
 _WORST = 1e100
@@ -41,8 +46,11 @@ class State(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class BoundedPull(Algorithm[State]):
-    r"""Each rank keeps its own model, and goes a share of the way to its neighbours with a force that it bounds itself.
+    r"""Bounded pull: each rank trains its own model, then moves it towards its neighbours by a bounded distance.
 
+    It is made for neural networks in a user's own training loop, where ``dmtl.join(method="auto")`` selects it, and the
+    user's optimiser does the local training. In ``dmtl run`` the local training is ``steps`` gradient steps.
+    Unlike 'empirical-bayes' it has no prior and needs no Hessian.
     Update, psi_k being x_k after local training: e_k+ = (1 - u_k) e_k + psi_k - x_k;  R_k = 2 |e_k+|;
     y_kl = P(psi_l - psi_k);  x_k+ = psi_k + s sum_l w_kl t_kl y_kl;  u_k is the share of the way that this has gone.
     y_kl is the dual of a Huber penalty on the edge, and P projects it on a ball. Among honest ranks x_k - x_l is about
@@ -64,16 +72,23 @@ class BoundedPull(Algorithm[State]):
     """s, the share of the way in one round, between 0 and 1"""
     adapts: bool = True
     """whether held-out rows may lower s, where there are some"""
+    # Checkpoints of a training loop are keyed by the repr of the method, which has had the two settings above only.
+    steps: int = field(default=5, repr=False)
+    """gradient steps of local training in a round; 0 leaves the training to the caller, as ``dmtl.join`` does"""
+    step_size: Schedule | None = field(default=None, repr=False)
+    """step size of local training; default: 1 / L_k, L_k the Lipschitz constant of the task's gradient"""
 
     needs: ClassVar[Needs] = Needs.EDGEWISE
 
     def __post_init__(self) -> None:
         if not 0 <= self.strength <= 1:
-            raise ConfigError(f"'auto' has strength={self.strength}. It is a share of the way, between 0 and 1.")
+            raise ConfigError(f"'bounded-pull' has strength={self.strength}. Give a fraction between 0 and 1.")
+        check_training("bounded-pull", 1, self.steps or None)
+        check_schedule(self.step_size, "'bounded-pull' step_size")
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
-        """Start at ``x0``."""
-        return State(x0, x0, np.zeros_like(x0), np.ones(len(view.sources)), 0.0)
+        """Start at ``x0``, and train once."""
+        return State(x0, self._train(x0, task, view, 0), np.zeros_like(x0), np.ones(len(view.sources)), 0.0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the trained model."""
@@ -88,20 +103,29 @@ class BoundedPull(Algorithm[State]):
         return _trust(_distances(messages[:, 0], state.psi), RADIUS * float(np.linalg.norm(_path(state))))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Go towards the neighbours."""
-        psi, path, rows = state.psi, _path(state), inbox.messages[:, 0]
+        """Move towards the neighbours, then train for the next round."""
+        psi = state.psi
+        path = _path(state)
+        rows = inbox.messages[:, 0]
         trust: Vec = (mix.trust() * inbox.valid * (view.weights[1:] > 0)).astype(np.float64)
         distances = np.where(trust > 0, _distances(rows, psi), np.inf)
         near = np.sort(distances[trust > 0])
         radius = min(RADIUS * float(np.linalg.norm(path)), near[(len(near) - 1) // 2] if len(near) else 0.0)
         trust *= _trust(distances, radius)
         judges = bool(task.held_out_rows and trust.any())
-        trust = _without_harm(psi, rows, trust, task) if judges else trust
+        trust = _drop_harmful(psi, rows, trust, task) if judges else trust
         pull = np.zeros_like(psi)
         for row in np.flatnonzero(trust):
             pull += float(view.weights[1 + row] * trust[row]) * (rows[row] - psi)
-        share = _share(psi, pull, self.strength, task) if judges and self.adapts else self.strength
-        return State(psi + share * pull, psi, path, trust, share * float(view.weights[1:] @ trust))
+        share = _choose_share(psi, pull, self.strength, task) if judges and self.adapts else self.strength
+        x = psi + share * pull
+        return State(x, self._train(x, task, view, 1), path, trust, share * float(view.weights[1:] @ trust))
+
+    def _train(self, x: Vec, task: Task, view: View, round_offset: int) -> Vec:
+        if not self.steps:
+            return x
+        mu = step_size(self.step_size, view.round + round_offset, task)
+        return descent(task.grad, x, view.batch(round_offset), mu, self.steps)
 
 
 def _path(state: State) -> Vec:
@@ -110,16 +134,17 @@ def _path(state: State) -> Vec:
 
 
 def _distances(rows: Mat, psi: Vec) -> Vec:
-    return np.array([np.linalg.norm(row - psi) for row in rows], np.float64)
+    with np.errstate(over="ignore"):  # a malicious message may be huge
+        return np.array([np.linalg.norm(row - psi) for row in rows], np.float64)
 
 
 def _trust(distances: Vec, radius: float) -> Vec:
     """Return the share (k,) of each difference that is used: all within the radius, and nothing far beyond."""
     if not radius > 0:
         return np.zeros(len(distances))
-    ratios = np.maximum(np.nan_to_num(distances / radius, nan=np.inf), 1.0)
-    found: Vec = np.clip(2 * (BEYOND - ratios) / (BEYOND - 1), 0.0, 1.0) / ratios
-    return found
+    ratios = np.clip(np.nan_to_num(distances / radius, nan=np.inf), 1.0, BEYOND)
+    trust: Vec = np.clip(2 * (BEYOND - ratios) / (BEYOND - 1), 0.0, 1.0) / ratios
+    return trust
 
 
 def _losses(model: Vec, task: Task) -> Vec:
@@ -128,28 +153,31 @@ def _losses(model: Vec, task: Task) -> Vec:
     return losses
 
 
-def _worse(losses: Vec, others: Vec) -> bool:
+def _is_worse(losses: Vec, others: Vec) -> bool:
     """Return whether ``losses`` (rows,) are clearly above ``others``."""
     rise = losses - others
     doubt = ERRORS * rise.std(ddof=1) / np.sqrt(len(rise)) if len(rise) >= _ROWS else CLEAR * abs(others.mean())
     return bool(rise.mean() > min(doubt, abs(others.mean())))
 
 
-def _without_harm(psi: Vec, rows: Mat, trust: Vec, task: Task) -> Vec:
+def _drop_harmful(psi: Vec, rows: Mat, trust: Vec, task: Task) -> Vec:
     """Return the trust without the neighbours halfway to which the loss is clearly higher than here and for most."""
-    own, used = _losses(psi, task), np.flatnonzero(trust)
-    found = [_losses(psi + float(trust[row] / 2) * (rows[row] - psi), task) for row in used]
-    typical, kept = sorted(found, key=np.mean)[(len(found) - 1) // 2], trust.copy()
-    kept[used] *= [not (_worse(losses, own) and _worse(losses, typical)) for losses in found]
+    own_losses = _losses(psi, task)
+    used = np.flatnonzero(trust)
+    halfway_losses = [_losses(psi + float(trust[row] / 2) * (rows[row] - psi), task) for row in used]
+    typical = sorted(halfway_losses, key=np.mean)[(len(halfway_losses) - 1) // 2]
+    kept = trust.copy()
+    kept[used] *= [not (_is_worse(losses, own_losses) and _is_worse(losses, typical)) for losses in halfway_losses]
     return kept
 
 
-def _share(psi: Vec, pull: Vec, share: float, task: Task) -> float:
+def _choose_share(psi: Vec, pull: Vec, share: float, task: Task) -> float:
     """Return a share that is halved for as long as that clearly lowers the loss, a few times at most."""
     losses = _losses(psi + share * pull, task)
     for _ in range(HALVINGS):
         nearer = _losses(psi + share / 2 * pull, task)
-        if not _worse(losses, nearer):
+        if not _is_worse(losses, nearer):
             break
-        share, losses = share / 2, nearer
+        share = share / 2
+        losses = nearer
     return share

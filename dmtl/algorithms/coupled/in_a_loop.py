@@ -1,17 +1,17 @@
-"""Multi-task methods in a loop of the user's own, whose training stands for their gradient step.
+"""Multi-task methods in a user's own training loop, where the user's training replaces their gradient step.
 
 Theory of operation
 -------------------
-Between two exchanges the loop takes the model from x to psi, by any optimiser. A method is told that its task has the
-gradient (x - psi) / mu, and takes one step of size mu with it: its own ``step``, as in ``dmtl run``. So without a
-coupling it ends at psi, and with one it adds its pull.
+Between two exchanges the loop takes the model from x to psi, by any optimiser. The method is given the pseudo-gradient
+(x - psi) / mu, and takes one step of size mu with it: its own ``step``, as in ``dmtl run``. Without coupling it would
+end at psi; with coupling it adds its pull towards the neighbours.
 
-Where mu is known, because it is given as ``step_size`` or a strength is given for plain gradient descent, the strength
-weighs the penalty beside the loss as in a run. With one step between two exchanges the limit is then the same.
-Elsewhere mu is 1. A strength is then the share of a distance that one exchange takes away, whatever the scales of loss
-and updates are; the bounded force of 'network-lasso' is measured in lengths of the rank's own updates.
+mu is known if it is given as ``step_size``, or if a strength is given and the optimiser is plain gradient descent. The
+strength then weighs the penalty against the loss as in a run, and with one step between two exchanges the limit is the
+same. Otherwise mu is 1. A strength is then the fraction of a distance that one exchange removes, whatever the scales of
+loss and updates are; the bounded force of 'network-lasso' is measured in lengths of the rank's own updates.
 
-The loop trains one model. Methods that have a shared one beside it move that by the same gradient.
+The loop trains one model. Methods that also keep a shared model move that one by the same pseudo-gradient.
 """
 
 from __future__ import annotations
@@ -36,12 +36,12 @@ from dmtl.algorithms.regularised.mean_regularised import MeanRegularised
 from dmtl.core.schedules import rate
 from dmtl.core.types import Algorithm, Vec
 
-__all__ = ["FORMS", "STEPS", "Coupling", "Form", "Pace", "has_form"]
+__all__ = ["FORMS", "STEPS", "Coupling", "Form", "Pace", "form_of", "has_form"]
 
 STEPS = 10
-"""of an optimiser between two exchanges, by default"""
+"""default number of optimiser steps between two exchanges"""
 SHARE = 0.5
-"""of a distance that one exchange takes away, by default and at most: messages are a round old"""
+"""default and largest fraction of a distance that one exchange removes; messages are one round old"""
 _SIGMA = 0.2
 """dual step of 'network-lasso', times the degree and mu"""
 
@@ -53,7 +53,7 @@ class Pace(NamedTuple):
     step_size: float
     """sum of the step sizes of plain gradient descent; 0: unknown"""
     length: float
-    """of the rank's recent updates"""
+    """norm of the rank's recent updates"""
     degree: int
     """most neighbours of any rank"""
     coupling: float
@@ -75,31 +75,32 @@ def _strength(method: Any, now: Round, default: float) -> float:
     return float(method.strength) if "strength" in now.given or now.known else default
 
 
-def _pulled(method: Any, now: Round) -> dict[str, Any]:
+def _pull_settings(method: Any, now: Round) -> dict[str, Any]:
     """Return a strength, and a step that is short enough for it."""
     strength = _strength(method, now, SHARE / now.pace.coupling)
     return {"strength": strength, "step_size": now.mu / max(1.0, now.mu * strength * now.pace.coupling / SHARE)}
 
 
-def _near(method: Any, now: Round, default: float = SHARE / (1 - SHARE)) -> dict[str, Any]:
+def _proximal_settings(method: Any, now: Round, default: float = SHARE / (1 - SHARE)) -> dict[str, Any]:
     """Return the settings of a method that shortens its steps by itself."""
     return {"strength": _strength(method, now, default), "step_size": now.mu, "steps": 1}
 
 
-def _mixed(method: Any, now: Round) -> dict[str, Any]:
-    """Return those of one whose model is a mixture with the shared one, and needs little pull besides."""
-    return _near(method, now, 0.25)
+def _mixture_settings(method: Any, now: Round) -> dict[str, Any]:
+    """Return the settings of a method whose model is already mixed with the shared one, and needs little pull."""
+    return _proximal_settings(method, now, 0.25)
 
 
-def _fused(method: Any, now: Round) -> dict[str, Any]:
+def _lasso_settings(method: Any, now: Round) -> dict[str, Any]:
     """Return the radius of the duals, and a dual step with which they are stable."""
     unit = 1.0 if now.known else now.pace.length / now.pace.degree
     sigma = method.sigma if "sigma" in now.given else _SIGMA / (now.mu * now.pace.degree)
     return {"strength": _strength(method, now, 1.0) * unit, "sigma": sigma, "step_size": now.mu}
 
 
-def _automatic(method: Any, now: Round) -> dict[str, Any]:
-    return {"adapts": "strength" not in now.given}
+def _bounded_pull_settings(method: Any, now: Round) -> dict[str, Any]:
+    """Return the settings of 'bounded-pull': the loop does the training, and a given strength is kept fixed."""
+    return {"adapts": "strength" not in now.given, "steps": 0}
 
 
 class Form(NamedTuple):
@@ -120,17 +121,20 @@ class Form(NamedTuple):
     """whether it uses mixing weights, and so those of the sites"""
 
 
+_BOUNDED_PULL = Form(BoundedPull, _bounded_pull_settings, ("strength",), sends_trained=True)
+
 FORMS: Mapping[type, Form] = MappingProxyType(
     {
-        EmpiricalBayes: Form(BoundedPull, _automatic, ("strength",), sends_trained=True),
-        Laplacian: Form(Laplacian, _pulled, defaults={"solver": "gradient"}),
-        NetworkLasso: Form(NetworkLasso, _fused, ("strength", "sigma", "step_size"), weighs=False),
+        BoundedPull: _BOUNDED_PULL,
+        EmpiricalBayes: _BOUNDED_PULL,  # which needs Hessians, and a training loop has none
+        Laplacian: Form(Laplacian, _pull_settings, defaults={"solver": "gradient"}),
+        NetworkLasso: Form(NetworkLasso, _lasso_settings, ("strength", "sigma", "step_size"), weighs=False),
         # The shared model of 'ditto' moves by the mean of the personal gradients, and so is the mean of the models.
-        MeanRegularised: Form(Ditto, _near, defaults={"strength": 1.0}),
-        Ditto: Form(Ditto, _near),
-        APFL: Form(APFL, _mixed, ("strength", "share", "step_size")),
-        PFedMe: Form(PFedMe, _pulled, ("strength", "share", "step_size"), {"share": 1.0, "steps": 1}),
-        FedALA: Form(FedALA, _mixed, model="psi"),
+        MeanRegularised: Form(Ditto, _proximal_settings, defaults={"strength": 1.0}),
+        Ditto: Form(Ditto, _proximal_settings),
+        APFL: Form(APFL, _mixture_settings, ("strength", "share", "step_size")),
+        PFedMe: Form(PFedMe, _pull_settings, ("strength", "share", "step_size"), {"share": 1.0, "steps": 1}),
+        FedALA: Form(FedALA, _mixture_settings, model="psi"),
         ResilientMTL: Form(
             *(ResilientMTL, lambda *_: {}, ("rule", "gamma", "warm_up", "start", "worst", "guard", "f")),
             defaults={"gamma": 0.5, "warm_up": 0, "guard": 0.0, "step_size": 1.0},
@@ -142,9 +146,18 @@ FORMS: Mapping[type, Form] = MappingProxyType(
 """class of a registered method -> its form"""
 
 
+def form_of(kind: type) -> Form | None:
+    """Return how the methods of a class run in a training loop, or None if they keep no model for each rank there.
+
+    Subclasses of ``EmpiricalBayes``, such as that of 'auto', run as it does. Any other subclass may have changed the
+    step, and so has no form.
+    """
+    return FORMS.get(EmpiricalBayes if issubclass(kind, EmpiricalBayes) else kind)
+
+
 def has_form(kind: type) -> bool:
     """Return whether the methods of a class keep a model for each rank in a user's own loop."""
-    return kind in FORMS
+    return form_of(kind) is not None
 
 
 @dataclass(frozen=True)
@@ -165,12 +178,15 @@ class Coupling:
     def in_round(self, pace: Pace) -> tuple[Algorithm[Any], float]:
         """Return the method with the settings of one round, and mu."""
         method: Any = self.algorithm
-        mu = pace.step_size * ("strength" in self.given)
-        mu = rate(method.step_size, pace.round) if "step_size" in self.given else mu
+        mu = 0.0
+        if "step_size" in self.given:
+            mu = rate(method.step_size, pace.round)
+        elif "strength" in self.given:
+            mu = pace.step_size
         return replace(method, **self.form.in_round(method, Round(pace, mu or 1.0, mu > 0, self.given))), mu or 1.0
 
     def gradient(self, moved: Vec, mu: float) -> Vec:
-        """Return the gradient (d,) that the method is told of, where training has subtracted ``moved`` (d,)."""
+        """Return the pseudo-gradient (d,) for the method, where training has subtracted ``moved`` (d,)."""
         return np.zeros_like(moved) if isinstance(self.algorithm, ResilientMTL) else moved / moved.dtype.type(mu)
 
     def before(self, state: Any, trained: Vec) -> Any:
@@ -179,5 +195,5 @@ class Coupling:
 
     def model(self, state: Any) -> Vec:
         """Return the model (d,) from which the loop trains on."""
-        found: Vec = getattr(state, self.form.model)
-        return found
+        model: Vec = getattr(state, self.form.model)
+        return model

@@ -31,6 +31,7 @@ class MeanRegularised(GraphMethod, Accelerable):
     w_t stays on its rank. The problem is smooth, with Lipschitz constant strength + L / 2 + sqrt(L^2 / 4 + strength^2),
     L that of the loss. An engine solves it, see 'nids', 'extra' and 'dadmm'; the limit is exact on every graph.
     Differences from the paper: the lifted form in a network; the original solves for all tasks in one place.
+    In a user's own loop, ``dmtl.join`` runs 'ditto' with strength 1 under this name.
 
     Message: the average in progress, d (d + 3) / 2 + 2; lifted: z, or z extrapolated ('nids'), d numbers; f = 1.
     Evgeniou and Pontil, "Regularized multi-task learning", KDD 2004.
