@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dmtl.core.lazy import lazy
+from dmtl.legacy.members import with_former_members
 
 PIECES = {
     "algorithm": {
@@ -164,3 +165,4 @@ if TYPE_CHECKING:
     from dmtl.algorithms.task_weights.upgrad import UPGrad as UPGrad
 else:
     __getattr__, __dir__, __all__ = lazy(__name__, PIECES)
+    __getattr__ = with_former_members(__getattr__)
