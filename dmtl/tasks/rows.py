@@ -78,12 +78,12 @@ class _WeightedPart(NamedTuple):
 
 def _select(part: Part, rows: Any) -> Part:
     """Return some rows of a part, with their weights and offsets."""
-    return part._make(None if column is None else column[rows] for column in part)
+    return type(part)._make(None if column is None else column[rows] for column in part)
 
 
 def _in_double_precision(part: Part) -> Part:
     """Return the same rows in double precision."""
-    return part._make(None if column is None else column.astype(np.float64, copy=False) for column in part)
+    return type(part)._make(None if column is None else column.astype(np.float64, copy=False) for column in part)
 
 
 def _apply_weights(part: Part, values: Mat) -> Mat:
