@@ -1,1 +1,1 @@
-"""From settings to a checked plan: every piece made, incompatible ones refused before round 0."""
+"""From settings to a checked plan: create every component, and refuse incompatible ones before round 0."""

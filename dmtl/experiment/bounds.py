@@ -1,7 +1,7 @@
-"""Methods that bound the force of a neighbour: their defaults under threat, and whether the bound says anything.
+"""Methods that bound the force of a neighbour: their defaults under attack, and whether the bound is vacuous.
 
-The model of such a method ends within r = force / curvature of the local baseline. If r is as long as that baseline
-itself, the ball holds the zero model too: the bound is true and void.
+The model of such a method ends within the radius r = force / curvature of the locally trained model. If r exceeds the
+norm of that model, the ball contains the zero model too, so the bound is true but useless.
 """
 
 from __future__ import annotations
@@ -21,29 +21,29 @@ from dmtl.experiment.config import Config
 from dmtl.experiment.termination import GAP, parse_stop
 from dmtl.network.topology import Topology
 
-__all__ = ["Told", "defended", "exposed", "void_bounds"]
+__all__ = ["AllGather", "defended", "exposed", "void_bounds"]
 
 M = TypeVar("M", bound=Method)
-Told = Callable[[str, Callable[[int], Sequence[Vec]]], Sequence[Sequence[Vec]]]
-"""topic, what a rank says of its data -> what all ranks say"""
+AllGather = Callable[[str, Callable[[int], Sequence[Vec]]], Sequence[Sequence[Vec]]]
+"""A collective function of a topic and a statistic of one rank, which returns the statistics of all ranks."""
 
 _WEAK = 0.01
-"""weight of the proximal term that stands for none, as a share of the least curvature"""
+"""A negligible weight for the proximal term, as a fraction of the smallest curvature."""
 
 
 def defended(method: M, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config) -> M:
-    """Return the method with its defaults for this screen and these Byzantine ranks."""
+    """Return the method with the defaults that suit this screen and these Byzantine ranks."""
     if not isinstance(method, BoundedForce):
         return method
-    among = max(exposed(topology, byzantine).values(), default=0)
-    found = method.defended(not screen.linear, among)
-    certified = config.stop and parse_stop(config.stop).figure == GAP and Needs.DUAL in found.needs
-    if certified and isinstance(found, Capped) and found.cap is not None:
+    most_attackers = max(exposed(topology, byzantine).values(), default=0)
+    defended_method = method.defended(not screen.linear, most_attackers)
+    certified = config.stop and parse_stop(config.stop).figure == GAP and Needs.DUAL in defended_method.needs
+    if certified and isinstance(defended_method, Capped) and defended_method.cap is not None:
         raise CompatibilityError(
             f"--stop {config.stop} certifies {config.algorithm['name']!r} with unbounded duals, and a cap or a screen "
             f"bounds them. Use --stop settled=0.1%, or leave out cap and screen."
         )
-    return found
+    return defended_method
 
 
 def void_bounds(
@@ -51,50 +51,51 @@ def void_bounds(
     topology: Topology,
     byzantine: Collection[int],
     name: str,
-    task: Callable[[int], Task],
-    told: Told,
+    get_task: Callable[[int], Task],
+    allgather: AllGather,
 ) -> list[str]:
-    """Return a warning if the method's bound says nothing on a neighbour of a Byzantine rank.
+    """Return a warning if the method's bound is vacuous for some neighbour of a Byzantine rank.
 
-    All processes call it together.
+    The call is collective. ``name`` is the method's name, and ``get_task`` returns the task of a rank.
     """
     if not isinstance(method, BoundedForce) or not 0 < method.force(np.ones(1)) < inf:
         return []
-    beside = exposed(topology, byzantine)
-    if not beside:
+    attacked = exposed(topology, byzantine)
+    if not attacked:
         return []
 
-    def own(rank: int) -> list[Vec]:
-        built = task(rank)  # on every rank, because making a task may ask all others for their scales
-        return [_reach(method, built, topology.view(rank, 0).couplings) if rank in beside else np.zeros(2)]
+    def measure(rank: int) -> list[Vec]:
+        task = get_task(rank)  # Every rank builds its task, because that may gather the common scale.
+        return [_measure_radius(method, task, topology.view(rank, 0).couplings) if rank in attacked else np.zeros(2)]
 
-    said = told("bound", own)
-    found = {rank: said[rank][0] for rank in beside}
-    room = {rank: float(size / reach) if 0 < reach < inf else 0.0 for rank, (reach, size) in found.items()}
-    void = [rank for rank in room if not room[rank] > 1]
-    if not void:
+    answers = allgather("bound", measure)
+    measured = {rank: answers[rank][0] for rank in attacked}
+    headroom = {rank: float(norm / radius) if 0 < radius < inf else 0.0 for rank, (radius, norm) in measured.items()}
+    vacuous = [rank for rank in headroom if not headroom[rank] > 1]
+    if not vacuous:
         return []
-    worst = min(void, key=room.__getitem__)
-    reach, size = found[worst]
-    why, fix = f"nothing is known to resist a force on the model of rank {worst}", "Use"
-    if room[worst] > 0:
-        why = f"messages may move the model of rank {worst} by {reach:.3g}, and its length is {size:.3g}"
-        fix = f"Lower {method.limit} below {getattr(method, method.limit) * room[worst]:.2g}, raise l2, or use"
+    worst = min(vacuous, key=headroom.__getitem__)
+    radius, norm = measured[worst]
+    reason = f"nothing is known to resist a force on the model of rank {worst}"
+    remedy = "Use"
+    if headroom[worst] > 0:
+        reason = f"messages may move the model of rank {worst} by {radius:.3g}, and its length is {norm:.3g}"
+        remedy = f"Lower {method.limit} below {getattr(method, method.limit) * headroom[worst]:.2g}, raise l2, or use"
     return [
-        f"the bound of {name!r} is void on these data for {len(void)} of {len(beside)} neighbours of Byzantine ranks: "
-        f"{why}. {fix} --algorithm auto."
+        f"the bound of {name!r} is void on these data for {len(vacuous)} of {len(attacked)} neighbours of Byzantine "
+        f"ranks: {reason}. {remedy} --algorithm auto."
     ]
 
 
 def exposed(topology: Topology, byzantine: Collection[int]) -> dict[int, int]:
-    """Return the honest ranks that have Byzantine neighbours, and how many."""
+    """Count the Byzantine neighbours of each honest rank that has some."""
     honest = (rank for rank in range(topology.size) if byzantine and rank not in byzantine)
     counts = {rank: sum(source in byzantine for source in topology.sources(rank)) for rank in honest}
     return {rank: count for rank, count in counts.items() if count}
 
 
-def _reach(method: BoundedForce, task: Task, couplings: Vec) -> Vec:
-    """Return r, and the length of the local baseline without its intercepts, which a shift of the targets changes."""
+def _measure_radius(method: BoundedForce, task: Task, couplings: Vec) -> Vec:
+    """Return the radius r and the norm of the local model without its intercepts, which depend on the targets' mean."""
     mu = method.curvature(task)
     if not mu > 0:
         return np.array([inf, 0.0])

@@ -1,7 +1,7 @@
-"""Builds the tasks of a process: those with equally many rows in stacks, and each once for all ridges of --tune.
+"""Build the tasks of a process: in stacks where ranks have equally many rows, and once for all tuned ridges.
 
-A stack is built by ``build`` itself, from ``Stacked`` rows. Its first task is built alone as well, and if a bit differs
-all are.
+A stack of tasks comes from the ordinary ``build``, called with ``Stacked`` rows. Its first task is also built alone,
+and if any bit differs, all of them are.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ import numpy as np
 
 from dmtl.core._batched.stacked import unstacked
 from dmtl.core.task import TaskSettings
-from dmtl.experiment.ahead import Ahead
+from dmtl.experiment._batching import log_fallback
+from dmtl.experiment.ahead import BatchedCache
 from dmtl.experiment.datasets import Datasets
 from dmtl.tasks.least_squares import LeastSquares
 from dmtl.tasks.logistic import Logistic
@@ -24,68 +25,74 @@ from dmtl.tasks.softmax import Softmax
 __all__ = ["Builder"]
 
 _LINEAR = (LeastSquares, Logistic, Softmax)
-"""settings whose ``build`` takes stacks, and whose tasks have ``ridged``; a subclass may do neither"""
+"""The settings whose ``build`` accepts stacks and whose tasks have ``ridged``. A subclass might support neither."""
 
 
 class Builder:
-    """Builds the task of a rank from its data."""
+    """Builds the task of a rank from its data. With ``tuned``, the same rows will be requested with several ridges."""
 
     def __init__(self, tuned: bool) -> None:
-        """``tuned``: the same rows will be asked for with several ridges."""
         self._tuned = tuned
-        self._builds: dict[tuple[float, TaskSettings, int], Any] = {}
-        """share of held-out rows, settings and number of ``ranks`` -> from a rank to its task"""
+        self._builders: dict[tuple[float, TaskSettings, int], Any] = {}
+        """The results of ``_get_builder``, by held-out fraction, settings and number of ``ranks``."""
         self.ranks: Sequence[int] = ()
-        """those that will be asked for, ascending; none: all for which this process answers"""
+        """The ranks that will be requested, in ascending order. If empty, all ranks of this process."""
 
     def task(self, data: Datasets, settings: TaskSettings, rank: int) -> Any:
-        """Return what ``settings`` build of a rank's data."""
+        """Return the task that ``settings`` build from a rank's data."""
         linear: Any = settings
         if type(linear) not in _LINEAR or isinstance(linear.l2, str):
             return settings.build(data.dataset(rank))
         if self._tuned:
-            return self._build(data, _unridged(linear))(rank).ridged(linear)
-        return self._build(data, linear)(rank)
+            return self._get_builder(data, _without_ridge(linear))(rank).ridged(linear)
+        return self._get_builder(data, linear)(rank)
 
-    def _build(self, data: Datasets, settings: TaskSettings) -> Any:
+    def _get_builder(self, data: Datasets, settings: TaskSettings) -> Any:
+        """Return a function from a rank to its task, which builds whole blocks of ranks at once."""
         key = data.config.held_out, settings, len(self.ranks)
-        if key not in self._builds:
-            data.agree()  # a question to other processes must not be part of an attempt
+        if key not in self._builders:
+            data.agree()  # A collective call must not happen inside an attempt that may be repeated.
 
-            def one(rank: int) -> Any:
+            def build_one(rank: int) -> Any:
                 return settings.build(data.dataset(rank))
 
-            def many(block: Sequence[int]) -> Iterator[tuple[int, Any]]:
-                for ranks, together in data.stacks(block):
-                    tasks = _apart(settings.build(together), len(ranks))
-                    if _same(tasks[0], one(ranks[0])):
+            def build_many(block: Sequence[int]) -> Iterator[tuple[int, Any]]:
+                for ranks, stacked_data in data.stacks(block):
+                    tasks = _split_stack(settings.build(stacked_data), len(ranks))
+                    if _equal_bits(tasks[0], build_one(ranks[0])):
                         yield from zip(ranks, tasks, strict=True)
+                    else:
+                        log_fallback(
+                            f"the construction of {len(ranks)} tasks", f"rank {ranks[0]} gets other bits alone"
+                        )
 
-            build = Ahead(one, many, self.ranks or data.ranks, data.block)
-            self._builds[key] = cache(build) if self._tuned else build
-        return self._builds[key]
+            build = BatchedCache(build_one, build_many, self.ranks or data.ranks, data.block)
+            self._builders[key] = cache(build) if self._tuned else build
+        return self._builders[key]
 
 
 @cache
-def _unridged(settings: Any) -> Any:
+def _without_ridge(settings: Any) -> Any:
     return replace(settings, l2=0.0)
 
 
-def _apart(task: Any, count: int) -> list[Any]:
-    """Return the task of each rank from that of a stack."""
+def _split_stack(task: Any, count: int) -> list[Any]:
+    """Split the task of a stack into the task of each rank."""
     values = unstacked({field.name: getattr(task, field.name) for field in fields(task)}, count)
-    return [type(task)(**own) for own in values]
+    return [type(task)(**arguments) for arguments in values]
 
 
-def _same(left: Any, right: Any) -> bool:
-    """Return whether two tasks or parts of them have the same types, bits and order in memory."""
+def _equal_bits(left: Any, right: Any) -> bool:
+    """Return whether two tasks, or parts of them, have the same types, bits and memory layout."""
     if type(left) is not type(right):
         return False
     if is_dataclass(left):
-        return all(_same(getattr(left, field.name), getattr(right, field.name)) for field in fields(left))
+        return all(_equal_bits(getattr(left, field.name), getattr(right, field.name)) for field in fields(left))
     if isinstance(left, tuple):
-        return all(map(_same, left, right))
+        return all(map(_equal_bits, left, right))
     if isinstance(left, np.ndarray):
-        ours, theirs = ((own.shape, own.dtype, own.flags.forc, own.flags.fnc, own.tobytes()) for own in (left, right))
+        ours, theirs = (
+            (array.shape, array.dtype, array.flags.forc, array.flags.fnc, array.tobytes()) for array in (left, right)
+        )
         return ours == theirs
     return bool(left == right)

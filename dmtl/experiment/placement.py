@@ -1,4 +1,4 @@
-"""Which process has which rank. That changes no result, only the time of a run and who reads which rows."""
+"""Assign ranks to processes. That changes no result, only the running time and which process reads which rows."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from dmtl.network.weights import Links
 __all__ = ["by_rows", "divided", "placed"]
 
 FEW = 0.02
-"""share of links between processes below which no better order is sought: scipy would take longer to load"""
+"""If a smaller fraction of links crosses processes, reordering would save less time than importing scipy costs."""
 
 
 def placed(config: Config, rows: Sequence[int], links: Callable[[], Links], seat: Collective) -> NDArray[np.int64]:
-    """Return (n,) the process of each rank, from the numbers of their ``rows``; collective.
+    """Return the process of each rank, given how many ``rows`` each has. The call is collective.
 
-    Process 0 answers for ranks that will join at any time. Two processes divide the ranks for all, so that the others
-    need not load scipy.
+    Process 0 stands in for ranks that may join at any time. Only two processes compute the assignment and share it, so
+    that the others need not import scipy.
     """
     ranks = len(rows)
     if ranks < seat.size:
@@ -33,10 +33,10 @@ def placed(config: Config, rows: Sequence[int], links: Callable[[], Links], seat
         return np.arange(ranks) * (np.arange(ranks) < seat.size)
 
     def divide() -> list[int]:
-        found: list[int] = by_rows(rows, graph, seat.size).tolist()
-        return found
+        assignment: list[int] = by_rows(rows, graph, seat.size).tolist()
+        return assignment
 
-    graph = links()  # on all processes, so that all raise its errors
+    graph = links()  # All processes build it, so that all raise its errors.
     process = seat.told(f"places of {ranks} ranks", "places", divide, [], list[int])
     if len(process) != ranks or set(process) != set(range(seat.size)):
         raise ConfigError("process 0 gives ranks no places. Start all processes with the same command.")
@@ -44,40 +44,40 @@ def placed(config: Config, rows: Sequence[int], links: Callable[[], Links], seat
 
 
 def by_rows(rows: Sequence[int], links: Links, processes: int) -> NDArray[np.int64]:
-    """Return (n,) the process of each rank: neighbours near each other, and about as many rows for each process."""
-    least = max(1.0, float(np.mean(rows)))  # a round costs something even with few rows
-    return divided([count + least for count in rows], links, processes)
+    """Return the process of each rank, keeping neighbours together and balancing the number of rows."""
+    fixed_cost = max(1.0, float(np.mean(rows)))  # A round costs something even with few rows.
+    return divided([count + fixed_cost for count in rows], links, processes)
 
 
 def divided(costs: Sequence[float], links: Links, processes: int, near: bool = True) -> NDArray[np.int64]:
-    """Return (n,) the process of each rank: about equal ``costs``, and a rank for each process if there are enough.
+    """Return the process of each rank, balancing their ``costs``. No process is empty if there are enough ranks.
 
-    Processes get successive ranks: in the given order, or if ``near`` in that of reverse Cuthill-McKee where fewer
-    links then lead to other processes.
+    Each process gets consecutive ranks. With ``near``, the reverse Cuthill-McKee order is used if that leaves fewer
+    links between processes.
     """
 
-    def crossing(process: NDArray[np.int64]) -> int:
+    def count_crossing(process: NDArray[np.int64]) -> int:
         return int((process[links.source] != process[links.target]).sum())
 
-    found = _cut(np.arange(len(costs)), costs, processes)
-    if near and crossing(found) > FEW * len(links.source):
+    assignment = _cut(np.arange(len(costs)), costs, processes)
+    if near and count_crossing(assignment) > FEW * len(links.source):
         from scipy.sparse import csr_array
         from scipy.sparse.csgraph import reverse_cuthill_mckee
 
         graph = csr_array((np.ones(len(links.source)), links.source, links.start), (links.size, links.size))
         order = reverse_cuthill_mckee(graph, symmetric_mode=not links.directed).astype(np.int64)
-        other = _cut(order, costs, processes)
-        return other if crossing(other) < crossing(found) else found
-    return found
+        reordered = _cut(order, costs, processes)
+        return reordered if count_crossing(reordered) < count_crossing(assignment) else assignment
+    return assignment
 
 
 def _cut(order: NDArray[np.int64], costs: Sequence[float], processes: int) -> NDArray[np.int64]:
-    """Return (n,) the process of each rank if processes get successive ranks of that order."""
+    """Return the process of each rank if each process gets consecutive ranks of ``order``."""
     before = np.concatenate(([0.0], np.cumsum(np.asarray(costs, np.float64)[order])))
     middle = (before[:-1] + before[1:]) / 2 / before[-1]
-    place = np.minimum((middle * processes).astype(np.int64), processes - 1)
-    if len(np.unique(place)) < min(processes, len(costs)):  # a few costs outweigh all others
-        place = np.arange(len(costs)) * processes // len(costs)
-    found: NDArray[np.int64] = np.empty(len(place), np.int64)
-    found[order] = place
-    return found
+    sorted_assignment = np.minimum((middle * processes).astype(np.int64), processes - 1)
+    if len(np.unique(sorted_assignment)) < min(processes, len(costs)):  # A few costs outweigh all others.
+        sorted_assignment = np.arange(len(costs)) * processes // len(costs)
+    assignment: NDArray[np.int64] = np.empty(len(sorted_assignment), np.int64)
+    assignment[order] = sorted_assignment
+    return assignment

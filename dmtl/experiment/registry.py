@@ -1,8 +1,8 @@
-"""Pieces by their names on the command line; a module is imported when one of its pieces is asked for.
+"""Look up components by their command-line names. A module is imported only when one of its components is needed.
 
-Each folder of pieces lists its own in ``PIECES``. An installed package adds pieces by entry points in the groups
-``dmtl.algorithms``, ``dmtl.screens`` ... (the kind, with an s at its end). A piece without a name is given by its
-place, ``FILE.py:CLASS`` (``dmtl.experiment.user_code``).
+Each package of components lists its own in ``PIECES``. Another installed package adds components through entry points
+in the groups ``dmtl.algorithms``, ``dmtl.screens`` and so on. A component without a name is given by its import path,
+such as ``FILE.py:CLASS``; see ``user_code``.
 """
 
 from __future__ import annotations
@@ -29,50 +29,50 @@ FOLDERS = (
 )
 
 
-def _listed() -> dict[str, Mapping[str, str]]:
-    found: dict[str, Mapping[str, str]] = {}
+def _collect_built_in() -> dict[str, Mapping[str, str]]:
+    by_kind: dict[str, Mapping[str, str]] = {}
     for folder in FOLDERS:
         pieces: Mapping[str, Mapping[str, str]] = import_module(f"dmtl.{folder}").PIECES
-        for kind, places in pieces.items():
-            found[kind] = MappingProxyType({name: f"dmtl.{folder}.{place}" for name, place in places.items()})
-    return found
+        for kind, paths in pieces.items():
+            by_kind[kind] = MappingProxyType({name: f"dmtl.{folder}.{path}" for name, path in paths.items()})
+    return by_kind
 
 
-BUILTIN: Mapping[str, Mapping[str, str]] = MappingProxyType(_listed())
-"""kind -> name -> ``module:attribute`` of the pieces that come with dmtl"""
+BUILTIN: Mapping[str, Mapping[str, str]] = MappingProxyType(_collect_built_in())
+"""The import path ``module:attribute`` of each built-in component, by kind and name."""
 
 
 def kinds() -> list[str]:
-    """Return all kinds of pieces, in alphabetical order."""
+    """Return all kinds of components, in alphabetical order."""
     return sorted(BUILTIN)
 
 
 @cache
-def _all_entry_points() -> Any:  # the type depends on the version of Python
-    """Return those of all installed packages, each of which has a file for them."""
-    from importlib import metadata  # takes as long to load as all built-in pieces of a run
+def _all_entry_points() -> Any:  # The type depends on the version of Python.
+    """Read the entry points of all installed packages, which opens a file for each package."""
+    from importlib import metadata  # This import takes as long as those of all components of a run.
 
     return metadata.entry_points()
 
 
 def entry_points(group: str) -> metadata.EntryPoints:
-    """Return those of one group."""
-    found: metadata.EntryPoints = _all_entry_points().select(group=group)
-    return found
+    """Return the entry points of one group."""
+    selected: metadata.EntryPoints = _all_entry_points().select(group=group)
+    return selected
 
 
 @cache
 def _installed(kind: str) -> dict[str, metadata.EntryPoint]:
-    """Return the pieces of one kind that other packages add; raise ConfigError where a name is taken."""
-    found: dict[str, metadata.EntryPoint] = {}
+    """Return the components of one kind that other packages add. Raises ConfigError if a name is taken."""
+    by_name: dict[str, metadata.EntryPoint] = {}
     for point in entry_points(group=f"dmtl.{kind.removesuffix('s')}s".replace("-", "_")):
-        if point.name in BUILTIN[kind] or point.name in found:
+        if point.name in BUILTIN[kind] or point.name in by_name:
             raise ConfigError(
                 f"the {kind} {point.name!r} of {point.value} has a name that is taken. "
                 f"Rename its entry point or uninstall that package."
             )
-        found[point.name] = point
-    return found
+        by_name[point.name] = point
+    return by_name
 
 
 def names(kind: str) -> list[str]:
@@ -83,52 +83,52 @@ def names(kind: str) -> list[str]:
 
 
 def where(kind: str, name: str) -> str:
-    """Return ``module:attribute`` of a piece, without importing it."""
+    """Return the import path ``module:attribute`` of a component, without importing it."""
     if is_place(name):
         return name
-    if name in BUILTIN.get(kind, ()):  # first: a thousand ranks would read a file of each installed package
+    if name in BUILTIN.get(kind, ()):  # This comes first, to spare every rank reading all entry points.
         return BUILTIN[kind][name]
     if name not in names(kind):
         raise unknown(kind, name, names(kind))
     return _installed(kind)[name].value
 
 
-def named(kind: str, place: str) -> str:
-    """Return the name of the piece at ``module:attribute``; the place itself if it has none."""
-    # 'auto' may stand for another piece in a later release, so a stored run has the piece's own name.
-    own = (name for name in sorted(BUILTIN[kind]) if BUILTIN[kind][name] == place and name != "auto")
-    return next(own, "") or next((name for name, point in _installed(kind).items() if point.value == place), place)
+def named(kind: str, path: str) -> str:
+    """Return the registered name of the component at an import path, or the path itself if it has none."""
+    # 'auto' may mean another component in a later release, so a stored run has the component's own name.
+    built_in = (name for name in sorted(BUILTIN[kind]) if BUILTIN[kind][name] == path and name != "auto")
+    return next(built_in, "") or next((name for name, point in _installed(kind).items() if point.value == path), path)
 
 
 def find(kind: str, name: str) -> Any:
-    """Import and return a piece: a frozen dataclass whose fields are its settings, or a function for weights."""
+    """Import a component: a frozen dataclass whose fields are its settings, or a function for mixing weights."""
     if is_place(name):
         return piece(kind, name)
-    place = where(kind, name)
-    module, _, attribute = place.partition(":")
+    path = where(kind, name)
+    module, _, attribute = path.partition(":")
     try:
-        found = getattr(import_module(module), attribute)
+        component = getattr(import_module(module), attribute)
     except ImportError as error:
         raise ConfigError(f"{kind} {name!r} cannot be imported: {error}.") from error
-    return found if name in BUILTIN[kind] else as_piece(kind, found, place)
+    return component if name in BUILTIN[kind] else as_piece(kind, component, path)
 
 
 def tasks_that_are(ability: type[Any]) -> str:
-    """Return the names of the tasks that inherit from ``ability``, for a sentence: "'hinge', 'mlp' or 'softmax'"."""
-    found = []
+    """List the tasks that inherit from ``ability``, for a message: "'hinge', 'mlp' or 'softmax'"."""
+    suitable = []
     for name in names("task"):
         task = typing.get_type_hints(find("task", name).build).get("return")
         if isinstance(task, type) and issubclass(task, ability):
-            found.append(name)
-    return _alternatives(found)
+            suitable.append(name)
+    return _join_with_or(suitable)
 
 
 def methods_without(needs: Needs) -> str:
-    """Return names of common methods that have none of these ``needs``, for a sentence."""
+    """List common methods that have none of these ``needs``, for a message."""
     common = ("diffusion", "laplacian", "network-lasso", "fedavg-gossip")
-    return _alternatives([name for name in common if not find("algorithm", name)().needs & needs])
+    return _join_with_or([name for name in common if not find("algorithm", name)().needs & needs])
 
 
-def _alternatives(found: list[str]) -> str:
-    *others, last = [repr(name) for name in found] or ["'local'"]
+def _join_with_or(choices: list[str]) -> str:
+    *others, last = [repr(name) for name in choices] or ["'local'"]
     return f"{', '.join(others)} or {last}" if others else last

@@ -1,9 +1,9 @@
-"""Which runs keep gradient steps although their method has a faster solver.
+"""Decide whether a method may use its accelerated solver, or must take plain gradient steps.
 
-A momentum multiplies whatever persists in the messages by up to 1 / (1 - beta): the bias of a screen, the pull of an
-attacker, the noise of a compressor or of mini-batches. With late messages or changing links it can diverge. The other
-faster solvers rest on one loss that stays the same from step to step. So all of them are for runs in which every
-message is honest, exact and on time.
+Momentum multiplies any persistent error in the messages by up to 1 / (1 - beta): the bias of a screen, the pull of an
+attacker, the noise of compression or of mini-batches. With late messages or changing links it can diverge. The other
+fast solvers assume a loss that stays the same from step to step. So they are used only if every message is honest,
+exact and on time.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ def with_solver(
     config: Config,
     tasks: Sequence[Task] = (),
 ) -> M:
-    """Return the method with the fast solver where that is sound, and with ``solver="gradient"`` elsewhere.
+    """Return the method with its fast solver if that is safe, and with ``solver="gradient"`` otherwise.
 
-    ``tasks`` are those that the user has made, which may be of different kinds: all ranks must take the same solver.
+    ``tasks`` are those that the user has passed in. They may be of different kinds, but all ranks need the same solver.
     """
     if not isinstance(method, Accelerable) or method.solver == "gradient":
         return method

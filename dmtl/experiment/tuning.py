@@ -1,4 +1,4 @@
-"""``--tune``: which settings are tried, and with which values."""
+"""The hyperparameters that ``--tune`` searches, and the candidate values of each."""
 
 from __future__ import annotations
 
@@ -20,39 +20,40 @@ __all__ = ["AUTO", "HELD_OUT", "Candidates", "candidates", "swept"]
 
 AUTO = "auto"
 HELD_OUT = 0.25
-"""share of the training groups on which settings are chosen, where the user holds out none"""
+"""The fraction of training groups used for validation, if the user holds out none."""
 FACTORS = (10.0, 3.0, 1.0, 0.3, 0.1, 0.03, 0.01)
-"""strengths relative to the default; the strongest first, because weak ones then need few rounds"""
+"""Strengths relative to the default. The strongest comes first, because weak ones then converge in few rounds."""
 RIDGES = (100.0, 10.0, 1.0, 0.1)
-"""l2 relative to the default"""
+"""Values of l2 relative to the default."""
 STRONGER = {"strength": (100.0, 30.0), "l2": (1e5, 1e4, 1e3)}
 WEAKER = {"strength": (0.003, 0.001), "l2": (0.01, 0.001)}
-"""how these two grids go on while the value at an end is the best"""
-_RIDGE, _ALL = "l2", "strength"
+"""The extensions of these two grids, which are tried while the best value is at an end."""
+_RIDGE = "l2"
+_STRENGTH = "strength"
 
 
 class Candidates(NamedTuple):
-    """The paths, and how a choice of places changes a method and its task."""
+    """The search path of each hyperparameter, and how each value on it changes the method and the task."""
 
     paths: tuple[Path, ...]
     changes: tuple[tuple[Callable[[Method, TaskSettings], tuple[Method, TaskSettings]], ...], ...]
-    """for each path and value"""
+    """A function for each path and value."""
 
-    def at(self, places: Sequence[int], method: Method, task: TaskSettings) -> tuple[Method, TaskSettings]:
-        """Return method and task with the values at these places."""
-        for path, place in zip(self.changes, places, strict=True):
-            method, task = path[place](method, task)
+    def at(self, indices: Sequence[int], method: Method, task: TaskSettings) -> tuple[Method, TaskSettings]:
+        """Return the method and the task with the values at these indices."""
+        for path, index in zip(self.changes, indices, strict=True):
+            method, task = path[index](method, task)
         return method, task
 
 
 def candidates(text: str, method: Method, task: TaskSettings, open_ends: bool = False) -> Candidates:
-    """Return what ``--tune`` tries: ``auto``, ``l2``, or ``KEY=V1:V2``, several joined by commas.
+    """Parse the value of ``--tune``: ``auto``, ``l2`` or ``KEY=V1:V2``, or several of these joined by commas.
 
-    ``auto`` is the strength of the method's penalties, if it has any, and then the ridge of the task. With
-    ``open_ends`` the grids of these two may go on; values that the user names never do.
+    ``auto`` tunes the strength of the method's penalties, if it has any, and then the task's ridge. With ``open_ends``
+    these two grids are extended while the best value is at an end. A grid that the user gives is never extended.
     """
     if text == AUTO:
-        names = [name for name, able in ((_ALL, bool(_strengths(method))), (_RIDGE, _has_ridge(task))) if able]
+        names = [name for name, able in ((_STRENGTH, bool(_strengths(method))), (_RIDGE, _has_ridge(task))) if able]
         if not names:
             raise ConfigError(
                 "--tune: neither the method has a strength nor the task an l2 that is a number. Leave it out, or name "
@@ -60,14 +61,14 @@ def candidates(text: str, method: Method, task: TaskSettings, open_ends: bool = 
             )
     else:
         names = [part.strip() for part in text.split(",")]
-    found = [_path(name, method, task, open_ends) for name in names]
-    return Candidates(tuple(path for path, _ in found), tuple(changes for _, changes in found))
+    parsed = [_parse_path(name, method, task, open_ends) for name in names]
+    return Candidates(tuple(path for path, _ in parsed), tuple(changes for _, changes in parsed))
 
 
 def swept(method: Voted, text: str, task: Task) -> Voted:
-    """Return the method that sweeps the grids of ``--tune``, where its solver follows them; else ``method`` itself.
+    """Return a method that sweeps the grids with warm starts if its solver allows that, or else ``method``.
 
-    Values that the user names may be far apart, or change the solver: each of them runs until it has settled.
+    Values that the user gives may be far apart or change the solver, so each of them is trained until convergence.
     """
     solver = method.inner.inner if isinstance(method.inner, Until) else None
     follows = isinstance(solver, Brisk) and solver.trial(task, True) > 0
@@ -76,41 +77,41 @@ def swept(method: Voted, text: str, task: Task) -> Voted:
     return Swept(**{field.name: getattr(method, field.name) for field in fields(method)})
 
 
-def _path(text: str, method: Method, task: TaskSettings, open_ends: bool) -> tuple[Path, tuple[Any, ...]]:
-    """Return the path of one setting, and the changes that its values make."""
-    key, given, values = text.partition("=")
-    before, after = (ends.get(key, ()) if open_ends and not given else () for ends in (STRONGER, WEAKER))
-    if not given and key == _ALL and _strengths(method):
+def _parse_path(text: str, method: Method, task: TaskSettings, open_ends: bool) -> tuple[Path, tuple[Any, ...]]:
+    """Return the search path of one hyperparameter, and a function for each value that applies it."""
+    key, has_values, values = text.partition("=")
+    before, after = (ends.get(key, ()) if open_ends and not has_values else () for ends in (STRONGER, WEAKER))
+    if not has_values and key == _STRENGTH and _strengths(method):
         factors = (*before, *FACTORS, *after)
-        changes = tuple(lambda m, t, by=factor: (_scaled(m, by), t) for factor in factors)
+        changes = tuple(lambda m, t, by=factor: (_scale_strengths(m, by), t) for factor in factors)
         labels = tuple(f"{factor:g} times the strength" for factor in factors)
         return Path(labels, factors.index(1.0), len(before), len(after), close=True), changes
-    owner: Any = method if _has(method, key) else task
-    if not _has(owner, key):
+    owner: Any = method if _has_field(method, key) else task
+    if not _has_field(owner, key):
         raise unknown("setting for --tune", key, [field.name for piece in (method, task) for field in _fields(piece)])
-    if given:
-        tried = [_number(key, value) for value in values.split(":")]
+    if has_values:
+        grid = [_parse_number(key, value) for value in values.split(":")]
     elif key == _RIDGE:
         usual = getattr(task, _RIDGE) if _has_ridge(task) else 0.0
-        tried = [factor * (usual or 1e-3) for factor in (*before, *RIDGES, *after)]
+        grid = [factor * (usual or 1e-3) for factor in (*before, *RIDGES, *after)]
     else:
         raise ConfigError(f"--tune {key}: which values? Write --tune {key}=0.01:0.1:1.")
-    for value in tried:
-        replace(owner, **{key: value})  # raises an error for a value that is not allowed
+    for value in grid:
+        replace(owner, **{key: value})  # This raises an error for a value that is not allowed.
     if owner is method:
-        changes = tuple(lambda m, t, v=value: (replace(m, **{key: v}), t) for value in tried)
+        changes = tuple(lambda m, t, v=value: (replace(m, **{key: v}), t) for value in grid)
     else:
-        changes = tuple(lambda m, t, v=value: (m, replace(t, **{key: v})) for value in tried)
-    middle = len(before) + (len(tried) - len(before) - len(after)) // 2
-    return Path(tuple(f"{key}={value:g}" for value in tried), middle, len(before), len(after)), changes
+        changes = tuple(lambda m, t, v=value: (m, replace(t, **{key: v})) for value in grid)
+    middle = len(before) + (len(grid) - len(before) - len(after)) // 2
+    return Path(tuple(f"{key}={value:g}" for value in grid), middle, len(before), len(after)), changes
 
 
 def _has_ridge(task: TaskSettings) -> bool:
-    """Return whether the task has a ridge that it does not choose by itself."""
+    """Return whether the task has a numeric ridge, and not one that it chooses itself."""
     return not isinstance(getattr(task, _RIDGE, ""), str)
 
 
-def _number(key: str, text: str) -> float:
+def _parse_number(key: str, text: str) -> float:
     try:
         return float(text)
     except ValueError:
@@ -121,28 +122,29 @@ def _fields(piece: Any) -> Sequence[Any]:
     return fields(piece) if is_dataclass(piece) else ()
 
 
-def _has(piece: Any, key: str) -> bool:
+def _has_field(piece: Any, key: str) -> bool:
     return any(field.name == key for field in _fields(piece))
 
 
 def _strengths(piece: Any) -> Mapping[str, Any]:
-    """Return the strengths of a method or of its penalty."""
+    """Return the strength hyperparameters of a method or a penalty, by name."""
     names = getattr(piece, "strengths", ("strength",))
     return {name: getattr(piece, name) for name in names if getattr(piece, name, None) is not None}
 
 
-def _scaled(piece: Any, factor: float) -> Any:
-    """Return a method or penalty with all its strengths times a factor; a bound moves by its root, the other way."""
-    changes, bounds = dict[str, Any](), getattr(piece, "norms", ())
+def _scale_strengths(piece: Any, factor: float) -> Any:
+    """Multiply all strengths of a method or a penalty by a factor. A norm bound is divided by its square root."""
+    changes = dict[str, Any]()
+    bounds = getattr(piece, "norms", ())
     for name, value in _strengths(piece).items():
-        by = factor**-0.5 if name in bounds else factor
+        multiplier = factor**-0.5 if name in bounds else factor
         if isinstance(value, Piece):
-            changes[name] = _scaled(value, factor)
+            changes[name] = _scale_strengths(value, factor)
         elif isinstance(value, str):
-            changes[name] = f"{float(value.rstrip('% ')) * by:g}%"
+            changes[name] = f"{float(value.rstrip('% ')) * multiplier:g}%"
         else:
-            changes[name] = value * by
+            changes[name] = value * multiplier
     try:
         return replace(piece, **changes)
     except DmtlError:
-        return piece  # a value that the method does not allow
+        return piece  # The method does not allow the scaled value.

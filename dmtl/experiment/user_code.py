@@ -1,7 +1,7 @@
-"""The user's code, given by its place: ``FILE.py:NAME`` or ``package.module:NAME``.
+"""Load components from the user's code, given by an import path: ``FILE.py:NAME`` or ``package.module:NAME``.
 
-A piece inherits from the base class of its kind. A plain frozen dataclass works as well: it is combined with the base
-class and so gets every default.
+A component inherits from the base class of its kind. A plain frozen dataclass works too: it is combined with the base
+class, and so gets all its defaults.
 """
 
 from __future__ import annotations
@@ -45,16 +45,16 @@ BASES: Mapping[str, tuple[Any, ...]] = MappingProxyType(
         "topology": (GraphGenerator,),
     }
 )
-"""The classes from which a piece of each kind may inherit; a plain class is combined with the first."""
+"""The classes from which a component of each kind may inherit. A plain class is combined with the first."""
 
 
 def is_place(name: str) -> bool:
-    """Return whether ``name`` is a place of code; the name of a piece has no dot."""
+    """Return whether ``name`` is an import path. A registered name never contains a dot."""
     return "." in name
 
 
 def files(settings: Any) -> list[str]:
-    """Return the files of code that are named anywhere in a configuration, in alphabetical order."""
+    """Return the source files that a configuration names anywhere, in alphabetical order."""
     if isinstance(settings, str):
         file, _, name = settings.rpartition(":")
         return [file] if file.endswith(".py") and name.isidentifier() else []
@@ -64,76 +64,85 @@ def files(settings: Any) -> list[str]:
     return sorted({file for part in parts for file in files(part)})
 
 
-def piece(kind: str, place: str) -> Any:
-    """Return the piece at a place."""
-    return as_piece(kind, named(place, f"the {kind}"), place)
+def piece(kind: str, path: str) -> Any:
+    """Import the component at an import path."""
+    return as_piece(kind, named(path, f"the {kind}"), path)
 
 
-def as_piece(kind: str, found: Any, place: str) -> Any:
-    """Return ``found`` as a piece: a frozen dataclass whose fields are its settings, or a function for weights.
+def as_piece(kind: str, cls: Any, path: str) -> Any:
+    """Check an imported object and return it as a component: a dataclass of settings, or a function for mixing weights.
 
-    A task may also be a plain class whose constructor takes a rank's data: its other parameters are the settings.
+    A task may also be a plain class whose constructor takes a rank's data. Its other parameters become the settings.
     """
     if kind not in BASES:
-        return found
-    if not isinstance(found, type):
-        raise ConfigError(f"the {kind} {place!r} is no class. Name a class.")
-    bound = kind == "task" and not hasattr(found, "build")
-    if bound and (lacks := [name for name in ("loss", "grad", "evaluate") if not hasattr(found, name)]):
-        raise ConfigError(f"the task {place!r} lacks 'build' or {', '.join(map(repr, lacks))}. {_see(TaskSettings)}")
+        return cls
+    if not isinstance(cls, type):
+        raise ConfigError(f"the {kind} {path!r} is no class. Name a class.")
+    takes_data = kind == "task" and not hasattr(cls, "build")
+    if takes_data and (missing := [name for name in ("loss", "grad", "evaluate") if not hasattr(cls, name)]):
+        raise ConfigError(
+            f"the task {path!r} lacks 'build' or {', '.join(map(repr, missing))}. {_refer_to(TaskSettings)}"
+        )
     try:
-        typing.get_type_hints(getattr(found, "__init__") if bound else found)  # noqa: B009
-    except Exception as error:  # any expression may be written there
-        raise ConfigError(f"the {kind} {place!r} has settings whose types cannot be read: {error}.") from error
-    if bound:
-        return _settings_of(found, place)
-    if not dataclasses.is_dataclass(found):
-        raise ConfigError(f"the {kind} {place!r} is no dataclass. Write @dataclass(frozen=True) above the class.")
+        typing.get_type_hints(getattr(cls, "__init__") if takes_data else cls)  # noqa: B009
+    except Exception as error:  # An annotation may be any expression.
+        raise ConfigError(f"the {kind} {path!r} has settings whose types cannot be read: {error}.") from error
+    if takes_data:
+        return _make_settings_class(cls, path)
+    if not dataclasses.is_dataclass(cls):
+        raise ConfigError(f"the {kind} {path!r} is no dataclass. Write @dataclass(frozen=True) above the class.")
     restore()
-    found = adopted_class(kind, found)
-    if not any(base in found.__mro__ for base in BASES[kind]):
-        found = _combined(found, BASES[kind][0])
-    if lacks := sorted(getattr(found, "__abstractmethods__", ())):
-        raise ConfigError(f"the {kind} {place!r} lacks {', '.join(map(repr, lacks))}. {_see(BASES[kind][0])}")
-    return found
+    cls = adopted_class(kind, cls)
+    if not any(base in cls.__mro__ for base in BASES[kind]):
+        cls = _add_base(cls, BASES[kind][0])
+    if missing := sorted(getattr(cls, "__abstractmethods__", ())):
+        raise ConfigError(f"the {kind} {path!r} lacks {', '.join(map(repr, missing))}. {_refer_to(BASES[kind][0])}")
+    return cls
 
 
-def _see(base: type[Any]) -> str:
+def _refer_to(base: type[Any]) -> str:
     return f"{base.__module__}.{base.__name__} says what each method does."
 
 
 @cache
-def _combined(plain: type[Any], base: type[Any]) -> type[Any]:
-    """Return a plain dataclass as a subclass of ``base``; cached, since dataclasses of two classes are never equal.
+def _add_base(plain: type[Any], base: type[Any]) -> type[Any]:
+    """Return a plain dataclass as a subclass of ``base``.
 
-    The annotations are repeated, so that ``Piece`` sees the settings and refuses one that would hide a method.
+    The result is cached, because instances of two different dataclasses are never equal. The annotations are repeated
+    so that ``Piece`` sees the settings, and refuses one that would hide a method.
     """
-    same = {name: getattr(plain, name) for name in ("__module__", "__qualname__", "__doc__")}
+    identity = {name: getattr(plain, name) for name in ("__module__", "__qualname__", "__doc__")}
     settings = {field.name: field.type for field in dataclasses.fields(plain)}
-    return type(plain.__name__, (plain, base), {**same, "__annotations__": settings})
+    return type(plain.__name__, (plain, base), {**identity, "__annotations__": settings})
 
 
 @cache
-def _settings_of(task: type[Any], place: str) -> type[Any]:
-    """Return the settings of a task whose constructor takes a rank's data."""
+def _make_settings_class(task: type[Any], path: str) -> type[Any]:
+    """Create the class of settings for a task whose constructor takes a rank's data."""
     if dataclasses.is_dataclass(task):
         raise ConfigError(
-            f"the task {place!r} lacks 'build'. A dataclass of settings has build(data), which binds them."
+            f"the task {path!r} lacks 'build'. A dataclass of settings has build(data), which binds them."
         )
     _data, *rest = inspect.signature(task).parameters.values()
     hints = typing.get_type_hints(getattr(task, "__init__"))  # noqa: B009
-    fields = [_field(parameter, hints, place) for parameter in rest]
+    fields = [_make_field(parameter, hints, path) for parameter in rest]
 
     def build(self: Any, data: Any) -> Any:
         return adopted_task(task(data, **{field: getattr(self, field) for field, _, _ in fields}))
 
-    more = {"build": build, "__doc__": task.__doc__, "__qualname__": task.__qualname__, "__module__": task.__module__}
-    return dataclasses.make_dataclass(task.__name__, fields, bases=(TaskSettings,), namespace=more, frozen=True)
+    namespace = {
+        "build": build,
+        "__doc__": task.__doc__,
+        "__qualname__": task.__qualname__,
+        "__module__": task.__module__,
+    }
+    return dataclasses.make_dataclass(task.__name__, fields, bases=(TaskSettings,), namespace=namespace, frozen=True)
 
 
-def _field(parameter: inspect.Parameter, hints: Mapping[str, Any], place: str) -> tuple[str, Any, Any]:
-    """Return a parameter of a constructor as a field, of its annotated type or of its default's."""
-    name, default = parameter.name, parameter.default
+def _make_field(parameter: inspect.Parameter, hints: Mapping[str, Any], path: str) -> tuple[str, Any, Any]:
+    """Convert a parameter of a constructor into a dataclass field, with its annotated type or that of its default."""
+    name = parameter.name
+    default = parameter.default
     if default is parameter.empty or not (name in hints or isinstance(default, bool | int | float | str)):
-        raise ConfigError(f"the task {place!r} has {name!r} without a plain default. Write {name}: float = 1.0.")
+        raise ConfigError(f"the task {path!r} has {name!r} without a plain default. Write {name}: float = 1.0.")
     return name, hints.get(name, type(default)), dataclasses.field(default=default)

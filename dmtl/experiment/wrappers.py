@@ -1,6 +1,6 @@
-"""Methods around a method: --private trains some layers locally, --stream adds rows in each round, --stop terminates.
+"""Wrap a method for --private (some layers stay local), --stream (rows arrive over time) and --stop (termination).
 
-Each is an algorithm whose state contains that of the inner one, so neither the inner method nor the node depends on it.
+Each wrapper is an algorithm whose state contains the inner method's, so neither that method nor the node knows of it.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ __all__ = ["as_shared", "bare", "private_layers", "wrapped"]
 
 
 def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
-    """Return the method with the wrappers of the configuration; from the inside out: private layers, stream, stop."""
+    """Apply the wrappers that the configuration asks for, from the inside out: private layers, stream, stop."""
     if config.private:
         method = Personal(method, private_layers(config))
     if config.stream:
@@ -43,5 +43,5 @@ def private_layers(config: Config) -> tuple[str, ...]:
 
 
 def as_shared(task: Task, config: Config) -> Task:
-    """Return a rank's task of the shared parameters, with the private layers at their initial values."""
+    """Return a rank's task as a function of the shared parameters, with the private layers at their initial values."""
     return starting(task, private_layers(config), config.seed) if config.private else task

@@ -1,4 +1,4 @@
-"""The network stage of a plan: the graph, its weights, what its links do to messages, and the Byzantine ranks."""
+"""The network stage of planning: the graph, its mixing weights, the conditions of its links, the Byzantine ranks."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ from dmtl.network.weights import Graph, Links, as_text, linked, links_of, suited
 __all__ = ["Byzantine", "Network", "fixed_size", "graph_of", "network_of", "network_on", "told_links"]
 
 HEAVY = 1e4
-"""weight of a link above which it is hardly meant as one"""
+"""An edge weight above this is unlikely to be meant as the strength of a coupling."""
 
 
 class Byzantine(NamedTuple):
-    """The attack and the poison of one Byzantine rank."""
+    """The attack and the data poisoning of one Byzantine rank."""
 
     attack: Attack | None
     poison: Poison | None
 
 
 class Network(NamedTuple):
-    """What the stage has made; see ``Plan`` for the fields."""
+    """The result of this stage. ``Plan`` describes the fields."""
 
     config: Config
-    """with the settings of this stage explicit"""
+    """The configuration, with the defaults of this stage filled in."""
     topology: Topology
     changing: ChangingGraph | None
     compressor: Compressor | None
@@ -49,25 +49,27 @@ class Network(NamedTuple):
 
     @property
     def plain_links(self) -> bool:
-        """What ``Method.for_links`` asks."""
+        """Whether the links are plain, as ``Method.for_links`` defines it."""
         return has_plain_links(self.topology, self.changing is not None, self.compressor)
 
 
 def network_of(config: Config, ranks: int) -> Network:
-    """Return the network of a run with so many ranks, for a caller that has no data yet."""
+    """Build the network for a given number of ranks, for a caller that has no data yet."""
     generator = make("topology", config.topology)
     return network_on(graph_of(generator, ranks, config), generator, config)
 
 
 def network_on(graph: Graph, generator: GraphGenerator, config: Config) -> Network:
-    """Return the network on the ``graph`` that this generator has made."""
+    """Build the network on a ``graph`` that ``generator`` has produced."""
     weights = suited(config.weights, graph)
     topology = weighted(graph, weights)
     varying = optional("time-varying", config.time_varying) or generator.time_varying
     compressor = optional("compressor", config.compressor)
-    groups, byzantine = list[ByzantineGroup](), dict[int, Byzantine]()
-    for group in _placed(config.byzantine, topology.size, config.seed):
-        attack, poison = optional("attack", group.attack), optional("poison", group.poison)
+    groups: list[ByzantineGroup] = []
+    byzantine: dict[int, Byzantine] = {}
+    for group in _place_byzantine(config.byzantine, topology.size, config.seed):
+        attack = optional("attack", group.attack)
+        poison = optional("poison", group.poison)
         groups.append(replace(group, attack=explicit("attack", attack), poison=explicit("poison", poison)))
         byzantine |= dict.fromkeys(group.ranks, Byzantine(attack, poison))
     config = replace(
@@ -80,11 +82,13 @@ def network_on(graph: Graph, generator: GraphGenerator, config: Config) -> Netwo
         byzantine=groups,
     )
     changing = ChangingGraph(graph, weights, varying, config.seed) if varying else None
-    return Network(config, topology, changing, compressor, _conditions(config), byzantine, _heavy(graph))
+    return Network(
+        config, topology, changing, compressor, _parse_conditions(config), byzantine, _warn_of_heavy_edges(graph)
+    )
 
 
 def fixed_size(generator: GraphGenerator, seed: int) -> int:
-    """Return the number of ranks that a topology fixes; 0 if it takes any number."""
+    """Return the number of ranks that a topology prescribes, or 0 if it works with any number."""
     try:
         return len(generator.graph(None, seed))
     except ConfigError:
@@ -92,7 +96,7 @@ def fixed_size(generator: GraphGenerator, seed: int) -> int:
 
 
 def graph_of(generator: GraphGenerator, ranks: int, config: Config) -> Graph:
-    """Return the graph of a run; raise ConfigError if it is not connected."""
+    """Generate the graph of a run. Raises ConfigError if it is not connected."""
     if isinstance(generator, RuleGraph):
         return generator.links(ranks)
     graph = generator.graph(ranks, config.seed)
@@ -104,32 +108,34 @@ def graph_of(generator: GraphGenerator, ranks: int, config: Config) -> Graph:
 
 
 def told_links(generator: GraphGenerator, ranks: int, config: Config, seat: Collective) -> Links | None:
-    """Return the links that two processes have worked out, so that no other loads networkx, which has 300 files.
+    """Let two processes generate the graph and share its links, so that the others need not import networkx.
 
-    None where each works out the graph: by a simple rule, or with names and weights; or there is none, and all say why.
+    The call is collective. It returns None if every process has to generate the graph itself: because a simple rule
+    defines it, because it has names or weights that a list of links would lose, or because it is invalid and all must
+    report that.
     """
     if isinstance(generator, RuleGraph):
         return None
 
-    def links() -> tuple[bool, bytes]:
+    def encode_links() -> tuple[bool, bytes]:
         try:
             graph = as_networkx(graph_of(generator, ranks, config))
         except ConfigError:
             return False, b""
-        found = links_of(graph)
-        named = graph.graph or any(data for _, data in graph.nodes(data=True))
-        plain = not named and as_text(found) == as_text(graph)
-        return found.directed, found.pairs.astype(np.int32).tobytes() if plain else b""
+        edges = links_of(graph)
+        has_attributes = graph.graph or any(data for _, data in graph.nodes(data=True))
+        is_lossless = not has_attributes and as_text(edges) == as_text(graph)
+        return edges.directed, edges.pairs.astype(np.int32).tobytes() if is_lossless else b""
 
-    directed, content = seat.told(f"graph of {ranks} ranks", "graphs", links, (False, b""), tuple[bool, bytes])
+    directed, content = seat.told(f"graph of {ranks} ranks", "graphs", encode_links, (False, b""), tuple[bool, bytes])
     pairs = np.frombuffer(content[: len(content) // 8 * 8], np.int32).reshape(-1, 2).astype(np.int64)
     if len(pairs) and not 0 <= pairs.min() <= pairs.max() < ranks:
         raise ConfigError("rank 0 says nothing intelligible about the graph. Start all ranks with the same command.")
     return linked(pairs, ranks, directed) if len(pairs) else None
 
 
-def _heavy(graph: Graph) -> list[str]:
-    """Return a warning if the weights of links look like something else."""
+def _warn_of_heavy_edges(graph: Graph) -> list[str]:
+    """Warn if the edge weights are so large that they probably mean something else, such as counts."""
     if isinstance(graph, Links):
         return []
     largest = max((weight for _, _, weight in graph.edges(data="weight", default=1.0)), default=1.0)
@@ -141,7 +147,7 @@ def _heavy(graph: Graph) -> list[str]:
     ]
 
 
-def _conditions(config: Config) -> Conditions:
+def _parse_conditions(config: Config) -> Conditions:
     joins = parse_joins(config.join, config.ranks)
     return Conditions(
         config.seed,
@@ -154,8 +160,8 @@ def _conditions(config: Config) -> Conditions:
     )
 
 
-def _placed(groups: list[ByzantineGroup], ranks: int, seed: int) -> list[ByzantineGroup]:
-    """Return the groups with their ranks: those that are named, and ``count`` others drawn by the seed."""
+def _place_byzantine(groups: list[ByzantineGroup], ranks: int, seed: int) -> list[ByzantineGroup]:
+    """Give each group of Byzantine ranks its members: those that it names, and ``count`` more drawn by the seed."""
     taken: set[int] = set()
     for group in groups:
         if not (group.attack or group.poison):
