@@ -21,7 +21,19 @@ from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import FOLDERS, find, kinds, names
 from dmtl.screens import Median
-from tests.test_layers import unshared
+from tests import test_layers
+
+
+def unshared() -> set[str]:
+    """Return the public modules that no other folder imports, apart from the listing of pieces above them."""
+    paths = test_layers.modules()
+    shared = {
+        imported
+        for name, path in paths.items()
+        for imported in test_layers.own(path, typing=True)
+        if path.parent != paths[imported].parent and not imported.startswith(f"{name}.")
+    }
+    return {name for name, path in paths.items() if not path.name.startswith("_")} - shared
 
 
 @pytest.mark.parametrize("folder", FOLDERS)
