@@ -12,7 +12,7 @@ PIECES = {
         "aligned-mtl": "task_weights.aligned_mtl:AlignedMTL",
         "amtl": "coupled.amtl:AMTL",
         "apfl": "local_steps.apfl:APFL",
-        "auto": "bayes.empirical_bayes:EmpiricalBayes",
+        "auto": "_mixed.method:Auto",
         "bounded-pull": "coupled._bounded_pull:BoundedPull",
         "cagrad": "task_weights.cagrad:CAGrad",
         "central-fista": "regularised.central:CentralFISTA",
@@ -62,6 +62,7 @@ PIECES = {
         "mean-regularised": "regularised.mean_regularised:MeanRegularised",
         "mgda": "task_weights.mgda:MGDA",
         "mgda-ub": "task_weights.mgda:MGDAUB",
+        "mixed-model": "_mixed.method:MixedModel",
         "mocha": "regularised.mocha:MOCHA",
         "model-propagation": "coupled.model_propagation:ModelPropagation",
         "nash-mtl": "task_weights.nash_mtl:NashMTL",
@@ -89,6 +90,8 @@ PIECES = {
 """kind -> command-line name -> module:class"""
 
 if TYPE_CHECKING:
+    from dmtl.algorithms._mixed.method import Auto as Auto
+    from dmtl.algorithms._mixed.method import MixedModel as MixedModel
     from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes as EmpiricalBayes
     from dmtl.algorithms.coupled._bounded_pull import BoundedPull as BoundedPull
     from dmtl.algorithms.coupled.amtl import AMTL as AMTL

@@ -11,7 +11,9 @@ from dmtl.attacks._checks import check_choice
 from dmtl.attacks._echo import victims
 from dmtl.attacks._primal_dual import Echo, Pull, shift_votes
 from dmtl.attacks._received import Rushing
+from dmtl.attacks._summaries import SummarySearch
 from dmtl.attacks.minimisers import TargetVectors
+from dmtl.core._summary import Conduct, Relay
 from dmtl.core.random import NETWORK, Purpose, stream
 from dmtl.core.types import Algorithm, Attack, Block, Inbox, Task, View
 
@@ -44,15 +46,27 @@ class Forge(Rushing):
     the fold that should be free of its rows, so that it overrates the common part.
     It knows the method and its honest neighbours' messages of this round, and no other rank's rows.
 
+    Against 'mixed-model' it forges its own summary, and seals and signs it correctly. It rehearses the screened fit
+    with five or six forgeries of its aim and takes the most harmful: towards zero or scattered (erase), one false
+    direction (mislead), one in which rows say little (pull), overweight (flatten), or honest tasks' own noise (echo).
+    For that it is shown the honest summaries first, which the seals deny a real attacker. As a relay it drops the
+    honest summaries, passes them on, or also gives its neighbours two different summaries of its own.
+
     A direct construction against 'empirical-bayes'; the search follows Shejwalkar and Houmansadr, "Manipulating the
     Byzantine: optimizing model poisoning attacks and defenses for federated learning", NDSS 2021.
     """
 
     aim: Aim = "erase"
     """'erase' what tasks have in common, 'mislead' ranks about it, 'pull' the mean, also 'flatten', or 'echo'"""
+    relay: Relay = "drop"
+    """what it does with summaries: 'drop' the honest ones, be 'honest', or 'equivocate'"""
 
     def __post_init__(self) -> None:
         check_choice("forge", "aim", self.aim, get_args(Aim))
+        check_choice("forge", "relay", self.relay, get_args(Relay))
+
+    def _conduct_with_summaries(self) -> Conduct:
+        return Conduct(SummarySearch(self.aim), self.relay)
 
     def init(self, task: Task, view: View) -> Any:
         return TargetVectors(np.zeros((0, 0))) if self.aim == "echo" else ()

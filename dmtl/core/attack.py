@@ -8,6 +8,7 @@ from typing import Any
 
 from numpy.typing import NDArray
 
+from dmtl.core._summary import Conduct
 from dmtl.core.algorithm import Algorithm
 from dmtl.core.arrays import Block, Mat
 from dmtl.core.messages import Inbox, View
@@ -92,6 +93,10 @@ class Attack(Piece, ABC):
             The attack for this round; by default the attack itself.
         """
         return self
+
+    def _conduct_with_summaries(self) -> Conduct | None:
+        """Return how it forges the summaries of 'mixed-model', or None if it only corrupts the messages."""
+        return None
 
     @abstractmethod
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:

@@ -31,8 +31,8 @@ _METHODS = (
         "regularised",
         "a model for each task, one prior or penalty on all of them",
         """auto central-fista central-ista central-pnopt central-sparsa clustered dgsp dinuzzo dirty dmtrl dnsp dsml
-        empirical-bayes frank-wolfe hierarchical joint-sparse mean-regularised mocha pmtl relationship rmtfl robust-mtl
-        shared-subspace smtl trace-norm""",
+        empirical-bayes frank-wolfe hierarchical joint-sparse mean-regularised mixed-model mocha pmtl relationship rmtfl
+        robust-mtl shared-subspace smtl trace-norm""",
     ),
     _family(
         "coupled",
@@ -98,8 +98,8 @@ FAMILIES: Mapping[str, tuple[Family, ...]] = MappingProxyType(
 """kind -> its families, in the order in which they are shown"""
 
 RECOMMENDED = (
-    *("empirical-bayes", "auto", "relationship", "trace-norm", "joint-sparse", "laplacian", "network-lasso", "local"),
-    *("diffusion", "nids", "local-gossip", "gt-adam", "resilient-mtl", "fedem"),
+    *("auto", "mixed-model", "empirical-bayes", "relationship", "trace-norm", "joint-sparse", "laplacian"),
+    *("network-lasso", "local", "diffusion", "nids", "local-gossip", "gt-adam", "resilient-mtl", "fedem"),
 )
 """the methods to try first, in this order within their families"""
 

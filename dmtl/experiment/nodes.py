@@ -53,6 +53,8 @@ class NodeFactory:
     """the task of any rank, for central methods and for attacks that know all data"""
     constants: Callable[[], Sequence[float]]
     """the Lipschitz constants of all ranks, see ``lipschitz``"""
+    forgers: Mapping[int, Algorithm[Any]] = field(default_factory=dict)
+    """Byzantine ranks that run a dishonest form of the method in place of their attack on messages"""
     _stepped: dict[float, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
     """Lipschitz constant -> the method with that default step size"""
     _ended: dict[Any, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
@@ -66,7 +68,7 @@ class NodeFactory:
         knows_byzantine = rank in self.byzantine or self.screen.needs_byzantine
         colluders = self._colluders if knows_byzantine else ()
         view = self.info.topology.view(rank, self.config.seed, stochastic, colluders)
-        method = self.method(rank, task, stochastic)
+        method = self.forgers.get(rank) or self.method(rank, task, stochastic)
         shape = method.message_shape(task)
         attack = self.byzantine.get(rank) if shape[0] else None  # without messages there is none to replace
         if attack:

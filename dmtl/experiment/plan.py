@@ -22,10 +22,12 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.algorithms._mixed.gossip import Gossip
+from dmtl.algorithms._mixed.method import Auto, MixedModel
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.wrappers.tuned import Choice
-from dmtl.core.errors import ConfigError
+from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.node import Node
 from dmtl.core.task import Task, TaskSettings, as_task
 from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
@@ -33,8 +35,11 @@ from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.partition import MoreTasksError
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
+from dmtl.experiment._auto import describe_choice, find_obstacle_in_settings, make_fallback, make_mixed_model
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
+from dmtl.experiment._mixed_setup import MixedSetup, check_settings
 from dmtl.experiment._rank_tasks import RankTasks, TaskCache
+from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment._tuning_grid import Indices, TuningGrid
 from dmtl.experiment.bounds import void_bounds
 from dmtl.experiment.builder import Builder
@@ -43,9 +48,9 @@ from dmtl.experiment.datasets import Datasets
 from dmtl.experiment.nodes import NodeFactory
 from dmtl.experiment.placement import by_rows
 from dmtl.experiment.rough import rough_rows, rough_text
-from dmtl.experiment.specs import explicit, make, optional
+from dmtl.experiment.specs import describe, explicit, make, optional
 from dmtl.experiment.stages.data import NATURAL, GivenTasks, given_rows, read_rows, with_scales
-from dmtl.experiment.stages.method import learning, on_graph
+from dmtl.experiment.stages.method import describe_unfinished, learning, on_graph
 from dmtl.experiment.stages.network import Byzantine, fixed_size, graph_of, network_on, told_links
 from dmtl.experiment.termination import agreed_rounds
 from dmtl.experiment.wrappers import as_shared
@@ -110,6 +115,8 @@ class Plan:
         The round from which the losses should have converged, if dmtl chose a fixed number of rounds; else 0.
     own : OwnRanks, optional
         The ranks for which this process answers in collective calls.
+    notes : tuple of str, default=()
+        What the planner has decided for the user, such as the choice of ``auto``.
 
     Examples
     --------
@@ -141,6 +148,7 @@ class Plan:
     apart: bool = False
     last_third: int = 0
     own: OwnRanks | None = None
+    notes: tuple[str, ...] = ()
 
     @property
     def held(self) -> tuple[int, ...]:
@@ -197,6 +205,7 @@ class Plan:
             if has_common_step:
                 variant._tasks.gather_lipschitz_constants(variant.method)
             _ = variant.absolute_method
+        _ = self._forgers
 
     @cached_property
     def data_identity(self) -> str:
@@ -295,6 +304,31 @@ class Plan:
         """
         return self._final._data.units(rank)
 
+    def data_warnings(self) -> list[str]:
+        """Return warnings about the user's columns, such as other units. Call `agree` first.
+
+        Returns
+        -------
+        list of str
+            Sentences that quote no cell.
+        """
+        return self._final._data.warnings()
+
+    def private_notes(self, ranks: Sequence[int]) -> list[str]:
+        """Return the notes that only certain sites may read, such as what they withhold from the others.
+
+        Parameters
+        ----------
+        ranks : sequence of int
+            Ranks of this process.
+
+        Returns
+        -------
+        list of str
+            Sentences that must not leave the process.
+        """
+        return self._final._data.private_notes(ranks)
+
     @cached_property
     def absolute_method(self) -> Method:
         """The method with all strengths as numbers. A relative strength needs a statistic from every rank."""
@@ -384,6 +418,14 @@ class Plan:
         return RankTasks(self.config, self.task, self._data, self._cache)
 
     @cached_property
+    def _forgers(self) -> Mapping[int, Algorithm[Any]]:
+        """The algorithms of the ranks that forge summaries. Computing them announces the seals of all ranks."""
+        if not (isinstance(self.method, MixedModel) and isinstance(self.algorithm, Gossip)):
+            return {}
+        attacks = {rank: byzantine.attack for rank, byzantine in self.byzantine.items()}
+        return MixedSetup(self.method, self._tasks, self.topology).seal(self.algorithm, attacks)
+
+    @cached_property
     def _factory(self) -> NodeFactory:
         method = self.absolute_method
         return NodeFactory(
@@ -391,12 +433,13 @@ class Plan:
             self.info,
             self.algorithm if method is self.method else on_graph(method, self.config, self.info),
             self.screen,
-            {rank: byzantine.attack for rank, byzantine in self.byzantine.items()},
+            {rank: None if rank in self._forgers else one.attack for rank, one in self.byzantine.items()},
             self.conditions,
             self.changing,
             self.compressor,
             cache(lambda rank: as_shared(self._tasks.get(rank), self.config)),
             lambda: self._tasks.gather_lipschitz_constants(self.method),
+            self._forgers,
         )
 
     def _make_node(self, rank: int) -> Node:
@@ -487,18 +530,22 @@ def _make_plan(config: Config, ranks: int, seat: Collective | None, tasks: Seque
     job = _run_stages(config, ranks, seat, tasks)
     name = config.algorithm["name"]
     bound_warnings = void_bounds(job.method, job.topology, job.byzantine, name, job._tasks.get, job._tasks.allgather)
+    column_warnings = warn_of_task_level_columns(
+        job.method, job.task, job.pool, job.rows, job.own if job.apart else None
+    )
     final_config = job.config
     last_third = 0
-    if not (config.rounds or config.stream or final_config.stop):
+    if not (config.rounds or config.stream or final_config.stop or job.method.planned_rounds):
         tuning_rounds, training_rounds = _choose_rounds(job)
         final_config = msgspec.structs.replace(final_config, rounds=tuning_rounds + training_rounds)
-        if not job.method.planned_rounds:  # A method with a fixed schedule does not minimise the training loss.
-            last_third = tuning_rounds + 2 * training_rounds // 3
+        last_third = tuning_rounds + 2 * training_rounds // 3
     eval_every = final_config.every
     if job.topology.size >= CROWD and not (config.eval_every or tasks):
         eval_every *= 5
     final_config = msgspec.structs.replace(final_config, eval_every=eval_every)
-    return job._replace(config=final_config, warnings=(*job.warnings, *bound_warnings), last_third=last_third)
+    return job._replace(
+        config=final_config, warnings=(*job.warnings, *bound_warnings, *column_warnings), last_third=last_third
+    )
 
 
 def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequence[Task]) -> Plan:
@@ -523,28 +570,71 @@ def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequ
     changes = {"features": explicit("features", features), "shift": explicit("shift", shift), **data.settings}
     several_tasks = changes["partition"] == NATURAL and data.pool.task_count > 1
     staged_config = msgspec.structs.replace(network.config, **changes)
-    learner = learning(staged_config, method, network, several_tasks, data.longest, tasks)
-    return Plan(
-        config=with_scales(learner.config, data.pool, data.task, isinstance(learner.method, Local)),
-        topology=network.topology,
-        info=learner.info,
-        method=learner.method,
-        algorithm=learner.algorithm,
-        screen=learner.screen,
-        byzantine=network.byzantine,
-        pool=data.pool,
-        rows=data.rows,
-        task=data.task,
-        warnings=(*learner.warnings, *data.warnings, *network.warnings),
-        conditions=network.conditions,
-        changing=network.changing,
-        features=features and features.drawn(data.pool.x.shape[1], config.seed),
-        shift=shift,
-        compressor=network.compressor,
-        seat=seat,
-        apart=data.apart,
-        own=data.own,
-    )
+
+    def assemble(chosen: Method) -> Plan:
+        chosen_config = staged_config
+        if chosen is not method:
+            chosen_config = msgspec.structs.replace(staged_config, algorithm=describe("algorithm", chosen))
+        learner = learning(chosen_config, chosen, network, several_tasks, data.longest, tasks)
+        return Plan(
+            config=with_scales(learner.config, data.pool, data.task, isinstance(learner.method, Local)),
+            topology=network.topology,
+            info=learner.info,
+            method=learner.method,
+            algorithm=learner.algorithm,
+            screen=learner.screen,
+            byzantine=network.byzantine,
+            pool=data.pool,
+            rows=data.rows,
+            task=data.task,
+            warnings=(*learner.warnings, *data.warnings, *network.warnings),
+            conditions=network.conditions,
+            changing=network.changing,
+            features=features and features.drawn(data.pool.x.shape[1], config.seed),
+            shift=shift,
+            compressor=network.compressor,
+            seat=seat,
+            apart=data.apart,
+            own=data.own,
+        )
+
+    if isinstance(method, Auto):
+        return _choose_method(method, staged_config, assemble)
+    job = assemble(method)
+    if isinstance(method, MixedModel):
+        check_settings(job.config)
+        setup = MixedSetup(method, job._tasks, job.topology)
+        if obstacle := setup.find_obstacle(is_chosen_by_auto=False):
+            raise CompatibilityError(f"'mixed-model' cannot run, because {obstacle}. Use 'auto'.")
+        return _schedule_gossip(job, setup, config.rounds)
+    return job
+
+
+def _choose_method(auto: Auto, config: Config, assemble: Callable[[Method], Plan]) -> Plan:
+    """Return the plan of the mixed model if settings and tasks allow it, and otherwise that of empirical Bayes."""
+    obstacle = find_obstacle_in_settings(auto, config)
+    if not obstacle:
+        method = make_mixed_model(auto)
+        job = assemble(method)
+        setup = MixedSetup(method, job._tasks, job.topology)
+        obstacle = setup.find_obstacle(is_chosen_by_auto=True)
+    if not obstacle:
+        job = _schedule_gossip(job, setup, config.rounds)
+        if not isinstance(job.algorithm, Gossip) or job.algorithm.session.schedule.rounds <= job.config.rounds:
+            return job._replace(notes=(describe_choice(""),))
+        obstacle = (
+            f"summaries need {job.algorithm.session.schedule.rounds} rounds on this graph and --rounds gives fewer"
+        )
+    return assemble(make_fallback(auto, obstacle))._replace(notes=(describe_choice(obstacle),))
+
+
+def _schedule_gossip(job: Plan, setup: MixedSetup, given_rounds: int) -> Plan:
+    """Return the plan of the mixed model with its algorithm, and with the rounds that this needs on the graph."""
+    algorithm = setup.make_algorithm(job.conditions, job.changing is not None)
+    needed = algorithm.session.schedule.rounds
+    config = msgspec.structs.replace(job.config, rounds=given_rounds or needed)
+    warnings = (*job.warnings, *filter(None, [describe_unfinished(job.method, config, needed)]))
+    return job._replace(config=config, algorithm=algorithm, warnings=warnings)
 
 
 def _choose_rounds(job: Plan) -> tuple[int, int]:

@@ -58,6 +58,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     4: {
         "config": {"preprocessing": "plain"},
         "data file": {"row_weights": "", "exposure": "", "min_count": 1, "min_groups": 0},
+        "attack forge": {"relay": "drop"},
     },
 }
 """format that added them -> 'config' or 'KIND NAME' of a piece -> setting -> its value in all earlier formats"""

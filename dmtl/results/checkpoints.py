@@ -133,6 +133,8 @@ def unflatten(like: Any, arrays: Mapping[str, Any], path: str = "") -> Any:
         return type(like)(*parts) if hasattr(like, "_fields") else tuple(parts)
     if path not in arrays:
         raise ResultsError(f"the checkpoint has no {path!r}. It is of another method or version.")
+    if hasattr(like, "from_checkpoint"):  # an object that ``flatten`` has converted to an array
+        return like.from_checkpoint(arrays[path])
     value, expected = arrays[path], np.asarray(like)
     if not fits(value, expected):
         raise ResultsError(

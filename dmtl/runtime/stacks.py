@@ -119,7 +119,7 @@ def _is_pure(component: Any) -> bool:
     built_in = cls.__module__.startswith(_PURE_PACKAGES)
     if not (built_in or isinstance(component, Piece)):
         return True  # It is a plain value.
-    if not (built_in or vars(cls).get("stackable")):
+    if not vars(cls).get("stackable", built_in):
         return False
     return not is_dataclass(component) or all(_is_pure(getattr(component, field.name)) for field in fields(component))
 

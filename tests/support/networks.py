@@ -9,8 +9,15 @@ from functools import cache
 import networkx as nx
 import numpy as np
 
+from dmtl.algorithms._mixed.gossip import Gossip
+from dmtl.algorithms._mixed.method import MixedModel
+from dmtl.algorithms._mixed.records import Codec
+from dmtl.algorithms._mixed.schedule import plan_schedule
+from dmtl.algorithms._mixed.session import Session
+from dmtl.algorithms._mixed.summary import Design
 from dmtl.algorithms.common.slopes import in_numbers
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphMethod, graph_info
+from dmtl.core._observations import Observations
 from dmtl.core.channel import Channel
 from dmtl.core.likelihood import Expansion, Likelihood
 from dmtl.core.mixing import Mixer
@@ -18,6 +25,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.random import Purpose, stream
 from dmtl.core.task import Curved, Dual, Proximable, Smooth, Weighted, as_task
 from dmtl.core.types import Attack, Inbox, Screen
+from dmtl.network.conditions import Conditions
 from dmtl.network.topology import Topology
 from dmtl.network.weights import metropolis
 from dmtl.screens.average import Average
@@ -73,6 +81,10 @@ class Quadratic(Smooth, Proximable, Curved, Dual, Weighted, Likelihood):
     def expansion(self, w):
         return Expansion(self.grad(w), self.hessian, np.ones((1, 1)))
 
+    def _observations(self):
+        x = np.linalg.cholesky(self.hessian).T
+        return Observations("gaussian", x, x @ self.b, np.ones(self.dim), np.zeros(self.dim))
+
     def alone(self):
         return self.b, 1.0
 
@@ -126,6 +138,18 @@ def quadratics(n: int, d: int = 4, seed: int = 0) -> list[Quadratic]:
     return tasks
 
 
+def sealed_gossip(topology: Topology, tasks: Sequence, dtype=np.float64) -> Gossip:
+    """The algorithm of 'mixed-model' for least squares, as the planner would set it up."""
+    design = Design("gaussian", tasks[0].dim, 1, bool(tasks[0].intercepts))
+    codec = Codec(design, dtype)
+    links = topology.mixing.links
+    session = Session(
+        codec, plan_schedule(links, links.size, design, 8 * codec.record_words, Conditions(), False), links
+    )
+    session.accept([session.announce(rank, task) for rank, task in enumerate(tasks)])
+    return Gossip(session)
+
+
 def network(
     graph: nx.Graph,
     algorithm,
@@ -144,6 +168,8 @@ def network(
     algorithm = in_numbers(algorithm, lambda function: list(map(function, tasks)))
     if isinstance(algorithm, GraphMethod):
         algorithm = algorithm.on_graph(info)
+    if isinstance(algorithm, MixedModel):
+        algorithm = sealed_gossip(topology, tasks)
     central = isinstance(algorithm, CentralMethod)
     each = algorithm.with_tasks(tasks, info) if central else [algorithm] * len(graph)
     nodes = []

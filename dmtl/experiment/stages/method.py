@@ -70,12 +70,16 @@ def learning(
     return Learning(config, info, method, wrapped(placed, config, info), screen, warnings)
 
 
-def describe_unfinished(method: Method, config: Config) -> str:
-    """Return a warning if a run ends before a method of a fixed number of rounds is finished; else nothing."""
-    if config.rounds >= method.planned_rounds:
+def describe_unfinished(method: Method, config: Config, planned_rounds: int = 0) -> str:
+    """Return a warning if a run ends before a method of a fixed number of rounds is finished; else nothing.
+
+    ``planned_rounds`` is given for a method whose rounds depend on the graph.
+    """
+    planned_rounds = planned_rounds or method.planned_rounds
+    if config.rounds >= planned_rounds:
         return ""
     return (
-        f"{config.algorithm['name']!r} is finished after {method.planned_rounds} rounds, and this run ends after "
+        f"{config.algorithm['name']!r} is finished after {planned_rounds} rounds, and this run ends after "
         f"{config.rounds}. Leave out --rounds."
     )
 

@@ -1,0 +1,125 @@
+"""Simulated Byzantine ranks in the gossip of summaries. Their forgeries are correctly sealed and signed."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+import numpy as np
+
+from dmtl.algorithms._mixed.fit import Fit, Prior
+from dmtl.algorithms._mixed.gossip import Gossip, State
+from dmtl.algorithms._mixed.records import Record
+from dmtl.algorithms._mixed.store import Store
+from dmtl.algorithms._mixed.summary import Design, PseudoRows, factorise
+from dmtl.core._summary import Conduct, Forgery, Rehearsal, Summary
+from dmtl.core.types import Block, Mat, Task, Vec, View
+
+__all__ = ["ByzantineGossip", "FitRehearsal", "falsify"]
+
+REHEARSED_TASKS = 32
+"""Most honest tasks on which forgeries are tried; the colluders are as large a share of these."""
+
+
+def falsify(summary: Summary, forgery: Forgery, mean: Vec, noise: float, design: Design) -> Summary:
+    """Return a possible summary that claims another model; ``mean`` and ``noise`` are those of the population."""
+    shift = forgery.shift
+    curvature = forgery.weight * summary.curvature
+    linear = forgery.weight * summary.linear
+    squares = forgery.weight * summary.squares
+    rows = int(np.ceil(max(forgery.weight, 1.0) * summary.rows)) + bool(forgery.stiffness)
+    if not forgery.keeps_noise:
+        linear = curvature @ mean
+        squares = float(mean @ linear) + noise * max(rows - len(mean) / 2, rows / 2) * (rows > len(mean))
+    if forgery.stiffness and shift.any():
+        extra = forgery.stiffness * np.trace(curvature) / len(mean) * np.outer(shift, shift) / (shift @ shift)
+        curvature = curvature + extra
+        linear = linear + extra @ mean
+        squares += float(mean @ extra @ mean)
+    squares += float(shift @ (2 * linear + curvature @ shift))
+    return Summary(curvature, linear + curvature @ shift, squares * design.has_noise, rows)
+
+
+class FitRehearsal(Rehearsal):
+    """Forgeries tried on the true first summaries."""
+
+    def __init__(self, summaries: Mapping[int, Summary], colluders: tuple[int, ...], design: Design) -> None:
+        self.colluders = colluders
+        self.is_slope = design.is_slope
+        self._design = design
+        honest = [rank for rank in summaries if rank not in colluders]
+        share = min(REHEARSED_TASKS / max(len(honest), 1), 1.0)
+        self._own = {rank: summaries[rank] for rank in colluders[: int(np.ceil(share * len(colluders)))]}
+        rehearsed = [summaries[rank] for rank in (honest or colluders)[:REHEARSED_TASKS]]
+        self._honest = [rows for rows in (factorise(summary, design) for summary in rehearsed) if rows]
+        fit = Fit(self._honest, design)
+        population = fit.prior_for(None)
+        self.mean = population.mean
+        self.noise = population.noise
+        self.curvature = np.mean([summary.curvature for summary in rehearsed], axis=0)
+        ridge = 0.3 * np.trace(self.curvature) / design.parameters * np.eye(design.parameters)
+        self.deviations = np.array(
+            [np.linalg.solve(one.curvature + ridge, one.linear - one.curvature @ self.mean) for one in rehearsed]
+        )
+        self._clean_models = self._fit_honest_models(fit)
+
+    def measure_harm(self, forgeries: Mapping[int, Forgery]) -> float:
+        """Return the mean squared change of the honest ranks' scores."""
+        forged = (falsify(own, forgeries[rank], self.mean, self.noise, self._design) for rank, own in self._own.items())
+        possible = [rows for rows in (factorise(summary, self._design) for summary in forged) if rows]
+        changes = self._fit_honest_models(Fit([*self._honest, *possible], self._design)) - self._clean_models
+        return float(np.vecdot(changes @ self.curvature, changes).mean())
+
+    def _fit_honest_models(self, fit: Fit) -> Mat:
+        return np.array([_find_posterior_mean(rows, fit.prior_for(task)) for task, rows in enumerate(self._honest)])
+
+
+def _find_posterior_mean(rows: PseudoRows, prior: Prior) -> Vec:
+    gain = (prior.between + prior.uncertainty) @ rows.x.T
+    innovation = np.linalg.solve(rows.x @ gain + prior.noise * np.eye(len(rows.y)), rows.y - rows.x @ prior.mean)
+    model: Vec = prior.mean + gain @ innovation
+    return model
+
+
+@dataclass(frozen=True, eq=False)
+class ByzantineGossip(Gossip):
+    """The algorithm of a rank that forges its summaries, and may drop those of others or equivocate."""
+
+    conduct: Conduct
+    forgery: Forgery
+
+    def init(self, x0: Vec, task: Task, view: View) -> State:
+        """Start with the sealed forgery; an equivocating rank has its true summary as well."""
+        state = super().init(x0, task, view)
+        if self.conduct.relay != "equivocate":
+            return state
+        true_summary = self.session.prepare(view.rank, task).first_summary
+        return state._replace(store=state.store.add(self.session.issue(view.rank, task, true_summary, 0)))
+
+    def send(self, state: State, view: View) -> Block:
+        """Send each neighbour what the conduct allows it to see."""
+        if self.conduct.relay == "honest":
+            return super().send(state, view)
+        slots = self.session.schedule.slots
+        width = len(state.x)
+        if self.conduct.relay == "drop":
+            allowed = tuple(record for record in state.store.records if record.origin in view.colluders)
+            message = self.pack(Store(self.session.codec, allowed).choose(len(allowed), slots, view.round), width)
+            return np.broadcast_to(message, (len(view.targets), *message.shape))
+        own = [record for record in state.store.records if record.origin == view.rank]
+        chosen = state.store.choose(state.sent, slots, view.round)
+        messages = np.empty((len(view.targets), *self.pack([], width).shape), self.session.codec.dtype)
+        for index in range(len(view.targets)):
+            hidden = own[1 - index % 2 :: 2]
+            messages[index] = self.pack([record for record in chosen if record not in hidden], width)
+        return messages
+
+    def issue_next(self, rank: int, task: Task, prior: Prior, model: Vec, pass_number: int) -> list[Record]:
+        """Forge the summary anew around the current population."""
+        session = self.session
+        true_summary = session.prepare(rank, task).summarise(prior, model)
+        forged = falsify(true_summary, self.forgery, prior.mean, prior.noise, session.design)
+        records = session.issue(rank, task, forged, pass_number)
+        if self.conduct.relay == "equivocate":
+            records += session.issue(rank, task, true_summary, pass_number)
+        return records

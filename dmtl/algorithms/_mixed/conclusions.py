@@ -1,0 +1,148 @@
+"""What a rank concludes from the records that it holds: which of them count, the fit, and the report on all tasks."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from functools import cached_property
+
+import numpy as np
+
+from dmtl.algorithms._mixed import screen
+from dmtl.algorithms._mixed.fit import Fit, Prior
+from dmtl.algorithms._mixed.flags import flag_tasks
+from dmtl.algorithms._mixed.own_model import OwnModel
+from dmtl.algorithms._mixed.own_task import to_classes
+from dmtl.algorithms._mixed.records import Record
+from dmtl.algorithms._mixed.summary import Design
+from dmtl.core._inference import Flag, Inference
+from dmtl.core.arrays import Mat
+
+__all__ = ["Conclusions"]
+
+DRIFT = 4.0
+"""Times the upper quartile by which a later summary may differ from the sealed one."""
+
+
+class Conclusions:
+    """A pure function of a set of records, which ranks in one process share."""
+
+    def __init__(self, records: Sequence[Record], wanted: Sequence[int], design: Design) -> None:
+        """``wanted`` are the ranks whose records could have come, ascending."""
+        self._wanted = wanted
+        self._design = design
+        self._chosen, self._refused = _choose_records(records, design)
+        self._index = {rank: index for index, rank in enumerate(self._chosen)}
+        summaries = [record.pseudo_rows for record in self._chosen.values() if record.pseudo_rows]
+        self.fit = Fit(summaries, design) if summaries else None
+
+    @property
+    def arrived_share(self) -> float:
+        """The share of the wanted tasks that have a valid summary."""
+        return len(self._chosen) / len(self._wanted)
+
+    def prior_for(self, rank: int) -> Prior:
+        """Return what the others say about the model of a rank."""
+        assert self.fit
+        return self.fit.prior_for(self._index.get(rank))
+
+    def weight_of(self, rank: int) -> float:
+        """Return how much of a rank's summary the screen lets into the fit."""
+        return float(self._weights[self._index[rank]]) if rank in self._index else 0.0
+
+    def report(self, rank: int, own: OwnModel) -> Inference:
+        """Return all that a rank with this posterior of its own can tell a user."""
+        assert self.fit
+        shared = self._shared_report
+        estimate = self.fit.estimate
+        freedom = estimate.noise_freedom
+        if rank in self._index and not self._design.is_classical:
+            freedom += float(self.fit.spread_over_all(estimate.residual_freedom, 0.0)[self._index[rank]])
+        return shared._replace(own_covariance=self._convert(own.covariance), own_noise=own.noise, own_freedom=freedom)
+
+    @cached_property
+    def _weights(self) -> Mat:
+        assert self.fit
+        return self.fit.spread_over_all(self.fit.estimate.weights, 0.0)
+
+    def _convert(self, covariance: Mat) -> Mat:
+        if self._design.family != "categorical":
+            return covariance
+        expansion = to_classes(self._design)
+        converted: Mat = expansion @ covariance @ expansion.T
+        return converted
+
+    @cached_property
+    def _shared_report(self) -> Inference:
+        assert self.fit
+        fit = self.fit
+        design = self._design
+        expansion = to_classes(design)
+        ranks = np.array(self._wanted)
+        present = np.searchsorted(ranks, list(self._chosen))
+        mean = expansion @ (fit.origin + fit.to_model @ fit.estimate.mean.value)
+        between = self._convert(fit.convert(fit.estimate.covariance()))
+        task_models = np.tile(mean, (len(ranks), 1))
+        task_errors = np.tile(np.sqrt(np.maximum(np.diagonal(between), 0.0)), (len(ranks), 1))
+        task_models[present], task_errors[present] = fit.estimate_tasks(expansion)
+        flags = np.array([self._refused.get(rank, Flag.MISSING) for rank in self._wanted], np.int64)
+        flagged_columns = np.full((len(ranks), 2), -1)
+        flags[present], flagged_columns[present] = flag_tasks(fit)
+        rows = np.zeros(len(ranks), np.int64)
+        rows[present] = fit.tasks.rows
+        weights = np.zeros(len(ranks), np.float32)
+        weights[present] = self._weights
+        freedom = fit.effects.freedom
+        if design.family == "categorical":
+            freedom = freedom.reshape(design.features, -1).min(axis=1).repeat(design.scores + 1)
+        largest = np.finfo(np.float32).max
+        return Inference(
+            effects=expansion @ fit.effects.values,
+            effects_covariance=self._convert(fit.effects.covariance),
+            effects_freedom=freedom,
+            mean=mean,
+            mean_covariance=self._convert(fit.convert(fit.estimate.mean.covariance)),
+            between=between,
+            noise=float(fit.estimate.noise),
+            noise_freedom=float(fit.estimate.noise_freedom),
+            own_covariance=between,
+            own_noise=float(fit.estimate.noise),
+            own_freedom=float(fit.estimate.noise_freedom),
+            ranks=ranks,
+            rows=rows,
+            task_models=task_models.clip(-largest, largest).astype(np.float32),
+            task_errors=task_errors.clip(0, largest).astype(np.float32),
+            task_weights=weights,
+            flags=flags,
+            flagged_columns=flagged_columns,
+        )
+
+
+def _choose_records(records: Sequence[Record], design: Design) -> tuple[dict[int, Record], dict[int, Flag]]:
+    """Return the record that counts for each task, by ascending rank, and why those of other tasks do not."""
+    by_origin: dict[int, list[Record]] = defaultdict(list)
+    for record in sorted(records, key=lambda record: (record.origin, record.pass_number)):
+        by_origin[record.origin].append(record)
+    chosen: dict[int, Record] = {}
+    refused: dict[int, Flag] = {}
+    for origin, versions in by_origin.items():
+        if len({record.pass_number for record in versions}) < len(versions):
+            refused[origin] = Flag.EQUIVOCATING
+        elif not (versions[0].pseudo_rows and versions[-1].pseudo_rows):
+            refused[origin] = Flag.IMPOSSIBLE
+        elif versions[0].pass_number == 0:  # a task that hides its sealed summary has waited to see the others
+            chosen[origin] = versions[-1]
+    if design.robust and not design.has_noise and len(chosen) >= screen.FEWEST_TASKS:
+        # A later summary was written after its author had seen the others, so it may only refine the sealed one.
+        drifts = np.array([_measure_drift(by_origin[origin][0], record) for origin, record in chosen.items()])
+        has_drifted = drifts > max(DRIFT * float(screen.upper_quartile(drifts)), 1.0)
+        for origin in np.array(list(chosen))[has_drifted].tolist():
+            chosen[origin] = by_origin[origin][0]
+    return chosen, refused
+
+
+def _measure_drift(sealed: Record, later: Record) -> float:
+    """Return the distance between two summaries, relative to the size of the first."""
+    before = np.column_stack((sealed.summary.curvature, sealed.summary.linear))
+    after = np.column_stack((later.summary.curvature, later.summary.linear))
+    return float(np.linalg.norm(after - before) / np.linalg.norm(before))

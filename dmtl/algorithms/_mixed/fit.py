@@ -1,0 +1,242 @@
+"""From the summaries that a rank holds to its fit of the population.
+
+The fit is a pure function of the summaries. So ranks that hold the same ones get the same bits, and in one process they
+share the computation.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import cached_property
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl.algorithms._mixed import screen
+from dmtl.algorithms._mixed.classical import estimate_classical
+from dmtl.algorithms._mixed.marginal import estimate_mean
+from dmtl.algorithms._mixed.population import FLAT, Estimate, Scales, estimate_population
+from dmtl.algorithms._mixed.summary import Design, PseudoRows, Tasks, stack_tasks
+from dmtl.algorithms._mixed.units import find_other_units
+from dmtl.core.arrays import Mask, Mat, Vec
+
+__all__ = ["WIDTHS", "Effects", "Fit", "Prior"]
+
+WIDTHS = np.array([0.4, 1.0, 3.0, 10.0, 40.0, 200.0, 2000.0])
+"""Factors of the covariance between tasks. A mixture of them gives the population heavy tails."""
+WIDTH_COUNTS = np.array([0.5, 4.0, 0.5, 0.15, 0.05, 0.02, 0.01])
+"""The Dirichlet prior of their shares."""
+LATENT_VARIANCE = 3.0
+"""Stands for the variance of the targets where these are classes or counts."""
+UNDETERMINED = 1e8
+"""The prior variance of an effect, in variances of the targets."""
+
+
+class Prior(NamedTuple):
+    """What the other tasks say about the model of one task."""
+
+    mean: Vec
+    """(d,)"""
+    between: Mat
+    """(d, d) The covariance between tasks."""
+    uncertainty: Mat
+    """(d, d) The covariance of the mean."""
+    width_shares: Vec
+    """The probability of each of ``WIDTHS``."""
+    noise: float
+    noise_freedom: float
+
+
+class Effects(NamedTuple):
+    """Generalised least squares for the population mean."""
+
+    values: Vec
+    covariance: Mat
+    freedom: Vec
+
+
+class Fit:
+    """The population as n summaries show it.
+
+    The iteration works on features that are centred and scaled robustly. ``to_model`` (d, d) takes its vectors to the
+    coordinates of the ranks' models, to whose intercept ``origin`` (d,) is added.
+    """
+
+    def __init__(self, summaries: Sequence[PseudoRows], design: Design) -> None:
+        self.design = design
+        given = stack_tasks(summaries)
+        self.to_model = _standardise(screen.describe_columns(given, design), design)
+        x = given.x @ self.to_model
+        self.origin = _find_level(given._replace(x=x), design)
+        self.tasks = given._replace(x=x, y=given.y - x @ self.origin)
+        self.units = find_other_units(self.tasks, design)
+        self.used: Mask = ~self.units.rejected if design.robust else np.ones(len(x), np.bool_)
+        """(n,) The tasks that enter the iteration."""
+        self.screened = self.tasks.select(self.used)
+        self.scales = _find_scales(self.screened, design)
+        if design.is_classical:
+            self.independent = estimate_classical(self.screened, design, self.scales)
+            self.estimate = self.independent
+            return
+        if design.robust and len(self.screened.x) >= screen.FEWEST_TASKS:
+            variances = np.where(design.is_slope, self.scales.slope_variance, self.scales.target_variance)
+            self.screened = screen.cap_directions(self.screened, self._typical_noise / variances)
+        self.independent, self.estimate = estimate_population(self.screened, design, self.scales)
+
+    @property
+    def _typical_noise(self) -> float:
+        return self.scales.target_variance if self.design.has_noise else 1.0
+
+    def prior_for(self, task: int | None) -> Prior:
+        """Return the prior of a task from the others alone; with None that of a task which is not among the n."""
+        estimate = self.estimate
+        mean = estimate.mean.value
+        uncertainty = estimate.mean.covariance
+        index = None
+        if self.design.is_classical:  # the textbook predictor takes the fitted mean as known
+            uncertainty = np.zeros_like(uncertainty)
+        elif task is not None and self.used[task]:
+            index = int(self.used[:task].sum())
+            mean, uncertainty = leave_out(estimate, index)
+        between = self.convert(estimate.covariance(index))
+        model = self.origin + self.to_model @ mean
+        return Prior(
+            model, between, self.convert(uncertainty), self._width_shares, estimate.noise, estimate.noise_freedom
+        )
+
+    def spread_over_all(self, values: Vec, otherwise: float) -> Vec:
+        """Return (n,) the ``values`` of the tasks that are used, and ``otherwise`` for the rejected ones."""
+        spread = np.full(len(self.used), otherwise)
+        spread[self.used] = values
+        return spread
+
+    @cached_property
+    def columns(self) -> screen.Columns:
+        """The centred and scaled features of all tasks."""
+        return screen.describe_columns(self.tasks, self.design)
+
+    def estimate_tasks(self, expansion: Mat) -> tuple[Mat, Mat]:
+        """Return each task's posterior mean and standard deviations, after the map ``expansion`` of the models.
+
+        Each task gets the width of the prior that suits it best, so that an outlier is shown where it lies.
+        """
+        estimate = self.estimate
+        x = self.tasks.x
+        covariance = estimate.covariance()
+        if not self.design.is_classical:
+            covariance = covariance + estimate.mean.covariance
+        values, vectors = np.linalg.eigh(x @ covariance @ x.mT)
+        residuals = np.vecdot(vectors.mT, (self.tasks.y - x @ estimate.mean.value)[:, None, :])
+        noises = self.spread_over_all(estimate.noises, estimate.noise)
+        variances = WIDTHS[:, None, None] * np.maximum(values, 0.0) + noises[:, None]
+        log_shares = np.log(self._width_shares + screen.TINY)[:, None] - 1e300 * (self._width_shares == 0)[:, None]
+        best = (log_shares - (np.log(variances) + residuals**2 / variances).sum(axis=2) / 2).argmax(axis=0)
+        precisions = 1 / variances[best, np.arange(len(x))]
+        to_output = expansion @ self.to_model
+        gains = WIDTHS[best, None, None] * (vectors.mT @ x @ (covariance @ to_output.T))
+        models = (
+            expansion @ self.origin
+            + to_output @ estimate.mean.value
+            + ((residuals * precisions)[:, None] @ gains)[:, 0]
+        )
+        prior_variances = WIDTHS[best, None] * np.vecdot(to_output @ covariance, to_output)
+        return models, np.sqrt(np.maximum(prior_variances - (precisions[:, None] @ gains**2)[:, 0], 0.0))
+
+    def convert(self, covariance: Mat) -> Mat:
+        """Return a covariance (d, d) in the coordinates of the ranks' models."""
+        converted: Mat = self.to_model @ covariance @ self.to_model.T
+        return converted
+
+    @cached_property
+    def _width_shares(self) -> Vec:
+        """The shares of ``WIDTHS`` among the tasks, by expectation maximisation; each task has one vote."""
+        if self.design.is_classical:
+            return (WIDTHS == 1).astype(np.float64)
+        estimate = self.estimate
+        rows = estimate.rows
+        axes = estimate.axes[np.arange(len(rows.x)) % max(len(estimate.axes) - 1, 1)]
+        loadings = np.concatenate((rows.x * np.sqrt(estimate.diagonal), rows.x @ axes), axis=2)
+        values, vectors = np.linalg.eigh(loadings @ loadings.mT)
+        squares = np.square(estimate.mean.residuals[:, None, :] @ vectors)
+        variances = np.maximum(1 + (WIDTHS[:, None] - 1) * values[:, None, :], 1e-12)
+        log_evidence = -(np.log(variances) + squares / variances).sum(axis=2) / 2
+        evidence = np.exp(log_evidence - log_evidence.max(axis=1, keepdims=True))
+        shares: Vec = WIDTH_COUNTS / WIDTH_COUNTS.sum()
+        for _ in range(20):
+            memberships = evidence * shares / (evidence @ shares)[:, None]
+            counts = memberships.sum(axis=0) + WIDTH_COUNTS
+            shares = counts / counts.sum()
+        return shares
+
+    @cached_property
+    def effects(self) -> Effects:
+        """The mean without shrinkage, with Satterthwaite's degrees of freedom for two strata."""
+        estimate = self.estimate
+        flat = np.full(self.design.parameters, UNDETERMINED * self.scales.target_variance)
+        mean = estimate_mean(estimate.rows, estimate.weights, flat)
+        covariance = self.convert(mean.covariance)
+        # Where columns add up to the constant, only the part that the rows determine says how a variance comes about.
+        bounded = estimate_mean(estimate.rows, estimate.weights, flat * FLAT / UNDETERMINED).covariance
+        influences = estimate.rows.x @ bounded @ self.to_model.T * np.sqrt(estimate.weights)[:, None, None]
+        values, vectors = np.linalg.eigh(estimate.covariance())
+        loadings = estimate.rows.x @ (vectors * np.sqrt(np.maximum(values, 0.0)))
+        between_part = np.square(loadings.mT @ influences).sum(axis=(0, 1))
+        between_shares = np.clip(between_part / (np.square(influences).sum(axis=(0, 1)) + screen.TINY), 0.0, 1.0)
+        columns = screen.describe_columns(self.screened, self.design)
+        constant = columns.means[:, ~columns.variances.any(axis=0)]
+        task_level = 1 + np.linalg.matrix_rank(constant - constant.mean(axis=0), 1e-6) if constant.size else 1
+        between_freedom = max(float(np.minimum(2 * estimate.weights, 1.0).sum()) - task_level, 1.0)
+        within_freedom = max(float(estimate.residual_freedom.sum()), 1.0) if self.design.has_noise else 1e6
+        freedom = 1 / (between_shares**2 / between_freedom + (1 - between_shares) ** 2 / within_freedom)
+        return Effects(self.origin + self.to_model @ mean.value, covariance, freedom)
+
+
+def leave_out(estimate: Estimate, index: int) -> tuple[Vec, Mat]:
+    """Return the population mean and its covariance without one task, by Woodbury's identity."""
+    x = estimate.rows.x[index] * np.sqrt(estimate.weights[index])
+    projected = x @ estimate.mean.covariance
+    remaining = (1 + 1e-12) * np.eye(len(x)) - projected @ x.T
+    covariance = estimate.mean.covariance + projected.T @ np.linalg.solve(remaining, projected)
+    return estimate.mean.value - estimate.weights[index] * covariance @ estimate.mean.scores[index], covariance
+
+
+def _standardise(columns: screen.Columns, design: Design) -> Mat:
+    """Return the map (d, d) from parameters of centred and scaled features to those of the given ones."""
+    transform = np.eye(design.features)
+    slopes = np.arange(columns.means.shape[1])
+    centres = np.median(columns.means, axis=0)
+    squares = columns.variances + (columns.means - centres) ** 2
+    varies = squares > (1e-7 * centres) ** 2 + 1e-24
+    scales = np.ones(len(slopes))
+    if not design.groups:  # mapped features have their prior in their scale
+        for column in np.flatnonzero(varies.any(axis=0)):
+            scales[column] = np.sqrt(screen.upper_quartile(squares[varies[:, column], column]))
+    transform[slopes, slopes] = 1 / scales
+    if design.has_intercept:
+        transform[-1, slopes] = -centres / scales
+    return np.kron(transform, np.eye(design.scores))
+
+
+def _find_level(tasks: Tasks, design: Design) -> Vec:
+    """Return the model (d,) that predicts the median of the tasks' mean targets; zeros for classes and counts."""
+    origin = np.zeros(design.parameters)
+    if design.has_noise and design.has_intercept:
+        constant = tasks.x[:, :, -1]
+        origin[-1] = np.median(np.vecdot(constant, tasks.y) / (np.vecdot(constant, constant) + screen.TINY))
+    return origin
+
+
+def _find_scales(tasks: Tasks, design: Design) -> Scales:
+    columns = screen.describe_columns(tasks, design)
+    squares = (np.vecdot(tasks.y, tasks.y) + tasks.residuals) / (tasks.rows if design.has_noise else tasks.ranks)
+    typical = float(screen.upper_quartile(squares)) or float(squares.max()) or 1.0
+    target_variance = typical if design.has_noise else LATENT_VARIANCE
+    feature_variance = float(np.median((columns.variances + columns.means**2).sum(axis=1))) or 1.0
+    # A slope cannot differ between tasks if its column hardly ever varies within one.
+    varying = (columns.variances > 0).sum(axis=0) >= 2
+    if design.random is not None:
+        varying = np.isin(np.arange(len(varying)), design.random)
+    if design.has_intercept:
+        varying = np.append(varying, design.has_levels)
+    weights = np.minimum(1.0, 9 * typical / (squares + screen.TINY)) if design.robust else np.ones(len(squares))
+    return Scales(target_variance, target_variance / feature_variance, np.repeat(varying, design.scores), weights)

@@ -1,0 +1,114 @@
+"""Derivatives of the likelihood of a rank's own rows.
+
+A model is a matrix of q features by c scores, row by row, with the intercepts last. The scores of more than two classes
+are determined only up to their sum, so they are written as c = classes - 1 orthonormal contrasts.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl.core._observations import Observations
+from dmtl.core.arrays import Block, Mat, Vec
+
+__all__ = ["Quadratic", "class_contrasts", "expand", "negative_log_likelihood"]
+
+LARGEST_LOG_RATE = 50.0
+"""A step of Newton's method may overshoot, and must not overflow."""
+LEAST_CURVATURE = 1e-4
+"""A row whose class is certain under one model is not certain under all others."""
+
+
+class Quadratic(NamedTuple):
+    """The function w'Hw / 2 - h'w, which stands for a negative log-likelihood."""
+
+    curvature: Mat
+    """(d, d) H"""
+    linear: Vec
+    """(d,) h"""
+
+
+@cache
+def class_contrasts(classes: int) -> Mat:
+    """Return orthonormal columns (classes, classes - 1) that each sum to zero: Helmert's contrasts."""
+    contrasts = np.triu(np.ones((classes, classes - 1)))
+    steps = np.arange(1, classes)
+    contrasts[steps, steps - 1] = -steps
+    normalised: Mat = contrasts / np.sqrt(steps * (steps + 1))
+    return normalised
+
+
+def negative_log_likelihood(rows: Observations, model: Vec) -> float:
+    """Return the loss of all rows up to a constant; Gaussian noise has variance 1."""
+    scores = _compute_scores(rows, model)
+    if rows.family == "categorical":
+        logits = scores @ class_contrasts(scores.shape[1] + 1).T
+        losses = np.logaddexp.reduce(logits, axis=1) - logits[np.arange(len(logits)), rows.y.astype(np.int64)]
+    elif rows.family == "bernoulli":
+        losses = np.logaddexp(0.0, scores[:, 0]) - rows.y * scores[:, 0]
+    elif rows.family == "poisson":
+        losses = np.exp(np.minimum(scores[:, 0], LARGEST_LOG_RATE)) - rows.y * scores[:, 0]
+    else:
+        losses = (scores[:, 0] - rows.y) ** 2 / 2
+    return float(rows.weights @ losses)
+
+
+def expand(rows: Observations, model: Vec, deviation_covariance: Mat | None = None) -> Quadratic:
+    """Return the second-order expansion of the loss at ``model`` (d,).
+
+    Laplace's approximation of the marginal likelihood has a log-determinant that depends on the mode. Given the
+    conditional covariance (d, d) of the task's deviation, the slope of that term is added. Without it, a fit to these
+    expansions would be penalised quasi-likelihood, which is biased towards zero.
+    """
+    x = rows.x
+    if rows.family == "gaussian":
+        weighted = x.T * rows.weights
+        return Quadratic(weighted @ x, weighted @ rows.y)
+    slopes, curvatures, skews = differentiate(rows, _compute_scores(rows, model))
+    if deviation_covariance is not None and skews is not None:
+        score_variances = np.vecdot(x @ deviation_covariance, x)
+        slopes = slopes + (skews * score_variances / 2)[:, None]
+    curvatures = curvatures + LEAST_CURVATURE * np.eye(slopes.shape[1])
+    scores = x @ model.reshape(x.shape[1], -1)
+    return add_rows(rows, curvatures, np.vecdot(curvatures, scores[:, None, :]) - slopes)
+
+
+def add_rows(rows: Observations, curvatures: Block, linear: Mat) -> Quadratic:
+    """Return the sum of a quadratic in each row's scores, with ``curvatures`` (m, c, c) and ``linear`` (m, c)."""
+    x = rows.x
+    weighted = x.T * rows.weights
+    products = curvatures[:, :, None, :] * x[:, None, :, None]
+    curvature = (weighted @ products.reshape(len(x), -1)).reshape(x.shape[1] * linear.shape[1], -1)
+    return Quadratic(curvature, (weighted @ linear).ravel())
+
+
+def _compute_scores(rows: Observations, model: Vec) -> Mat:
+    scores: Mat = rows.x @ model.reshape(rows.x.shape[1], -1) + rows.offsets[:, None]
+    return scores
+
+
+def differentiate(rows: Observations, scores: Mat) -> tuple[Mat, Block, Vec | None]:
+    """Return the derivatives of each row's loss by its scores: first (m, c), second (m, c, c) and third (m,).
+
+    The third is None for more than one score.
+    """
+    if rows.family == "categorical":
+        contrasts = class_contrasts(scores.shape[1] + 1)
+        logits = scores @ contrasts.T
+        probabilities = np.exp(logits - np.logaddexp.reduce(logits, axis=1, keepdims=True))
+        expected = probabilities @ contrasts
+        second_moments = (contrasts.T * probabilities[:, None, :]) @ contrasts
+        covariances = second_moments - expected[:, :, None] * expected[:, None, :]
+        return expected - contrasts[rows.y.astype(np.int64)], covariances, None
+    if rows.family == "bernoulli":
+        means = np.exp(-np.logaddexp(0.0, -scores[:, 0]))
+        variances = means * (1 - means)
+        skews = variances * (1 - 2 * means)
+    else:
+        means = np.exp(np.minimum(scores[:, 0], LARGEST_LOG_RATE))
+        variances = means
+        skews = means
+    return (means - rows.y)[:, None], variances[:, None, None], skews

@@ -1,0 +1,67 @@
+"""The likelihood of the population mean, with each task's own deviation integrated out.
+
+With pseudo-rows R and z, a noise s^2 and a covariance S between tasks, z ~ N(R mean, s^2 I + R S R'). Multiplied by the
+inverse Cholesky factor of that covariance, the rows of all tasks are one ordinary regression.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl.algorithms._mixed.summary import Tasks
+from dmtl.core.arrays import Block, Mat, Vec
+
+__all__ = ["Mean", "Whitened", "estimate_mean", "invert", "whiten"]
+
+
+class Whitened(NamedTuple):
+    """Pseudo-rows with independent errors of variance 1."""
+
+    x: Block
+    """(n, r, d)"""
+    y: Mat
+    """(n, r)"""
+
+
+class Mean(NamedTuple):
+    """The posterior of the population mean."""
+
+    value: Vec
+    """(d,)"""
+    covariance: Mat
+    """(d, d)"""
+    residuals: Mat
+    """(n, r) of the whitened rows."""
+    scores: Mat
+    """(n, d) Each task's pull: the gradient of its marginal log-likelihood."""
+
+
+def whiten(tasks: Tasks, noises: Vec, row_covariances: Block) -> Whitened:
+    """Return the whitened rows, given the ``noises`` (n,) and the ``row_covariances`` R S R' (n, r, r)."""
+    # The floor keeps the matrices positive definite for data without noise.
+    floors = 1e-12 * np.trace(row_covariances, axis1=1, axis2=2)
+    identity = np.eye(tasks.x.shape[1])
+    factors = np.linalg.cholesky(row_covariances + np.maximum(noises, floors)[:, None, None] * identity)
+    inverses = np.linalg.inv(factors)
+    return Whitened(inverses @ tasks.x, np.vecdot(inverses, tasks.y[:, None, :]))
+
+
+def estimate_mean(rows: Whitened, weights: Vec, prior_variances: Vec) -> Mean:
+    """Return the posterior of the mean under independent priors around zero; task k counts ``weights[k]`` times."""
+    roots = np.sqrt(weights)
+    x = (rows.x * roots[:, None, None]).reshape(-1, rows.x.shape[2])
+    covariance = invert(x.T @ x + np.diag(1 / prior_variances))
+    value = covariance @ ((rows.y * roots[:, None]).ravel() @ x)
+    residuals = rows.y - rows.x @ value
+    return Mean(value, covariance, residuals, (residuals[:, None, :] @ rows.x)[:, 0])
+
+
+def invert(precision: Mat) -> Mat:
+    """Return the inverse of a symmetric matrix that is positive definite but for rounding."""
+    scales = np.sqrt(np.diagonal(precision))
+    products = np.outer(scales, scales)
+    inverse = np.linalg.inv(precision / products + 1e-13 * np.eye(len(scales))) / products
+    symmetric: Mat = (inverse + inverse.T) / 2
+    return symmetric

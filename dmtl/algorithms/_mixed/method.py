@@ -1,0 +1,80 @@
+"""The settings of ``mixed-model`` and of ``auto``."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+from dmtl.algorithms._mixed.gossip import NEEDS
+from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
+from dmtl.core.errors import ConfigError
+from dmtl.core.types import Method, Needs
+
+__all__ = ["Auto", "MixedModel"]
+
+
+@dataclass(frozen=True, slots=True)
+class MixedModel(Method):
+    r"""Mixed model: ranks gossip summaries of their rows, screen them, and each fits population and task; no settings.
+
+    Model: x_k = m + b_k, b_k ~ N(0, S). A summary is the quadratic form of a task's likelihood: exact for least
+    squares, and refined in three passes for classes and counts. Ranks relay the summaries of their nearest tasks to
+    their neighbours. A summary is sealed by a hash or signed, so a relay can drop it but not alter it. Each rank
+    screens what it holds, fits m and S by restricted maximum likelihood, and then its own model under that prior. It
+    falls back on learning alone where its rows contradict the prior. S is a variance for each column plus the principal
+    axes of the tasks' deviations.
+
+    With random=COLUMNS and robust=false it is the classical model of lme4, with an unstructured S.
+    For 'least-squares', 'logistic', 'softmax' and 'poisson'; their l2 and batch have no effect. The number of rounds
+    follows from the graph. It gives effects, standard errors and the tasks that do not fit: see 'dmtl summary'.
+
+    Byzantine ranks: impossible summaries are rejected, overweight ones are cut to the upper quartile, and outlying or
+    colluding ones lose weight. docs/mixed-model.md has the rules, and SECURITY.md what a summary discloses.
+
+    Message: a few summaries of d (d + 3) / 2 + 2 numbers each.
+    Ours. That summaries suffice is shown by Luo et al., "DLMM as a lossless one-shot algorithm for collaborative
+    multi-site distributed linear mixed models", Nature Communications 13, 2022.
+    """
+
+    random: str = ""
+    """columns with random slopes, joined by +; 1: a random intercept alone; 0: none; empty: learnt"""
+    robust: bool = True
+    """whether summaries are screened"""
+    nearest: int = 0
+    """tasks that a rank keeps; 0: all up to 600, else the nearest 128"""
+
+    needs: ClassVar[Needs] = NEEDS
+    planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
+    self_contained: ClassVar[bool] = True
+
+    def __post_init__(self) -> None:
+        if self.nearest < 0 or self.nearest == 1:
+            raise ConfigError(f"'mixed-model' has nearest={self.nearest}. Give at least 2 tasks, or 0 for the default.")
+
+    def exposure(self) -> str:
+        """Return what false summaries do without the screen."""
+        return "" if self.robust else "with robust=false believes every summary. Leave that setting out."
+
+
+@dataclass(frozen=True, slots=True)
+class Auto(EmpiricalBayes):
+    r"""Automatic choice: 'mixed-model' where summaries can travel, else 'empirical-bayes'; needs no settings.
+
+    The run says what was chosen and why, and is stored under that name. 'empirical-bayes' is chosen with
+    summaries=false, with its own settings directions or folds, for more than 400 parameters, where most sites are too
+    small to share a summary, and with options that concern rounds of models: a screen, compression, --stop, too few
+    --rounds, a time-varying graph, asynchronous ranks, or ranks that join at any time. The settings random, robust
+    and nearest ask for 'mixed-model'. In a training loop of your own, 'auto' runs 'bounded-pull'.
+
+    Message: that of the chosen method.
+    Ours. docs/auto.md has the rules.
+    """
+
+    random: str = ""
+    """as for 'mixed-model'"""
+    robust: bool = True
+    """as for 'mixed-model'"""
+    nearest: int = 0
+    """as for 'mixed-model'"""
+    summaries: bool = True
+    """whether summaries of a rank's rows may leave it"""

@@ -1,0 +1,70 @@
+"""A rank's own rows: their summaries, and their model."""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+import numpy as np
+
+from dmtl.algorithms._mixed.fit import Prior
+from dmtl.algorithms._mixed.likelihoods import class_contrasts, expand
+from dmtl.algorithms._mixed.own_model import Alone, OwnModel, fit_own_model
+from dmtl.algorithms._mixed.propagation import propagate
+from dmtl.algorithms._mixed.summary import Design, factorise
+from dmtl.core._observations import Observations
+from dmtl.core._summary import Summary
+from dmtl.core.arrays import Mat, Vec
+from dmtl.core.likelihood import Likelihood
+
+__all__ = ["OwnTask", "to_classes"]
+
+ALONE = 0.02
+"""The prior probability that a task has nothing in common with the others."""
+FIRST_LEVEL_VARIANCE = 4.0
+"""Of an intercept of classes, before anything is known of the other tasks."""
+
+
+class OwnTask:
+    """What a rank computes from its own rows. Models are in the coordinates of ``likelihoods``."""
+
+    def __init__(self, task: Likelihood, rows: Observations, design: Design) -> None:
+        self.rows = rows
+        self.design = design
+        model, self._variance = task.alone()
+        self.alone: Vec = model @ to_classes(design) if design.family == "categorical" else model
+
+    @cached_property
+    def first_summary(self) -> Summary:
+        """The summary before anything is known of the other tasks."""
+        is_slope = self.design.is_slope
+        covariance = np.diag(np.where(is_slope, self._variance, FIRST_LEVEL_VARIANCE))
+        return self._summarise(self.alone, np.where(is_slope, 0.0, self.alone), covariance, None)
+
+    def fit(self, prior: Prior, trust: float) -> OwnModel:
+        """Return the rank's posterior; ``trust`` is the share of the expected tasks on which the prior rests."""
+        # Where few summaries have arrived, those who dropped the others may be the majority of them.
+        probability = 0.0 if self.design.is_classical else ALONE if trust > 0.5 else 0.5
+        exact = factorise(self.first_summary, self.design) if self.design.has_noise else None
+        return fit_own_model(self.rows, exact, prior, Alone(self.alone, self._variance, probability), self.design)
+
+    def summarise(self, prior: Prior, model: Vec) -> Summary:
+        """Return the summary of a later pass, which is accurate near the rank's ``model`` under that ``prior``."""
+        return self._summarise(model, prior.mean, prior.between + prior.uncertainty, prior.between)
+
+    def _summarise(self, model: Vec, mean: Vec, covariance: Mat, between: Mat | None) -> Summary:
+        rows = self.rows
+        if rows.family in ("bernoulli", "categorical") and not self.design.is_classical:
+            return Summary(*propagate(rows, mean, covariance, model), 0.0, len(rows.y))
+        quadratic = expand(rows, model)
+        if between is not None:
+            conditional = np.linalg.solve(np.eye(len(model)) + between @ quadratic.curvature, between)
+            quadratic = expand(rows, model, conditional)
+        squares = float(rows.weights @ rows.y**2) if self.design.has_noise else 0.0
+        return Summary(*quadratic, squares, len(rows.y))
+
+
+def to_classes(design: Design) -> Mat:
+    """Return the map from a model of contrasts to one with a score for each class; otherwise the identity."""
+    if design.family != "categorical":
+        return np.eye(design.parameters)
+    return np.kron(np.eye(design.features), class_contrasts(design.scores + 1))

@@ -1,0 +1,266 @@
+"""The robust fit of the population: its mean, the covariance between tasks, and the noise of each task.
+
+Theory of operation
+-------------------
+The model of task k is mean + b_k, with b_k ~ N(0, D + U A U'). The first stage learns the diagonal D by restricted
+maximum likelihood, and with it the weights of the screen. The second adds axes U: the principal directions of the
+tasks' deviations, and the direction of the mean itself. A task is always judged by axes that were found without it, so
+an axis that is mere noise gets no variance. Forged deviations can add an axis, but cannot take one away.
+
+The mean has a prior too, whose variances are learnt in the same way. With many features that is a ridge.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.algorithms._mixed import screen
+from dmtl.algorithms._mixed.marginal import Mean, Whitened, estimate_mean, whiten
+from dmtl.algorithms._mixed.summary import Design, Tasks
+from dmtl.algorithms._mixed.variances import Variances
+from dmtl.core.arrays import Block, Mask, Mat, Vec
+
+__all__ = ["Estimate", "Scales", "estimate_population"]
+
+MOST_ITERATIONS = 20
+CONVERGED = 0.1
+FOLDS = 20
+"""Most groups of tasks that are each left out in turn when the axes are found."""
+MOST_AXES = 19
+AXIS_TAILS = (0.1, 1.0)
+"""The prior of an axis's variance lets it vanish, and asks for evidence before it grows."""
+FREE_AXES = 4
+"""Leading axes with a variance of their own; the others share one."""
+MOST_NOISE_FREEDOM = 200.0
+FLAT = 1e3
+"""Prior variance of the mean intercept, in variances of the targets."""
+
+
+class Scales(NamedTuple):
+    """Rough sizes from which the iteration starts."""
+
+    target_variance: float
+    slope_variance: float
+    """The variance of slopes with which the features would explain the targets."""
+    varying: Mask
+    """(d,) The parameters that may differ between tasks."""
+    weights: Vec
+    """(n,)"""
+
+
+class Estimate(NamedTuple):
+    """The fitted population."""
+
+    mean: Mean
+    mean_variances: Vec
+    """(d,) The prior of the mean."""
+    rows: Whitened
+    weights: Vec
+    """(n,)"""
+    diagonal: Vec
+    """(d,) D."""
+    axes: Block
+    """(F + 1, d, m) U times the root of A, without each fold in turn, and last from all tasks."""
+    noise: float
+    noise_freedom: float
+    noises: Vec
+    """(n,) Shrunk towards the typical one."""
+    own_noises: Vec
+    """(n,) By each task's own residuals."""
+    residual_freedom: Vec
+    """(n,) The degrees of freedom of these."""
+    collusion: Vec
+    """(n,) The part of the weights that is due to pulls in a common direction."""
+
+    def covariance(self, task: int | None = None) -> Mat:
+        """Return the covariance (d, d) between tasks, with axes that were found without ``task``."""
+        axes = self.axes[-1 if task is None else task % max(len(self.axes) - 1, 1)]
+        covariance: Mat = np.diag(self.diagonal) + axes @ axes.T
+        return covariance
+
+
+def estimate_population(tasks: Tasks, design: Design, scales: Scales) -> tuple[Estimate, Estimate]:
+    """Return the estimates of both stages: without axes, and with them."""
+    fit = _Fit(tasks, design, scales)
+    independent = fit.iterate(screening=design.robust and len(tasks.x) >= screen.FEWEST_TASKS)
+    if len(tasks.x) < screen.FEWEST_TASKS or scales.varying.sum() < 2:
+        return independent, independent
+    fit.add_axes(independent)
+    return independent, fit.iterate(screening=False)
+
+
+class _Fit:
+    """The state of the iteration."""
+
+    def __init__(self, tasks: Tasks, design: Design, scales: Scales) -> None:
+        self.tasks = tasks
+        self.design = design
+        self.scales = scales
+        self.weights = scales.weights
+        self.collusion = np.ones(len(tasks.x))
+        terms, kinds = _assign_terms(design)
+        kind_scales = np.full(kinds.max() + 1, scales.slope_variance)
+        kind_scales[-1] = scales.target_variance if design.has_intercept else scales.slope_variance
+        self.deviations = Variances(terms, kinds, kind_scales, start=0.1, tails=(0.25, 0.5))
+        self.means = Variances(terms, kinds, kind_scales, start=1.0, tails=(0.5, 0.5))
+        self.noise = scales.target_variance / 2 if design.has_noise else 1.0
+        self.noises = np.full(len(tasks.x), self.noise)
+        self.own_noises = self.noises
+        self.noise_freedom = MOST_NOISE_FREEDOM
+        self.residual_freedom = tasks.rows
+        self.directions = np.zeros((1, design.parameters, 0))
+        self.row_directions = np.zeros((*tasks.y.shape, 0))
+        self.axis_variances: Variances | None = None
+
+    def iterate(self, screening: bool) -> Estimate:
+        """Update all variances, and with ``screening`` the weights, until they have converged."""
+        for _ in range(MOST_ITERATIONS):
+            estimate = self._estimate()
+            projected = estimate.rows.x @ estimate.mean.covariance
+            hats = projected @ estimate.rows.x.mT
+            change = self._update_variances(estimate, hats)
+            if screening:
+                change = max(change, self._update_weights(estimate, hats))
+            if change < CONVERGED:
+                break
+        return self._estimate()
+
+    def add_axes(self, estimate: Estimate) -> None:
+        """Find the principal directions of the deviations, without each fold of tasks in turn."""
+        count = len(self.tasks.x)
+        folds = min(count, FOLDS)
+        kept = np.arange(count) % folds != np.arange(folds + 1)[:, None]
+        roots = np.sqrt(estimate.diagonal)
+        deviations = estimate.mean.scores * roots
+        shares = np.ones(count)
+        if self.design.robust:
+            lengths = np.linalg.norm(deviations, axis=1)
+            longest = float(screen.upper_quartile(lengths)) + screen.TINY
+            shares = longest / np.maximum(lengths, longest) * np.sqrt(self.weights / self.collusion)
+        # Deviations add up to zero, so those of the others would give a task's own away unless they are centred anew.
+        centres = (kept * self.weights) @ deviations / (kept @ self.weights)[:, None]
+        deviations = (deviations - centres[:, None, :]) * (kept * shares)[:, :, None]
+        axis_count = min(MOST_AXES, int(self.scales.varying.sum()), int(kept.sum(axis=1).min()) - 1)
+        principal = _find_principal_axes(deviations, axis_count) * roots[:, None] / np.sqrt(count)
+        means = estimate.mean.value - (~kept * self.weights) @ estimate.mean.scores @ estimate.mean.covariance
+        slopes = 0.3 * means * self.scales.varying * self.design.is_slope
+        self.directions = np.concatenate((slopes[:, :, None], principal), axis=2)
+        self.row_directions = self.tasks.x @ self.directions[np.arange(count) % folds]
+        kinds = np.minimum(np.arange(1 + axis_count), 1 + FREE_AXES)
+        self.axis_variances = Variances(kinds, np.arange(kinds[-1] + 1), np.ones(kinds[-1] + 1), 0.3, tails=AXIS_TAILS)
+
+    def _estimate(self) -> Estimate:
+        diagonal = self.deviations.values * self.scales.varying
+        axis_roots = np.sqrt(self.axis_variances.values) if self.axis_variances else np.zeros(0)
+        loadings = np.concatenate((self.tasks.x * np.sqrt(diagonal), self.row_directions * axis_roots), axis=2)
+        rows = whiten(self.tasks, self.noises, loadings @ loadings.mT)
+        mean_variances = np.where(self.design.is_slope, self.means.values, FLAT * self.scales.target_variance)
+        return Estimate(
+            mean=estimate_mean(rows, self.weights, mean_variances),
+            mean_variances=mean_variances,
+            rows=rows,
+            weights=self.weights,
+            diagonal=diagonal,
+            axes=self.directions * axis_roots,
+            noise=self.noise,
+            noise_freedom=self.noise_freedom,
+            noises=self.noises,
+            own_noises=self.own_noises,
+            residual_freedom=self.residual_freedom,
+            collusion=self.collusion,
+        )
+
+    def _update_variances(self, estimate: Estimate, hats: Block) -> float:
+        """Take a step on all variances; ``hats`` (n, r, r) are each task's block of the hat matrix of the mean."""
+        mean = estimate.mean
+        weights = self.weights
+        task_axes = estimate.axes[np.arange(len(weights)) % max(len(estimate.axes) - 1, 1)]
+        loadings = np.concatenate((estimate.rows.x * np.sqrt(estimate.diagonal), estimate.rows.x @ task_axes), axis=2)
+        deviations = (mean.residuals[:, None, :] @ loadings)[:, 0]
+        freedom = np.einsum("nrd,nrd->nd", loadings, loadings - weights[:, None, None] * (hats @ loadings))
+        observed = weights @ deviations**2
+        expected = weights @ freedom
+        parameters = self.design.parameters
+        change = self.deviations.update(observed[:parameters], expected[:parameters])
+        if self.axis_variances:
+            change = max(change, self.axis_variances.update(observed[parameters:], expected[parameters:]))
+        else:  # the axes would explain the mean away
+            determined = self.design.is_slope * (1 - np.diagonal(mean.covariance) / estimate.mean_variances)
+            sizes = self.design.is_slope * mean.value**2 / estimate.mean_variances
+            change = max(change, self.means.update(sizes, determined))
+        if self.design.has_noise:
+            # What the whitened residuals have beyond the deviations is noise.
+            squares = np.maximum(np.vecdot(mean.residuals, mean.residuals) - np.vecdot(deviations, deviations), 0.0)
+            used = freedom.sum(axis=1) + weights * np.trace(hats, axis1=1, axis2=2)
+            change = max(
+                change, self._update_noises(self.noises * squares + self.tasks.residuals, self.tasks.rows - used)
+            )
+        return change
+
+    def _update_noises(self, squares: Vec, freedom: Vec) -> float:
+        """Shrink each task's residual variance towards the typical one, as far as they differ by chance alone."""
+        freedom = np.maximum(freedom, 1e-3)
+        floor = 1e-12 * self.scales.target_variance
+        own_noises = np.maximum(squares / freedom, floor)
+        counts = self.weights * freedom / (1 + freedom / self.noise_freedom)
+        counts = np.minimum(counts, screen.upper_quartile(counts) + screen.TINY)
+        ratios = own_noises / self.noise
+        if self.design.robust:
+            chance = screen.chi_squared_quantile(1 / (1 / np.maximum(freedom, 1.0) + 1 / self.noise_freedom), 3.0)
+            ratios = np.minimum(ratios, chance * max(float(np.median(ratios)), 1.0))
+        ratio = float(counts @ ratios / counts.sum())
+        self.noise = max(self.noise * ratio, floor)
+        # Cube roots of variances are nearly normal, with a variance of 2 / (9 freedom) by chance.
+        roots = np.cbrt(ratios / ratio)
+        centred = roots - counts @ roots / counts.sum()
+        excess = float(counts**2 @ (4.5 * centred**2 - 1 / np.maximum(freedom, 1.0)) / (counts @ counts))
+        self.noise_freedom = 1 / min(max(excess, 1 / MOST_NOISE_FREEDOM), 1.0)
+        self.noises = (self.noise_freedom * self.noise + squares) / (self.noise_freedom + freedom)
+        self.own_noises = own_noises
+        self.residual_freedom = freedom
+        return abs(np.log(ratio)) * float(np.sqrt(counts.sum()))
+
+    def _update_weights(self, estimate: Estimate, hats: Block) -> float:
+        mean = estimate.mean
+        x = estimate.rows.x
+        # The pull of a task that counts is shortened by its own share of the mean.
+        own_share = self.weights[:, None, None] * hats
+        spreads = hats - own_share @ hats
+        expected = np.maximum(np.trace(spreads, axis1=1, axis2=2), 1e-12)
+        freedom = np.maximum(expected**2 / np.maximum(np.einsum("nrs,nrs->n", spreads, spreads), 1e-24), 1.0)
+        values, vectors = np.linalg.eigh(mean.covariance)
+        pulls = mean.scores @ (vectors * np.sqrt(np.maximum(values, 0.0)))
+        score_variances = np.einsum("nrd,nrd->nd", x, x - own_share @ x)
+        z_scores = mean.scores / np.sqrt(np.maximum(score_variances, 1e-9 * score_variances.max() + screen.TINY))
+        self.collusion = screen.weigh_collusion(pulls, float(np.median(freedom)))
+        distance = np.minimum(
+            screen.weigh_pulls(np.vecdot(pulls, pulls) / expected, freedom), screen.weigh_coordinates(z_scores)
+        )
+        weights = screen.weigh_leverage(np.trace(hats, axis1=1, axis2=2)) * distance * self.collusion
+        change = float(np.abs(weights - self.weights).max())
+        self.weights = np.maximum(np.minimum(weights, (weights + self.weights) / 2), 1e-12)
+        return change
+
+
+def _assign_terms(design: Design) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
+    """Return the term of each parameter and the kind of each term. The intercepts are the last of both."""
+    slopes = design.features - design.has_intercept
+    groups = list(design.groups or [(0, feature) for feature in range(slopes)])
+    if design.has_intercept:
+        groups.append((max((kind for kind, _ in groups), default=-1) + 1, 0))
+    distinct, terms = np.unique(np.array(groups), axis=0, return_inverse=True)
+    return np.repeat(terms.ravel(), design.scores), distinct[:, 0]
+
+
+def _find_principal_axes(deviations: Block, count: int) -> Block:
+    """Return the leading right singular vectors (F, d, count) of each matrix (F, n, d), times their values."""
+    if deviations.shape[1] <= deviations.shape[2]:
+        _, vectors = np.linalg.eigh(deviations @ deviations.mT)
+        axes: Block = deviations.mT @ vectors
+    else:
+        values, vectors = np.linalg.eigh(deviations.mT @ deviations)
+        axes = vectors * np.sqrt(np.maximum(values, 0.0))[:, None, :]
+    return axes[:, :, ::-1][:, :, :count]

@@ -1,0 +1,108 @@
+"""Expectation propagation: the quadratic form that best stands for rows of classes under a given prior.
+
+An expansion at the mode sees no curvature where a model separates a task's few rows, and so loses nearly all that they
+say. Expectation propagation gives each row the quadratic term with which the posterior of its scores has the right
+mean and covariance. With many rows the two agree.
+
+Minka, "Expectation propagation for approximate Bayesian inference", UAI 2001.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl.algorithms._mixed.likelihoods import LEAST_CURVATURE, Quadratic, add_rows, class_contrasts, differentiate
+from dmtl.core._observations import Observations
+from dmtl.core.arrays import Block, Mat, Vec
+
+__all__ = ["propagate"]
+
+SWEEPS = 4
+DAMPING = 0.7
+QUADRATURE_NODES = 24
+RANDOM_NODES = 128
+"""Points at which a row of more than two classes is evaluated."""
+
+
+class _Terms(NamedTuple):
+    """A quadratic function of each row's scores."""
+
+    curvatures: Block
+    """(m, c, c)"""
+    linear: Mat
+    """(m, c)"""
+
+
+def propagate(rows: Observations, mean: Vec, covariance: Mat, mode: Vec) -> Quadratic:
+    """Return the quadratic form under the prior N(``mean``, ``covariance``), starting at the posterior ``mode``."""
+    scores = rows.x @ mode.reshape(rows.x.shape[1], -1)
+    slopes, curvatures, _ = differentiate(rows, scores)
+    terms = _Terms(curvatures, _apply(curvatures, scores) - slopes)
+    for _ in range(SWEEPS):
+        matched = _match_moments(rows, *_find_cavities(rows, terms, mean, covariance))
+        terms = _Terms(*(old + DAMPING * (new - old) for old, new in zip(terms, matched, strict=True)))
+    return add_rows(rows, *terms)
+
+
+def _find_cavities(rows: Observations, terms: _Terms, mean: Vec, covariance: Mat) -> tuple[Mat, Block]:
+    """Return the posterior means (m, c) and covariances (m, c, c) of each row's scores without that row."""
+    count, features = rows.x.shape
+    scores = terms.linear.shape[1]
+    quadratic = add_rows(rows, *terms)
+    posterior = np.linalg.solve(np.eye(len(mean)) + covariance @ quadratic.curvature, covariance)
+    model = mean + posterior @ (quadratic.linear - quadratic.curvature @ mean)
+    halves = (rows.x @ posterior.reshape(features, -1)).reshape(count, scores, features, scores)
+    variances = np.einsum("mcqe,mq->mce", halves, rows.x)
+    # A row of weight 3 is three rows, of which one is taken out.
+    removed = np.minimum(rows.weights, 1.0)[:, None, None] * variances
+    widening = np.linalg.inv(np.eye(scores) - removed @ terms.curvatures)
+    return _apply(widening, rows.x @ model.reshape(features, -1) - _apply(removed, terms.linear)), widening @ variances
+
+
+def _match_moments(rows: Observations, means: Mat, variances: Block) -> _Terms:
+    """Return the terms that change these cavities as the rows themselves do."""
+    scores = means.shape[1]
+    nodes, node_weights = _list_nodes(scores)
+    contrasts = class_contrasts(scores + 1) if rows.family == "categorical" else np.array([[0.0], [1.0]])
+    labels = rows.y.astype(np.int64)
+    logits = contrasts @ (means[:, :, None] + _take_roots(variances, 0.0) @ nodes.T)
+    probabilities = np.exp(np.maximum(logits - logits.max(axis=1, keepdims=True), -200.0))
+    probabilities /= probabilities.sum(axis=1, keepdims=True)
+    tilted = probabilities[np.arange(len(labels)), labels] * node_weights
+    tilted /= tilted.sum(axis=1, keepdims=True)
+    # The derivatives of the logarithm of a row's expected probability by the mean of its cavity.
+    class_shares = _apply(probabilities, tilted)
+    class_products = (probabilities * tilted[:, None, :]) @ probabilities.mT
+    class_bends = class_shares[:, :, None] * (np.eye(len(contrasts)) + class_shares[:, None, :]) - 2 * class_products
+    gradients = contrasts[labels] - class_shares @ contrasts
+    # The curvature is the inverse of (inverse bend - variance), which errors of the quadrature must not make negative.
+    roots = _take_roots(contrasts.T @ class_bends @ contrasts, LEAST_CURVATURE)
+    values, vectors = np.linalg.eigh(roots.mT @ variances @ roots)
+    roots = roots @ vectors / np.sqrt(1 - np.minimum(values, 0.9))[:, None, :]
+    curvatures = roots @ roots.mT
+    return _Terms(curvatures, gradients + _apply(curvatures, means + _apply(variances, gradients)))
+
+
+def _take_roots(matrices: Block, least_eigenvalue: float) -> Block:
+    values, vectors = np.linalg.eigh(matrices)
+    roots: Block = vectors * np.sqrt(np.maximum(values, least_eigenvalue))[:, None, :]
+    return roots
+
+
+def _apply(matrices: Block, vectors: Mat) -> Mat:
+    products: Mat = np.vecdot(matrices, vectors[:, None, :])
+    return products
+
+
+@cache
+def _list_nodes(dimension: int) -> tuple[Mat, Vec]:
+    """Return nodes (k, dimension) and weights (k,) for expectations under a standard normal distribution."""
+    if dimension == 1:
+        nodes, weights = np.polynomial.hermite_e.hermegauss(QUADRATURE_NODES)
+        return nodes[:, None], weights / weights.sum()
+    half = np.random.default_rng(0).standard_normal((max(RANDOM_NODES // 2, 2 * dimension), dimension))
+    half = np.linalg.qr(half).Q * np.sqrt(len(half))
+    return np.concatenate((half, -half)), np.full(2 * len(half), 0.5 / len(half))

@@ -1,0 +1,183 @@
+"""Summaries as they travel: sealed or signed by their task, so that a relay can neither alter nor invent one.
+
+Theory of operation
+-------------------
+Before round 0 each rank announces the SHA-256 hash of its first summary and an Ed25519 public key. The first summary is
+accepted only with that hash. So it is the same for everyone, and was fixed before its author saw any other. Summaries
+of later passes, which classes and counts need, are signed. Two different signed summaries of one pass prove that their
+author equivocates.
+
+A rank's secrets are derived from its rows and from a secret of its site, so that a resumed or returning rank has them
+again without a file of keys.
+
+Messages are arrays of floating-point numbers. A record is written into them as whole numbers of three or six bytes,
+which single and double precision hold exactly:
+
+    origin + 1, pass, hash of the content | content: summary, origin, pass, nonce | signature
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import struct
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, NamedTuple
+
+import numpy as np
+from cryptography.exceptions import InvalidSignature
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
+from numpy.typing import DTypeLike
+
+from dmtl.algorithms._mixed.summary import Design, PseudoRows, factorise
+from dmtl.core._observations import Observations
+from dmtl.core._summary import Summary
+from dmtl.core.arrays import Vec
+
+__all__ = ["Author", "Codec", "Record", "Seal"]
+
+HASH_BYTES = 32
+SIGNATURE_BYTES = 64
+_TRAILER = struct.Struct("<qq32s")
+
+
+class Seal(NamedTuple):
+    """What a rank announces before round 0."""
+
+    first_hash: bytes
+    public_key: bytes
+
+    @classmethod
+    def parse(cls, announcement: bytes) -> Seal | None:
+        """Return the seal of an announcement, or None for a rank that will share no summary."""
+        if len(announcement) != 2 * HASH_BYTES:
+            return None
+        return cls(announcement[:HASH_BYTES], announcement[HASH_BYTES:])
+
+
+@dataclass(frozen=True, eq=False)
+class Record:
+    """An authentic summary of one task in one pass."""
+
+    origin: int
+    pass_number: int
+    header: bytes
+    """The first numbers of ``words`` as bytes, which identify the record."""
+    words: Vec
+    """The record as it is sent."""
+    summary: Summary
+    design: Design
+
+    @cached_property
+    def pseudo_rows(self) -> PseudoRows | None:
+        """The summary as the fit reads it, or None if it is impossible."""
+        return factorise(self.summary, self.design)
+
+
+class Author:
+    """The secrets with which one rank seals and signs."""
+
+    def __init__(self, rank: int, rows: Observations, site_secret: bytes) -> None:
+        self.rank = rank
+        self._seed = hmac.digest(site_secret, rows.x.tobytes() + rows.y.tobytes() + str(rank).encode(), "sha256")
+
+    @cached_property
+    def _key(self) -> Ed25519PrivateKey:
+        return Ed25519PrivateKey.from_private_bytes(hmac.digest(self._seed, b"key", "sha256"))
+
+    def write(self, summary: Summary, pass_number: int) -> bytes:
+        """Return the content of a record. Its nonce keeps the announced hash from giving the summary away."""
+        upper = summary.curvature[np.triu_indices(len(summary.linear))]
+        numbers = np.concatenate((upper, summary.linear, [summary.squares, summary.rows])).astype("<f8")
+        return numbers.tobytes() + _TRAILER.pack(self.rank, pass_number, hmac.digest(self._seed, b"nonce", "sha256"))
+
+    def announce(self, first: Summary) -> bytes:
+        """Return the seal of the ``first`` summary as bytes."""
+        return hashlib.sha256(self.write(first, 0)).digest() + self._key.public_key().public_bytes_raw()
+
+    def sign(self, message: bytes) -> bytes:
+        """Return the signature of a message."""
+        return self._key.sign(message)
+
+
+class Codec:
+    """Writes records into messages, and reads and checks them."""
+
+    def __init__(self, design: Design, dtype: DTypeLike) -> None:
+        self.design = design
+        self.dtype = np.dtype(dtype)
+        self._word_bytes = 3 * self.dtype.itemsize // 4
+        parameters = design.parameters
+        self._content_bytes = 8 * (parameters * (parameters + 3) // 2 + 2) + _TRAILER.size
+        self.header_words = 2 + -(-HASH_BYTES // self._word_bytes)
+        self.record_words = self.header_words + -(-(self._content_bytes + SIGNATURE_BYTES) // self._word_bytes)
+
+    def issue(self, author: Author, summary: Summary, pass_number: int, run: bytes) -> Record:
+        """Return a record of the rank's own; ``run`` identifies the run, so that no other can replay it."""
+        content = author.write(summary, pass_number)
+        signature = bytes(SIGNATURE_BYTES)
+        if pass_number:
+            signature = author.sign(run + hashlib.sha256(content).digest())
+        return self._assemble(content, signature)
+
+    def read(self, words: Vec, seals: Mapping[int, Seal], run: bytes) -> Record | None:
+        """Return the record in ``words`` from another rank, or None unless it is authentic."""
+        body = self._decode(words[self.header_words :])
+        if body is None:
+            return None
+        content = body[: self._content_bytes]
+        signature = body[self._content_bytes : self._content_bytes + SIGNATURE_BYTES]
+        origin, pass_number, _ = _TRAILER.unpack(content[-_TRAILER.size :])
+        if origin not in seals or pass_number < 0:
+            return None
+        digest = hashlib.sha256(content).digest()
+        if pass_number:
+            try:
+                Ed25519PublicKey.from_public_bytes(seals[origin].public_key).verify(signature, run + digest)
+            except (InvalidSignature, ValueError):
+                return None
+        elif digest != seals[origin].first_hash:
+            return None
+        record = self._assemble(content, signature)
+        return record if np.array_equal(record.words, words) else None
+
+    def restore(self, words: Vec) -> Record | None:
+        """Return a record of the rank's own checkpoint, which was checked when it arrived; None if it is damaged."""
+        body = self._decode(words[self.header_words :])
+        if body is None:
+            return None
+        record = self._assemble(body[: self._content_bytes], body[self._content_bytes :][:SIGNATURE_BYTES])
+        return record if np.array_equal(record.words, words) else None
+
+    def _assemble(self, content: bytes, signature: bytes) -> Record:
+        origin, pass_number, _ = _TRAILER.unpack(content[-_TRAILER.size :])
+        parts = (
+            [origin + 1, pass_number],
+            self._encode(hashlib.sha256(content).digest()),
+            self._encode(content + signature),
+        )
+        words = np.concatenate(parts).astype(self.dtype)
+        parameters = self.design.parameters
+        numbers = np.frombuffer(content[: -_TRAILER.size], "<f8")
+        curvature = np.zeros((parameters, parameters))
+        upper = np.triu_indices(parameters)
+        curvature[upper] = numbers[: len(upper[0])]
+        curvature.T[upper] = numbers[: len(upper[0])]
+        rows = int(numbers[-1]) if np.isfinite(numbers[-1]) else 0
+        summary = Summary(curvature, numbers[len(upper[0]) : -2], float(numbers[-2]), rows)
+        return Record(origin, pass_number, words[: self.header_words].tobytes(), words, summary, self.design)
+
+    def _encode(self, data: bytes) -> Any:
+        count = -(-len(data) // self._word_bytes)
+        digits = np.zeros((count, 8), np.uint8)
+        digits[:, : self._word_bytes] = np.frombuffer(data.ljust(count * self._word_bytes, b"\0"), np.uint8).reshape(
+            count, -1
+        )
+        return digits.view("<i8")[:, 0]
+
+    def _decode(self, words: Vec) -> bytes | None:
+        if not (words.min() >= 0 and words.max() < 256.0**self._word_bytes):
+            return None
+        return words.astype("<i8").view(np.uint8).reshape(-1, 8)[:, : self._word_bytes].tobytes()

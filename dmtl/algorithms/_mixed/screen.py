@@ -1,0 +1,152 @@
+"""The screen of summaries: how much each task may count in the fit of the population.
+
+Every rule compares a task with the median or the upper quartile of all tasks, so that it has no units and a quarter of
+the tasks cannot move it beyond the honest ones. Impossible summaries never get here; see ``summary.factorise``.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl.algorithms._mixed.summary import Design, Tasks
+from dmtl.core.arrays import Block, Mat, Vec
+
+__all__ = [
+    "FEWEST_TASKS",
+    "Columns",
+    "cap_directions",
+    "chi_squared_quantile",
+    "describe_columns",
+    "upper_quartile",
+    "weigh_collusion",
+    "weigh_coordinates",
+    "weigh_leverage",
+    "weigh_pulls",
+]
+
+FEWEST_TASKS = 4
+"""With fewer tasks no majority says what is typical."""
+TINY = 1e-300
+REFERENCE_TASKS = 24
+"""Most tasks with whose curvature that of each task is compared."""
+DIRECTION_CAP = 3.0
+LEVERAGE_CAP = 1.3
+"""Times the upper quartile up to which a task's share of the information counts."""
+FULL_TRUST = 1.0
+NO_TRUST = 3.3
+"""Normal quantiles of the length of a pull: beyond the first it is cut, and beyond the second it fades."""
+LEAST_FADE = 2.5
+"""Times the median squared length below which no pull fades, since real tasks differ more than their model says."""
+
+
+class Columns(NamedTuple):
+    """What the summaries of n tasks say about their p features, the constant not counted."""
+
+    means: Mat
+    """(n, p); zeros without an intercept."""
+    variances: Mat
+    """(n, p) within each task."""
+    information: Vec
+    """(n,) The curvature of the intercept, which is the number of rows for least squares."""
+
+
+def upper_quartile(values: Mat, axis: int = 0) -> Mat:
+    """Return the largest value that remains when the highest quarter is left out."""
+    count = values.shape[axis]
+    index = count - 1 - count // 4
+    quartile: Mat = np.take(np.partition(values, index, axis=axis), index, axis=axis)
+    return quartile
+
+
+def chi_squared_quantile(freedom: Vec, normal_quantile: float) -> Vec:
+    """Return a quantile of chi-squared divided by its degrees of freedom, by Wilson and Hilferty's approximation."""
+    variance = 2 / (9 * freedom)
+    quantile: Vec = (1 - variance + normal_quantile * np.sqrt(variance)) ** 3
+    return quantile
+
+
+def describe_columns(tasks: Tasks, design: Design) -> Columns:
+    """Return the mean and variance of each feature at each task; rows of classes count by their curvature."""
+    x = tasks.x.reshape(*tasks.x.shape[:2], design.features, design.scores)
+    squares = np.einsum("nrqc,nrqc->nq", x, x)
+    if not design.has_intercept:
+        return Columns(np.zeros_like(squares), squares / tasks.rows[:, None], tasks.rows)
+    information = np.maximum(squares[:, -1], 1e-30)
+    means = np.einsum("nrqc,nrc->nq", x[:, :, :-1], x[:, :, -1]) / information[:, None]
+    second_moments = squares[:, :-1] / information[:, None]
+    variances = second_moments - means**2
+    return Columns(means, np.where(variances > 1e-9 * second_moments, variances, 0.0), information)
+
+
+def cap_directions(tasks: Tasks, prior_precisions: Vec) -> Tasks:
+    """Return the tasks with less information in each direction in which one claims far more than the others have.
+
+    A bound on the total would let a few tasks decide a direction about which honest rows say little.
+    ``prior_precisions`` (d,) are what is known without rows, so that a rare feature can still be learnt.
+    """
+    count, rank, parameters = tasks.x.shape
+    sizes = np.einsum("nrd,nrd->n", tasks.x, tasks.x / prior_precisions)
+    shares = np.sqrt(np.minimum(1.0, np.median(sizes) / np.maximum(sizes, TINY)))
+    pooled = (tasks.x * shares[:, None, None]).reshape(-1, parameters)
+    solved = tasks.x @ np.linalg.inv(pooled.T @ pooled + np.diag(prior_precisions))
+    _, rotations = np.linalg.eigh(solved @ tasks.x.mT)
+    x = rotations.mT @ tasks.x
+    y = np.vecdot(rotations.mT, tasks.y[:, None, :])
+    directions = (rotations.mT @ solved).reshape(-1, parameters)
+    references = tasks.x[np.linspace(0, count - 1, min(count, REFERENCE_TASKS)).astype(np.int64)]
+    curvatures = np.array([np.square(directions @ reference.T).sum(axis=1) for reference in references])
+    usual = upper_quartile(curvatures) + np.square(directions) @ prior_precisions
+    claimed = np.square(np.vecdot(x.reshape(-1, parameters), directions))
+    ratios = (claimed / np.maximum(usual, TINY)).reshape(count, rank)
+    cap = DIRECTION_CAP * max(float(upper_quartile(ratios.max(axis=1))), 1.0)
+    factors = np.sqrt(cap / np.maximum(ratios, cap))
+    return tasks._replace(x=x * factors[:, :, None], y=y * factors)
+
+
+def weigh_leverage(leverages: Vec) -> Vec:
+    """Return weights (n,) that cut each task's share of the information about the population."""
+    cap = LEVERAGE_CAP * float(upper_quartile(leverages)) + TINY
+    weights: Vec = cap / np.maximum(leverages, cap)
+    return weights
+
+
+def weigh_pulls(relative_squares: Vec, freedom: Vec) -> Vec:
+    """Return weights (n,) by how hard each task pulls on the population: Huber's, and falling for remote tasks.
+
+    ``relative_squares`` are squared lengths over their expectation, each with its degrees of ``freedom``.
+    """
+    scale = max(float(np.median(relative_squares / chi_squared_quantile(freedom, 0.0))), 0.25)
+    cut = scale * chi_squared_quantile(freedom, FULL_TRUST)
+    fade = scale * np.maximum(chi_squared_quantile(freedom, NO_TRUST), LEAST_FADE)
+    weights: Vec = np.sqrt(cut / np.maximum(relative_squares, cut)) * (fade / np.maximum(relative_squares, fade)) ** 2
+    return weights
+
+
+def weigh_coordinates(z_scores: Mat) -> Vec:
+    """Return weights (n,) that fall where one of a task's ``z_scores`` (n, d) stands out among those of all tasks."""
+    distances = np.abs(z_scores - np.median(z_scores, axis=0))
+    scales = np.maximum(1.48 * np.median(distances, axis=0), np.sqrt(np.mean(np.minimum(distances, 1.0) ** 2, axis=0)))
+    usual_largest = np.sqrt(2 * np.log(2 * z_scores.shape[1]))
+    largest = (distances / np.maximum(scales, 0.25)).max(axis=1)
+    limit = max(usual_largest + 1.2, 1.5 * float(np.median(largest)))
+    weights: Vec = (limit / np.maximum(largest, limit)) ** 4
+    return weights
+
+
+def weigh_collusion(pulls: Block, freedom: float) -> Vec:
+    """Return weights (n,) that let tasks whose ``pulls`` (n, d) point the same way count as one.
+
+    Independent pulls with many degrees of ``freedom`` are nearly orthogonal. Where most tasks come in groups, no group
+    is suspect.
+    """
+    chance = 1.5 / np.sqrt(freedom)
+    if chance > 0.8:
+        return np.ones(len(pulls))
+    directions = pulls / np.maximum(np.linalg.norm(pulls, axis=1, keepdims=True), TINY)
+    excess = np.clip((directions @ directions.T - chance) / (0.5 * (1 - chance)), 0.0, 1.0)
+    group_sizes = np.maximum(excess.sum(axis=1), 1.0)
+    usual = 1.25 * float(np.median(group_sizes))
+    weights: Vec = (usual / np.maximum(group_sizes, usual)) ** 2
+    return weights

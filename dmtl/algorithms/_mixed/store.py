@@ -1,0 +1,64 @@
+"""The records that one rank holds, and the order in which it relays them.
+
+A rank sends each record once as soon as it has room. Free room is filled with older records in turn, which repairs
+lost messages and serves ranks that come late. Flooding k records over a distance of h links takes at most
+h + k / slots rounds (Topkis, "Concurrent broadcast for information dissemination", IEEE TSE 11, 1985).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+
+from dmtl.algorithms._mixed.records import Codec, Record
+from dmtl.core.arrays import Mat
+from dmtl.core.errors import ResultsError
+
+__all__ = ["Store"]
+
+
+@dataclass(frozen=True, eq=False)
+class Store:
+    """Records in the order of their arrival. It never changes, and ranks in one process share the records."""
+
+    codec: Codec
+    records: tuple[Record, ...] = ()
+
+    @cached_property
+    def headers(self) -> frozenset[bytes]:
+        """The headers of all records."""
+        return frozenset(record.header for record in self.records)
+
+    def add(self, records: Iterable[Record]) -> Store:
+        """Return the store with further records. Two of one task and pass prove a lie, and a third adds nothing."""
+        kept = list(self.records)
+        for record in records:
+            key = (record.origin, record.pass_number)
+            if not record.pass_number or sum((other.origin, other.pass_number) == key for other in kept) < 2:
+                kept.append(record)
+        larger = Store(self.codec, tuple(kept))
+        vars(larger)["headers"] = self.headers.union([record.header for record in kept[len(self.records) :]])
+        return larger
+
+    def choose(self, sent: int, slots: int, turn: int) -> list[Record]:
+        """Return the records of one message: those after the first ``sent``, then recent ones by ``turn``."""
+        chosen = list(self.records[sent : sent + slots])
+        free = min(slots, len(self.records)) - len(chosen)
+        return chosen + [self.records[(turn * slots + step) % sent] for step in range(free)]
+
+    def __array__(self, dtype: Any = None, copy: Any = None) -> Mat:
+        """Return the records (count, words), which is what a checkpoint saves."""
+        words = np.array([record.words for record in self.records], self.codec.dtype)
+        return words.reshape(len(self.records), self.codec.record_words)
+
+    def from_checkpoint(self, words: Mat) -> Store:
+        """Return the store that a checkpoint has saved; raise ResultsError if it is damaged."""
+        if words.dtype == self.codec.dtype and words.shape[1:] == (self.codec.record_words,):
+            records = [record for record in map(self.codec.restore, words) if record]
+            if len(records) == len(words):
+                return Store(self.codec, tuple(records))
+        raise ResultsError("the summaries in the checkpoint are damaged, or of another model. Start a new run.")

@@ -1,0 +1,77 @@
+"""Tasks whose features or targets have other units than those of the rest."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl.algorithms._mixed import screen
+from dmtl.algorithms._mixed.summary import Design, Tasks
+from dmtl.core.arrays import Mask, Mat
+
+__all__ = ["Units", "find_other_units"]
+
+UNUSUAL = 4.5
+"""Robust z-score of a logarithmic size from which on a task differs from the others."""
+LEAST_FACTOR = 1.7
+REJECTED_FACTOR = 12.0
+"""A size that is unusual and so many times the typical one keeps a task out of the fit."""
+
+
+class Units(NamedTuple):
+    """Logarithms of the factors by which sizes differ from the typical ones; 0 where chance can explain them."""
+
+    feature_spreads: Mat
+    """(n, p) The deviation of a feature within a task."""
+    feature_sizes: Mat
+    """(n, p) The root mean square distance of a feature from its typical value."""
+    target_spreads: Mat
+    """(n, 1)"""
+    target_sizes: Mat
+    """(n, 1)"""
+
+    @property
+    def rejected(self) -> Mask:
+        """(n,) The tasks that are too far off to enter the fit; always fewer than half."""
+        rejected: Mask = np.abs(np.concatenate(self, axis=1)).max(axis=1) > np.log(REJECTED_FACTOR)
+        return rejected if 2 * rejected.sum() < len(rejected) else np.zeros_like(rejected)
+
+
+def find_other_units(tasks: Tasks, design: Design) -> Units:
+    """Compare the sizes of the features and targets of each task with those of all; both are centred already."""
+    columns = screen.describe_columns(tasks, design)
+    variances = columns.variances
+    sizes = variances + columns.means**2
+    if design.groups:  # a basis function may be next to zero at most tasks
+        is_line = np.array([kind == 0 for kind, _ in design.groups])
+        variances = variances * is_line
+        sizes = sizes * is_line
+    squares = np.vecdot(tasks.y, tasks.y) + tasks.residuals
+    target_variances = np.zeros(len(squares))
+    if design.has_noise and design.has_intercept:
+        within = squares - np.vecdot(tasks.x[:, :, -1], tasks.y) ** 2 / columns.information
+        target_variances = np.where(within > 1e-12 * squares, within, 0.0) / tasks.rows
+    target_sizes = squares / (tasks.rows if design.has_noise else tasks.ranks)
+    return Units(
+        _compare(variances, tasks),
+        np.maximum(_compare(sizes, tasks), 0.0),
+        _compare(target_variances[:, None], tasks),
+        np.maximum(_compare(target_sizes[:, None], tasks), 0.0),
+    )
+
+
+def _compare(variances: Mat, tasks: Tasks) -> Mat:
+    """Return the logarithm of each deviation (n, p) over the median one, where it is unusual. Zeros do not count."""
+    factors = np.zeros_like(variances)
+    for column in np.flatnonzero((variances > 0).sum(axis=0) >= max(screen.FEWEST_TASKS, 0.6 * len(variances))):
+        present = variances[:, column] > 0
+        logarithms = np.log(variances[present, column]) / 2
+        centred = logarithms - np.median(logarithms)
+        spread = max(1.48 * np.median(np.abs(centred)), 0.8 * screen.upper_quartile(np.abs(centred)))
+        # The deviation of a few rows can be far too small by chance, and hardly far too large.
+        freedom = np.maximum(tasks.rows[present] - 1, 1.0)
+        chance = np.sqrt(0.5 / freedom) + np.where(centred < 0, 2 / freedom, 0.0)
+        unusual = np.abs(centred) > np.maximum(UNUSUAL * np.maximum(spread, chance), np.log(LEAST_FACTOR))
+        factors[present, column] = centred * unusual
+    return factors

@@ -1,0 +1,77 @@
+"""Variance components, learnt by the fixed-point iteration of MacKay and of Fellner and Schall.
+
+A variance is right when the squared scores along its parameters equal their expectation, so it is multiplied by the
+ratio of the two. Parameters belong to terms, such as one column, and terms to kinds, such as all slopes. A kind has a
+variance, and each term a factor whose prior keeps it near 1 until the data say otherwise.
+
+Wood and Fasiolo, "A generalized Fellner-Schall method for smoothing parameter optimization", Biometrics 73, 2017.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.core.arrays import Vec
+
+__all__ = ["Variances"]
+
+TERM_FREEDOM = 3.0
+"""Degrees of freedom of the inverse gamma prior of a term's factor."""
+LARGEST_STEP = 1.5
+"""Of the logarithm of a variance, in one iteration."""
+LARGEST_GAIN = 6.0
+RANGE = 18.0
+"""The logarithm of a variance stays this near to that of its scale."""
+
+
+class Variances:
+    """The variances of d parameters, and the iteration that learns them."""
+
+    def __init__(
+        self, terms: NDArray[np.int64], kinds: NDArray[np.int64], scales: Vec, start: float, tails: tuple[float, float]
+    ) -> None:
+        """Start at ``start`` times the ``scales`` (kinds,).
+
+        ``terms`` (d,) has the term of each parameter, and ``kinds`` (terms,) the kind of each term. The prior of a
+        kind's variance v is v^a / (v + scale)^(a + b) on the logarithmic axis, where a and b are the exponents of its
+        ``tails``. A variance of exactly zero would claim a certainty that few tasks cannot give.
+        """
+        self._terms = terms
+        self._kinds = kinds
+        self._scales = scales
+        self._tails = tails
+        self._logarithms = np.concatenate((np.full(len(scales), np.log(start)), np.zeros(len(kinds))))
+        self._last_steps = np.zeros_like(self._logarithms)
+        self._gains = np.ones_like(self._logarithms)
+
+    @property
+    def values(self) -> Vec:
+        """(d,) The variance of each parameter."""
+        relative, factors = np.split(np.exp(self._logarithms), [len(self._scales)])
+        values: Vec = ((relative * self._scales)[self._kinds] * factors)[self._terms]
+        return values
+
+    def update(self, observed: Vec, expected: Vec) -> float:
+        """Take a step, given the squared scores (d,) and their expectations (d,), both times the variances.
+
+        Returns the largest change of a logarithm, in units of roughly its standard error.
+        """
+        kind_count = len(self._scales)
+        relative, factors = np.split(np.exp(self._logarithms), [kind_count])
+        term_observed = np.bincount(self._terms, observed, len(self._kinds))
+        term_expected = np.bincount(self._terms, np.maximum(expected, 0.0), len(self._kinds))
+        kind_observed = np.bincount(self._kinds, term_observed, kind_count) + 2 * self._tails[0]
+        kind_expected = np.bincount(self._kinds, term_expected, kind_count)
+        kind_expected += 2 * sum(self._tails) * relative / (relative + 1)
+        kind_ratios = kind_observed / kind_expected
+        term_ratios = term_observed / kind_ratios[self._kinds] + TERM_FREEDOM / factors
+        term_ratios /= term_expected + TERM_FREEDOM
+        steps = np.log(np.concatenate((kind_ratios, term_ratios)))
+        # Plain steps creep where each task says little. So they grow as long as they keep their direction.
+        self._gains = np.where(steps * self._last_steps > 0, np.minimum(1.6 * self._gains, LARGEST_GAIN), 1.0)
+        self._last_steps = steps
+        moves = np.clip(self._gains * steps, -LARGEST_STEP, LARGEST_STEP)
+        self._logarithms = np.clip(self._logarithms + moves, -RANGE, RANGE)
+        precisions = np.concatenate((kind_expected, term_expected))
+        return float(np.max(np.abs(steps) * np.sqrt(precisions)))

@@ -1,0 +1,105 @@
+"""Forged summaries for 'mixed-model': a search for those that change the honest ranks' models most."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import cached_property
+
+import numpy as np
+
+from dmtl.core._summary import Forgery, Rehearsal
+from dmtl.core.random import NETWORK, Purpose, stream
+from dmtl.core.types import Mat, Vec
+
+__all__ = ["SummarySearch"]
+
+FIRST_LENGTH = 0.7
+"""Of a shift, in median deviations of an honest task."""
+LENGTH_FACTORS = (2.0, 0.5, 1.4)
+"""The best forgery so far is tried with each of these times its length."""
+WEAK_CURVATURE = 0.1
+"""Of a direction in which rows say little, over the mean curvature."""
+
+
+@dataclass(frozen=True)
+class SummarySearch:
+    """Try the forgeries of one aim at a moderate length, and then the most harmful one at other lengths."""
+
+    aim: str
+
+    def __call__(self, rehearsal: Rehearsal, seed: int) -> Mapping[int, Forgery]:
+        """Return the forgery of each colluder."""
+        candidates = _Candidates(rehearsal, stream(seed, Purpose.COLLUSION, NETWORK))
+        tried = [(rehearsal.measure_harm(forgeries), forgeries) for forgeries in candidates.list_for(self.aim)]
+        harm, best = max(tried, key=lambda pair: pair[0])
+        for factor in LENGTH_FACTORS:
+            scaled = {rank: forgery._replace(shift=factor * forgery.shift) for rank, forgery in best.items()}
+            scaled_harm = rehearsal.measure_harm(scaled)
+            if scaled_harm > harm:
+                harm = scaled_harm
+                best = scaled
+        return best
+
+
+@dataclass
+class _Candidates:
+    rehearsal: Rehearsal
+    rng: np.random.Generator
+
+    def list_for(self, aim: str) -> Iterator[dict[int, Forgery]]:
+        """Yield the forgeries of all colluders for each way of pursuing an aim."""
+        rehearsal = self.rehearsal
+        count = len(rehearsal.colluders)
+        if aim == "erase":  # pull the slopes towards zero, or make tasks look unrelated
+            towards_zero = -rehearsal.mean * rehearsal.is_slope
+            yield self._forge(towards_zero, weight=1.5)
+            yield self._forge(towards_zero + self._draw(count) * self._measure(towards_zero) / self._usual_length)
+            yield self._forge(self._draw(count))
+        elif aim == "mislead":  # one false direction, bare or hidden in noise
+            common = self._draw(1)
+            yield self._forge(common, weight=1.5)
+            yield self._forge(common, keeps_noise=True)
+            yield self._forge(common + self._draw(count), weight=1.5)
+        elif aim == "pull":  # where the honest rows resist least
+            values, vectors = np.linalg.eigh(rehearsal.curvature)
+            nearness = np.exp(-(np.log(np.maximum(values / values.mean(), 1e-9) / WEAK_CURVATURE) ** 2))
+            weak = vectors @ (nearness * self.rng.standard_normal(len(values)))
+            yield self._forge(weak, weight=1.5)
+            yield self._forge(weak, stiffness=1.0)
+            yield self._forge(weak, keeps_noise=True, stiffness=0.2)
+        elif aim == "flatten":  # claim that all tasks are alike, with much weight and a little bias
+            yield self._forge(self._draw(1), length=0.2, weight=100.0)
+            yield self._forge(self._draw(1), length=0.4, weight=3.0)
+        else:  # return honest tasks' own noise to them
+            yield self._forge(rehearsal.deviations[np.arange(count) % len(rehearsal.deviations)], length=1.0)
+            yield self._forge(rehearsal.deviations[:count].sum(axis=0), length=1.0)
+
+    def _forge(
+        self,
+        directions: Mat,
+        length: float = FIRST_LENGTH,
+        weight: float = 1.0,
+        keeps_noise: bool = False,
+        stiffness: float = 0.0,
+    ) -> dict[int, Forgery]:
+        colluders = self.rehearsal.colluders
+        shifts = np.broadcast_to(length * self._normalise(directions), (len(colluders), len(self.rehearsal.mean)))
+        return {rank: Forgery(shifts[index], weight, keeps_noise, stiffness) for index, rank in enumerate(colluders)}
+
+    def _draw(self, count: int) -> Mat:
+        """Return random directions (count, d) of the usual length, among the slopes if there are any."""
+        is_slope = self.rehearsal.is_slope
+        return self._normalise(self.rng.standard_normal((count, len(is_slope))) * (is_slope | ~is_slope.any()))
+
+    def _normalise(self, directions: Mat) -> Mat:
+        normalised: Mat = directions * (self._usual_length / (self._measure(directions) + 1e-300))[..., None]
+        return normalised
+
+    def _measure(self, directions: Mat) -> Vec:
+        lengths: Vec = np.sqrt(np.maximum(np.vecdot(directions @ self.rehearsal.curvature, directions), 0.0))
+        return lengths
+
+    @cached_property
+    def _usual_length(self) -> float:
+        return float(np.median(self._measure(self.rehearsal.deviations))) + 1e-100

@@ -1,0 +1,57 @@
+"""The choice that ``--algorithm auto`` makes, and the sentence that reports it."""
+
+from __future__ import annotations
+
+from dmtl.algorithms._mixed.method import Auto, MixedModel
+from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
+from dmtl.core.errors import ConfigError
+from dmtl.experiment.config import Config
+from dmtl.experiment.specs import Given
+
+__all__ = ["describe_choice", "find_obstacle_in_settings", "make_fallback", "make_mixed_model"]
+
+_FIRST_FORMAT_WITH_SUMMARIES = 4
+_MIXED_SETTINGS = ("random", "robust", "nearest")
+
+
+def make_mixed_model(auto: Auto) -> MixedModel:
+    """Return the method that ``auto`` prefers."""
+    return MixedModel(auto.random, auto.robust, auto.nearest)
+
+
+def make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:
+    """Return the primal-dual method; raise ConfigError if a setting asks for the mixed model despite the obstacle."""
+    for name in _MIXED_SETTINGS:
+        if getattr(auto, name) != getattr(MixedModel(), name):
+            raise ConfigError(
+                f"'auto' has {name}={getattr(auto, name)}, which needs 'mixed-model', but {obstacle}. "
+                f"Leave out one of the two, or name 'mixed-model' yourself."
+            )
+    return EmpiricalBayes(auto.directions, auto.folds)
+
+
+def find_obstacle_in_settings(auto: Auto, config: Config) -> str:
+    """Return a clause that says why the settings of a run call for 'empirical-bayes'; empty if they do not."""
+    default = EmpiricalBayes()
+    has_own_settings = (auto.directions, auto.folds) != (default.directions, default.folds)
+    if not isinstance(config.algorithm, Given):
+        has_own_settings = bool(config.algorithm.keys() & {"", "directions", "folds"})
+    obstacles = {
+        "summaries=false keeps summaries at their sites": not auto.summaries,
+        "directions and folds are settings of 'empirical-bayes'": has_own_settings,
+        "the settings are those of an earlier release": config.format < _FIRST_FORMAT_WITH_SUMMARIES,
+        "a screen of messages was given": config.screen not in ([{"name": "average"}], [{"name": "auto"}]),
+        "sealed summaries cannot be compressed": config.compressor,
+        "--stop watches models round by round": config.stop,
+        "the graph changes from round to round": config.time_varying,
+        "asynchronous ranks have no common passes": config.asynchronous,
+        "ranks may join at any time": "@any" in config.join,
+    }
+    return next((clause for clause, is_present in obstacles.items() if is_present), "")
+
+
+def describe_choice(obstacle: str) -> str:
+    """Return the sentence for the user; ``obstacle`` is what spoke against the mixed model."""
+    if obstacle:
+        return f"'auto' chose 'empirical-bayes', because {obstacle}."
+    return "'auto' chose 'mixed-model': sites share summaries of their rows (auto:summaries=false keeps them back)."
