@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
+from dataclasses import replace
 from typing import Any, ClassVar
 
 import msgspec
@@ -13,12 +15,13 @@ from numpy.typing import NDArray
 from dmtl._inputs.text import name_order
 from dmtl.api._estimator_input import Features
 from dmtl.core.errors import ConfigError
+from dmtl.data._disclosure import MIN_COUNT, Gate
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
+from dmtl.data.tables._sources import RankSources, Sources
 from dmtl.data.tables.features import feature_names, features
 from dmtl.data.tables.frames import frame_table
-from dmtl.data.tables.own import _Asking
-from dmtl.data.tables.survey import Sources, agreed
+from dmtl.data.tables.survey import agreed
 from dmtl.data.tables.table import NONE, Reading
 
 __all__ = ["Arrays"]
@@ -89,16 +92,20 @@ class Arrays(Data):
             labels = arranged(self.tasks)
             row_ranks = self._index_tasks(labels)
             row_ranks[~np.isin(row_ranks, own.ranks)] = -1
+            gate = Gate()
         elif own.one_each and all(len(layout.tasks) == 1 for layout in layouts):
             labels = _make_distinct([layout.tasks[0] for layout in layouts])
             row_ranks = np.full(len(self._y), own.ranks[0])
+            gate = Gate(MIN_COUNT if own.size > 1 else 1)
         else:
             raise ConfigError(
                 "the processes have rows of different tasks, so each must be one rank with one task. Give each the "
                 "rows of a single task, without ranks and place, or give all the same rows."
             )
-        sources = _Asking(lambda _: [], labels, own) if _need_schema(layouts) else None
-        return self._build_pool(row_ranks, labels, sources, own.ranks[0])
+        sources = RankSources(lambda _: [], labels, own, gate) if _need_schema(layouts) else None
+        with gate.guard(f"rank {own.ranks[0]}") if sources else nullcontext():
+            pool = self._build_pool(row_ranks, labels, sources, own.ranks[0])
+        return replace(pool, min_count=gate.min_count)
 
     def _index_tasks(self, labels: Sequence[str]) -> NDArray[np.int64]:
         """Return the index of each row's task among the ``labels``, or -1 if it is not among them."""
@@ -139,6 +146,7 @@ class Arrays(Data):
             kinds=tuple(map(str, range(len(self.classes)))),
             notes=tuple(notes),
             schema=schema,
+            missing="shrunk",
         )
 
 

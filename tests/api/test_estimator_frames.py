@@ -50,7 +50,7 @@ def test_text_and_gaps_give_the_models_of_a_run_on_the_same_table(tmp_path):
     frame.loc[:7, "dose"] = np.nan
     frame.loc[8:11, "ward"] = None
     frame.assign(y=y).to_parquet(tmp_path / "rows.parquet")
-    data = f"{tmp_path / 'rows.parquet'},task=site,categories=onehot,missing=mean"
+    data = f"{tmp_path / 'rows.parquet'},task=site,categories=onehot,missing=shrunk"
     job = dmtl.plan(dmtl.load({"data": data, "algorithm": "laplacian", "test": 0}))
     model = pickle.loads(pickle.dumps(dmtl.MultiTaskRegressor("laplacian", task="site").fit(frame, y)))
     expected = [state.x for state in Runner(job).run().states]
@@ -62,6 +62,15 @@ def test_text_and_gaps_give_the_models_of_a_run_on_the_same_table(tmp_path):
         model.predict(frame.assign(ward="attic"))
     with pytest.raises(ValueError, match="feature names should match"):
         model.predict(frame.rename(columns={"dose": "dosage"}))
+
+
+@pytest.mark.filterwarnings("ignore:the column 'noise' has no value")
+def test_gaps_pass_in_new_rows_and_in_a_column_that_one_site_never_measured():
+    frame, y = clinics()
+    model = dmtl.MultiTaskRegressor("auto", task="site").fit(frame, y)
+    assert model.predict(frame.assign(noise=np.nan)) == pytest.approx(model.predict(frame), abs=0.5)
+    frame.loc[frame["site"] == "c1", "noise"] = np.nan
+    assert model.fit(frame, y).score(frame, y) > 0.99
 
 
 def test_a_polars_frame_gives_the_same_predictions():

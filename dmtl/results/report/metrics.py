@@ -35,6 +35,7 @@ TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "seed", "ranks")
 """settings that two runs must share, or their errors are not of the same tasks and test rows"""
 TRAINING_SETTINGS = ("held_out", "standardise")
 """settings that change what a rank learns from, and not what it is tested on"""
+_READING_RULES = ("guessed", "min_count", "min_groups")
 
 
 def compare(runs: Sequence[Run]) -> tuple[list[Summary], list[str]]:
@@ -186,9 +187,11 @@ def _differences(one: Run, other: Run, keys: Sequence[str]) -> list[str]:
 
 
 def _setting(run: Run, key: str) -> Any:
-    """Return a setting without the way in which files were read, which changes no row of a clean table."""
+    """Return a setting without empty values and rules of reading, which change no row of a clean table."""
     value = run.config.get(key)
-    return {name: one for name, one in value.items() if name != "guessed"} if isinstance(value, Mapping) else value
+    if not isinstance(value, Mapping):
+        return value
+    return {name: one for name, one in value.items() if name not in _READING_RULES and one != ""}
 
 
 def _distance(baseline: Run, run: Run) -> tuple[bool, ...]:
