@@ -1,11 +1,10 @@
-"""The configuration of a run: one flat, validated description, from defaults < file < flags, the same on every rank."""
+"""The configuration of a run: one flat, validated set of settings, which is the same on every rank."""
 
 from __future__ import annotations
 
 import hashlib
 from collections.abc import Mapping
 from dataclasses import astuple, replace
-from itertools import starmap
 from typing import Any, Literal, TypeVar
 
 import msgspec
@@ -23,25 +22,25 @@ __all__ = ["OPEN_END", "ByzantineGroup", "Config", "combine", "digest", "identit
 S = TypeVar("S", bound=msgspec.Struct)
 
 _SPELLED = (*PIECES, "screen", "byzantine")
-"""settings with several spellings"""
+"""The settings that may be given in several forms."""
 _HOUSEKEEPING = (
     *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline"),
     *("checkpoint_every", "on_failure", "patience", "stall_warn", "slow", "pace", "format", "interface", "returns"),
 )
-"""settings that change no result of a run, and so not its identity"""
+"""The settings that change no result, and so are not part of a run's identity."""
 _TIMING = ("transport", "slow", "pace", "max_age")
-"""settings that change results only if ranks are asynchronous"""
+"""The settings that change results only if ranks are asynchronous."""
 _MOST = {"seed": 2**63 - 1, "ranks": MOST_RANKS}
-"""limits of single settings: the largest whole number of TOML, and that of all graphs"""
+"""The upper limits of single settings: the largest integer of TOML, and the size of the largest graph."""
 OPEN_END = 10**9
-"""rounds of a run that the user's own loop ends"""
+"""The value of ``rounds`` for a run that the user's own loop ends."""
 _AT_LEAST_0 = (
     *("rounds", "eval_every", "seed", "ranks", "stall_warn", "stream"),
     *("patience", "checkpoint_every", "pace", "max_age", "seconds"),
 )
 
 
-def _piece(key: str) -> Any:
+def _default_component(key: str) -> Any:
     return msgspec.field(default_factory=lambda: {"name": DEFAULTS[key]})
 
 
@@ -49,122 +48,214 @@ class ByzantineGroup(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     """A group of Byzantine ranks with the same attack and poison."""
 
     count: int = 0
-    """number of ranks that are drawn by the seed, in addition to ``ranks``"""
+    """The number of ranks that the seed draws, in addition to ``ranks``."""
     ranks: tuple[int, ...] = ()
     attack: Spec | None = None
-    """replaces their messages; None: they send honest ones"""
+    """What replaces their messages. With None, they send honest ones."""
     poison: Spec | None = None
-    """falsifies their training data; None: they train on true data"""
+    """What falsifies their training data. With None, they train on the true data."""
 
 
 class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
-    """The settings of one run. A piece may be given in any spelling, and is kept as a spec: its name and settings."""
+    """The settings of one run. They correspond to the options of ``dmtl run`` and the keys of its TOML files.
+
+    A *component* is given as a string (``"diffusion:step_size=0.1"``), a dictionary (``{"name": "diffusion",
+    "step_size": 0.1}``) or an object (``Diffusion(0.1)``), and is stored as a dictionary.
+
+    Parameters
+    ----------
+    name : str, default="run"
+        The name of the run, which becomes part of its folder's name.
+    data : component, default="synthetic"
+        The data source: a bundled data set, or a file such as ``"file:sales.csv,target=units,task=shop"``.
+    task : component, optional
+        The loss and model. By default it is least squares, logistic or softmax regression, to suit the targets.
+    partition : component, optional
+        How the rows are divided among ranks. By default each task of the data is a rank, and data without tasks are
+        divided at random.
+    tasks : str, optional
+        The tasks of the data to use, such as ``"0-7"``. By default all are used.
+    test : float, default=0.3
+        The fraction of each rank's groups of rows that is used for testing.
+    held_out : float, default=0.0
+        The fraction of the training groups that is held out for validation. With 0, tuning and screens that validate
+        models hold out a default fraction.
+    standardise : {"auto", "common", "own", "none"}, default="auto"
+        Whether features are standardised with one scale for all ranks, with each rank's own, or not at all. ``"auto"``
+        means ``"own"`` for the method ``local`` and ``"common"`` for all others.
+    shift : component, optional
+        An artificial covariate shift between ranks.
+    features : component, optional
+        A feature map that all ranks apply, such as random Fourier features.
+    stream : int, default=0
+        For online learning, the number of new training rows that a rank sees in each round. With 0, it sees all rows in
+        every round.
+    private : str, optional
+        The layers that are not shared, such as ``"head"`` or ``"hidden2,head"``.
+    topology : component, default="ring"
+        The communication graph.
+    weights : str, default="auto"
+        The mixing weights. ``"auto"`` means ``"metropolis"``, or ``"uniform"`` on a directed graph.
+    time_varying : component, optional
+        Which links are active in each round. By default all are, unless the topology has a schedule of its own.
+    algorithm : component, default="diffusion"
+        The learning method.
+    compressor : component, optional
+        The compression of messages.
+    screen : component or list of components, default="average"
+        Any pre-screens in order, then the screen. ``"auto"`` means ``"gate-cap-anchor"`` if ranks have different tasks,
+        and ``"cs-plus"`` otherwise.
+    byzantine : list of dict, optional
+        Groups of Byzantine ranks, each with the keys ``count`` or ``ranks``, and ``attack`` or ``poison``.
+    rounds : int, default=0
+        The largest number of communication rounds. With 0, the run continues until convergence, or for at least 300
+        rounds if ranks cannot detect that together.
+    stop : str, optional
+        A stopping criterion: ``"settled=0.1%"``, ``"stalled=50"``, ``"gap=1e-6"`` or ``"held_out_error=0.1"``.
+    tune : str, optional
+        The hyperparameters to choose on held-out rows: ``"auto"``, ``"l2"`` or ``"strength=0.1:1:10"``.
+    start_from : str, optional
+        The folder of a finished run whose models are the initial models of this one.
+    eval_every : int, default=0
+        The rounds between two evaluations. With 0, there are about 50 in all, or ever fewer if the length of the run is
+        not known.
+    seed : int, default=0
+        The seed of all random choices.
+    dtype : {"float64", "float32"}, default="float64"
+        The precision of models and messages.
+    ranks : int, default=0
+        The number of ranks. With 0, it is the size of the MPI job or the number of tasks.
+    link : str, optional
+        Simulated delay and loss of messages, such as ``"delay=0.05,jitter=0.02,drop=0.01,age=20"``.
+    splits : tuple of str, optional
+        Simulated network partitions, such as ``"0-4|5-9@100-200"`` for two groups during rounds 100 to 200.
+    join : str, optional
+        Ranks that join late: ``"3@100"`` in round 100, or ``"5@any"`` whenever ``dmtl rejoin`` starts it.
+    slow : str, optional
+        Simulated stragglers, such as ``"3:10x"``.
+    pace : float, default=0.0
+        The shortest duration of a round in seconds. The simulators count virtual seconds.
+    max_age : int, default=1000
+        The age in rounds beyond which an asynchronous neighbour's last message is ignored. With 0, it never is.
+    seconds : float, default=0.0
+        The time limit of asynchronous ranks. With 0, only `rounds` ends their run.
+    transport : {"auto", "sync", "async", "simulated", "simulated-async"}, default="auto"
+        How messages travel. ``"auto"`` means ``"sync"`` under a launcher such as mpirun, and ``"simulated"`` otherwise.
+    force : bool, default=False
+        Whether to run a combination that has no guarantee. The results are marked.
+    on_failure : {"abort", "continue"}, default="abort"
+        What the other ranks do after an exception on one rank.
+    patience : float, default=600.0
+        The seconds without an answer after which the link to a neighbour is given up. With 0, it never is.
+    checkpoint_every : int, default=0
+        The rounds between two checkpoints. With 0, one is written only when a signal ends the run.
+    out : str, optional
+        The folder for the results. The default is ``runs/NAME-HASH``.
+    overwrite : bool, default=False
+        Whether to replace existing results.
+    stall_warn : float, default=60.0
+        The seconds after which a waiting rank logs which neighbours it waits for. With 0, it never does.
+    place : bool, default=False
+        Whether to put neighbours in the graph on the same machine where possible.
+    timeline : bool, default=False
+        Whether to record how each rank spends its time.
+    trace : bool, default=False
+        Whether to write every message to a file.
+    targets : {"auto", "common", "own", "none"}, default="auto"
+        How numeric targets are scaled for training. ``"auto"`` follows `standardise`, but leaves synthetic data
+        unscaled.
+    agreement : {"robust", "trusting"}, default="robust"
+        Whether the influence of a minority of ranks on step sizes, strengths, tuning and the length of the run is
+        bounded.
+    own_vector : {"auto", "copy"}, default="auto"
+        What a rank contributes to its own average of compressed messages. ``"copy"`` always uses the decoded copy that
+        its neighbours have.
+    format : int, optional
+        The format of the stored run from which the settings come. Missing settings get the defaults of that format.
+    sums : {"auto", "numpy"}, default="auto"
+        How screens sum distances. ``"auto"`` uses compiled loops for long vectors if numba is installed.
+    interface : str, default="auto"
+        Where ranks listen for TCP: ``"ib0"``, ``"10.1.0.0/16"`` or ``"all"``. ``"auto"`` means loopback on one machine,
+        and ``"all"`` otherwise.
+    returns : bool, default=True
+        Whether failed ranks may rejoin the job, for which the others keep a port open.
+    preprocessing : {"robust", "plain"}, default="robust"
+        With ``"plain"``, as in runs of format 3, any one rank may decide the scale of a rare feature, and `start_from`
+        does not match features by name.
+
+    Raises
+    ------
+    ConfigError
+        If a number is out of range, or a component is given in an unknown form.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> config = dmtl.Config(algorithm="laplacian:strength=0.5", rounds=100)
+    >>> config.algorithm["name"], config.every
+    ('laplacian', 2)
+    """
 
     name: str = "run"
-    data: Spec = _piece("data")
+    data: Spec = _default_component("data")
     task: Spec | None = None
-    """loss; None: least-squares, logistic or softmax, by the data"""
     partition: Spec | None = None
-    """division of the data among the ranks; None: natural if the data have several tasks, else iid"""
     tasks: str = ""
-    """selected natural tasks, such as '0-7'; empty: all"""
     test: float = 0.3
-    """share of each rank's groups used for testing"""
     held_out: float = 0.0
-    """share of the training groups held out for tuning and for screens that judge by data; 0: 0.3 for such a screen"""
     standardise: Literal["auto", "common", "own", "none"] = "auto"
-    """scale of the features: common to all ranks, each rank's own, or none; auto: own for 'local', else common"""
     shift: Spec | None = None
-    """change of the features that differs between ranks; None: no change"""
     features: Spec | None = None
-    """map of the features, the same on all ranks; None: the features of the data"""
     stream: int = 0
-    """new training rows of a rank in each round, in the order of the data; 0: all rows in every round"""
     private: str = ""
-    """layers of the task that are not shared, 'head' or 'hidden2,head'; empty: all parameters are shared"""
-    topology: Spec = _piece("topology")
+    topology: Spec = _default_component("topology")
     weights: str = "auto"
-    """mixing weights; auto: 'metropolis', or 'uniform' where links have a direction"""
     time_varying: Spec | None = None
-    """active links of each round; None: all links in every round, unless the topology changes by itself"""
-    algorithm: Spec = _piece("algorithm")
+    algorithm: Spec = _default_component("algorithm")
     compressor: Spec | None = None
-    """compression of messages; None: they are sent exactly"""
     screen: list[Spec] = msgspec.field(default_factory=lambda: [{"name": "average"}])
-    """pre-screens in order, then the screen; 'auto': gate-cap-anchor if ranks have different tasks, else cs-plus"""
     byzantine: list[ByzantineGroup] = []
     rounds: int = 0
-    """most rounds of the method; 0: until the models have settled, or 300 where ranks cannot find that out"""
     stop: str = ""
-    """goal at which the run ends before: 'settled=0.1%', 'stalled=50', 'gap=1e-6' or 'held_out_error=0.1'"""
     tune: str = ""
-    """settings to choose on held-out rows: 'auto', 'l2' or 'strength=0.1:1:10'; empty: none"""
     start_from: str = ""
-    """folder of a finished run whose models are the first ones of this run; empty: none"""
     eval_every: int = 0
-    """rounds between evaluations; 0: about 50 evaluations in a run, or ever fewer where its length is not known"""
     seed: int = 0
     dtype: Literal["float64", "float32"] = "float64"
     ranks: int = 0
-    """number of ranks; 0: that of the MPI job, or the number of tasks"""
     link: str = ""
-    """delay and loss of messages: 'delay=0.05,jitter=0.02,drop=0.01,age=20'"""
     splits: tuple[str, ...] = ()
-    """splits of the network into groups for some rounds: '0-4|5-9@100-200'"""
     join: str = ""
-    """ranks that join later: '3@100'; '5@any': whenever 'dmtl rejoin' starts it"""
     slow: str = ""
-    """ranks whose rounds take longer: '3:10x'"""
     pace: float = 0.0
-    """least duration of a round in seconds; virtual seconds in the simulators"""
     max_age: int = 1000
-    """age in rounds beyond which the last message of an asynchronous neighbour is ignored; 0: never"""
     seconds: float = 0.0
-    """time limit of asynchronous ranks; 0: they stop after ``rounds`` only"""
     transport: Literal["auto", "sync", "async", "simulated", "simulated-async"] = "auto"
-    """auto: sync where a launcher started this process, else simulated"""
     force: bool = False
-    """run a screen without its guarantees, and mark the results"""
     on_failure: Literal["abort", "continue"] = "abort"
-    """whether the other ranks abort or continue after an exception on one rank"""
     patience: float = 600.0
-    """seconds without an answer after which the edge to a neighbour is given up; 0: never"""
     checkpoint_every: int = 0
-    """rounds between checkpoints; 0: only when a signal ends the run"""
     out: str = ""
-    """folder for the results; empty: runs/NAME-HASH"""
     overwrite: bool = False
-    """whether to replace existing results"""
     stall_warn: float = 60.0
-    """seconds after which a waiting rank names the neighbours it waits for; 0: never"""
     place: bool = False
-    """whether neighbours in the graph are on the same machine, where it allows that"""
     timeline: bool = False
-    """whether to note where the time of each rank goes"""
     trace: bool = False
-    """whether to write every message to a file"""
     targets: Literal["auto", "common", "own", "none"] = "auto"
-    """scale on which numeric targets are learnt; auto: as that of the features, but none for drawn data"""
     agreement: Literal["robust", "trusting"] = "robust"
-    """whether a minority has a bounded say in step sizes, strengths, --tune and the length of a run"""
     own_vector: Literal["auto", "copy"] = "auto"
-    """a rank's own part of an average of compressed messages; copy: always what its neighbours have of it"""
     format: int = FORMAT
-    """that of the stored run from which the settings come; what they leave out is as it was in that format"""
     sums: Literal["auto", "numpy"] = "auto"
-    """what adds up the distances of screens; auto: compiled loops on long vectors, where numba is installed"""
     interface: str = "auto"
-    """where ranks listen for TCP: 'ib0', '10.1.0.0/16' or 'all'; auto: loopback on one machine, else all"""
     returns: bool = True
-    """whether ranks may return to a job that outlives them, for which the others keep a port open"""
     preprocessing: Literal["robust", "plain"] = "robust"
-    """plain, as in format 3: any rank may decide the scale of a rare feature, and --start-from matches no names"""
 
     def __post_init__(self) -> None:
         for key in _SPELLED:
             value = spelled(key, getattr(self, key))
-            groups = key == "byzantine"
-            msgspec.structs.force_setattr(self, key, [*starmap(_group, enumerate(value))] if groups else value)
+            if key == "byzantine":
+                value = [_parse_group(number, group) for number, group in enumerate(value)]
+            msgspec.structs.force_setattr(self, key, value)
         for key in _AT_LEAST_0:
             if not getattr(self, key) >= 0:
                 raise ConfigError(f"{key} is {getattr(self, key)}. It must be at least 0.")
@@ -183,67 +274,68 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
 
     @property
     def every(self) -> int:
-        """Rounds between evaluations; 0: ever fewer."""
+        """The rounds between two evaluations, with the default filled in. With 0, the interval grows with the run."""
         return self.eval_every or (0 if self.stop else max(1, self.rounds // 50))
 
 
 def load(raw: Mapping[str, Any]) -> Config:
-    """Return validated settings, given in any spelling of ``settings``; raise ConfigError for the first mistake."""
+    """Validate settings given in any form that the module ``settings`` accepts. Raises ConfigError for a mistake."""
     plain = overridden({}, numbered(raw))
     for key in plain:
         if key not in Config.__struct_fields__:
             raise unknown("setting", key, Config.__struct_fields__)
     if isinstance(scale := plain.get("standardise"), bool):
-        plain["standardise"] = "own" if scale else "none"  # as written by earlier versions
+        plain["standardise"] = "own" if scale else "none"  # Earlier versions stored a boolean.
     if plain["format"] < FORMAT:
-        whole = {**DEFAULTS, "screen": "average", **plain}
-        plain = completed({key: spelled(key, value) for key, value in whole.items()}, plain["format"])
-    # Apart, because a conversion would copy specs and so lose their objects.
-    pieces = {key: plain.pop(key) for key in _SPELLED if key in plain}
-    return Config(**msgspec.structs.asdict(_converted(plain, Config, "")) | pieces)
+        with_defaults = {**DEFAULTS, "screen": "average", **plain}
+        plain = completed({key: spelled(key, value) for key, value in with_defaults.items()}, plain["format"])
+    # Components bypass the conversion, which would copy their specs and so lose the objects that these refer to.
+    components = {key: plain.pop(key) for key in _SPELLED if key in plain}
+    return Config(**msgspec.structs.asdict(_convert(plain, Config, "")) | components)
 
 
-def _converted(plain: Mapping[str, Any], kind: type[S], where: str) -> S:
+def _convert(plain: Mapping[str, Any], kind: type[S], where: str) -> S:
+    """Convert settings to a struct, turning a validation error into a ConfigError that begins with ``where``."""
     try:
         return msgspec.convert(plain, kind, strict=False)
     except msgspec.ValidationError as error:
         if isinstance(error.__cause__, ConfigError):
             raise error.__cause__ from None
-        reason, _, place = str(error).replace("`", "").partition(" - at ")
-        place = f"{where}{place.strip('$')}".strip(".")
-        raise ConfigError(f"setting {place or 'file'}: {reason[0].lower()}{reason[1:]}.") from None
+        reason, _, field = str(error).replace("`", "").partition(" - at ")
+        field = f"{where}{field.strip('$')}".strip(".")
+        raise ConfigError(f"setting {field or 'file'}: {reason[0].lower()}{reason[1:]}.") from None
 
 
-def _group(number: int, given: dict[str, Any]) -> ByzantineGroup:
+def _parse_group(number: int, given: dict[str, Any]) -> ByzantineGroup:
     faults = {key: given.pop(key, None) for key in ("attack", "poison")}
-    return msgspec.structs.replace(_converted(given, ByzantineGroup, f"byzantine[{number}]"), **faults)
+    return msgspec.structs.replace(_convert(given, ByzantineGroup, f"byzantine[{number}]"), **faults)
 
 
 def to_toml(config: Config) -> str:
     """Return the whole configuration as TOML, which ``load`` reads back."""
     import tomli_w
 
-    plain = {"format": FORMAT} | msgspec.to_builtins(config) | {"format": FORMAT}  # the first line
+    plain = {"format": FORMAT} | msgspec.to_builtins(config) | {"format": FORMAT}  # The format is the first line.
     return tomli_w.dumps({key: _without_none(value) for key, value in plain.items() if value is not None})
 
 
 def identity(config: Config) -> dict[str, Any]:
-    """Return all settings that can change a result of a run."""
+    """Return all settings that can change the result of a run."""
     plain = without_additions(msgspec.to_builtins(config))
     link = parse_link(config.link)
     plain["link"] = astuple(link if config.asynchronous else replace(link, delay=0.0, jitter=0.0))
     for key in {*_HOUSEKEEPING, *_TIMING} - set(_TIMING if config.asynchronous else ()):
         plain.pop(key, None)
     for key in ("compressor", "features", "private", "shift", "start_from", "stream", "tune"):
-        if not plain[key]:  # so that runs without them keep the digest of earlier versions
+        if not plain[key]:  # Runs without these settings keep the digest of earlier versions.
             plain.pop(key)
-    if plain["weights"] == "auto":  # the default of earlier versions, whose digests stay
+    if plain["weights"] == "auto":  # Earlier versions had this default, and their digests must stay.
         plain["weights"] = "metropolis"
     return plain
 
 
 def digest(config: Config) -> str:
-    """Return a hash of the settings that can change a result, as hexadecimal digits."""
+    """Return the hexadecimal hash of the settings that can change a result."""
     return hashlib.sha256(msgspec.json.encode(identity(config), order="deterministic")).hexdigest()
 
 

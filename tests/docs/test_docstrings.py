@@ -17,7 +17,6 @@ from dmtl.core import task, types
 
 API = {name: getattr(dmtl, name) for name in dmtl.__all__}
 UNDOCUMENTED = {
-    "Config",
     "MultiTaskClassifier",
     "MultiTaskRegressor",
     "Peer",
