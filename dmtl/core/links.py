@@ -129,7 +129,7 @@ class Compressor(Piece, ABC):
 
         Returns
         -------
-        ndarray of uint8, of shape (f, size)
+        ndarray of uint8, of shape (f, n_bytes)
             The bytes of each vector.
         """
 
@@ -139,7 +139,7 @@ class Compressor(Piece, ABC):
 
         Parameters
         ----------
-        raw : ndarray of uint8, of shape (f, size)
+        raw : ndarray of uint8, of shape (f, n_bytes)
             The received bytes.
         d : int
             The length of a vector.

@@ -1,5 +1,7 @@
 """Settings of Sphinx. ``build.py`` gathers the pages and starts it."""
 
+import inspect
+import re
 import sys
 from pathlib import Path
 
@@ -12,23 +14,28 @@ HERE = Path(__file__).parent
 sys.path.insert(0, str(HERE))
 
 import notation  # noqa: E402
-import reference  # noqa: E402
 
 import dmtl  # noqa: E402
+from dmtl.core.piece import default  # noqa: E402
 
 project = "dmtl"
 project_copyright = "the authors of dmtl"
 version = release = dmtl.__version__
 language = "en"
 
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx_copybutton"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_copybutton"]
 myst_enable_extensions = ["dollarmath", "colon_fence", "attrs_block", "deflist"]
 myst_heading_anchors = 4
 nitpicky = False
 highlight_language = "console"
 autodoc_typehints = "none"
 autodoc_member_order = "bysource"
-autodoc_default_options = {"members": True}
+autodoc_default_options = {"members": True, "special-members": "__call__"}
+autodoc_inherit_docstrings = False
+napoleon_google_docstring = False
+napoleon_use_ivar = True
+napoleon_use_rtype = False
+default_role = "py:obj"
 add_module_names = False
 toc_object_entries_show_parents = "hide"
 
@@ -79,10 +86,31 @@ def _name_language(app, page, template, context, tree):
         context["language"] = "zh-CN"
 
 
+def _get_member(cls, name, *fallback):
+    """Present a ``default`` as a property. On its class it would look like a missing attribute."""
+    member = inspect.getattr_static(cls, name, None)
+    return property(member.get) if isinstance(member, default) else getattr(cls, name, *fallback)
+
+
+def _skip_member(app, what, name, member, skip, options):
+    """Leave out former names, the setters that scikit-learn generates, and fields that the class already describes."""
+    origin = getattr(member, "fget", member)
+    is_former = str(getattr(origin, "__module__", "")).startswith("dmtl.legacy")
+    is_tuple_field = type(member).__name__ == "_tuplegetter"
+    return True if is_former or is_tuple_field or name.endswith("_request") else None
+
+
+def _escape_types(app, what, name, documented, options, lines):
+    """Keep a name such as ``n_features_in_`` in the shape of an array from being read as a link."""
+    lines[:] = [re.sub(r"(?<=\w)_(?=[,)])", r"\\_", line) if " : " in line else line for line in lines]
+
+
 def setup(app: Sphinx) -> None:
     """Add what the pages need."""
     app.add_html_math_renderer("mathml", (_mathml, None), (_displayed, None))
     app.add_role("formula", _formula)
     app.add_search_language(Search)
     app.connect("html-page-context", _name_language)
-    app.connect("autodoc-process-docstring", reference.typeset_docstring)
+    app.add_autodoc_attrgetter(type, _get_member)
+    app.connect("autodoc-process-docstring", _escape_types, priority=100)
+    app.connect("autodoc-skip-member", _skip_member)

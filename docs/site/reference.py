@@ -19,10 +19,10 @@ from dmtl.cli._docstrings import Page, Setting, read
 from dmtl.cli.main import cli
 from dmtl.cli.show import example, properties
 from dmtl.experiment.families import families, is_recommended
-from dmtl.experiment.registry import kinds, names, where
+from dmtl.experiment.registry import FOLDERS, kinds, names, where
 from dmtl.network.generators.files import bundled_sources
 
-__all__ = ["pages", "typeset_docstring"]
+__all__ = ["pages"]
 
 KINDS = {
     "algorithm": ("Methods", "What ranks compute and send. Each is an algorithm with a state of its own."),
@@ -46,13 +46,24 @@ SEPARATE = ("algorithm", "attack", "screen")
 """kinds with a page for each piece"""
 
 GROUPS = {
-    "Run a network": ("simulate", "Result", "plan", "Plan", "load", "Trained", "Config", "Topology"),
-    "A training loop of your own": ("join", "spawn", "launch", "Peer"),
+    "Run a network": ("simulate", "Result", "plan", "Plan", "Config", "Topology"),
+    "Trained models": ("load", "Trained"),
+    "A training loop of your own": ("join", "spawn", "launch", "Peer", "lightning_callback", "trainer_callback"),
     "Estimators for scikit-learn": ("MultiTaskRegressor", "MultiTaskClassifier"),
     "Base classes of pieces": ("Algorithm", "Screen", "PreScreen", "Attack", "Task", "Needs", "Mixed", "View"),
     "One round": ("run", "Node", "NodeState", "Exchange", "Inbox", "Outbox"),
 }
-"""the names of ``dmtl`` by subject; errors and names without a subject follow"""
+"""The names of ``dmtl`` by subject. Errors and names without a subject follow them."""
+FURTHER_CLASSES = {
+    "dmtl.core.types": ("Mix", "ProtocolAttack", "Compressor", "TimeVarying"),
+    "dmtl.core.task": (
+        *("TaskSettings", "Smooth", "Proximable", "Curved", "Dual"),
+        *("Weighted", "Reweighting", "Clipping", "Halving", "Windowed"),
+    ),
+}
+"""The base classes that ``dmtl`` itself does not offer, by module."""
+_INHERITING = ("Algorithm", "Screen", "PreScreen", "MultiTaskRegressor", "MultiTaskClassifier")
+"""The classes whose page includes the members of their undocumented base classes."""
 
 
 REFERENCES = Path(__file__).with_name("references.toml")
@@ -218,11 +229,13 @@ def _default(value: Any) -> str:
 
 
 def _in_python(page: Page) -> str:
-    """Return the lines that make the piece in Python."""
+    """Return the lines that create the piece in Python. A required setting without an example is in capitals."""
     if not inspect.isclass(page.piece):
         return ""
-    package, _, name = _place(page.kind, page.name)
-    given = ", ".join(f"{key}={value!r}" for key, value in getattr(page.piece, "example", {}).items())
+    package, name = _public_import(page.kind, page.name)
+    placeholders = {setting.name: setting.name.upper() for setting in page.settings if setting.required}
+    settings = {**placeholders, **getattr(page.piece, "example", {})}
+    given = ", ".join(f"{key}={value!r}" for key, value in settings.items())
     return f".. code-block:: python\n\n   from {package} import {name}\n\n   {name}({given})\n"
 
 
@@ -269,7 +282,13 @@ def _python() -> str:
         parts += [_heading(title, "-")] if group else []
         for name in group:
             directive = "autoclass" if inspect.isclass(getattr(dmtl, name)) else "autofunction"
-            parts.append(f".. {directive}:: dmtl.{name}\n")
+            options = "\n   :inherited-members: BaseEstimator, _MetadataRequester" if name in _INHERITING else ""
+            parts.append(f".. {directive}:: dmtl.{name}{options}\n")
+    for module, classes in FURTHER_CLASSES.items():
+        parts += [
+            _heading(f"Base classes in {module}", "-"),
+            *(f".. autoclass:: {module}.{name}\n" for name in classes),
+        ]
     return "\n".join([*parts, _heading("Pieces", "-"), *_packages()])
 
 
@@ -278,21 +297,17 @@ def _packages() -> Iterator[str]:
     found: dict[str, list[str]] = {}
     for kind in kinds():
         for name in names(kind):
-            package, _, piece = _place(kind, name)
+            package, piece = _public_import(kind, name)
             found.setdefault(package, []).append(f":ref:`{piece} <{kind}-{name}>`")
     for package, pieces in sorted(found.items()):
         yield _entry(f":code:`{package}`", ", ".join(sorted(pieces, key=str.lower)))
 
 
-def _place(kind: str, name: str) -> tuple[str, str, str]:
-    """Return the package from which a piece is imported, its module and its name there."""
+def _public_import(kind: str, name: str) -> tuple[str, str]:
+    """Return the public package that offers a piece, and the piece's name there."""
     module, _, attribute = where(kind, name).partition(":")
-    return module.rpartition(".")[0], module, attribute
-
-
-def typeset_docstring(app: Any, what: str, name: str, piece: Any, options: Any, lines: list[str]) -> None:
-    """Typeset the docstring that Sphinx has found, in place."""
-    lines[:] = "\n".join(_paragraphs("\n".join(lines), _link("algorithm"))).splitlines()
+    packages = [f"dmtl.{folder}" for folder in FOLDERS if module.startswith(f"dmtl.{folder}.")]
+    return max(packages, key=len, default=module), attribute
 
 
 def _command_line() -> str:

@@ -6,12 +6,13 @@ import os
 import re
 import subprocess
 import sys
+import textwrap
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from dmtl.experiment.registry import kinds, names
+from dmtl.experiment.registry import find, kinds, names
 from tests.support.commands import dmtl
 
 ROOT = Path(__file__).parents[2]
@@ -88,6 +89,17 @@ def test_words_names_and_code_in_a_docstring_are_told_from_formulas(script):
     ]
 
 
+@pytest.mark.parametrize("kind", [kind for kind in kinds() if kind != "weights"])
+def test_the_python_lines_on_the_page_of_each_piece_create_that_piece(script, kind):
+    reference = script("docs/site/reference.py")
+    for name in names(kind):
+        block = reference._in_python(reference.read(kind, name))
+        *imports, call = textwrap.dedent(block.partition("\n\n")[2]).strip().splitlines()
+        scope = {}
+        exec("\n".join(imports), scope)
+        assert type(eval(call, scope)) is find(kind, name), block
+
+
 @pytest.mark.slow
 def test_the_site_builds_without_a_warning_and_loads_nothing_from_a_network(tmp_path):
     pytest.importorskip("furo", reason="Sphinx is not installed: pip install 'dmtl[docs]'")
@@ -105,6 +117,8 @@ def test_the_site_builds_without_a_warning_and_loads_nothing_from_a_network(tmp_
     for kind in kinds():
         for name in names(kind):
             assert f'id="{kind}-{name}"' in reference, f"{kind} {name} has no page"
+    for member in ("simulate", "Algorithm.step", "Algorithm.needs", "Screen.capacity", "core.task.Proximable.prox"):
+        assert f'id="dmtl.{member}"' in reference, f"{member} is not in the reference"
     for page in site.rglob("*.html"):
         assert not re.search(r"<(?:script|img|link)[^>]*(?:src|href)=\"(?:https?:)?//", page.read_text("utf-8")), page
 
