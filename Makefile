@@ -1,5 +1,7 @@
 # make           print this list
-# make test      install into .venv and run the tests of CI, MPI included
+# make quick     install into .venv, lint, and test the core; about a minute
+# make test      run all tests but the slow ones, MPI included; those of PyTorch only if it is installed
+# make test-slow run slow tests for two minutes, in an order that the commit chooses
 # make test-all  run all tests, the slow ones too
 # make test-mpis run the tests of real ranks with MPICH, Intel MPI, Open MPI 4.1 and the lowest versions
 # make check     run the linter, the formatter and the type checker, as CI does
@@ -12,9 +14,12 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
+QUICK_TESTS := tests/core tests/experiment tests/test_layers.py tests/runtime/test_stacks.py tests/contracts/test_screen.py
+SEED ?= $(shell git rev-parse HEAD 2> /dev/null)
+BUDGET ?= 120
 unexport PYTHONDONTWRITEBYTECODE # with it each rank of each test would compile all modules
 
-.PHONY: help setup test test-all test-mpis check format docs dist release bench clean
+.PHONY: help setup quick test test-slow test-all test-mpis check format docs dist release bench clean
 
 help:
 	@sed -n 's/^# //p' Makefile
@@ -22,9 +27,17 @@ help:
 setup:
 	@PYTHON=$(PYTHON) ./run_mpi.sh --setup dev
 
+quick: setup
+	$(BIN)/ruff check .
+	$(BIN)/ruff format --check .
+	$(BIN)/python -m pytest -q -m "not mpi and not slow" --numprocesses auto --dist worksteal $(QUICK_TESTS)
+
 test: setup
 	$(BIN)/python -m pytest -m "not mpi and not slow" --numprocesses auto --dist worksteal
 	$(BIN)/python -m pytest -m "mpi and not slow"
+
+test-slow: setup
+	$(BIN)/python -m pytest -m slow --shuffle=$(SEED) --time-budget=$(BUDGET) --verbose
 
 test-all: setup
 	$(BIN)/python -m pytest -m "not mpi" --numprocesses auto --dist worksteal

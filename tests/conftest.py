@@ -1,9 +1,12 @@
-"""One BLAS thread before numpy is imported: the simulator and MPI ranks must take the same products."""
+"""Settings of all tests, and the options that run a sample of them."""
 
 import os
 
 from hypothesis import settings
 
+pytest_plugins = ["tests.support.sampling"]
+
+# One BLAS thread, set before numpy is imported: the simulator and MPI ranks must compute the same products.
 for _name in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"):
     os.environ[_name] = "1"
 os.environ.pop("COLUMNS", None)  # pytest-xdist's processes have it, and output would fold as on a terminal
