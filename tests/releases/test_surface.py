@@ -28,6 +28,16 @@ def test_every_break_of_a_release_is_a_choice_of_the_second_one_or_is_listed():
     assert found == {line for line in LINES if line and not line.startswith("#")}
 
 
+def test_no_public_module_is_added_to_those_of_release_0_3_0():
+    root = Path(dmtl.__file__).parent
+    files = (path.relative_to(root).with_suffix("") for path in root.rglob("*.py"))
+    modules = {".".join(("dmtl", *file.parts)).removesuffix(".__init__") for file in files}
+    public = {module for module in modules if "._" not in module and not module.startswith("dmtl.legacy")}
+    released = releases()["0.3.0"]
+    added = sorted(module for module in public if f"module {module}" not in released)
+    assert not added, "begin the names of new modules with an underscore"
+
+
 @pytest.mark.parametrize(
     ("now", "expected"),
     [
