@@ -17,6 +17,7 @@ from dmtl.legacy.paths import install as _install
 __version__ = "0.3.0"
 
 if TYPE_CHECKING:
+    from dmtl.api._fit import fit as fit
     from dmtl.api.estimators import MultiTaskClassifier as MultiTaskClassifier
     from dmtl.api.estimators import MultiTaskRegressor as MultiTaskRegressor
     from dmtl.api.simulate import Result as Result
@@ -90,6 +91,7 @@ else:
             "peer.peer": ["Peer"],
             "peer.spawn": ["spawn"],
             "results.trained": ["Trained", "load"],
+            "api._fit": ["fit"],
             "api.simulate": ["Result", "simulate"],
             "api.estimators": ["MultiTaskClassifier", "MultiTaskRegressor"],
         },

@@ -5,20 +5,23 @@ from __future__ import annotations
 import gc
 import sys
 from importlib import import_module
+from pathlib import Path
 from time import process_time
 from typing import Any
 
 import click
 
 from dmtl import __version__
-from dmtl.cli.options import Sectioned, batch, check_code, experiment, files_with_code, reader
+from dmtl.cli.options import Sectioned, batch, check_code, experiment, reader
+from dmtl.experiment.options import _only
 from dmtl.legacy.commands import former_slurm_flags
 
 __all__ = ["cli"]
 
 
 GROUPS = {
-    "Train and use models": ("run", "report", "predict", "export"),
+    "Fit and use models": ("fit", "summary", "predict", "export"),
+    "Run experiments": ("run", "report"),
     "Find methods and check settings": ("list", "show", "check", "topology", "doctor"),
     "Compare": ("study", "leaderboard", "reproduce"),
     "Runs in progress and their files": ("watch", "rejoin", "timeline", "unpack"),
@@ -40,23 +43,150 @@ class _Grouped(click.Group):
 @click.group(cls=_Grouped, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110})
 @click.version_option(__version__, prog_name="dmtl")
 def cli() -> None:
-    """Decentralised multi-task learning with Byzantine ranks: one MPI rank per task, no master.
+    """Learn a model for each of many related tasks, such as clinics or schools, without pooling their data.
 
-    Start one rank per task with mpirun or srun, or simulate all ranks in one process. Methods, screens, attacks and
-    other pieces are written NAME or NAME:VALUE,KEY=VALUE, such as torus:2x4 or trimmed-mean:b=1; 'dmtl list' names
-    them all.
+    \b
+    Start with a table:
+      dmtl fit table.csv --target COLUMN --task COLUMN --out model
+
+    Each task is a rank: a process under mpirun or srun, or simulated with all others in one process. Methods, graphs,
+    screens and attacks are written NAME or NAME:VALUE,KEY=VALUE, such as torus:2x4 or diffusion:step_size=0.1;
+    'dmtl list' names them all.
     """
+
+
+_FIT_ARGUMENTS = (
+    *("target", "drop", "categories", "loss", "exposure", "row_weights"),
+    *("random", "robust", "folds", "calibration"),
+)
+
+
+@cli.command(cls=Sectioned)
+@click.argument("table", metavar="DATA")
+@click.option("--target", metavar="COLUMN", help="The column to predict.")
+@click.option(
+    "--task",
+    "task_column",
+    metavar="COLUMN",
+    help="The column that names the task of each row, such as a site. A folder needs none.",
+)
+@click.option("--out", "folder", metavar="DIR", help="Folder for the models. Default: runs/fit-HASH.")
+@click.option("--overwrite", "replaces", is_flag=True, help="Replace the results in that folder.")
+@click.option("--drop", metavar="COLUMNS", multiple=True, help="Columns that are no features: a,b or a+b.")
+@click.option("--categories", metavar="COLUMNS", multiple=True, help="Columns whose numbers are codes of categories.")
+@click.option(
+    "--loss",
+    metavar="LOSS",
+    help="least-squares, logistic, softmax or poisson. Default: text, two values and codes such as 1, 2, 3 are "
+    "classes, and other targets are numbers.",
+)
+@click.option("--exposure", metavar="COLUMN", help="Time or size over which each count was taken; implies poisson.")
+@click.option("--row-weights", metavar="COLUMN", help="The weight of each row. Default: 1.")
+@click.option(
+    "--random",
+    metavar="COLUMNS|1",
+    multiple=True,
+    help="Columns whose effects differ between tasks, in addition to the intercept; 1 for the intercept alone. "
+    "Default: the data decide.",
+)
+@click.option("--robust/--no-robust", default=True, help="Screen out tasks that do not fit. Default: yes.")
+@click.option(
+    "--features", "feature_map", metavar="MAP", help="Map of the features, for nonlinear models. Default: linear."
+)
+@click.option("--folds", type=int, default=5, help="Folds of the cross-validation; 0 for none. Default: 5.")
+@click.option(
+    "--calibration",
+    metavar="SHARE",
+    type=float,
+    default=0.0,
+    help="Share of each task's rows that is kept out of the fit, for 'predict --conformal'. Default: 0.",
+)
+@click.option(
+    "--from",
+    "finished",
+    metavar="RUN",
+    help="DATA has only new tasks. Fit them without a network, from the population of this finished run.",
+)
+@click.option("-q", "--quiet", is_flag=True, help="Print nothing but the tasks that do not fit.")
+@click.option(
+    "--topology",
+    metavar="GRAPH",
+    help="Which ranks are neighbours: a graph from 'dmtl list topologies', or file:PATH. Default: six at random, or "
+    "all with up to seven tasks.",
+)
+@_only(
+    *("tasks", "weights", "time_varying", "ranks", "rounds", "seed"),
+    *("Byzantine ranks", "Links, late and lost ranks", "Processes", "Settings from files"),
+)
+def fit(table: str, task_column: str | None, finished: str | None, quiet: bool, **flags: Any) -> int:
+    """Fit a model for each task of a table.
+
+    DATA is a table (CSV, Parquet or Excel), or a folder with a table for each task. Every column but the target and
+    the task is a feature; text columns are categories, and gaps are filled. Under mpirun each process reads only its
+    own tasks.
+
+    \b
+      dmtl fit sleep.csv --target Reaction --task Subject --out model
+    """
+    from dmtl.cli._fit import fit_new_tasks, start_fit
+
+    renamed = {"folder": "out", "replaces": "overwrite", "feature_map": "features"}
+    options = {renamed.get(name, name): value for name, value in flags.items() if name not in _FIT_ARGUMENTS}
+    options["overwrite"] = options["overwrite"] or None
+    trusted = options.pop("trust_code")
+    if finished:
+        _refuse_others("table", "finished", "task_column", "folder", "replaces", "quiet", "trust_code")
+        _check_code_of(finished, trusted)
+        fit_new_tasks(finished, table, task_column, options["out"], bool(options["overwrite"]), quiet)
+        return 0
+    if options["config"]:
+        typed = [str(value) for value in (*flags.values(), *options["assignments"]) if isinstance(value, str)]
+        check_code([Path(options["config"])], typed, trusted)
+    arguments = {name: flags[name] for name in _FIT_ARGUMENTS}
+    return start_fit({"data": table, "task": task_column, **arguments}, options, quiet)
+
+
+def _refuse_others(*allowed: str) -> None:
+    """Raise a usage error if the command line of fit has an option with another parameter name."""
+    context = click.get_current_context()
+    for parameter in context.command.params:
+        given = context.get_parameter_source(parameter.name or "") is click.core.ParameterSource.COMMANDLINE
+        if given and parameter.name not in allowed:
+            raise click.UsageError(f"with --from the finished run decides {parameter.opts[0]}. Leave it out.")
+
+
+def _check_code_of(run_folder: str, trusted: bool) -> None:
+    """Ask for consent before code runs that the models in a folder name, unless this user has made the run."""
+    check_code([Path(run_folder, "config.toml").expanduser()], [], trusted)
+
+
+@cli.command()
+@click.argument("run_folder", metavar="RUN")
+@click.option("--all", "all_tasks", is_flag=True, help="Print every task and effect. Default: 20 tasks, 5 effects.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON, with every task.")
+def summary(run_folder: str, all_tasks: bool, as_json: bool) -> None:
+    """Show the effects, and the tasks that do not fit.
+
+    RUN is the folder that 'dmtl fit' or 'dmtl run' has written; that of any one site is enough.
+    """
+    from dmtl.cli._summary import print_summary
+
+    print_summary(run_folder, as_json, all_tasks)
 
 
 @cli.command(cls=Sectioned)
 @experiment
 @click.option("--print-config", is_flag=True, help="Print the effective configuration and exit.")
 @click.option("--resume", metavar="RUN", help="Resume the run in that folder from its last checkpoint.")
-@click.option("-q", "--quiet", is_flag=True, help="Print neither progress nor warnings.")
+@click.option("-q", "--quiet", is_flag=True, help="Print no progress, and warn only of tasks that do not fit.")
 def run(print_config: bool, quiet: bool, **flags: Any) -> int:
-    """Run an experiment.
+    """Run an experiment with any method, graph and attack.
 
-    Under mpirun each process is a rank, otherwise all ranks are in this process.
+    Under mpirun each process is a rank; otherwise all ranks are simulated in this process. To get models for your own
+    table, 'dmtl fit' has better defaults.
+
+    \b
+      dmtl run --data table.csv,target=COLUMN,task=COLUMN --algorithm auto
     """
     first = "dmtl.cli.start" not in sys.modules
     gc.disable()  # modules make many objects, and all of them stay
@@ -87,7 +217,7 @@ def _print_config(settings: dict[str, Any], ranks: int = 0) -> int:
 @cli.command()
 @click.argument("run_folder", metavar="RUN")
 @click.option("--rank", type=click.IntRange(min=0), required=True, help="The rank that this process is to be.")
-@click.option("--trust-code", is_flag=True, help="Run code that the settings of a run by somebody else name.")
+@click.option("--trust-code", is_flag=True, help="Run code that somebody else's run names.")
 @click.option("-q", "--quiet", is_flag=True, help="Print no progress.")
 def rejoin(run_folder: str, rank: int, trust_code: bool, quiet: bool) -> int:
     """Let a rank take part in a running job.
@@ -134,9 +264,9 @@ def launch(ranks: int | None, hosts: str | None, agent: str, arguments: tuple[st
 @click.argument("kind", required=False)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def list_pieces(kind: str | None, as_json: bool) -> None:
-    """List methods, screens, attacks and all other pieces.
+    """List methods, graphs, screens, attacks and data sets.
 
-    With a KIND, such as screen, only those.
+    With a KIND, such as screens, list only those.
     """
     from dmtl.cli.list import print_list
 
@@ -145,9 +275,9 @@ def list_pieces(kind: str | None, as_json: bool) -> None:
 
 @cli.command()
 @click.argument("name")
-@click.option("--kind", help="Kind of the piece, if several have that name.")
+@click.option("--kind", help="Such as screen or attack, if several components have that name.")
 def show(name: str, kind: str | None) -> None:
-    """Show the manual page of a piece.
+    """Show the manual page of a method or other component.
 
     It has the definition, the settings, the source and an example.
     """
@@ -163,7 +293,9 @@ def show(name: str, kind: str | None) -> None:
     type=click.IntRange(min=0),
     help="Byzantine neighbours per honest rank for the guarantees. Default: those of --byzantine, or 1.",
 )
-@click.option("--hosts", type=click.IntRange(min=1), default=1, help="Machines, for traffic and start-up.")
+@click.option(
+    "--hosts", type=click.IntRange(min=1), default=1, help="Number of machines, for the estimates. Default: 1."
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def check(as_json: bool, b: int | None, hosts: int, **flags: Any) -> None:
     """Check an experiment before it runs.
@@ -200,9 +332,11 @@ def topology(spec: str, ranks: int | None, weights: str, seed: int, draw: str | 
 @click.option("--rows", default="", metavar="SETTING", help="Of a study: the setting with a row for each value.")
 @click.option("--columns", default="", metavar="SETTING", help="Of a study: the setting with a column for each value.")
 @click.option("--metric", default="", help="Of a study: the numbers to compare. Default: the test error.")
-@click.option("--format", "form", default="text", help="Of a study: text, markdown, latex or csv.")
+@click.option("--format", "form", default="text", help="Of a study: text, markdown, latex or csv. Default: text.")
 @click.option("--figure", default="", metavar="FILE", help="Of a study: draw the table into a PDF, SVG or PNG file.")
-@click.option("--width", type=click.IntRange(1, 2), default=1, help="Columns of a paper that the figure takes.")
+@click.option(
+    "--width", type=click.IntRange(1, 2), default=1, help="Width of the figure in columns of a paper. Default: 1."
+)
 def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, out: str | None, **study: Any) -> None:
     """Show and compare the results of runs, or of a study.
 
@@ -231,7 +365,8 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
 def study(**options: Any) -> int:
     """Compare all combinations of some settings.
 
-    Settings are methods, screens, attacks, graphs .., each combination with several seeds.
+    Any setting can be compared, such as the method, the screen or the graph. Each combination runs with several
+    seeds.
 
     A study that was stopped goes on where it was, and one with a further value computes only what is new.
     """
@@ -242,18 +377,41 @@ def study(**options: Any) -> int:
 
 @cli.command()
 @click.argument("run_folder", metavar="RUN")
-@click.option("--data", metavar="PATH", required=True, help="Rows with the features of the run, given as to run.")
+@click.option("--data", metavar="PATH", required=True, help="Table or folder with the new rows; columns match by name.")
 @click.option("--task", default="", metavar="NAME", help="Task of all rows. Default: the column that names it.")
-@click.option("--out", default="", metavar="FILE", help="Write the predictions into this file.")
+@click.option("--out", default="", metavar="FILE", help="CSV file for the predictions. Default: standard output.")
 @click.option("--encoding", default="utf-8", show_default=True, help="Encoding of a text file.")
-@click.option("--trust-code", is_flag=True, help="Run code that the settings of a run by somebody else name.")
+@click.option("--trust-code", is_flag=True, help="Run code that somebody else's run names.")
 @click.option("--keep", default="", metavar="COLUMNS", help="Further columns to copy to the predictions, joined by +.")
-def predict(run_folder: str, data: str, task: str, out: str, encoding: str, trust_code: bool, keep: str = "") -> None:
-    """Predict with the models of a finished run."""
+@click.option(
+    "--interval",
+    type=float,
+    metavar="LEVEL",
+    help="Add the columns low and high, between which the target lies with this probability, such as 0.9.",
+)
+@click.option("--conformal", is_flag=True, help="Use split conformal intervals; they need 'fit --calibration'.")
+def predict(
+    run_folder: str,
+    data: str,
+    task: str,
+    out: str,
+    encoding: str,
+    trust_code: bool,
+    keep: str = "",
+    interval: float | None = None,
+    conformal: bool = False,
+) -> None:
+    """Predict new rows with the models of a finished run.
+
+    A task that was not in a run of 'dmtl fit' is predicted by the population model.
+
+    \b
+      dmtl predict model --data new.csv --interval 0.9
+    """
     from dmtl.cli.predict import print_predictions
 
-    reader({"resume": run_folder, "trust_code": trust_code})()  # asks before code of others runs
-    print_predictions(run_folder, data, task, out, encoding, keep)
+    _check_code_of(run_folder, trust_code)
+    print_predictions(run_folder, data, task, out, encoding, keep, interval, conformal)
 
 
 @cli.command()
@@ -262,12 +420,12 @@ def predict(run_folder: str, data: str, task: str, out: str, encoding: str, trus
     "--task", default="", metavar="NAME", help="Task whose model is written. Default: the only or common one."
 )
 @click.option("--out", required=True, metavar="FILE", help="ONNX file to write.")
-@click.option("--trust-code", is_flag=True, help="Run code that the settings of a run by somebody else name.")
+@click.option("--trust-code", is_flag=True, help="Run code that somebody else's run names.")
 def export(run_folder: str, task: str, out: str, trust_code: bool = False) -> None:
     """Write a model of a finished run as an ONNX file."""
     from dmtl.results.trained import load
 
-    check_code(files_with_code(run_folder), [], trust_code)
+    _check_code_of(run_folder, trust_code)
     load(run_folder).export(out, task)
 
 
@@ -279,8 +437,6 @@ def timeline(run_folder: str, out: str) -> None:
 
     The run needs --timeline; https://ui.perfetto.dev and chrome://tracing show the file.
     """
-    from pathlib import Path
-
     from dmtl.results.timeline import waiting, write_timeline
 
     path = Path(out) if out else Path(run_folder, "timeline.json")
@@ -295,10 +451,9 @@ def timeline(run_folder: str, out: str) -> None:
 def unpack(run_folder: str, ranks: tuple[int, ...], out: str) -> None:
     """Write the files of single ranks.
 
-    These are the events, the state and the model: rank-0003.jsonl ..
+    These are the events, the state and the model: rank-0003.jsonl, .npz and .safetensors. Without a RANK, those of
+    all ranks are written.
     """
-    from pathlib import Path
-
     from dmtl.results.unpack import unpack
 
     for path in unpack(Path(run_folder), Path(out), ranks):
@@ -372,7 +527,7 @@ def _print_script(scheduler: str, arguments: tuple[str, ...], options: dict[str,
 @click.option("--jobs", type=click.IntRange(min=0), default=0, help="Runs side by side. Default: one for each core.")
 @click.option("--markdown", is_flag=True, help="Print Markdown tables.")
 def reproduce(name: str, data: str, quick: bool, seeds: int | None, out: str, jobs: int, markdown: bool) -> None:
-    """Repeat a published table, and print ours beside it.
+    """Repeat a published table, and print our figures next to it.
 
     Without a NAME, list the tables.
     """

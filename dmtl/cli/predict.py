@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, TextIO
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl._inputs.text import csv_cell, name_list, tidy
 from dmtl.core.errors import ConfigError
@@ -18,10 +19,10 @@ from dmtl.data.sparse import stacked
 from dmtl.data.tables.formats import read
 from dmtl.data.tables.pooling import names_in
 from dmtl.data.tables.streams import EncodingError, stem
-from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, shown, task_key
-from dmtl.experiment.specs import make, parse
+from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, shown
+from dmtl.experiment.specs import make
 from dmtl.results.folder import writing
-from dmtl.results.new_rows import reading_for, rows_by_task, rows_of
+from dmtl.results.new_rows import NewRows, exposure_of, file_spec, reading_for, respell_tasks, rows_by_task, rows_of
 from dmtl.results.trained import Trained
 
 __all__ = ["print_predictions"]
@@ -30,14 +31,25 @@ BLOCK = 2**14
 """rows that are written at a time"""
 
 
-def print_predictions(folder: str, data: str, task: str, out: str, encoding: str, keep: str = "") -> None:
+def print_predictions(
+    folder: str,
+    data: str,
+    task: str,
+    out: str,
+    encoding: str,
+    keep: str = "",
+    interval: float | None = None,
+    conformal: bool = False,
+) -> None:
     """Write a line for each row of ``data``, which is given as to ``dmtl run``; ``out`` empty: to standard output.
 
     ``task`` empty: the rows name their tasks as those of the run did, or there is a common model. ``keep`` are columns
-    to copy, joined by +, besides those that identify rows.
+    to copy, joined by +, besides those that identify rows. ``interval`` and ``conformal`` are those of
+    ``Trained.predict``.
     Raises ResultsError for a folder without models, and ConfigError for data that do not fit to them.
     """
-    run, source = Trained(Path(folder)), _source(data, encoding)
+    run, source = Trained(Path(folder)), make("data", {"encoding": encoding} | file_spec(data))
+    run._check_interval(interval, conformal)
     schema, asked = run.facts.schema, [*map(tidy, name_list(keep))]
     own = [*schema.drop, schema.group] if schema else []
     how = reading_for(run.facts, source.reading._replace(names=(*asked, *own)))
@@ -51,6 +63,8 @@ def print_predictions(folder: str, data: str, task: str, out: str, encoding: str
     parts = [rows_of(run.facts, table, how, notes) for table in tables]
     counts = [part.shape[0] for part in parts]
     rows, starts = parts.pop() if len(parts) == 1 else stacked(parts), np.cumsum([0, *counts])
+    exposures = [exposure_of(table, how, count, notes) for table, count in zip(tables, counts, strict=True)]
+    exposure = np.concatenate([part for part in exposures if part is not None]) if how.exposure else None
 
     def place(row: int) -> str:
         at = int(np.searchsorted(starts, row, side="right")) - 1
@@ -58,21 +72,31 @@ def print_predictions(folder: str, data: str, task: str, out: str, encoding: str
 
     task = task if task in run.tasks else tidy(task)
     tasks = Text.joined([_tasks(run, table, how, task, count) for table, count in zip(tables, counts, strict=True)])
-    tasks = tasks if task or how.former or how.task in how.text else _spelt_as(run.tasks, tasks)
+    tasks = (
+        tasks if task or how.former or how.task in how.text else respell_tasks(run._choice.names or run.tasks, tasks)
+    )
     columns: dict[str, Any] = {"task": tasks} if not task and tasks.values != [""] else {}
     if schema and tasks.values == [""] and (first := _first_of_equals(run)):
         notes.append(f"the ranks shared one data set, and the model of {first!r} predicts; --task chooses another")
         tasks = Text.repeated(first, len(tasks))
     targets = schema.targets if schema and len(schema.targets) > 1 and task not in run.tasks else ()
     for target in targets or [""]:
-        found = _outputs(run, rows, tasks.with_suffix(target), place, notes)
+        new_rows = NewRows(rows, _answerable(run, tasks.with_suffix(target), place, notes), exposure, place)
         named = name_list(run.facts.target)
         one = run.model(task).facts.label if len(named) > 1 and task else "+".join(named)
-        columns |= _columns(run, target or one or "prediction", found, bool(targets))
+        heading = target or one or "prediction"
+        bounds = {} if interval is None else run._bounds(new_rows, interval, conformal, notes)
+        if targets:
+            bounds = {f"{end}({target})": values for end, values in bounds.items()}
+        heading = f"{heading} (predicted)" if heading in bounds else heading
+        columns |= _columns(run, heading, run._outputs(new_rows), bool(targets)) | bounds
+    if interval is not None and run.classes:
+        which = f"p({run.classes[1]})" if len(run.classes) == 2 else "the probability of the predicted class"
+        notes.append(f"low and high bound {which}")
     for name in _kept(tables, how, asked, own):
         copies = [_copy(table, name, count) for table, count in zip(tables, counts, strict=True)]
         columns[f"{name} (given)" if name in columns else name] = Text.joined(copies)
-    for note in notes:
+    for note in dict.fromkeys(notes):
         print(f"dmtl: {note}", file=sys.stderr)
     if not out:
         _write(sys.stdout, columns, rows.shape[0])
@@ -80,15 +104,6 @@ def print_predictions(folder: str, data: str, task: str, out: str, encoding: str
     path = Path(out).expanduser()
     with writing(path), path.open("w", encoding="utf-8", newline="") as file:
         _write(file, columns, rows.shape[0])
-
-
-def _source(data: str, encoding: str) -> File:
-    """Return the file or folder with its settings; those that describe columns are the run's, whatever they say."""
-    if Path(data).expanduser().exists():
-        return File(data, encoding=encoding)
-    spec = parse(data if data.startswith("file:") else f"file:{data}", "--data")
-    found: File = make("data", {"encoding": encoding} | spec)
-    return found
 
 
 def _tables(source: File, ranks: int, how: Reading) -> list[Table]:
@@ -111,14 +126,6 @@ def _tasks(run: Trained, table: Table, how: Reading, task: str, count: int) -> T
     return Text.repeated(name, count)
 
 
-def _spelt_as(known: Sequence[str], tasks: Text) -> Text:
-    """Return the tasks of rows in the spelling of the run, which a spreadsheet or a hand may have changed."""
-    alike = dict[str, list[str]]()
-    for name in known:
-        alike.setdefault(task_key(name), []).append(name)
-    return tasks.mapped(lambda name: found[0] if len(found := alike.get(task_key(name), [])) == 1 else name)
-
-
 def _first_of_equals(run: Trained) -> str:
     """Return the first honest rank, where ranks had parts of one data set and have ended with different models."""
     if all(name == f"rank {rank}" for rank, name in enumerate(run.tasks)):
@@ -129,19 +136,33 @@ def _first_of_equals(run: Trained) -> str:
     return ""
 
 
-def _outputs(run: Trained, rows: Mat, tasks: Text, place: Callable[[int], str], notes: list[str]) -> Mat:
-    """Return the outputs of the models; NaN for the tasks that the run has left out."""
-    known, trained = rows_by_task(tasks), {*run.tasks}
-    if others := [name for name in known if name not in trained]:
+def _answerable(
+    run: Trained, tasks: Text, describe_row: Callable[[int], str], notes: list[str]
+) -> dict[str, NDArray[np.int64]]:
+    """Return the rows of each task that a model answers for, and add to ``notes``.
+
+    Raises ConfigError for a task without a model, unless the run or this folder is known to have only some tasks.
+    """
+    rows = rows_by_task(tasks)
+    partial = run.facts.chosen or len(run.tasks) < run.facts.ranks
+    refused = dict[str, ConfigError]()
+    for name in rows:
         try:
-            run.model(others[0])  # all have the common model, or none has
+            run.model(name)
         except ConfigError as error:
-            if not run.facts.chosen or len(others) == len(known):
-                where = f"{place(int(known[others[0]][0]))}: " * (len(known) > 1)
-                raise ConfigError(f"{where}{error}") from None
-            count = sum(len(known.pop(name)) for name in others)
-            notes.append(f"rows without a prediction, of tasks such as {shown(others[0])} that have no model: {count}")
-    return run.outputs(rows, known, place)
+            refused[name] = error
+            if not partial:
+                break
+    if refused:
+        name, reason = next(iter(refused.items()))
+        if len(refused) == len(rows) or not partial:
+            where = f"{describe_row(int(rows[name][0]))}: " if len(rows) > 1 else ""
+            raise ConfigError(f"{where}{reason}")
+        count = sum(len(rows.pop(name)) for name in refused)
+        here = "" if run.facts.chosen else " in this folder"
+        notes.append(f"rows without a prediction, of tasks such as {shown(name)} that have no model{here}: {count}")
+    notes += run._choice.describe_new(rows)
+    return rows
 
 
 def _columns(run: Trained, target: str, found: Mat, several: bool) -> dict[str, Any]:
@@ -159,7 +180,7 @@ def _kept(tables: Sequence[Table], how: Reading, asked: Sequence[str], own: Sequ
     for name in asked:
         if name not in having:
             tables[0].get(name, "")
-    used = {how.task, *how.features, *how.targets}
+    used = {how.task, how.exposure, *how.features, *how.targets}
     return [
         name
         for name in having

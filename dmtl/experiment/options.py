@@ -15,42 +15,73 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 OPTIONS: dict[str, list[Callable[..., Any]]] = {
     "Data": [
-        click.option("--data", metavar="PIECE", help="Data set; your own: file:PATH."),
-        click.option("--tasks", metavar="LIST", help="Tasks of the data set to use, such as 0-7 or 0,3,5-9."),
+        click.option(
+            "--data",
+            metavar="DATA",
+            help="Your own table, with its columns named as in table.csv,target=COLUMN,task=COLUMN; a folder with a "
+            "file for each task; or a data set from 'dmtl list data'. 'dmtl show file' has all settings of tables. "
+            "Default: synthetic.",
+        ),
+        click.option(
+            "--tasks", metavar="LIST", help="Use only these tasks: 0-7, 0,3,5-9 or north,south. Default: all."
+        ),
         click.option(
             "--partition",
-            metavar="PIECE",
+            metavar="PARTITION",
             multiple=True,
-            help="Partition of the data among ranks. Default: natural tasks, or iid. With an @ it is a --split.",
+            help="How rows are divided among ranks. Default: a rank for each task, or at random (iid) if the data "
+            "have no tasks. With an @ it is a --split.",
         ),
         click.option(
-            "--test", metavar="SHARE", type=float, help="Share of each rank's rows for testing; 0: train on all."
+            "--test",
+            metavar="SHARE",
+            type=float,
+            help="Share of each rank's rows that is kept for testing; 0 trains on all. Default: 0.3.",
         ),
         click.option(
-            "--features", metavar="PIECE", help="Random features of a kernel. Default: the features of the data."
+            "--features",
+            metavar="MAP",
+            help="Map of the features, for nonlinear models; see 'dmtl list features'. Default: none.",
         ),
         click.option(
             "--standardise",
             type=click.Choice(["auto", "common", "own", "none"]),
-            help="Scale of the features: common to all ranks or of each rank. Default: common; for 'local' own.",
+            help="Scale of the features: common to all ranks, or each rank's own. Default: common; for 'local' own.",
         ),
         click.option(
             "--targets",
             type=click.Choice(["auto", "common", "own", "none"]),
-            help="Scale on which numeric targets are learnt; errors keep their units. Default: as for the features.",
+            help="Scale on which numeric targets are learnt; errors keep their units. Default: as for the features. "
+            "The target column is named in --data.",
         ),
-        click.option("--task", metavar="PIECE", help="Loss. Default: by the kind of targets."),
+        click.option(
+            "--loss",
+            "--task",
+            "task",
+            metavar="LOSS",
+            help="Loss and kind of model; see 'dmtl list tasks'. Default: least-squares for numbers, logistic for two "
+            "classes, softmax for more. The column of tasks is named in --data.",
+        ),
         click.option(
             "--held-out",
             metavar="SHARE",
             type=float,
             help="Share of the training rows on which models are judged. Default: 0.3 if a screen or method needs it.",
         ),
-        click.option("--shift", metavar="PIECE", help="Shift of the features that differs between ranks."),
-        click.option("--stream", type=int, metavar="ROWS", help="Learn online from so many new rows per round."),
+        click.option(
+            "--shift", metavar="SHIFT", help="Change the features differently on each rank. Default: no change."
+        ),
+        click.option(
+            "--stream", type=int, metavar="ROWS", help="Learn online, from so many new rows a round. Default: all rows."
+        ),
     ],
     "Method": [
-        click.option("--algorithm", metavar="PIECE", help="Method; dmtl list algorithms names all."),
+        click.option(
+            "--algorithm",
+            metavar="METHOD",
+            help="Method; see 'dmtl list algorithms'. Default: diffusion, which trains one model for all tasks. Use "
+            "auto for a model for each task.",
+        ),
         click.option(
             "--tune",
             metavar="[SETTING,...]",
@@ -58,48 +89,82 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             flag_value="auto",
             help="Choose strength and l2 on held-out rows, or the named settings: l2, step_size=0.1:1.",
         ),
-        click.option("--private", metavar="LAYERS", help="Layers that are not sent: head, or hidden2,head."),
+        click.option(
+            "--private", metavar="LAYERS", help="Layers that are not sent: head, or hidden2,head. Default: none."
+        ),
         click.option("--start-from", metavar="RUN", help="Begin at the models of a finished run; the data may be new."),
     ],
     "Network": [
-        click.option("--topology", metavar="PIECE", help="Graph; your own: file:PATH."),
-        click.option("--weights", metavar="NAME", help="Mixing weights."),
-        click.option("--time-varying", metavar="PIECE", help="Which links are active in each round. Default: all."),
-        click.option("--ranks", type=int, help="Number of simulated ranks; under MPI, the number that is expected."),
-        click.option("--compress", "compressor", metavar="PIECE", help="Lossy compression of messages."),
+        click.option(
+            "--topology",
+            metavar="GRAPH",
+            help="Which ranks are neighbours: a graph from 'dmtl list topologies', or file:PATH. Default: ring.",
+        ),
+        click.option(
+            "--weights",
+            metavar="NAME",
+            help="Weights of the neighbours in an average. Default: metropolis, or uniform on a directed graph.",
+        ),
+        click.option("--time-varying", metavar="SCHEDULE", help="Which links are active in each round. Default: all."),
+        click.option(
+            "--ranks",
+            type=int,
+            help="Number of ranks. Default: one for each task, or for each MPI process; otherwise 8.",
+        ),
+        click.option(
+            "--compress", "compressor", metavar="COMPRESSOR", help="Compress messages. Default: exact messages."
+        ),
     ],
     "Byzantine ranks": [
         click.option(
             "--byzantine",
             metavar="COUNT|RANKS",
-            help="Number of Byzantine ranks, placed at random, or their list: 3,7 (one rank: 3,).",
+            help="Make ranks misbehave, to test a method: so many at random, or these: 3,7 (one rank: 3,). "
+            "Default: none.",
         ),
-        click.option("--attack", metavar="PIECE", help="Attack on the messages of Byzantine ranks."),
-        click.option("--poison", metavar="PIECE", help="Poisoning of the data of Byzantine ranks."),
+        click.option("--attack", metavar="ATTACK", help="What Byzantine ranks send; see 'dmtl list attacks'."),
+        click.option("--poison", metavar="POISON", help="How their data are falsified; see 'dmtl list poisons'."),
         click.option(
-            "--screen", metavar="PIECE[+PIECE]", help="Robust aggregation, or auto; pre-screens in front, joined by +."
+            "--screen",
+            metavar="SCREEN[+SCREEN]",
+            help="Robust aggregation of the neighbours' models, or auto; pre-screens go in front, joined by +. "
+            "Default: the plain average, unless the method has a screen of its own.",
         ),
-        click.option("--force/--no-force", default=None, help="Run a screen beyond its capacity, with a warning."),
+        click.option("--force/--no-force", default=None, help="Run a screen beyond its guarantees, with a warning."),
     ],
     "End of the run": [
-        click.option("--rounds", type=int, help="Most communication rounds. Default: until the models have settled."),
+        click.option(
+            "--rounds",
+            type=int,
+            help="Most communication rounds. Default: until convergence, or at least 300 where ranks cannot detect it.",
+        ),
         click.option(
             "--stop", metavar="GOAL", help="End at settled=0.1%, stalled=50, held_out_error=0.1 or gap=1e-6 (proven)."
         ),
         click.option(
-            "--seconds", type=float, metavar="SECONDS", help="async: stop after this time; 0: after --rounds."
+            "--seconds", type=float, metavar="SECONDS", help="Time limit of asynchronous ranks. Default: none."
         ),
     ],
     "Results": [
-        click.option("--out", metavar="DIR", help="Results go to this folder."),
-        click.option("--name", metavar="NAME", help="Results go to runs/NAME-HASH."),
+        click.option("--out", metavar="DIR", help="Folder for the results. Default: a new one in runs/."),
+        click.option("--name", metavar="NAME", help="The beginning of that new folder's name. Default: run."),
         click.option("--overwrite/--no-overwrite", default=None, help="Replace existing results."),
-        click.option("--eval-every", type=int, metavar="ROUNDS", help="Rounds between evaluations."),
-        click.option("--seed", type=int, help="Seed of all random numbers."),
-        click.option("--dtype", type=click.Choice(["float64", "float32"]), help="Precision of models and messages."),
+        click.option(
+            "--eval-every", type=int, metavar="ROUNDS", help="Rounds between evaluations. Default: about 50 in a run."
+        ),
+        click.option("--seed", type=int, help="Seed of all random numbers. Default: 0."),
+        click.option(
+            "--dtype",
+            type=click.Choice(["float64", "float32"]),
+            help="Precision of models and messages. Default: float64.",
+        ),
     ],
     "Links, late and lost ranks": [
-        click.option("--link", metavar="SPEC", help="delay=SECONDS, jitter=SECONDS, drop=PROBABILITY, age=ROUNDS."),
+        click.option(
+            "--link",
+            metavar="SPEC",
+            help="Simulate bad links: delay=SECONDS, jitter=SECONDS, drop=PROBABILITY, age=ROUNDS.",
+        ),
         click.option(
             "--split",
             "splits",
@@ -110,38 +175,60 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option(
             "--join", "--late", metavar="RANK@ROUND", help="Ranks that join later: 3@100, or 5@any by 'dmtl rejoin'."
         ),
-        click.option("--slow", metavar="RANK:TIMESx", help="Ranks that are slower: 3:10x."),
-        click.option("--max-age", type=int, metavar="ROUNDS", help="async: ignore older messages; 0: no limit."),
-        click.option("--pace", type=float, metavar="SECONDS", help="Minimum duration of a round."),
+        click.option("--slow", metavar="RANK:TIMESx", help="Make ranks slower: 3:10x."),
         click.option(
-            "--on-failure", type=click.Choice(["abort", "continue"]), help="Whether the run ends when a rank has died."
+            "--max-age",
+            type=int,
+            metavar="ROUNDS",
+            help="Asynchronous ranks ignore older messages; 0 for no limit. Default: 1000.",
+        ),
+        click.option("--pace", type=float, metavar="SECONDS", help="Least duration of a round. Default: 0."),
+        click.option(
+            "--on-failure",
+            type=click.Choice(["abort", "continue"]),
+            help="What the others do when a rank fails. Default: abort.",
         ),
         click.option(
-            "--patience", type=float, metavar="SECONDS", help="Drop a neighbour that is silent so long; 0: never."
+            "--patience",
+            type=float,
+            metavar="SECONDS",
+            help="Give up a neighbour that is silent for so long; 0 for never. Default: 600.",
         ),
-        click.option("--checkpoint-every", type=int, metavar="ROUNDS", help="Rounds between checkpoints."),
+        click.option(
+            "--checkpoint-every",
+            type=int,
+            metavar="ROUNDS",
+            help="Rounds between checkpoints. Default: only when a signal stops the run.",
+        ),
     ],
     "Processes": [
         click.option(
             "--transport",
             type=click.Choice(["auto", "sync", "async", "simulated", "simulated-async"]),
-            help="auto: sync under mpirun, else simulated.",
+            help="How ranks exchange messages. Default: sync under mpirun, otherwise simulated.",
         ),
         click.option(
-            "--sums", type=click.Choice(["auto", "numpy"]), help="numpy: screens add up alike with and without numba."
+            "--sums",
+            type=click.Choice(["auto", "numpy"]),
+            help="With numpy, screens give the same bits with and without numba. Default: auto.",
         ),
         click.option(
             "--interface",
             metavar="DEVICE|NETWORK",
             help="Where ranks listen for those that return, and under 'dmtl launch': ib0, 10.1.0.0/16 or all. "
-            "Default: loopback on one machine, else all.",
+            "Default: loopback on one machine, otherwise all.",
         ),
-        click.option("--returns/--no-returns", default=None, help="Keep a port open for ranks that return."),
+        click.option(
+            "--returns/--no-returns", default=None, help="Keep a port open for ranks that return. Default: yes."
+        ),
         click.option("--place/--no-place", default=None, help="Put neighbours in the graph on the same machine."),
         click.option(
-            "--stall-warn", type=float, metavar="SECONDS", help="Warn when a rank has waited so long; 0: never."
+            "--stall-warn",
+            type=float,
+            metavar="SECONDS",
+            help="Warn when a rank has waited for so long; 0 for never. Default: 60.",
         ),
-        click.option("--timeline/--no-timeline", default=None, help="Note where time goes; see dmtl timeline."),
+        click.option("--timeline/--no-timeline", default=None, help="Record where time goes; see 'dmtl timeline'."),
         click.option("--trace/--no-trace", default=None, help="Log every MPI message into the folder of the run."),
     ],
     "Settings from files": [
@@ -153,7 +240,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             multiple=True,
             help="Override one setting, such as algorithm.step_size=0.1.",
         ),
-        click.option("--trust-code", is_flag=True, help="Run code that a file of settings by somebody else names."),
+        click.option("--trust-code", is_flag=True, help="Run code that somebody else's settings name."),
     ],
 }
 """the options of an experiment by subject, the first ones first"""
@@ -164,6 +251,19 @@ def experiment(function: F) -> F:
     for option in reversed([option for options in OPTIONS.values() for option in options]):
         function = option(function)
     return function
+
+
+def _only(*names: str) -> Callable[[F], F]:
+    """Return a decorator that adds the options with these parameter names, and those in sections with these titles."""
+
+    def add(function: F) -> F:
+        for title, options in reversed(OPTIONS.items()):
+            for option in reversed(options):
+                if title in names or option(lambda: None).__click_params__[0].name in names:
+                    function = option(function)
+        return function
+
+    return add
 
 
 def parsed(arguments: Sequence[str], where: str) -> dict[str, Any]:

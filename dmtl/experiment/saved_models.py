@@ -73,6 +73,8 @@ class Facts(msgspec.Struct, frozen=True):
     """name of the method; empty in files that do not record it"""
     ranks: int = 0
     """number of ranks of the run; 0 in files that do not record it"""
+    one_model: bool = False
+    """whether all ranks aimed at the same model, so that this one serves for other tasks too"""
 
 
 class Model(NamedTuple):

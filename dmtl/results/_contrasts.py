@@ -14,7 +14,15 @@ import numpy as np
 from dmtl.core.arrays import Mat, Vec
 from dmtl.experiment.saved_models import Facts, Model
 
-__all__ = ["INTERCEPT", "Contrasts", "centre_contrasts", "columns_of_features", "effect_contrasts", "layout"]
+__all__ = [
+    "INTERCEPT",
+    "Contrasts",
+    "centre_contrasts",
+    "columns_of_features",
+    "effect_contrasts",
+    "layout",
+    "variances",
+]
 
 INTERCEPT = "intercept"
 
@@ -77,6 +85,12 @@ def centre_contrasts(model: Model) -> Contrasts:
             total = centre[features].sum()
             centre[features] = centre[features] / total if total > 0 else 1 / len(features)
     return _by_class(model, ("level",), _standardised(model, centre)[None])
+
+
+def variances(matrix: Mat, covariance: Mat) -> Vec:
+    """Return the variance (k,) of each combination of parameters in ``matrix`` (k, d)."""
+    result: Vec = np.maximum(((matrix @ covariance) * matrix).sum(axis=1), 0.0)
+    return result
 
 
 def _standardised(model: Model, row: Vec) -> Vec:

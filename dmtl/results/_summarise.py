@@ -6,17 +6,26 @@ from collections.abc import Mapping
 from math import pi, sqrt
 
 import numpy as np
-from msgspec.structs import replace
+from msgspec.structs import asdict, replace
 from scipy.special import ndtri, stdtrit
 
 from dmtl.core._inference import Flag
-from dmtl.core.arrays import Mat, Vec
 from dmtl.experiment._stored_inference import Population
 from dmtl.experiment.saved_models import Facts, Model
-from dmtl.results._contrasts import Contrasts, centre_contrasts, columns_of_features, effect_contrasts, layout
+from dmtl.results._contrasts import (
+    Contrasts,
+    centre_contrasts,
+    columns_of_features,
+    effect_contrasts,
+    layout,
+    variances,
+)
+from dmtl.results._fit_record import FitRecord, pool_class_scores, pool_scores
+from dmtl.results._new_tasks import best_informed
 from dmtl.results._summary import Between, Effect, Summary, TaskSummary, Validation
+from dmtl.results._summary_display import DisplayedSummary
 
-__all__ = ["best_informed", "summarise", "variances"]
+__all__ = ["summarise"]
 
 _UPPER = 0.975
 """The upper end of a 95 % interval."""
@@ -25,7 +34,7 @@ _UNDETERMINED = 1e3
 _LINEAR = ("least-squares", "logistic", "softmax", "poisson")
 
 _REASONS = {
-    Flag.MISSING: "its summary never arrived",
+    Flag.MISSING: "its summary never arrived, or it has too few rows to send one",
     Flag.IMPOSSIBLE: "its summary was rejected, because no rows can have it",
     Flag.EQUIVOCATING: "its summary was rejected, because it signed two different ones",
     Flag.FEATURE_UNITS: "its values of {first} are of another size than elsewhere, perhaps in other units",
@@ -37,20 +46,7 @@ _REASONS = {
 }
 
 
-def best_informed(models: Mapping[str, Model]) -> tuple[Model, Population] | None:
-    """Return the honest model whose population rests on the most tasks, and that population; None if none has one."""
-    candidates = [(model, model.population) for model in models.values() if model.population]
-    honest = [pair for pair in candidates if not pair[0].facts.byzantine]
-    return max(honest, key=lambda pair: np.count_nonzero(pair[1].rows), default=None)
-
-
-def variances(matrix: Mat, covariance: Mat) -> Vec:
-    """Return the variance (k,) of each combination of parameters in ``matrix`` (k, d)."""
-    result: Vec = np.maximum(((matrix @ covariance) * matrix).sum(axis=1), 0.0)
-    return result
-
-
-def summarise(models: Mapping[str, Model], validation: Validation | None = None) -> Summary:
+def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummary:
     """Return the summary of the models of one folder, by the names of their tasks."""
     facts = next(iter(models.values())).facts
     categories = facts.schema.categories if facts.schema else {}
@@ -61,12 +57,26 @@ def summarise(models: Mapping[str, Model], validation: Validation | None = None)
         loss=str(facts.task.get("name", "")),
         scale=_scale(facts),
         references={column: levels[0] for column, levels in categories.items() if levels},
-        validation=validation,
     )
     informed = best_informed(models)
-    if informed is None:
-        return _without_population(summary, models)
-    return _with_population(summary, models, *informed)
+    summary = _with_population(summary, models, *informed) if informed else _without_population(summary, models)
+    return DisplayedSummary(**asdict(_with_validation(summary, models, record)))
+
+
+def _with_validation(summary: Summary, models: Mapping[str, Model], record: FitRecord) -> Summary:
+    """Add the cross-validated errors. One task in other units would decide their mean, so flagged ones are in none."""
+    scored = {name: task for name, task in record.tasks.items() if task.scores and task.weight > 0}
+    flagged = scored.keys() & {task.name for task in summary.flagged}
+    counted = [task for name, task in scored.items() if not models[name].facts.byzantine and name not in flagged]
+    notes = [*summary.notes, *record.notes]
+    validation = None
+    if counted:
+        rows = sum(task.rows for task in counted)
+        validation = Validation(record.folds, len(counted), rows, pool_scores(counted), pool_class_scores(counted))
+        if flagged:
+            notes.append("The cross-validated error leaves out the tasks that do not fit.")
+    tasks = [replace(task, scores=scored[task.name].scores) if task.name in scored else task for task in summary.tasks]
+    return replace(summary, tasks=tuple(tasks), validation=validation, notes=tuple(notes))
 
 
 def _without_population(summary: Summary, models: Mapping[str, Model]) -> Summary:
@@ -112,7 +122,7 @@ def _with_population(summary: Summary, models: Mapping[str, Model], model: Model
     task_effects = _task_effects(contrasts, population, models)
     task_levels = _task_effects(centre, population, models)
     for index, task in enumerate(tasks):
-        if task.rows:
+        if task.rows or task.name in models:
             level = task_levels[index][0] if one_score else None
             tasks[index] = replace(task, effects=task_effects[index], level=level)
     return replace(
@@ -120,9 +130,23 @@ def _with_population(summary: Summary, models: Mapping[str, Model], model: Model
         effects=effects,
         level=_population_effects(centre, population)[0] if one_score else None,
         between=_between(model.facts, contrasts, centre, population),
-        tasks=tuple(tasks),
+        tasks=(*tasks, *_unlisted_tasks(contrasts, population, models)),
         notes=tuple(notes),
     )
+
+
+def _unlisted_tasks(contrasts: Contrasts, population: Population, models: Mapping[str, Model]) -> list[TaskSummary]:
+    """Return the tasks that have a model here and are not in the population: distant ones, and new ones."""
+    listed = {*population.names}
+    quantile = float(ndtri(_UPPER))
+    tasks = []
+    for name, model in models.items():
+        if name not in listed and model.own:
+            estimates = contrasts.matrix @ (model.shares @ model.models) + contrasts.offsets
+            errors = np.sqrt(variances(contrasts.matrix, model.own.covariance))
+            figures = zip(contrasts.names, estimates.tolist(), errors.tolist(), strict=True)
+            tasks.append(TaskSummary(name, effects=tuple(_effect(*figure, quantile) for figure in figures)))
+    return tasks
 
 
 def _has_effects(model: Model) -> bool:
@@ -153,8 +177,8 @@ def _task_effects(
 ) -> list[tuple[Effect, ...]]:
     """Return the effects of each task in the population.
 
-    The population has the error of each parameter but not their covariances, so the error of a combination of several
-    parameters needs the model of that task.
+    They are those of the task's own model where it is here. The population has the error of each parameter but not
+    their covariances, so the error of a combination of several parameters needs that model.
     """
     matrix = contrasts.matrix
     estimates = population.task_models @ matrix.T + contrasts.offsets
@@ -162,6 +186,7 @@ def _task_effects(
     errors[:, np.count_nonzero(matrix, axis=1) > 1] = np.nan
     for index, name in enumerate(population.names):
         if name in models and (own := models[name].own) and not models[name].facts.byzantine:
+            estimates[index] = matrix @ (models[name].shares @ models[name].models) + contrasts.offsets
             errors[index] = np.sqrt(variances(matrix, own.covariance))
     quantile = float(ndtri(_UPPER))
     return [

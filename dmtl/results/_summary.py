@@ -6,6 +6,8 @@ from typing import Any
 
 import msgspec
 
+from dmtl.results._class_scores import ClassScores
+
 __all__ = ["Between", "Effect", "Score", "Summary", "TaskSummary", "Validation"]
 
 
@@ -39,7 +41,7 @@ class Score(msgspec.Struct, frozen=True):
 
     metric: str
     """RMSE, log loss, error rate or deviance; the first of a list is the one to compare by."""
-    model: float
+    model: float | None
     alone: float | None
     pooled: float | None
 
@@ -72,10 +74,12 @@ class Validation(msgspec.Struct, frozen=True):
     rows: int
     """Held-out rows that were predicted."""
     scores: tuple[Score, ...]
+    classes: ClassScores | None = None
+    """Log loss and calibration of all these rows, and the mean AUC within a task; None unless there are classes."""
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):
-    """What a run has learnt. ``print`` shows it as tables, and ``to_dict`` returns plain values."""
+    """What a run has learnt. ``DisplayedSummary`` adds its tables and its plot."""
 
     target: str
     task_column: str

@@ -14,6 +14,7 @@ from dmtl.experiment._stored_inference import own_arrays, population_arrays
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model, unpacked_model
 from dmtl.formats.table import FORMAT
+from dmtl.results._model_choice import trains_one_model
 
 __all__ = ["model_of", "packed_model", "packed_predictors"]
 
@@ -74,6 +75,7 @@ def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inferenc
         chosen=bool(config.tasks) or config.data.get("least", 1) > 1,
         method=config.algorithm["name"],
         ranks=plan.topology.size,
+        one_model=trains_one_model(config.algorithm["name"], config.private),
     )
     metadata = {"dmtl": msgspec.json.encode(facts).decode(), "dmtl.format": str(FORMAT)}
     if inference is not None:

@@ -2,24 +2,109 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
-from dmtl.core.types import Mat
+from dmtl.core.types import Mat, Vec
+from dmtl.data._frame import _to_pandas
+from dmtl.data.sparse import compressed
+from dmtl.data.tables._row_values import read_exposure
 from dmtl.data.tables.features import features
 from dmtl.data.tables.former import with_guessed_types
 from dmtl.data.tables.frames import frame_table
 from dmtl.data.tables.pooling import names_in
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.survey import with_marks
-from dmtl.data.tables.table import Reading, Table, Text
+from dmtl.data.tables.table import Reading, Table, Text, task_key
 from dmtl.experiment.saved_models import Facts
+from dmtl.experiment.specs import Spec, parse
 
-__all__ = ["frame_rows", "reading_for", "rows_by_task", "rows_of"]
+__all__ = [
+    "NewRows",
+    "exposure_of",
+    "file_spec",
+    "frame_rows",
+    "read_given",
+    "reading_for",
+    "respell_tasks",
+    "rows_by_task",
+    "rows_of",
+]
+
+
+class NewRows(NamedTuple):
+    """Rows that are ready for the models."""
+
+    features: Mat
+    """(m, p) In the units of the data."""
+    tasks: Mapping[str, NDArray[np.int64]]
+    """The numbers of the rows of each task; a row may be in none."""
+    exposure: Vec | None
+    """(m,) None where the run had no exposure."""
+    describe_row: Callable[[int], str]
+    notes: Sequence[str] = ()
+
+
+def file_spec(data: str) -> Spec:
+    """Return the spec of a file or folder, whose path settings may follow as in ``rows.csv,decimal=comma``."""
+    if Path(data).expanduser().exists():
+        return {"name": "file", "path": data}
+    spec = parse(data if data.startswith("file:") else f"file:{data}", "--data")
+    return {key or "path": value for key, value in spec.items()}
+
+
+def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> NewRows:
+    """Return the rows of a frame or an array; raise ConfigError where they do not fit the run.
+
+    They are those of ``task``, or else of the tasks in the frame's column, unless there are no ``known_tasks``.
+    """
+    notes = list[str]()
+    tasks = None
+    table = None
+    if hasattr(x, "columns"):
+        frame = _to_pandas(x)
+        x, names, notes = frame_rows(facts, frame)
+        how = reading_for(facts, Reading())
+        if known_tasks and not task and names is not None:
+            exact = how.former or how.task in how.text
+            tasks = rows_by_task(names if exact else respell_tasks(known_tasks, names))
+        elif known_tasks and not task and how.task in frame.columns:
+            names_in(frame_table("the frame", frame[[how.task]], how), how.task)  # names the row without a task
+        table = frame_table("the frame", frame, how) if how.exposure else None
+    try:
+        rows: Any = compressed(x).astype(np.float64) if hasattr(x, "tocsr") else np.asarray(x, np.float64)
+    except (TypeError, ValueError) as error:
+        raise ConfigError(f"the rows are no numbers: {error}. Give text as columns of a data frame.") from None
+    if rows.ndim != 2 or rows.shape[1] != facts.columns:
+        raise ConfigError(f"the rows have shape {rows.shape}. Give (m, {facts.columns}), a column a feature.")
+    exposure = exposure_of(table, reading_for(facts, Reading()), rows.shape[0], notes)
+    return NewRows(rows, tasks or {task: np.arange(rows.shape[0])}, exposure, lambda row: f"row {row + 1}", notes)
+
+
+def exposure_of(table: Table | None, how: Reading, count: int, notes: list[str]) -> Vec | None:
+    """Return the exposure of ``count`` rows; 1, with a note, where they lack that column. None if the run had none."""
+    if not how.exposure:
+        return None
+    if table is not None and how.exposure in table.columns:
+        return read_exposure(table, how.exposure, how)
+    note = f"the rows have no column {how.exposure!r}, so the predictions are rates: counts for an exposure of 1"
+    if note not in notes:
+        notes.append(note)
+    return np.ones(count)
+
+
+def respell_tasks(known: Sequence[str], tasks: Text) -> Text:
+    """Return the tasks of rows in the spelling of the run, which a spreadsheet or a hand may have changed."""
+    spellings = dict[str, list[str]]()
+    for name in known:
+        spellings.setdefault(task_key(name), []).append(name)
+    return tasks.mapped(lambda name: same[0] if len(same := spellings.get(task_key(name), [])) == 1 else name)
 
 
 def reading_for(facts: Facts, given: Reading) -> Reading:
@@ -32,6 +117,8 @@ def reading_for(facts: Facts, given: Reading) -> Reading:
         targets=schema.targets,
         group="",
         test="",
+        row_weights="",
+        exposure=schema.exposure,
         drop=(),
         text=schema.text,
         gaps=(*schema.gaps, *given.gaps),
@@ -49,6 +136,8 @@ def rows_of(facts: Facts, table: Table, how: Reading, notes: list[str]) -> Mat:
     schema = facts.schema or _by_names(facts, table)
     if table.unit == "array":
         return features(table, Schema(width=facts.columns), how, notes)
+    if not facts.columns:
+        return np.zeros((max(map(len, table.columns.values()), default=0), 0))
     if not schema.columns:
         raise ConfigError(f"{table.place} needs an array x (m, {facts.columns}) of numbers, the features of the run.")
     for name in schema.columns:
@@ -82,10 +171,10 @@ def _by_names(facts: Facts, table: Table) -> Schema:
 
 def frame_rows(facts: Facts, frame: Any) -> tuple[Any, Text | None, list[str]]:
     """Return the features of a data frame, the task of each row if a column names it, and notes."""
-    frame = frame.to_pandas() if hasattr(frame, "to_pandas") else frame
+    frame = _to_pandas(frame) if hasattr(frame, "to_pandas") else frame
     how, notes = reading_for(facts, Reading()), list[str]()
     whole = bool(facts.features) and {*facts.features} <= {*frame.columns}
-    if not facts.features or (not whole and facts.schema and facts.schema.width):
+    if facts.columns and (not facts.features or (not whole and facts.schema and facts.schema.width)):
         return frame, None, notes  # the features have no names, so their order counts
     table = frame_table("the frame", frame, how)
     if whole and (not facts.schema or facts.schema.categories or facts.schema.width):

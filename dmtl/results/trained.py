@@ -1,38 +1,38 @@
-"""A finished run: its models, predictions for new rows, and its history."""
+"""A finished run: its models, their summary, predictions for new rows, and its history."""
 
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, overload
 
+import msgspec
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from dmtl.core.errors import ConfigError, unknown
+from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.optional import optional_module
-from dmtl.data.pool import Dataset
-from dmtl.data.sparse import compressed, dense, entries, filled_with, scaled
 from dmtl.experiment.config import Config
 from dmtl.experiment.config import load as load_config
 from dmtl.experiment.saved_models import Facts, Model, completed_model, read_models
-from dmtl.experiment.specs import make
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
-from dmtl.results.files import list_ranks, read_events
+from dmtl.results._evaluate import compute_outputs, design_matrix, model_inputs
+from dmtl.results._fit_record import FitRecord, read_fit_record
+from dmtl.results._model_choice import ModelChoice, list_names, trains_one_model
+from dmtl.results.files import list_ranks, read_config, read_events
 from dmtl.tasks.rows import weighted_sum
 
 if TYPE_CHECKING:
-    from dmtl.results._summary import Summary
+    from dmtl.results._summary_display import DisplayedSummary
+    from dmtl.results.new_rows import NewRows
 
 __all__ = ["Trained", "linear_form", "load"]
 
-_EQUAL = 1e-3
-"""relative distance up to which the models of all tasks count as one common model"""
+_RowsByTask = Mapping[str, NDArray[np.int64]]
 
 
 @overload
@@ -40,9 +40,39 @@ def load(source: str | Path) -> Trained: ...
 @overload
 def load(source: Mapping[str, Any]) -> Config: ...
 def load(source: str | Path | Mapping[str, Any]) -> Trained | Config:
-    """Return the finished run in a folder; or the configuration with the given settings.
+    """Open the folder of a finished run, or validate the settings of a new one.
 
-    Raises ResultsError if the folder holds no models, and ConfigError for settings that are not allowed.
+    Parameters
+    ----------
+    source : str, pathlib.Path or mapping
+        The folder that ``dmtl fit`` or ``dmtl run`` has written, or settings by their names.
+
+    Returns
+    -------
+    Trained or Config
+        The models in the folder, or the configuration with those settings.
+
+    Raises
+    ------
+    ResultsError
+        If the folder holds no models, or a damaged one.
+    ConfigError
+        If a setting is unknown or its value is not allowed.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> import pandas as pd
+    >>> visits = pd.DataFrame({
+    ...     "clinic": ["north"] * 4 + ["south"] * 4 + ["west"] * 4,
+    ...     "dose": [1, 2, 3, 4] * 3,
+    ...     "response": [2.1, 3.9, 6.2, 7.8, 3.0, 5.2, 6.9, 9.1, 4.1, 5.8, 8.1, 9.9],
+    ... })
+    >>> _ = dmtl.fit(visits, target="response", task="clinic", folds=0, out="model")
+    >>> dmtl.load("model").tasks
+    ('north', 'south', 'west')
+    >>> dmtl.load({"rounds": 10}).rounds
+    10
     """
     return load_config(source) if isinstance(source, Mapping) else Trained(Path(source))
 
@@ -54,28 +84,79 @@ def _unpickled(number: int, kind: type[Trained]) -> Trained:
 
 
 class Trained:
-    """The models of a run. Only its folder is needed, and only to make this object."""
+    """The models of a finished run, as ``dmtl.fit`` and ``dmtl.load`` return them.
+
+    The object can be pickled, and predicts without the data or the folder of its run.
+
+    Parameters
+    ----------
+    folder : pathlib.Path
+        The folder of the run. That of a single site holds the model of that site alone.
+    rank : int, optional
+        Read only the model of this rank.
+
+    Raises
+    ------
+    ResultsError
+        If the folder holds no models, or a damaged one.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> import pandas as pd
+    >>> visits = pd.DataFrame({
+    ...     "clinic": ["north"] * 4 + ["south"] * 4 + ["west"] * 4,
+    ...     "dose": [1, 2, 3, 4] * 3,
+    ...     "response": [2.1, 3.9, 6.2, 7.8, 3.0, 5.2, 6.9, 9.1, 4.1, 5.8, 8.1, 9.9],
+    ... })
+    >>> model = dmtl.fit(visits, target="response", task="clinic", folds=0)
+    >>> print(f"{model.effects.loc['dose', 'estimate']:.1f}")
+    2.0
+    >>> new = pd.DataFrame({"clinic": ["north", "west"], "dose": [2, 2]})
+    >>> model.predict(new).round().tolist()
+    [4.0, 6.0]
+    >>> list(model.predict(new, interval=0.9).columns)
+    ['response', 'low', 'high']
+    """
 
     def __init__(self, folder: Path, rank: int | None = None) -> None:
-        """Read the models, or that of a ``rank``; raise ResultsError if there are none."""
         self._folder = folder.expanduser()
-        self._tasks = read_models(self._folder, rank)
+        self._tasks = _with_kind_of_method(read_models(self._folder, rank), self._folder)
         self._history: list[Mapping[str, Any]] | None = None
+        self._record = read_fit_record(self._folder, self._tasks)
 
     @classmethod
     def in_memory(cls, models: Mapping[str, Model], history: Sequence[Mapping[str, Any]]) -> Trained:
-        """Return a run without a folder, from the model of each task and the rows of ``history``."""
+        """Make a run that has no folder.
+
+        Parameters
+        ----------
+        models : mapping of str to Model
+            The model of each task.
+        history : sequence of mappings
+            The rows of ``history``.
+
+        Returns
+        -------
+        Trained
+            The run with these models.
+        """
         run = cls.__new__(cls)
-        run._folder, run._tasks, run._history = Path(), dict(models), list(history)
+        run._folder = Path()
+        run._tasks = dict(models)
+        run._history = list(history)
+        run._record = FitRecord()
         return run
 
     def __reduce__(self) -> tuple[Any, ...]:
         state = {"format": FORMAT, "_folder": self._folder, "_tasks": self._tasks, "_history": self._history}
-        return _unpickled, (FORMAT, type(self)), state
+        return _unpickled, (FORMAT, type(self)), state | {"_record": msgspec.json.encode(self._record)}
 
     def __setstate__(self, state: Mapping[str, Any]) -> None:
-        self._folder, self._history = state["_folder"], state.get("_history")
+        self._folder = state["_folder"]
+        self._history = state.get("_history")
         self._tasks = {name: completed_model(model, state.get("format", 2)) for name, model in state["_tasks"].items()}
+        self._record = msgspec.json.decode(state.get("_record", b"{}"), type=FitRecord)
 
     @property
     def tasks(self) -> tuple[str, ...]:
@@ -97,88 +178,200 @@ class Trained:
         """The names of the classes, in the order of ``probabilities``; empty if numbers are predicted."""
         return self.facts.kinds or tuple(map(str, range(self.facts.classes)))
 
-    def predict(self, x: ArrayLike, task: str = "") -> NDArray[Any]:
-        """Return predictions for the rows ``x`` (m, p): numbers, or names of classes, (m,).
+    def summary(self) -> DisplayedSummary:
+        """Summarise what the run has learnt, in the names and units of the data.
 
-        ``x`` is in the units of the data, dense or sparse, its columns in the order of ``features``. A data frame has
-        the columns of the run's table, or ``features``, in any order, and others besides. NaN is a missing value, where
-        the run had some. ``task`` may be left out if the frame has the run's column of tasks, if there is one task, or
-        if all ranks have learnt the same model; the latter serves for a new task too.
-        Raises ConfigError for another task or other columns, and warns of a category that the run has not seen.
+        Returns
+        -------
+        Summary
+            The population ``effects`` with standard errors and 95 % intervals, the deviation ``between`` tasks, the
+            effects of all ``tasks``, those that are ``flagged`` with the reason, and the cross-validated errors.
+            ``print`` shows it as tables, ``plot()`` draws a forest plot, and ``to_dict()`` returns plain values. Its
+            ``notes`` say which figures the method cannot give.
         """
-        found = self._predicted(x, task)
-        if not self.facts.classes:
-            return found
-        chosen: NDArray[Any] = np.array(self.classes)[found.argmax(axis=1)]
-        return chosen
-
-    def probabilities(self, x: ArrayLike, task: str = "") -> Mat:
-        """Return the probabilities (m, classes) of the classes, as ``predict``; 0 and 1 where the loss has none."""
-        if not self.facts.classes:
-            raise ConfigError("the run predicts numbers, which have no probabilities. Use predict.")
-        return self._predicted(x, task)
-
-    def outputs(self, rows: Mat, tasks: Mapping[str, NDArray[np.int64]], place: Callable[[int], str]) -> Mat:
-        """Return numbers (m,) or shares of classes (m, classes) for features (m, p); NaN for a row without a task.
-
-        ``tasks`` are the rows of each task, and ``place`` names a row in a message.
-        """
-        parts = list[tuple[NDArray[np.int64], Mat]]()
-        for task, own in tasks.items():
-            model, part = self.model(task), rows if len(own) == rows.shape[0] else rows[own]
-            if np.isnan(entries(part)).any():
-                if model.filling is None:
-                    row, column = (int(at[0]) for at in (part != part).nonzero())
-                    name = self.features[column] if self.features else f"number {column}"
-                    raise ConfigError(
-                        f"{place(int(own[row]))} has no value of feature {name!r}. The rows of its task had no gaps "
-                        f"in the run, so fill it in."
-                    )
-                part = filled_with(part, model.filling)
-            parts.append((own, self._outputs(model, scaled(part, model.mean, model.deviation))))
-        shape = (rows.shape[0], self.facts.classes) if self.facts.classes else rows.shape[:1]
-        found = np.full(shape, np.nan, parts[0][1].dtype if parts else np.float64)
-        for own, part in parts:
-            found[own] = part
-        return found
-
-    def model(self, task: str = "") -> Model:
-        """Return the model of a task, or the one that all tasks have in common."""
-        if task in self._tasks:
-            return self._tasks[task]
-        if len(self._tasks) == 1 and not task:
-            return next(iter(self._tasks.values()))
-        common = self._common
-        if common is None:
-            if not task:
-                raise ConfigError(f"each of the {len(self._tasks)} tasks has its own model. Name one of them: {self}.")
-            raise unknown("task", task, self._tasks)
-        return common
-
-    def summary(self) -> Summary:
-        """Return population effects, the deviation between tasks, and the tasks that do not fit."""
         from dmtl.results._summarise import summarise
 
-        return summarise(self._tasks)
+        return summarise(self._tasks, self._record)
+
+    @property
+    def effects(self) -> Any:
+        """A pandas frame of the population effects: ``estimate``, ``se``, and the 95 % interval ``low`` to ``high``."""
+        pandas = optional_module("effects", "pandas", "pandas")
+        summary = self.summary()
+        if not summary.effects:
+            raise ConfigError(f"this run has no population effects. {' '.join(summary.notes[:1])}")
+        return pandas.DataFrame(map(msgspec.structs.asdict, summary.effects)).set_index("name").astype(float)
+
+    @property
+    def task_effects(self) -> Any:
+        """A pandas frame with a row for each task and a column for each of the ``effects``."""
+        pandas = optional_module("task_effects", "pandas", "pandas")
+        tasks = self.summary().tasks
+        rows = [{effect.name: effect.estimate for effect in task.effects} for task in tasks]
+        return pandas.DataFrame(rows, index=[task.name for task in tasks], dtype=float)
+
+    def predict(self, x: ArrayLike, task: str = "", *, interval: float | None = None, conformal: bool = False) -> Any:
+        """Predict the targets of new rows.
+
+        Parameters
+        ----------
+        x : data frame, array or sparse matrix
+            The rows, in the units of the data. A frame has the columns of the run's table, or ``features``, in any
+            order and among others. The columns of an array (m, p) are in the order of ``features``.
+        task : str, optional
+            The task of all rows. It may be left out if the frame has the run's column of tasks, if there is one task,
+            or if all ranks have learnt the same model. A task that was not in the run gets the population model.
+        interval : float, optional
+            The probability with which an interval is to hold each target, such as 0.9. With classes the interval holds
+            a probability: that of the second of two classes, and otherwise that of the predicted class.
+        conformal : bool, default=False
+            Use split conformal intervals, which hold whatever other tasks have sent. They need a fit with
+            ``calibration``.
+
+        Returns
+        -------
+        numpy.ndarray or pandas.DataFrame
+            Numbers or names of classes, (m,). With ``interval`` a frame with the columns of the target, ``low`` and
+            ``high``.
+
+        Raises
+        ------
+        ConfigError
+            If columns are missing, if no model answers for a task, or if the run cannot give that interval.
+
+        Warns
+        -----
+        UserWarning
+            For a task or a category that the run has not seen.
+        """
+        self._check_interval(interval, conformal)
+        rows = self._read(x, task)
+        notes = [*rows.notes]
+        outputs = self._outputs(rows)
+        bounds = None if interval is None else self._bounds(rows, interval, conformal, notes)
+        self._warn(rows, notes)
+        predictions = np.array(self.classes)[outputs.argmax(axis=1)] if self.facts.classes else outputs
+        if bounds is None:
+            return predictions
+        pandas = optional_module("interval", "pandas", "pandas")
+        target = self.facts.target or "prediction"
+        columns = {f"{target} (predicted)" if target in bounds else target: predictions, **bounds}
+        return pandas.DataFrame(columns, index=x.index if isinstance(x, pandas.DataFrame) else None)
+
+    def probabilities(self, x: ArrayLike, task: str = "") -> Mat:
+        """Predict the probability of each class.
+
+        Parameters
+        ----------
+        x : data frame, array or sparse matrix
+            The rows, as for ``predict``.
+        task : str, optional
+            The task of all rows, as for ``predict``.
+
+        Returns
+        -------
+        numpy.ndarray
+            The probabilities (m, classes), in the order of ``classes``; 0 and 1 where the loss has no probabilities.
+
+        Raises
+        ------
+        ConfigError
+            If the run predicts numbers, and as ``predict`` does.
+        """
+        if not self.facts.classes:
+            raise ConfigError("the run predicts numbers, which have no probabilities. Use predict.")
+        rows = self._read(x, task)
+        outputs = self._outputs(rows)
+        self._warn(rows, rows.notes)
+        return outputs
+
+    def adapt(self, data: Any, task: str = "") -> Trained:
+        """Give new tasks models of their own, from the population of this run and their rows. No network is needed.
+
+        Parameters
+        ----------
+        data : data frame, str or pathlib.Path
+            Rows of tasks that were not in the run, with the columns of the run's table and its target.
+        task : str, optional
+            The name of the one task of all rows. By default the run's column of tasks names them.
+
+        Returns
+        -------
+        Trained
+            The models of the new tasks. The population stays that of this run.
+
+        Raises
+        ------
+        ConfigError
+            If the run has no population, if a task was in it, or if the rows do not fit its table.
+        """
+        from dmtl.results._adapt import adapt_to_rows
+
+        models, notes = adapt_to_rows(self._tasks, data, task)
+        for note in notes:
+            warnings.warn(note, stacklevel=2)
+        return Trained.in_memory(models, [])
+
+    def outputs(self, rows: Mat, tasks: _RowsByTask, place: Callable[[int], str]) -> Mat:
+        """Apply the model of each task to its rows.
+
+        Parameters
+        ----------
+        rows : array or sparse matrix
+            The features (m, p).
+        tasks : mapping of str to array of int
+            The numbers of the rows of each task.
+        place : callable
+            Names a row by its number, for a message.
+
+        Returns
+        -------
+        numpy.ndarray
+            Numbers (m,) or shares of classes (m, classes); NaN for a row without a task. Counts are those of an
+            exposure of 1.
+        """
+        parts = [(own, compute_outputs(model, inputs)) for _, own, model, inputs in self._inputs(rows, tasks, place)]
+        shape = (rows.shape[0], self.facts.classes) if self.facts.classes else rows.shape[:1]
+        outputs = np.full(shape, np.nan, parts[0][1].dtype if parts else np.float64)
+        for own, part in parts:
+            outputs[own] = part
+        return outputs
+
+    def model(self, task: str = "") -> Model:
+        """Return the model that predicts for a task.
+
+        Parameters
+        ----------
+        task : str, optional
+            The name of the task. It may be left out if there is one task, or if all have the same model.
+
+        Returns
+        -------
+        Model
+            The task's own model; for a task that was not in the run, the common model or that of the population.
+
+        Raises
+        ------
+        ConfigError
+            If there is no such model in this folder.
+        """
+        return self._choice.choose(task)
 
     def export(self, path: str | Path, task: str = "") -> None:
-        """Write the model of a task as an ONNX file; see ``onnx_file.write_onnx``."""
+        """Write the model of a task as an ONNX file, whose input is in the units of the data.
+
+        Parameters
+        ----------
+        path : str or pathlib.Path
+            The file to write.
+        task : str, optional
+            The task, as for ``model``.
+        """
         from dmtl.results.onnx_file import write_onnx
 
         write_onnx(self.model(task), Path(path).expanduser())
-
-    @cached_property
-    def _common(self) -> Model | None:
-        """The mean of all honest models, if they differ by no more than the ranks' last disagreement."""
-        models = [model for model in self._tasks.values() if not model.facts.byzantine]
-        first = models[0] if models else None
-        if first is None or len({model.models.shape for model in models}) > 1:
-            return None
-        stacked = np.array([model.models for model in models])
-        scales = np.array([[*each.mean, *each.deviation, each.facts.level, each.facts.unit] for each in models])
-        mean = stacked.mean(axis=0)
-        apart = np.abs(stacked - mean).max() > _EQUAL * max(np.abs(mean).max(), np.finfo(np.float64).tiny)
-        return None if apart or np.ptp(scales, axis=0).any() else first._replace(models=mean)
+        for note in self._choice.describe_new([task]):
+            warnings.warn(note, stacklevel=2)
 
     @property
     def models(self) -> Any:
@@ -204,46 +397,86 @@ class Trained:
         return pandas.DataFrame(rows)
 
     def table(self) -> Any:
-        """Return a pandas frame with the last evaluation of each task."""
+        """Return the last evaluation of each task.
+
+        Returns
+        -------
+        pandas.DataFrame
+            A row of ``history`` for each task.
+        """
         history = self.history
         return history.groupby("task", sort=False).last() if len(history) else history
 
     def __str__(self) -> str:
-        names = list(self._tasks)
-        return ", ".join(names[:10]) + (f" and {len(names) - 10} more" if len(names) > 10 else "")
+        return list_names(self._tasks)
 
-    def _predicted(self, x: Any, task: str) -> Mat:
-        facts, tasks = self.facts, None
-        if hasattr(x, "columns"):
-            from dmtl.results.new_rows import frame_rows, rows_by_task
+    def __repr__(self) -> str:
+        return f"<dmtl.Trained: {self.facts.target or 'models'} for {self}>"
 
-            x, named, notes = frame_rows(facts, x)
-            for note in notes:
-                warnings.warn(note, stacklevel=3)
-            tasks = None if task or named is None or len(self._tasks) == 1 else rows_by_task(named)
-        try:
-            rows: Any = compressed(x).astype(np.float64) if hasattr(x, "tocsr") else np.asarray(x, np.float64)
-        except (TypeError, ValueError) as error:
-            raise ConfigError(f"the rows are no numbers: {error}. Give text as columns of a data frame.") from None
-        if rows.ndim != 2 or rows.shape[1] != facts.columns:
-            raise ConfigError(f"the rows have shape {rows.shape}. Give (m, {facts.columns}), a column a feature.")
-        return self.outputs(rows, tasks or {task: np.arange(rows.shape[0])}, lambda row: f"row {row + 1}")
+    @cached_property
+    def _choice(self) -> ModelChoice:
+        return ModelChoice(self._tasks)
 
-    def _outputs(self, model: Model, rows: Mat) -> Mat:
-        """Return numbers (m,) or shares of classes (m, classes)."""
-        facts = model.facts
-        settings = make("task", facts.task)
-        if facts.mapping or not settings.takes_sparse:
-            rows = dense(rows, f"the run's {'features' if facts.mapping else 'task'}")
-        if facts.mapping:
-            rows = make("features", facts.mapping).drawn(rows.shape[1], facts.seed)(rows)
-        # A task evaluates its test rows, so new ones are predicted by the same code.
-        count, nothing = rows.shape[0], np.zeros(0)
-        two = rows[[0, 0]] if count else np.zeros((2, rows.shape[1]))  # a batch norm needs as many
-        data = Dataset(two, np.zeros(2), rows[:0], nothing, rows, np.zeros(count), classes=facts.classes)
-        task = settings.build(replace(data, level=facts.level, unit=facts.unit))
-        pairs = zip(model.models, model.statistics, strict=True)
-        return weighted_sum(model.shares, [task.with_statistics(known).predictions(w) for w, known in pairs])
+    def _read(self, x: Any, task: str) -> NewRows:
+        from dmtl.results.new_rows import read_given  # loads the readers of tables
+
+        return read_given(self.facts, x, str(task), self._choice.names)
+
+    def _warn(self, rows: NewRows, notes: Sequence[str]) -> None:
+        for note in (*notes, *self._choice.describe_new(rows.tasks)):
+            warnings.warn(note, stacklevel=3)
+
+    def _inputs(
+        self, rows: Mat, tasks: _RowsByTask, place: Callable[[int], str]
+    ) -> Iterator[tuple[str, NDArray[np.int64], Model, Mat]]:
+        """Yield each task with the numbers of its rows, its model, and these rows as that model reads them."""
+        for task, own in tasks.items():
+            model = self.model(task)
+            part = rows if len(own) == rows.shape[0] else rows[own]
+            yield task, own, model, model_inputs(model, part, lambda row: place(int(own[row])))  # noqa: B023
+
+    def _outputs(self, rows: NewRows) -> Mat:
+        outputs = self.outputs(rows.features, rows.tasks, rows.describe_row)
+        return outputs if rows.exposure is None else outputs * rows.exposure
+
+    def _check_interval(self, level: float | None, conformal: bool) -> None:
+        if level is None:
+            if conformal:
+                raise ConfigError("conformal intervals need a level. Give an interval too, such as 0.9.")
+            return
+        from dmtl.results._intervals import check_level
+
+        check_level(level)
+        if conformal and self.facts.classes:
+            raise ConfigError("conformal intervals are for numbers and counts, and this run predicts classes.")
+
+    def _bounds(self, rows: NewRows, level: float, conformal: bool, notes: list[str]) -> dict[str, Vec]:
+        """Return the columns ``low`` and ``high``, NaN for a row without a task; add to ``notes``."""
+        from dmtl.results._intervals import Calibration, posterior_bounds
+
+        low, high = np.full((2, rows.features.shape[0]), np.nan)
+        exposure = np.ones(len(low)) if rows.exposure is None else rows.exposure
+        calibration = Calibration(self._tasks, self._record, level) if conformal else None
+        for task, own, model, inputs in self._inputs(rows.features, rows.tasks, rows.describe_row):
+            if calibration:
+                name = task or model.facts.label
+                low[own], high[own] = calibration.bounds(name, compute_outputs(model, inputs) * exposure[own])
+            else:
+                low[own], high[own] = posterior_bounds(model, design_matrix(model, inputs), exposure[own], level)
+        notes += calibration.notes if calibration else []
+        return {"low": low, "high": high}
+
+
+def _with_kind_of_method(models: dict[str, Model], folder: Path) -> dict[str, Model]:
+    """Return the models with their method, from the settings in the folder where their files do not record it."""
+    if next(iter(models.values())).facts.method:
+        return models
+    config = read_config(folder)
+    algorithm = config.get("algorithm")
+    method = str(algorithm.get("name", "")) if isinstance(algorithm, dict) else ""
+    one_model = trains_one_model(method, config.get("private", ""))
+    known = {"method": method, "one_model": one_model, "ranks": int(config.get("ranks", 0))}
+    return {name: model._replace(facts=msgspec.structs.replace(model.facts, **known)) for name, model in models.items()}
 
 
 def linear_form(model: Model) -> tuple[Mat, Vec] | None:

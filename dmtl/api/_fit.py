@@ -1,0 +1,170 @@
+"""``dmtl.fit``: from a table to trained models, with defaults that need no tuning."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any
+
+from dmtl.api._fitting.request import FOLDS, Request
+from dmtl.api._fitting.runs import Fitted, Fitter
+from dmtl.core.errors import TransportError
+from dmtl.experiment.plan import Plan
+from dmtl.results._flagged import describe_flagged
+from dmtl.results.trained import Trained
+from dmtl.runtime.backend import AgreedError, Backend
+from dmtl.runtime.observers import Outcome, warn
+from dmtl.runtime.run_files import RunFiles
+from dmtl.runtime.runner import Runner
+
+__all__ = ["fit"]
+
+
+def fit(
+    data: Any,
+    target: str,
+    task: str | None = None,
+    *,
+    drop: str | Iterable[str] = (),
+    categories: str | Iterable[str] = (),
+    loss: str | None = None,
+    exposure: str | None = None,
+    row_weights: str | None = None,
+    random: str | int | Iterable[str] = (),
+    robust: bool = True,
+    folds: int = FOLDS,
+    calibration: float = 0.0,
+    out: str | Path | None = None,
+    progress: bool = True,
+    **options: Any,
+) -> Trained:
+    """Fit a model for each task of a table, sharing what the tasks have in common.
+
+    The method is ``auto``: a mixed model that screens out tasks which do not fit. Every column but the target and the
+    task is a feature. Text columns are categories, and gaps are filled. Under ``mpirun`` every process calls this
+    function, with the same table or with the rows of its own task, and gets the models of its own tasks.
+
+    Parameters
+    ----------
+    data : data frame, str or pathlib.Path
+        A frame of pandas or polars, a file, or a folder with a file for each task.
+    target : str
+        The column to predict.
+    task : str, optional
+        The column that names the task of each row, such as a site or a person. A folder needs none.
+    drop : str or list of str, optional
+        Columns that are no features.
+    categories : str or list of str, optional
+        Columns whose numbers are codes of categories.
+    loss : {"least-squares", "logistic", "softmax", "poisson"}, optional
+        By default text, two values, and codes such as 1, 2, 3 are classes, and other targets are numbers.
+    exposure : str, optional
+        The column with the time or size over which each count was taken. It implies the loss ``poisson``.
+    row_weights : str, optional
+        The column with the weight of each row.
+    random : str, list of str or 1, optional
+        The columns whose effects differ between tasks, in addition to the intercept; 1 for the intercept alone. By
+        default the data decide.
+    robust : bool, default=True
+        Screen out tasks that do not fit. With False and ``random`` this is the classical mixed model.
+    folds : int, default=5
+        Folds of the cross-validation, each of which takes as long as the fit; 0 for none.
+    calibration : float, default=0
+        The share of each task's rows that is kept out of the fit, for conformal intervals.
+    out : str or pathlib.Path, optional
+        A folder for the models, which ``dmtl.load`` and the commands read. By default nothing is written.
+    progress : bool, default=True
+        Show the progress of a long fit if standard error is a terminal.
+    **options
+        Options of ``dmtl run``, such as ``features``, ``topology``, ``byzantine``, ``attack``, ``seed`` and
+        ``overwrite``.
+
+    Returns
+    -------
+    Trained
+        The models. Their ``summary`` has the effects, the cross-validated errors and the notes on the data.
+
+    Raises
+    ------
+    ConfigError
+        If the table or an argument is wrong.
+    ResultsError
+        If ``out`` holds results already, or cannot be written.
+
+    Warns
+    -----
+    UserWarning
+        If tasks do not fit the others, and for whatever else may make the result other than expected.
+
+    Examples
+    --------
+    >>> import dmtl
+    >>> import numpy as np
+    >>> import pandas as pd
+    >>> rng = np.random.default_rng(0)
+    >>> visits = pd.DataFrame({"clinic": np.repeat(list("ABCDEFGH"), 15), "dose": rng.uniform(0, 10, 120)})
+    >>> visits["response"] = 2 * visits["dose"] + rng.normal(50, 3, 8).repeat(15) + rng.normal(size=120)
+    >>> model = dmtl.fit(visits, target="response", task="clinic")
+    >>> dose = model.effects.loc["dose"]
+    >>> bool(dose["low"] < 2 < dose["high"])
+    True
+    >>> errors = model.summary().validation.scores[0]
+    >>> errors.metric, errors.model < errors.pooled
+    ('RMSE', True)
+    """
+    request = Request(
+        data=data,
+        target=str(target),
+        task=None if task is None else str(task),
+        drop=_as_names(drop),
+        categories=_as_names(categories),
+        loss=loss,
+        exposure=exposure,
+        row_weights=row_weights,
+        random=_as_names(random),
+        robust=robust,
+        folds=folds,
+        calibration=calibration,
+        options={**options, "out": out},
+    )
+
+    def track(numbers: range) -> Iterable[int]:
+        if not (progress and sys.stderr.isatty()):
+            return numbers
+        from rich.console import Console
+        from rich.progress import track
+
+        return track(numbers, "cross-validation", console=Console(stderr=True), transient=True)
+
+    def run(job: Plan, backend: Backend) -> Outcome:
+        files = RunFiles(job) if job.config.out else None
+        return Runner(job, backend, files=files, history=True, progress=progress).run()
+
+    try:
+        fitted = Fitter(request, track).fit(run)
+    except AgreedError as error:
+        error.exit()
+    fitted.outcome.warn()
+    if not fitted.models:
+        raise TransportError("the fit has stopped, because it cannot go on without a rank that it has lost.")
+    trained = Trained.in_memory(fitted.models, _history_rows(fitted))
+    trained._record = fitted.record
+    warn(describe_flagged(trained.summary()))
+    return trained
+
+
+def _as_names(columns: str | int | Iterable[str] | None) -> list[str]:
+    if columns is None:
+        return []
+    return [str(columns)] if isinstance(columns, str | int) else [*map(str, columns)]
+
+
+def _history_rows(fitted: Fitted) -> list[dict[str, Any]]:
+    curves = {name: values.tolist() for name, values in fitted.outcome.history.items()}
+    rounds = curves.pop("round")
+    return [
+        {"task": label, "round": number, **{name: values[row][column] for name, values in curves.items()}}
+        for column, label in enumerate(fitted.models)
+        for row, number in enumerate(rounds)
+    ]

@@ -1,0 +1,139 @@
+"""From what a user asks of ``fit`` to the settings of a run."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from numbers import Integral, Real
+from typing import Any
+
+from dmtl._inputs.text import name_list
+from dmtl.algorithms._mixed.schedule import ALL_UP_TO, KEPT_NUMBERS
+from dmtl.core.errors import ConfigError
+from dmtl.data._frame import Frame
+from dmtl.data.collective import Collective
+from dmtl.experiment.config import Config, load
+from dmtl.experiment.plan import plan
+from dmtl.experiment.settings import gathered, piece
+from dmtl.experiment.specs import Given, Spec
+from dmtl.results.new_rows import file_spec
+
+__all__ = ["FOLDS", "Request"]
+
+FOLDS = 5
+_NEIGHBOURS = 6
+_MOST_NEAREST = 2000
+"""Up to so many tasks, every rank keeps the summaries of all, if they fit into its memory."""
+_TABLE_DEFAULTS = {"categories": "onehot", "missing": "shrunk", "group": "none", "test": "none"}
+_TARGET_KINDS = {"least-squares": "numbers", "poisson": "numbers", "logistic": "classes", "softmax": "classes"}
+_NOT_FOR_FIT = ("data", "partition", "test", "shift", "stream", "start_from", "resume")
+"""Settings of ``run`` that decide which rows a model learns from."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class Request:
+    """The arguments of ``dmtl.fit``, which explains them."""
+
+    data: Any
+    target: str
+    task: str | None = None
+    drop: Sequence[str] = ()
+    categories: Sequence[str] = ()
+    loss: Any = None
+    exposure: str | None = None
+    row_weights: str | None = None
+    random: Sequence[str] = ()
+    robust: bool = True
+    folds: int = FOLDS
+    calibration: float = 0.0
+    options: Mapping[str, Any] = field(default_factory=dict)
+    """Options of ``run`` by their names."""
+
+    def read_settings(self) -> dict[str, Any]:
+        """Return the settings that do not depend on the data; raise ConfigError for a wrong argument."""
+        self._check()
+        loss = self.loss or ("poisson" if self.exposure else None)
+        own = {"data": self._table_spec(loss), "algorithm": self._method_spec(), "task": loss}
+        return gathered({**self.options, **own, "test": float(self.calibration)})
+
+    def configure(self, settings: Mapping[str, Any]) -> Config:
+        """Return the configuration with these settings, whose data may be the frame of this request."""
+        if self._is_path:
+            return load(settings)
+        table = {key: value for key, value in settings["data"].items() if key != "name"}
+        source = Frame(**table).holding(self.data)
+        return load({**settings, "data": Given({"name": "frame", **table}, source)})
+
+    def complete(self, settings: Mapping[str, Any], seat: Collective | None) -> dict[str, Any]:
+        """Return the settings with the defaults that depend on the data. All processes of a job call it together."""
+        shared = {key: settings[key] for key in ("data", "tasks", "ranks", "topology", "transport") if key in settings}
+        probe = plan(self.configure({**shared, "algorithm": "local", "test": 0.0, "rounds": 1}), 0, seat)
+        tasks = probe.topology.size
+        completed = dict(settings)
+        completed.setdefault("topology", f"random-regular:d={_NEIGHBOURS}" if tasks > _NEIGHBOURS + 1 else "complete")
+        method = piece("algorithm", settings["algorithm"], "algorithm")
+        parameters = (probe.pool.x.shape[1] + 1) * max(probe.pool.classes - 1, 1)
+        affordable = tasks * parameters**2 <= KEPT_NUMBERS and not settings.get("features")
+        mixed = method["name"] in ("auto", "mixed-model") and not isinstance(method, Given)
+        if mixed and affordable and ALL_UP_TO < tasks <= _MOST_NEAREST:
+            completed["algorithm"] = {"nearest": tasks, **method}
+        if _are_measurements(probe.pool.kinds) and not {"target_kind", "classes"} & settings["data"].keys():
+            completed["data"] = {**settings["data"], "target_kind": "numbers"}
+        return completed
+
+    @property
+    def _is_path(self) -> bool:
+        return isinstance(self.data, str | os.PathLike)
+
+    def _check(self) -> None:
+        if not (self._is_path or hasattr(self.data, "columns")):
+            raise ConfigError(
+                f"the data are of type {type(self.data).__name__}. Give a frame of pandas or polars, or a path; "
+                f"dmtl.MultiTaskRegressor takes arrays."
+            )
+        if not isinstance(self.folds, Integral) or not (self.folds == 0 or 2 <= self.folds <= 100):
+            raise ConfigError(f"folds is {self.folds!r}. Give a number from 2 to 100, or 0 for no cross-validation.")
+        if not (isinstance(self.calibration, Real) and 0 <= self.calibration < 1):
+            raise ConfigError(f"calibration is {self.calibration!r}. Give a share of the rows below 1, such as 0.3.")
+        if name := next((name for name in _NOT_FOR_FIT if self.options.get(name)), ""):
+            raise ConfigError(f"fit learns each task from all its rows, and has no setting {name!r}. Use 'dmtl run'.")
+
+    def _table_spec(self, loss: Any) -> Spec:
+        table = file_spec(os.fspath(self.data)) if self._is_path else {"name": "file", "path": "the frame"}
+        columns = {
+            "target": _join([self.target] if self.target else []),
+            "task": self.task,
+            "drop": _join(self.drop),
+            "text": _join(self.categories),
+            "exposure": self.exposure,
+            "row_weights": self.row_weights,
+        }
+        spec = _TABLE_DEFAULTS | table | {key: name for key, name in columns.items() if name}
+        if len(name_list(spec.get("target", ""))) != 1:
+            raise ConfigError("fit needs one target. Name the column to predict, as in --target COLUMN.")
+        if loss and (kind := _TARGET_KINDS.get(piece("task", loss, "loss")["name"])):
+            spec.setdefault("target_kind", kind)
+        return spec
+
+    def _method_spec(self) -> Spec:
+        method = piece("algorithm", self.options.get("algorithm") or "auto", "algorithm")
+        changes: Spec = {} if self.robust else {"robust": False}
+        if self.random:
+            changes["random"] = _join(self.random)
+        if changes and isinstance(method, Given):
+            raise ConfigError("random and robust are settings of the method. Give them to the object in 'algorithm'.")
+        return method | changes if changes else method
+
+
+def _join(names: Sequence[str]) -> str:
+    """Return column names as one setting."""
+    return "+".join(f"[{name}]" if "+" in name else name for name in names)
+
+
+def _are_measurements(classes: Sequence[str]) -> bool:
+    """Return whether more than two whole numbers are values such as 60, 70, 80, and not codes such as 1, 2, 3."""
+    if len(classes) <= 2 or not all(name.removeprefix("-").isdecimal() for name in classes):
+        return False
+    values = sorted(map(int, classes))
+    return values[0] not in (0, 1) or values[-1] - values[0] >= len(values)

@@ -1,0 +1,246 @@
+"""The runs of one fit: first that on all rows, and then one for each fold of the cross-validation.
+
+Theory of operation
+-------------------
+The run on all rows comes first and writes its files, so that nothing which happens later can cost the model. Each fold
+is a whole run of its own, from the agreed scale to the last round: its held-out rows enter nothing that predicts them.
+Under MPI all processes make these runs together, and each scores its own tasks.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+import numpy as np
+from msgspec.structs import replace
+
+from dmtl.api._fitting.held_out import (
+    FoldRows,
+    HeldOut,
+    assign_folds,
+    predict_alone,
+    predict_pooled,
+    true_targets,
+    with_scores,
+)
+from dmtl.api._fitting.request import Request
+from dmtl.attacks.omniscient import parts
+from dmtl.core.arrays import Mat
+from dmtl.core.attack import ProtocolAttack
+from dmtl.core.errors import DmtlError, TransportError
+from dmtl.core.node import Node, NodeState
+from dmtl.data.collective import Collective
+from dmtl.data.pool import Pool
+from dmtl.data.sparse import is_sparse
+from dmtl.experiment.config import Config
+from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.saved_models import Model
+from dmtl.experiment.specs import Given
+from dmtl.results._fit_record import FitRecord, TaskRecord, digest_model, write_fit_record
+from dmtl.results._intervals import conformity_scores
+from dmtl.results.model_file import model_of
+from dmtl.runtime.backend import AgreedError, Backend
+from dmtl.runtime.links.failures import fault_tolerant
+from dmtl.runtime.local.backend import Local
+from dmtl.runtime.mpi.backend import MpiBackend
+from dmtl.runtime.mpi.world import is_rank
+from dmtl.runtime.observers import Outcome
+from dmtl.runtime.runner import Runner
+from dmtl.tasks.rows import weighted_sum
+
+__all__ = ["Fitted", "Fitter"]
+
+_FIRST_ROWS = 10
+"""A column that numbers the rows counts without a gap for so many; later rows may lack a target."""
+_POOLED = {"name": "mixed-model", "random": "0", "robust": False}
+"""One model for all rows, where no process has them all."""
+
+
+class Fitted(NamedTuple):
+    """What a fit has made in this process."""
+
+    job: Plan
+    outcome: Outcome
+    models: dict[str, Model]
+    """Empty if the run was stopped."""
+    record: FitRecord
+
+
+class Fitter:
+    """Plans and runs a request, alone or as one process of an MPI job."""
+
+    def __init__(self, request: Request, track: Callable[[range], Iterable[int]], finalise: bool | None = None) -> None:
+        """``track`` iterates over the folds and may show the progress, and ``finalise`` is that of ``MpiBackend``.
+
+        Raises ConfigError for a wrong argument.
+        """
+        self._request = request
+        self._track = track
+        self._finalise = finalise
+        self._settings = request.read_settings()
+        transport = self._settings.get("transport")
+        self._on_mpi = is_rank(transport) or transport in ("sync", "async")
+        self.backend: Backend = Local()
+        """That of the latest run."""
+
+    def fit(self, run: Callable[[Plan, Backend], Outcome]) -> Fitted:
+        """Fit all rows by ``run``, which decides about files and messages, and then cross-validate.
+
+        Under MPI, errors before round 0 are an AgreedError in all processes.
+        """
+        job = self._plan(self._complete)
+        outcome = run(job, self.backend)
+        if outcome.stopped:
+            return Fitted(job, outcome, {}, FitRecord())
+        models = dict[str, Model]()
+        tasks = dict[str, TaskRecord]()
+        for node, state in zip(self.backend.nodes, outcome.states, strict=True):
+            if model := model_of(job, node, state):
+                models[model.facts.label] = model
+                calibration = _calibrate(job, node, state)
+                tasks[model.facts.label] = TaskRecord(digest_model(model), calibration=calibration)
+        record = FitRecord(notes=tuple(f"{note.rstrip('.')}." for note in (*job.pool.notes, *job.notes)), tasks=tasks)
+
+        def save() -> None:
+            if outcome.folder:
+                write_fit_record(outcome.folder, job.held[0], record)
+
+        obstacle = self._obstacle(job)
+        if self._request.folds and obstacle:
+            record = replace(record, notes=(*record.notes, f"There is no cross-validated error: {obstacle}."))
+        save()
+        if self._request.folds and not obstacle:
+            record = self._validate(job, record)
+        if not obstacle:
+            self.backend.together(save)
+        return Fitted(job, outcome, models, record)
+
+    def _complete(self, seat: Collective | None) -> Config:
+        self._config = self._request.configure(self._request.complete(self._settings, seat))
+        return self._config
+
+    def _plan(self, configure: Callable[[Collective | None], Config]) -> Plan:
+        """Make a new backend, and return the plan for it."""
+
+        def make_plan(ranks: int = 0, seat: Collective | None = None) -> Plan:
+            job = plan(configure(seat), ranks, seat)
+            return job._replace(warnings=(*job.warnings, *_warn_of_row_numbers(job.pool)))
+
+        if not self._on_mpi:
+            self.backend = Local()
+            return make_plan()
+        self.backend = backend = MpiBackend(self._finalise, self._settings)
+        return backend.plan(
+            lambda: self._request.configure(self._settings), lambda _, ranks, seat: make_plan(ranks, seat)
+        )
+
+    def _obstacle(self, job: Plan) -> str:
+        """Return why the processes cannot make further runs together; the same in all of them."""
+        if not isinstance(self.backend, MpiBackend):
+            return ""
+        if fault_tolerant() or job.config.on_failure == "continue" or job.config.asynchronous:
+            return "its runs need all ranks, and this job is one that goes on without some"
+        attacks = [part for rank in job.byzantine.values() if rank.attack for part in parts(rank.attack)]
+        if any(isinstance(attack, ProtocolAttack) for attack in attacks) or not self.backend._finalises:
+            return "a rank has broken the protocol, so the job cannot make further runs"
+        return ""
+
+    def _validate(self, job: Plan, record: FitRecord) -> FitRecord:
+        """Return the record with the cross-validated errors of this process's tasks, or with a note why it has none."""
+        count = self._request.folds
+        folds = assign_folds(job, count)
+        held_out = defaultdict[int, list[HeldOut]](list)
+        try:
+            for fold in self._track(range(count)) if self.backend.first else range(count):
+                for rank, rows in self._run_fold(job, FoldRows(job, folds, fold)).items():
+                    held_out[rank].append(rows)
+        except DmtlError as error:
+            if self._on_mpi and not isinstance(error, AgreedError):  # the others may be anywhere in that run
+                raise
+            note = f"There is no cross-validated error, because a fold has failed. {error}".strip()
+            return replace(record, notes=(*record.notes, note))
+        tasks = dict(record.tasks)
+        for rank, own in held_out.items():
+            tasks[job.label(rank)] = with_scores(tasks[job.label(rank)], own, _has_counts(job))
+        notes = record.notes
+        if not held_out:
+            notes = (*notes, "There is no cross-validated error: no task here has enough rows to hold some out.")
+        return replace(record, folds=count, tasks=tasks, notes=notes)
+
+    def _run_fold(self, whole: Plan, rows: FoldRows) -> dict[int, HeldOut]:
+        """Return the predictions for the test rows of each rank of this process that has some."""
+        config = replace(
+            self._config,
+            data=Given(dict(whole.config.data), rows),
+            tasks="",
+            test=1 / self._request.folds,  # only says that there are test rows: the pool fixes which
+            ranks=whole.topology.size,
+            byzantine=whole.config.byzantine,
+            checkpoint_every=0,
+            trace=False,
+            timeline=False,
+        )
+        job, nodes, states = self._run_quietly(config)
+        predictions = _predict_all(nodes, states)
+        datasets = {rank: job.dataset(rank) for rank in predictions}
+        pooled: Mapping[int, Mat] = {}
+        if not job.apart:
+            pooled = predict_pooled(
+                job, {rank: datasets.get(rank) or job.dataset(rank) for rank in range(config.ranks)}
+            )
+        elif self._summaries_travel(nodes[0], states[0]):
+            poisoned = [replace(group, attack=None) for group in config.byzantine if group.poison]
+            pooled = _predict_all(*self._run_quietly(replace(config, algorithm=_POOLED, byzantine=poisoned))[1:])
+        held_out = dict[int, HeldOut]()
+        for rank, data in datasets.items():
+            if len(data.test_y):
+                weights = data.weights.test.astype(np.float64) if data.weights else np.ones(len(data.test_y))
+                alone = predict_alone(job, data)
+                held_out[rank] = HeldOut(true_targets(data), weights, predictions[rank], alone, pooled.get(rank))
+        return held_out
+
+    def _summaries_travel(self, node: Node, state: NodeState) -> bool:
+        """Return whether the method has exchanged summaries, so that a pooled model discloses nothing more."""
+        has_inference = node.algorithm._inference(state.model, node.task) is not None
+        return any(answer for (answer,) in self.backend.gather([int(has_inference)]))
+
+    def _run_quietly(self, config: Config) -> tuple[Plan, Sequence[Node], Sequence[NodeState]]:
+        job = self._plan(lambda _: config)
+        outcome = Runner(job, self.backend, progress=False).run(judge=False)
+        if outcome.stopped:
+            raise TransportError("a run of the cross-validation has lost a rank. The fitted models are complete.")
+        return job, self.backend.nodes, outcome.states
+
+
+def _warn_of_row_numbers(pool: Pool) -> list[str]:
+    """Return a warning for each feature that counts the rows of several tasks, as R and pandas write one."""
+    if is_sparse(pool.x) or len(np.unique(pool.task)) < 2:
+        return []
+    columns = np.flatnonzero((np.diff(pool.x[:_FIRST_ROWS], axis=0) == 1).all(axis=0) & np.isin(pool.x[0], (0, 1)))
+    names = [pool.features[column] for column in columns if (np.diff(pool.x[:, column]) > 0).all()]
+    return [f"the feature {name!r} only numbers the rows. Leave it out with drop={name}." for name in names]
+
+
+def _has_counts(job: Plan) -> bool:
+    return (job.config.task or {}).get("name") == "poisson"
+
+
+def _predict(node: Node, state: NodeState) -> Mat:
+    """Return what a rank's model predicts for its test rows."""
+    models, shares = node.algorithm.predictors(state.model)
+    task: Any = node.task
+    return weighted_sum(shares, [task.predictions(model) for model in models])
+
+
+def _predict_all(nodes: Sequence[Node], states: Sequence[NodeState]) -> dict[int, Mat]:
+    return {node.view.rank: _predict(node, state) for node, state in zip(nodes, states, strict=True)}
+
+
+def _calibrate(job: Plan, node: Node, state: NodeState) -> tuple[float, ...]:
+    """Return the conformity scores of a rank's test rows, ascending; none for classes."""
+    if not job.config.test or job.pool.classes:
+        return ()
+    targets = true_targets(job.dataset(node.view.rank))
+    return tuple(np.sort(conformity_scores(targets, _predict(node, state), _has_counts(job))).tolist())

@@ -1,0 +1,115 @@
+"""``dmtl fit``."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from pathlib import Path
+from shlex import quote
+from time import monotonic
+from typing import Any
+
+import msgspec
+
+from dmtl._inputs.text import name_list
+from dmtl.api._fitting.request import Request
+from dmtl.api._fitting.runs import Fitted, Fitter
+from dmtl.cli.start import SECONDS, Console, say
+from dmtl.core.errors import ConfigError
+from dmtl.experiment.plan import Plan
+from dmtl.results._adapt import adapt_to_rows, write_adapted
+from dmtl.results._flagged import describe_flagged
+from dmtl.results._summary_display import format_summary
+from dmtl.results.trained import Trained
+from dmtl.runtime.backend import AgreedError, Backend
+from dmtl.runtime.memory import keep_pages
+from dmtl.runtime.observers import Message, Outcome
+from dmtl.runtime.run_files import RunFiles
+from dmtl.runtime.runner import Runner
+
+__all__ = ["fit_new_tasks", "start_fit"]
+
+_LISTS = ("drop", "categories", "random")
+_SETTING = re.compile(r"\b(?:(target|task|drop|exposure|row_weights)=|text=)")
+
+
+class _Console(Console):
+    """Prints what the run tells with the options of fit, and leaves it to fit to say where the results are."""
+
+    def told(self, message: Message) -> None:
+        if not message.text.startswith("results are in"):
+            super().told(message._replace(text=_with_flags(message.text)))
+
+
+def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: bool) -> int:
+    """Fit and return the exit code; ``arguments`` are fields of ``Request``, and ``options`` those of ``run``."""
+    keep_pages()
+    lists = {name: _column_names(arguments[name]) for name in _LISTS}
+    request = Request(**{**arguments, **lists}, options={**options, "name": "fit"})
+
+    began = monotonic()
+
+    def track(folds: range) -> Iterator[int]:
+        for fold in folds:
+            if not quiet and monotonic() - began > SECONDS:
+                say(f"cross-validation: fold {fold + 1} of {len(folds)}")
+            yield fold
+
+    def run(job: Plan, backend: Backend) -> Outcome:
+        console = _Console(job, backend, quiet)
+        return Runner(job, backend, [console], files=RunFiles(job), signals=True, progress=not quiet).run(not quiet)
+
+    fitter = Fitter(request, track, finalise=True)
+    try:
+        fitted = fitter.fit(run)
+        code = fitted.outcome.exit_code
+        if fitted.models and fitter.backend.first:
+            _print_result(fitted, quiet)
+    except AgreedError as error:
+        if str(error):
+            say(f"error: {_with_flags(str(error))}")
+        code = error.exit_code
+    except ConfigError as error:
+        raise type(error)(_with_flags(str(error))) from error
+    fitter.backend.exit(code)
+    return code
+
+
+def _column_names(values: Iterable[str]) -> list[str]:
+    """Return the names in the values of a repeated option, each a list such as a+b or a,b."""
+    return [name for value in values for name in name_list(re.sub(r",(?! |[^\[]*\])", "+", value))]
+
+
+def _with_flags(message: str) -> str:
+    """Return a message of the table readers, whose advice names settings of ``--data``, with the options of fit."""
+    message = message.replace(", or divide the rows at random with --partition iid", "")
+    message = re.sub(r",(?=(?:target|task)=)", " ", message)
+    return _SETTING.sub(lambda match: f"--{(match[1] or 'categories').replace('_', '-')} ", message)
+
+
+def _print_result(fitted: Fitted, quiet: bool) -> None:
+    """Print the summary without what the run has said already, and what to do next."""
+    folder = fitted.outcome.folder
+    assert folder is not None
+    summary = Trained(folder).summary()
+    if quiet:
+        for sentence in describe_flagged(summary):
+            say(sentence, warning=True)
+        return
+    said = {note.rstrip(".") for note in (*fitted.job.pool.notes, *fitted.job.notes)}
+    notes = tuple(note for note in summary.notes if note.rstrip(".") not in said)
+    print(format_summary(msgspec.structs.replace(summary, notes=notes), task_table=False), flush=True)
+    name = quote(str(folder))
+    say(f"the models are in {folder}. Next: dmtl summary {name}; dmtl predict {name} --data NEW.csv")
+
+
+def fit_new_tasks(run: str, data: str, column: str | None, out: str | None, overwrite: bool, quiet: bool) -> None:
+    """Write a model for each new task in ``data`` into ``out``, from the population of the finished ``run``."""
+    if not out:
+        raise ConfigError("fit --from needs a folder for the new models. Add --out DIR.")
+    models, notes = adapt_to_rows(Trained(Path(run))._tasks, data, column=column)
+    write_adapted(Path(out).expanduser(), models, overwrite)
+    if not quiet:
+        for note in notes:
+            say(note)
+        say(f"{out} has the models of {Trained.in_memory(models, [])}, from their rows and the population of {run}")

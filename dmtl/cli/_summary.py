@@ -1,0 +1,21 @@
+"""``dmtl summary``."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import msgspec
+
+from dmtl.results._summary_display import format_summary
+from dmtl.results.trained import Trained
+
+__all__ = ["print_summary"]
+
+
+def print_summary(folder: str, as_json: bool, all_tasks: bool) -> None:
+    """Print the summary of the run in a folder."""
+    summary = Trained(Path(folder)).summary()
+    if as_json:
+        print(msgspec.json.format(msgspec.json.encode(summary), indent=2).decode())
+    else:
+        print(format_summary(summary, all_tasks))

@@ -1,0 +1,153 @@
+"""New tasks get models of their own from a finished run and their rows, without a network."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import numpy as np
+
+from dmtl.algorithms._mixed.fit import WIDTH_COUNTS, Prior
+from dmtl.algorithms._mixed.own_task import OwnTask, to_classes
+from dmtl.algorithms._mixed.summary import Design
+from dmtl.core.errors import ConfigError, ResultsError
+from dmtl.data._frame import Frame
+from dmtl.data.file import File
+from dmtl.data.pool import Dataset, Pool
+from dmtl.data.split import divided
+from dmtl.data.tables.streams import stem
+from dmtl.experiment._stored_inference import OwnPosterior, Population
+from dmtl.experiment.saved_models import Facts, Model
+from dmtl.experiment.specs import make
+from dmtl.formats.durable import make_folder
+from dmtl.formats.table import FORMAT
+from dmtl.results._evaluate import model_inputs
+from dmtl.results._new_tasks import best_informed, population_model
+from dmtl.results.folder import replacing, writing
+from dmtl.results.new_rows import file_spec
+
+__all__ = ["adapt_to_rows", "write_adapted"]
+
+_MOST_FREEDOM = 1e3
+"""Degrees of freedom with which a new task is as sure of the common residual variance as it can be."""
+
+
+def adapt_to_rows(
+    models: Mapping[str, Model], data: Any, task: str = "", column: str | None = None
+) -> tuple[dict[str, Model], list[str]]:
+    """Return a model for each task in ``data``, and notes; see ``Trained.adapt``.
+
+    ``column`` names the tasks, in place of the column that did so in the run.
+    """
+    informed = best_informed(models)
+    if informed is None:
+        raise ConfigError("this run has no population from which a new task could learn. Train with 'dmtl fit'.")
+    model, population = informed
+    facts = model.facts
+    pool = _read_rows(facts, data, "none" if task else column or facts.by)
+    names = (task,) if task else pool.labels
+    if not names:
+        if not isinstance(data, str | os.PathLike):
+            raise ConfigError(f"the rows have no column {facts.by!r} that names their task. Add it, or give the task.")
+        names = (stem(Path(file_spec(os.fspath(data))["path"])),)
+    if known := next((name for name in names if name in population.names or name in models), ""):
+        raise ConfigError(
+            f"task {known!r} was in the run, so its rows would count twice. Give new tasks only, or fit all again."
+        )
+    prior = population_model(model, population)
+    inputs = model_inputs(prior, pool.x, lambda row: f"row {row + 1}")
+    pool = replace(pool, x=inputs, y=(pool.y - facts.level) / facts.unit, classes=facts.classes)
+    adapted = dict[str, Model]()
+    for number, name in enumerate(names):
+        rows = np.flatnonzero((pool.task == number) | (len(names) == 1))
+        adapted[name] = _adapt(prior, population, name, divided(pool, rows, np.zeros(len(rows), np.int64)))
+    # The other notes say how the columns are read, which the run has decided.
+    return adapted, [note for note in pool.notes if "not seen" in note or "left out" in note]
+
+
+def _adapt(prior: Model, population: Population, name: str, data: Dataset) -> Model:
+    """Return the model of a new task, which it fits to its rows as a rank of the run would."""
+    task = make("task", prior.facts.task).build(data)
+    rows = task._observations()
+    features = rows.x.shape[1]
+    design = Design(rows.family, features, task.dim // features - (rows.family == "categorical"), bool(task.intercepts))
+    expansion = to_classes(design)
+    noise_freedom = min(population.noise_freedom, _MOST_FREEDOM)
+    posterior = OwnTask(task, rows, design).fit(
+        Prior(
+            mean=population.mean @ expansion,
+            between=expansion.T @ population.between @ expansion,
+            uncertainty=expansion.T @ population.mean_covariance @ expansion,
+            width_shares=WIDTH_COUNTS / WIDTH_COUNTS.sum(),
+            noise=population.noise,
+            noise_freedom=noise_freedom,
+        ),
+        trust=1.0,
+    )
+    own = OwnPosterior(expansion @ posterior.covariance @ expansion.T, posterior.noise, noise_freedom + len(rows.y) - 1)
+    facts = msgspec.structs.replace(prior.facts, label=name)
+    return prior._replace(facts=facts, models=(expansion @ posterior.model)[None], own=own)
+
+
+def _read_rows(facts: Facts, data: Any, task_column: str) -> Pool:
+    schema = facts.schema
+    if schema is None or len(schema.targets) != 1:
+        raise ConfigError("a new task needs a run on a table with one target, by whose columns its rows are read.")
+    settings = {
+        "task": task_column,
+        "target": facts.target,
+        "target_kind": "classes" if facts.classes else "numbers",
+        "row_weights": schema.row_weights,
+        "exposure": schema.exposure,
+        "categories": "onehot",
+        "missing": "mean",
+        "group": "none",
+        "test": "none",
+    }
+    source: File
+    if isinstance(data, str | os.PathLike):
+        source = make("data", settings | file_spec(os.fspath(data)))
+    else:
+        source = Frame("the frame", **settings).holding(data)  # type: ignore[arg-type]
+    return source._continuing(schema, facts.kinds).load(0, 0)
+
+
+def write_adapted(folder: Path, models: Mapping[str, Model], overwrite: bool) -> None:
+    """Write a file for each model; raise ResultsError if the folder holds anything else, or cannot be written."""
+    from safetensors.numpy import save
+
+    with writing(folder):
+        earlier = [*folder.iterdir()] if folder.is_dir() else []
+        if any(not path.match("rank-*.safetensors") for path in earlier):
+            raise ResultsError(
+                f"{folder} holds a run or other files, which new tasks never replace. Give another --out."
+            )
+        if earlier and not overwrite:
+            raise ResultsError(f"{folder} has results already. Give --overwrite, or another --out.")
+        make_folder(folder)
+        for number, model in enumerate(models.values()):
+            arrays, metadata = _contents(model, with_population=number == 0)
+            with replacing(folder / f"rank-{number:04d}.safetensors") as file:
+                file.write(save({name: np.ascontiguousarray(array) for name, array in arrays.items()}, metadata))
+        for path in {*earlier} - {folder / f"rank-{number:04d}.safetensors" for number in range(len(models))}:
+            path.unlink()
+
+
+def _contents(model: Model, with_population: bool) -> tuple[dict[str, Any], dict[str, str]]:
+    """Return the arrays and the metadata of an adapted model's file."""
+    assert model.own is not None
+    assert model.population is not None
+    facts = msgspec.structs.replace(model.facts, layers=())
+    metadata = {"dmtl": msgspec.json.encode(facts).decode(), "dmtl.format": str(FORMAT)}
+    arrays = {"model.0": model.models[0], "shares": model.shares, "mean": model.mean, "deviation": model.deviation}
+    if model.filling is not None:
+        arrays["filling"] = model.filling
+    arrays |= {f"own.{name}": value for name, value in model.own._asdict().items()}
+    if with_population:
+        arrays |= {f"population.{name}": getattr(model.population, name) for name in Population._fields[:-1]}
+        metadata["dmtl.tasks"] = msgspec.json.encode(model.population.names).decode()
+    return arrays, metadata

@@ -1,0 +1,124 @@
+"""What ``fit`` keeps in addition to the models: cross-validated errors, calibration scores, and notes on the data.
+
+Each process writes ``fit-RANK.json`` for its own tasks. An entry names the model that it belongs to, so that a later
+run in the same folder does not inherit it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from math import sqrt
+from pathlib import Path
+
+import msgspec
+import numpy as np
+
+from dmtl._inputs.files import read_regular
+from dmtl.experiment.saved_models import Model
+from dmtl.formats.numbers import checked
+from dmtl.formats.table import FORMAT
+from dmtl.results._class_scores import ClassScores, pool_calibration
+from dmtl.results._summary import Score
+from dmtl.results.folder import replacing, writing
+
+__all__ = [
+    "FitRecord",
+    "TaskRecord",
+    "digest_model",
+    "pool_class_scores",
+    "pool_scores",
+    "read_fit_record",
+    "write_fit_record",
+]
+
+_LARGEST = 2**30
+"""Bytes of a file."""
+
+
+class TaskRecord(msgspec.Struct, frozen=True):
+    """The held-out rows of one task."""
+
+    model: str
+    """``digest_model`` of its final model."""
+    rows: int = 0
+    """Rows that cross-validation has predicted."""
+    weight: float = 0.0
+    """The sum of their weights."""
+    scores: tuple[Score, ...] = ()
+    classes: ClassScores | None = None
+    calibration: tuple[float, ...] = ()
+    """Conformity scores of the rows that entered no fit and no message, ascending."""
+
+
+class FitRecord(msgspec.Struct, frozen=True):
+    """The tasks of one process, or of all processes that wrote into a folder."""
+
+    format: int = FORMAT
+    folds: int = 0
+    notes: tuple[str, ...] = ()
+    tasks: dict[str, TaskRecord] = {}
+
+
+def digest_model(model: Model) -> str:
+    """Return a hash of a model's parameters and scale."""
+    numbers = np.concatenate([model.models.ravel(), model.mean, model.deviation, [model.facts.level, model.facts.unit]])
+    return hashlib.sha256(numbers.astype(np.float64).tobytes()).hexdigest()[:16]
+
+
+def write_fit_record(folder: Path, rank: int, record: FitRecord) -> None:
+    """Write the record of the process whose first rank is ``rank``; raise ResultsError if that fails."""
+    with writing(folder), replacing(folder / f"fit-{rank:04d}.json") as file:
+        file.write(msgspec.json.encode(record))
+
+
+def read_fit_record(folder: Path, models: Mapping[str, Model]) -> FitRecord:
+    """Return what the files of a folder say about these models; a damaged file is left out with a note."""
+    folds = 0
+    notes = list[str]()
+    tasks = dict[str, TaskRecord]()
+    for path in sorted(folder.glob("fit-*.json")):
+        try:
+            record = msgspec.json.decode(read_regular(path, _LARGEST), type=FitRecord)
+        except (OSError, ValueError, msgspec.DecodeError):
+            notes.append(f"{path} is damaged, so its cross-validated errors and calibration rows are left out.")
+            continue
+        checked(record.format, path)
+        named = ((name, task) for name, task in record.tasks.items() if name in models)
+        if current := {name: task for name, task in named if task.model == digest_model(models[name])}:
+            tasks |= current
+            notes += record.notes
+            folds = record.folds
+    return FitRecord(FORMAT, folds, tuple(dict.fromkeys(notes)), tasks)
+
+
+def pool_class_scores(tasks: Sequence[TaskRecord]) -> ClassScores | None:
+    """Return the scores of all rows of these tasks, with the mean of their AUCs; None unless they have classes."""
+    parts = [(task.classes, task.weight) for task in tasks if task.classes]
+    if not parts:
+        return None
+    log_loss = sum(scores.log_loss * weight for scores, weight in parts) / sum(weight for _, weight in parts)
+    areas = [(scores.auc, weight) for scores, weight in parts if scores.auc is not None]
+    auc = sum(area * weight for area, weight in areas) / sum(weight for _, weight in areas) if areas else None
+    calibration = pool_calibration([scores.calibration for scores, _ in parts])
+    return ClassScores(sum(scores.rows for scores, _ in parts), log_loss, auc, calibration)
+
+
+def pool_scores(tasks: Sequence[TaskRecord]) -> tuple[Score, ...]:
+    """Return the errors over all rows of these tasks, which have the same metrics and some weight."""
+    weights = [task.weight for task in tasks]
+
+    def pool(metric: str, values: Sequence[float | None]) -> float | None:
+        if None in values:
+            return None
+        numbers = np.array(values, np.float64)
+        if metric == "RMSE":
+            return sqrt(np.average(numbers**2, weights=weights))
+        return float(np.average(numbers, weights=weights))
+
+    pooled = []
+    for scores in zip(*(task.scores for task in tasks), strict=False):
+        metric = scores[0].metric
+        ways = ([getattr(score, way) for score in scores] for way in ("model", "alone", "pooled"))
+        pooled.append(Score(metric, *(pool(metric, values) for values in ways)))
+    return tuple(pooled)

@@ -1,0 +1,143 @@
+"""Prediction intervals: from the posterior of a mixed model, or by split conformal prediction."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import compress
+from math import ceil
+from numbers import Real
+
+import numpy as np
+from scipy.special import expit, logsumexp, ndtri, softmax, stdtrit
+
+from dmtl.core.arrays import Mat, Vec
+from dmtl.core.errors import ConfigError
+from dmtl.experiment.saved_models import Model
+from dmtl.results._contrasts import variances
+from dmtl.results._fit_record import FitRecord
+from dmtl.results._model_choice import list_names
+from dmtl.results._new_tasks import best_informed
+
+__all__ = ["Calibration", "check_level", "conformity_scores", "posterior_bounds"]
+
+_BLOCK = 2**22
+"""Numbers in the gradients of class probabilities that are held at a time."""
+_LARGEST_LOG_VARIANCE = 25.0
+"""Beyond this variance of a log rate, the interval of a count is everything that can be observed anyway."""
+
+
+def check_level(level: object) -> None:
+    """Raise ConfigError unless ``level`` is a probability strictly between 0 and 1."""
+    if not (isinstance(level, Real) and 0 < float(level) < 1):
+        raise ConfigError(f"interval is {level!r}. Give a probability between 0 and 1, such as 0.9 for 90 %.")
+
+
+def posterior_bounds(model: Model, design: Mat, exposure: Vec, level: float) -> tuple[Vec, Vec]:
+    """Return the ends (m,) of the interval for each row of ``design`` (m, q), which the model multiplies.
+
+    The interval holds a new number or count. Of classes it holds a probability: that of the second of two classes, and
+    otherwise that of the predicted class. Raises ConfigError if the method has given the model no posterior.
+    """
+    facts = model.facts
+    own = model.own
+    if own is None:
+        method = f"the method {facts.method}" if facts.method else "the method of this run"
+        other_way = "" if facts.classes else ", or fit with --calibration 0.3 and predict with --conformal"
+        raise ConfigError(
+            f"{method} gave this model no uncertainty, so it has no interval. Train with the method mixed-model, "
+            f"which 'dmtl fit' chooses where it can{other_way}."
+        )
+    upper = (1 + level) / 2
+    scores = design @ (model.shares @ model.models).reshape(design.shape[1], -1)
+    if facts.classes:
+        log_odds, variance = _log_odds(design, scores, own.covariance)
+        margin = ndtri(upper) * np.sqrt(variance)
+        return expit(log_odds - margin), expit(log_odds + margin)
+    variance = variances(design, own.covariance)
+    if facts.task.get("name") == "poisson":
+        return _count_bounds(scores[:, 0] + np.log(exposure), variance, upper)
+    centre = facts.level + facts.unit * scores[:, 0]
+    margin = facts.unit * stdtrit(own.freedom, upper) * np.sqrt(variance + own.noise)
+    return centre - margin, centre + margin
+
+
+def _log_odds(design: Mat, scores: Mat, covariance: Mat) -> tuple[Vec, Vec]:
+    """Return the log odds of one class in each row, and their variance by the delta method."""
+    count, classes = scores.shape
+    if classes == 1:
+        return scores[:, 0], variances(design, covariance)
+    chosen = np.eye(classes, dtype=bool)[scores.argmax(axis=1) if classes > 2 else np.ones(count, np.int64)]
+    others = np.where(chosen, -np.inf, scores)
+    slopes = chosen - softmax(others, axis=1)
+    variance = np.empty(count)
+    step = max(1, _BLOCK // len(covariance))
+    for start in range(0, count, step):
+        rows = slice(start, start + step)
+        gradients = design[rows, :, None] * slopes[rows, None, :]
+        variance[rows] = variances(gradients.reshape(-1, len(covariance)), covariance)
+    return scores[chosen] - logsumexp(others, axis=1), variance
+
+
+def _count_bounds(log_mean: Vec, log_variance: Vec, upper: float) -> tuple[Vec, Vec]:
+    """Return quantiles of the negative binomial law with the two moments of a Poisson-lognormal count."""
+    from scipy.stats import nbinom
+
+    log_variance = np.clip(log_variance, 1e-9, _LARGEST_LOG_VARIANCE)
+    shape = 1 / np.expm1(log_variance)
+    success = expit(np.log(shape) - log_mean - log_variance / 2)
+    return nbinom.ppf(1 - upper, shape, success), nbinom.ppf(upper, shape, success)
+
+
+def conformity_scores(targets: Vec, predictions: Vec, counts: bool) -> Vec:
+    """Return how far targets are from their predictions; of ``counts`` on the scale of square roots."""
+    scores: Vec = np.abs(np.sqrt(targets) - np.sqrt(predictions) if counts else targets - predictions)
+    return scores
+
+
+class Calibration:
+    """Split conformal intervals of one level, from the rows that each task has kept out of the fit."""
+
+    def __init__(self, models: Mapping[str, Model], record: FitRecord, level: float) -> None:
+        """Raise ConfigError if the tasks of the folder have too few calibration rows between them."""
+        self._level = level
+        self._counts = next(iter(models.values())).facts.task.get("name") == "poisson"
+        self._least = ceil(round(level / (1 - level), 9))
+        self._scores = {name: record.tasks[name].calibration if name in record.tasks else () for name in models}
+        informed = best_informed(models)
+        flagged = set(compress(informed[1].names, informed[1].flags)) if informed else set()
+        sound = [name for name, model in models.items() if not (model.facts.byzantine or name in flagged)]
+        self._pooled = sorted(score for name in sound for score in self._scores[name])
+        self._borrowing = list[str]()
+        if (most := max(len(self._pooled), *map(len, self._scores.values()))) < self._least:
+            advice = "a larger --calibration" if most else "--calibration 0.3"
+            raise ConfigError(
+                f"a conformal interval of {level:g} needs {self._least} calibration rows, and this folder has {most}. "
+                f"Fit with {advice}, or leave out --conformal."
+            )
+
+    @property
+    def notes(self) -> list[str]:
+        """Sentences on the intervals that ``bounds`` has returned."""
+        if not self._borrowing:
+            return []
+        return [
+            f"tasks with fewer than {self._least} calibration rows use those of all tasks here, so that their "
+            f"intervals hold on average and not for each task: {list_names(self._borrowing, 5)}"
+        ]
+
+    def bounds(self, task: str, predictions: Vec) -> tuple[Vec, Vec]:
+        """Return the ends (m,) of the intervals around a task's ``predictions``; raise ConfigError for a new task."""
+        scores = self._scores.get(task, ())
+        if len(scores) < self._least:
+            if task not in self._scores or len(self._pooled) < self._least:
+                raise ConfigError(
+                    f"task {task!r} has {len(scores)} calibration rows, and a conformal interval of {self._level:g} "
+                    f"needs {self._least}. Leave out --conformal."
+                )
+            self._borrowing.append(task)
+            scores = tuple(self._pooled)
+        margin = scores[max(ceil(round(self._level * (len(scores) + 1), 9)), 1) - 1]
+        if not self._counts:
+            return predictions - margin, predictions + margin
+        roots = np.sqrt(predictions)
+        return np.floor(np.maximum(roots - margin, 0) ** 2), np.ceil((roots + margin) ** 2)

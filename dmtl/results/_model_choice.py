@@ -1,0 +1,129 @@
+"""Which model answers for a task: its own, one that all tasks share, or that of the population."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from functools import cache, cached_property
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl._inputs.text import visible
+from dmtl.core.errors import ConfigError, unknown
+from dmtl.experiment.families import family_of
+from dmtl.experiment.saved_models import Model
+from dmtl.results._new_tasks import best_informed, population_model, typical_model
+
+__all__ = ["ModelChoice", "list_names", "trains_one_model"]
+
+_EQUAL = 1e-3
+"""Relative distance up to which the models of all tasks count as one common model."""
+_AVERAGING = (
+    *("fedavg-gossip", "fednova-gossip", "fedprox-gossip", "gt-adam"),
+    *("local-gossip", "local-tracking", "scaffold-gossip"),
+)
+"""The methods of local steps that end with one model."""
+
+
+class _Fallback(NamedTuple):
+    model: Model
+    origin: str
+
+
+@cache
+def trains_one_model(method: str, private_layers: str) -> bool:
+    """Return whether all ranks of a built-in method aim at the same model."""
+    shared = method in _AVERAGING or family_of("algorithm", method) in ("one model", "task weights")
+    return shared and not private_layers
+
+
+def list_names(names: Iterable[str], most: int = 10) -> str:
+    """Return the first names, and how many more there are."""
+    every = [*map(visible, names)]
+    return ", ".join(every[:most]) + (f" and {len(every) - most} more" if len(every) > most else "")
+
+
+class ModelChoice:
+    """The models of one folder, which may hold only some tasks of its run."""
+
+    def __init__(self, models: Mapping[str, Model]) -> None:
+        self._models = models
+        self._facts = next(iter(models.values())).facts
+
+    def choose(self, task: str) -> Model:
+        """Return the model for a task, or for rows that name none; raise ConfigError if there is none."""
+        models = self._models
+        if task in models:
+            return models[task]
+        if not task and len(models) == 1:
+            return next(iter(models.values()))
+        if task and self.is_elsewhere(task):
+            raise ConfigError(
+                f"the model of task {task!r} is in the folder of that site. This folder has: {list_names(models)}."
+            )
+        if task and self._population and self._facts.ranks != 1:
+            return self._population.model
+        if self._common:
+            return self._common
+        if not task:
+            raise ConfigError(
+                f"each of the {len(models)} tasks has its own model. Name one of them: {list_names(models)}."
+            )
+        if self._typical:
+            return self._typical.model
+        raise ConfigError(f"{unknown('task', task, models)} The models of 'dmtl fit' also predict for new tasks.")
+
+    @cached_property
+    def names(self) -> tuple[str, ...]:
+        """The tasks of the run that are known here; none if the run had a single task, whose model serves for all."""
+        return () if self._facts.ranks == 1 else tuple({*self._models, *self._tasks_of_run})
+
+    def is_elsewhere(self, task: str) -> bool:
+        """Return whether a task is known to have been in the run, although this folder lacks its model."""
+        return task not in self._models and task in self._tasks_of_run
+
+    def describe_new(self, tasks: Iterable[str]) -> list[str]:
+        """Return a note if some of these tasks, all of which get a model, get that of the population."""
+        new = [task for task in tasks if task and task not in self._models]
+        if not new or self._facts.ranks == 1:
+            return []
+        fallback = self._population or (None if self._common else self._typical)
+        if not fallback:
+            return []
+        return [f"tasks that were not in the run are predicted by {fallback.origin}: {list_names(new, 5)}"]
+
+    @cached_property
+    def _tasks_of_run(self) -> frozenset[str]:
+        informed = best_informed(self._models)
+        return frozenset(informed[1].names if informed else ())
+
+    @property
+    def _has_one_target(self) -> bool:
+        """Whether tasks are alike but for their rows; with several targets no model is typical."""
+        return not (self._facts.schema and len(self._facts.schema.targets) > 1)
+
+    @cached_property
+    def _population(self) -> _Fallback | None:
+        informed = best_informed(self._models)
+        if not (informed and self._has_one_target):
+            return None
+        return _Fallback(population_model(*informed), "the population model, which is less certain")
+
+    @cached_property
+    def _typical(self) -> _Fallback | None:
+        model = typical_model(self._models) if self._has_one_target else None
+        return model and _Fallback(model, "the median of the tasks' models")
+
+    @cached_property
+    def _common(self) -> Model | None:
+        """The mean of all honest models, if they differ by no more than the ranks' last disagreement."""
+        models = [model for model in self._models.values() if not model.facts.byzantine]
+        if not models or len({model.models.shape for model in models}) > 1:
+            return None
+        if len(models) == 1:  # it agrees with itself, which says nothing about the models of other sites
+            return models[0] if self._facts.one_model or self._facts.ranks == 1 else None
+        stacked = np.array([model.models for model in models])
+        scales = np.array([[*each.mean, *each.deviation, each.facts.level, each.facts.unit] for each in models])
+        mean = stacked.mean(axis=0)
+        apart = np.abs(stacked - mean).max() > _EQUAL * max(np.abs(mean).max(), np.finfo(np.float64).tiny)
+        return None if apart or np.ptp(scales, axis=0).any() else models[0]._replace(models=mean, own=None)

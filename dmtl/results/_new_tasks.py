@@ -1,0 +1,51 @@
+"""The model for a task that was not in a run and has no rows."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import numpy as np
+
+from dmtl.experiment._stored_inference import OwnPosterior, Population
+from dmtl.experiment.saved_models import Model
+
+__all__ = ["best_informed", "population_model", "typical_model"]
+
+_MOST_FREEDOM = 1e6
+"""Stands for infinitely many degrees of freedom, where all tasks have the same residual variance."""
+
+
+def best_informed(models: Mapping[str, Model]) -> tuple[Model, Population] | None:
+    """Return the honest model whose population rests on the most tasks, and that population; None if none has one."""
+    candidates = [(model, model.population) for model in models.values() if model.population]
+    honest = [pair for pair in candidates if not pair[0].facts.byzantine]
+    return max(honest, key=lambda pair: np.count_nonzero(pair[1].rows), default=None)
+
+
+def population_model(model: Model, population: Population) -> Model:
+    """Return the model for a task without rows, on the scale of ``model``.
+
+    It is as uncertain as the population mean, and as the tasks are different.
+    """
+    # Satterthwaite's degrees of freedom at a typical row, where only the intercept varies.
+    between = float(population.between[-1, -1])
+    between_freedom = max(np.count_nonzero(population.rows) - 1, 1)
+    noise_freedom = min(population.noise_freedom, _MOST_FREEDOM)
+    spread = between**2 / between_freedom + population.noise**2 / noise_freedom
+    freedom = (between + population.noise) ** 2 / spread if spread > 0 else between_freedom
+    own = OwnPosterior(population.mean_covariance + population.between, population.noise, freedom)
+    filling = None if model.filling is None else model.mean
+    return model._replace(models=population.mean[None], shares=np.ones(1), filling=filling, own=own)
+
+
+def typical_model(models: Mapping[str, Model]) -> Model | None:
+    """Return the median of the honest models of a Bayesian method; None unless these are most of those of the run."""
+    honest = [model for model in models.values() if not model.facts.byzantine]
+    if len(honest) < 2 or honest[0].facts.method not in ("auto", "empirical-bayes"):
+        return None
+    first = honest[0]
+    scales = np.array([[*model.mean, *model.deviation, model.facts.level, model.facts.unit] for model in honest])
+    if 2 * len(models) <= first.facts.ranks or np.ptp(scales, axis=0).any():
+        return None
+    filling = None if first.filling is None else first.mean
+    return first._replace(models=np.median([model.models for model in honest], axis=0), filling=filling, own=None)

@@ -1,0 +1,141 @@
+"""A ``Summary`` as plain text and as a plot."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from math import floor, isfinite, log10
+from textwrap import fill
+from typing import Any
+
+from dmtl._inputs.text import visible
+from dmtl.core.errors import ConfigError
+from dmtl.data.optional import optional_module
+from dmtl.results._summary import Between, Summary, Validation
+
+__all__ = ["DisplayedSummary", "format_summary"]
+
+_WIDTH = 100
+_TASKS = 20
+_COLUMNS = 5
+"""The table of tasks has at most so many rows and effects, unless all are asked for."""
+
+
+class DisplayedSummary(Summary, frozen=True, kw_only=True):
+    """A summary that ``print`` and a notebook show as tables."""
+
+    def plot(self) -> Any:
+        """Return a forest plot of the effects and the tasks, as a figure of matplotlib; it needs ``dmtl[report]``."""
+        if not self.effects:
+            raise ConfigError(f"this run has no population effects to plot. {' '.join(self.notes[:1])}")
+        optional_module("plot", "matplotlib", "matplotlib", "report")
+        from dmtl.results.report._forest import forest_plot
+
+        return forest_plot(self)
+
+    def __repr__(self) -> str:
+        return format_summary(self)
+
+
+def format_summary(summary: Summary, all_tasks: bool = False, task_table: bool = True) -> str:
+    """Return the summary as paragraphs and tables."""
+    sections = [
+        _heading(summary),
+        _effects(summary),
+        _between(summary.between) if summary.between else [],
+        _flagged(summary),
+        _tasks(summary, all_tasks) if task_table else [],
+        _validation(summary.validation) if summary.validation else [],
+        [fill(visible(f"Note: {note}"), _WIDTH, subsequent_indent="  ") for note in summary.notes],
+    ]
+    return "\n\n".join(filter(None, ("\n".join(lines) for lines in sections)))
+
+
+def _heading(summary: Summary) -> Iterator[str]:
+    rows = sum(task.rows or 0 for task in summary.tasks)
+    size = _count(len(summary.tasks), "task") + (f", {_count(rows, 'row')}" if rows else "")
+    method = f"method {summary.method}, " if summary.method else ""
+    yield visible(f"{summary.target} by {summary.task_column}: {size}; {method}loss {summary.loss}")
+
+
+def _effects(summary: Summary) -> Iterator[str]:
+    if not summary.effects:
+        return
+    deviations = summary.between.sd if summary.between else {}
+    rows = [["", "estimate", "std. error", "95 % low", "95 % high", "SD between tasks"]]
+    for effect in summary.effects:
+        if effect.estimate is None:
+            rows.append([effect.name, "not determined", "", "", "", ""])
+        else:
+            figures = effect.estimate, effect.se, effect.low, effect.high, deviations.get(effect.name)
+            rows.append([effect.name, *(_number(figure, effect.se) for figure in figures)])
+    yield visible(f"Population effects, in {summary.scale}")
+    yield from _table(rows)
+    if summary.references:
+        levels = ", ".join(f"{column}={level}" for column, level in summary.references.items())
+        yield fill(visible(f"Reference levels: {levels}"), _WIDTH, initial_indent="  ", subsequent_indent="    ")
+
+
+def _between(between: Between) -> Iterator[str]:
+    icc = "not defined for this loss" if between.icc is None else f"{between.icc:.2f}"
+    rows = [["SD between tasks", _number(between.level_sd)]]
+    if between.residual_sd is not None:
+        rows.append(["residual SD within a task", _number(between.residual_sd)])
+    yield "Variation at a typical row"
+    yield from _table([*rows, ["intraclass correlation", icc]])
+
+
+def _flagged(summary: Summary) -> Iterator[str]:
+    if summary.flagged:
+        yield f"Tasks that do not fit: {len(summary.flagged)} of {len(summary.tasks)}"
+        yield from (visible(f"  {task.name}: {task.reason}") for task in summary.flagged)
+    elif any(task.flagged is not None for task in summary.tasks):
+        yield "Tasks that do not fit: none"
+
+
+def _tasks(summary: Summary, all_tasks: bool) -> Iterator[str]:
+    names = next(([effect.name for effect in task.effects] for task in summary.tasks if task.effects), [])
+    if not names:
+        return
+    errors = {effect.name: effect.se for effect in summary.effects}
+    varying = [name for name in names if not summary.between or summary.between.sd[name] > 0]
+    columns = names if all_tasks else varying[:_COLUMNS]
+    tasks = summary.tasks if all_tasks else summary.tasks[:_TASKS]
+    rows = [["", "rows", *columns]]
+    for task in tasks:
+        estimates = {effect.name: effect.estimate for effect in task.effects}
+        cells = [_number(estimates.get(name), errors.get(name)) for name in columns]
+        rows.append([task.name, f"{task.rows:,}" if task.rows else "", *cells])
+    yield "Effects of each task"
+    yield from _table(rows)
+    if len(tasks) < len(summary.tasks) or len(columns) < len(varying):
+        yield "  'dmtl summary RUN --all' and the property 'task_effects' have all tasks and effects."
+
+
+def _validation(validation: Validation) -> Iterator[str]:
+    rows = [["", "this model", "each task alone", "one pooled model"]]
+    rows += [[score.metric, *map(_number, (score.model, score.alone, score.pooled))] for score in validation.scores]
+    scope = f"{_count(validation.rows, 'row')} of {_count(validation.tasks, 'task')}"
+    yield f"Cross-validated error ({validation.folds} folds, {scope}; lower is better)"
+    yield from _table(rows)
+
+
+def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
+    cells = [[*map(visible, row)] for row in rows]
+    first, *others = (max(map(len, column)) for column in zip(*cells, strict=True))
+    for name, *figures in cells:
+        aligned = (figure.rjust(width) for figure, width in zip(figures, others, strict=True))
+        yield "  ".join(["", name.ljust(first), *aligned]).rstrip()
+
+
+def _number(value: float | None, error: float | None = None) -> str:
+    """Return a number to the third digit of its standard ``error``, or with four digits of its own."""
+    if value is None:
+        return "-"
+    unit = error / 100 if error else abs(value) / 1000
+    if not (isfinite(value) and unit >= 1e-7 and abs(value) < 1e12):
+        return f"{value:.4g}"
+    return f"{value:z.{max(0, -floor(log10(unit)))}f}"
+
+
+def _count(count: int, noun: str) -> str:
+    return f"{count:,} {noun}" if count == 1 else f"{count:,} {noun}s"
