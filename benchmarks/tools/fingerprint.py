@@ -1,4 +1,4 @@
-"""Digests of the models of some 370 small runs, which show whether a change of the code changes any result.
+"""Digests of the models of some 400 small runs, which show whether a change of the code changes any result.
 
     python benchmarks/tools/fingerprint.py --save before.json       # before the change
     python benchmarks/tools/fingerprint.py --against before.json    # after it: lists every run that differs
@@ -125,6 +125,19 @@ def runs() -> Iterator[Settings]:
     yield from ({"byzantine": [{"count": 1, "poison": poison}]} for poison in names("poison"))
     yield from data_and_tasks()
     yield from links()
+    yield from stacks_and_planning()
+
+
+def stacks_and_planning() -> Iterator[Settings]:
+    """Yield runs with enough ranks to be batched, and runs for which the plan chooses strengths or the length."""
+    attacked = {"screen": "median", "byzantine": [{"count": 1, "attack": "nan"}]}
+    for algorithm in ("diffusion", "laplacian", "pdmm", "gradient-tracking", "joint-sparse", "empirical-bayes"):
+        yield {"algorithm": algorithm, "ranks": 12}
+        yield {"algorithm": algorithm, "ranks": 12, **attacked}
+    yield {"algorithm": "laplacian", "ranks": 70, "topology": "ring", "rounds": 0}
+    tuned = {"algorithm": "laplacian", "ranks": 9, "rounds": 0, "tune": "strength=1:0.1"}
+    yield from (tuned, {**tuned, "tune": "auto"}, {**tuned, "agreement": "trusting"}, {**tuned, **attacked})
+    yield {"rounds": 0, **attacked}
 
 
 def data_and_tasks() -> Iterator[Settings]:
