@@ -1,34 +1,47 @@
-"""``dmtl launch``: start a network without MPI, which outlives any of its hosts and this launcher."""
+"""``dmtl launch``: start a network without MPI, which outlives any of its hosts and this launcher.
+
+Theory of operation
+-------------------
+Before round 0 the launcher passes on what the ranks ask each other (``runtime.tcp.relay``), and gives each rank the
+keys of its own edges. A network cannot begin without one of its ranks, so the start ends once a host has been silent
+for the patience, or a rank has let the others wait for so long.
+
+From round 0 on the ranks need no launcher, and a host that is silent may well be running. So the launcher only warns of
+it, and gives it up when no other rank is left to wait for. It does the same with a rank that its neighbours have given
+up and that shows no sign of life. The closing lines come from what each rank has said at its end, not from files,
+because the hosts need not share a disk.
+"""
 
 from __future__ import annotations
 
-import os
+import hmac
+import secrets
 import shlex
 import signal
-import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from math import inf
 from pathlib import Path
-from queue import SimpleQueue
-from threading import Thread
+from typing import Any
 
 import msgspec
 
+from dmtl._inputs.text import visible
+from dmtl.cli._hosts import Host, HostLine, Inbox, hang_up
 from dmtl.cli.start import say
-from dmtl.core.errors import ConfigError, TransportError
+from dmtl.core.errors import ConfigError, ResultsError, TransportError
+from dmtl.experiment.config import Config
+from dmtl.results._flagged import describe_flagged, read_model_summary
+from dmtl.results._sites import Site, describe_sites, name_sites
 from dmtl.results.ending import Ending, read_ending
 from dmtl.runtime.backend import AgreedError
+from dmtl.runtime.links.failures import listed
+from dmtl.runtime.mpi.stalls import LEAST_PATIENCE
 from dmtl.runtime.signals import SIGNALS
 from dmtl.runtime.tcp.backend import Closing
-from dmtl.runtime.tcp.host import BEGIN, Answers, Orders, Ports, Question, Report
+from dmtl.runtime.tcp.host import BEGIN, KEYS, PULSE, SITE, Answers, Question, Report
 
 __all__ = ["parse_hosts", "start_network"]
-
-_PASSED_ON = ("PYTHON", "DMTL_", "OMP_", "OPENBLAS_", "MKL_", "VIRTUAL_ENV", "CUDA_")
-"""beginnings of the environment variables that ranks get on all hosts"""
-HANGING_UP = 5.0
-"""seconds for which a host is waited for after an error before round 0"""
 
 
 def parse_hosts(text: str) -> dict[str, int]:
@@ -44,144 +57,272 @@ def parse_hosts(text: str) -> dict[str, int]:
     return hosts
 
 
-def start_network(hosts: Mapping[str, int], agent: str, arguments: Sequence[str], quiet: bool = False) -> int:
+def start_network(
+    hosts: Sequence[Host] | Mapping[str, int],
+    agent: str,
+    arguments: Sequence[str],
+    quiet: bool = False,
+    settings: Mapping[str, Any] | None = None,
+) -> int:
     """Start ``dmtl run ARGUMENTS`` with one process per rank; return the exit code.
 
-    ``hosts`` maps each host to the number of its ranks, the empty name is this one. ``agent`` is the command that runs
-    another one on a host, such as ssh. The exit code is 0 if any rank has finished its rounds, else that of the first
-    rank that has failed. Raises the first error that a rank has before round 0.
+    ``hosts`` may map names to numbers of ranks; the empty name is this host. ``agent`` is the command that runs another
+    one on a host, such as ssh. The ``settings`` of the run, which need not be checked, bound the waits. The exit code
+    is 0 if all honest ranks end with their models and edges. Raises the first error that a rank has before round 0.
     """
-    network = _Network(hosts, agent, arguments)
+    if isinstance(hosts, Mapping):
+        hosts = [Host(name, size) for name, size in hosts.items()]
+    network = _Network(_seconds(settings or {}, "patience"), _seconds(settings or {}, "stall_warn"))
     try:
+        network.start(hosts, agent, arguments)
         closing = network.begin()
     except BaseException:
-        network.hang_up()
+        network.tell(Answers(signal=signal.SIGTERM))
+        hang_up(network.lines)  # no rank may write once the error is printed
         raise
-    codes = network.wait()
-    failed = 0 if 0 in codes.values() else next((code for _, code in sorted(codes.items())), 1)
-    if closing and not failed and not quiet:
-        folder = Path(closing.folder)
-        facts = closing.ranks, closing.byzantine, closing.last_third, closing.judged
+    network.wait()
+    if closing is None:
+        return 0
+    for rank, label in enumerate(closing.labels):
+        network.sites.setdefault(rank, Site(rank)).label = label
+    warnings, code = network.judge(closing.byzantine)
+    if any(site.finished for site in network.sites.values()):
         # This machine need not be one of the hosts, or share their disk.
-        for line in (read_ending(folder, *facts) if (folder / "config.toml").is_file() else Ending()).lines(folder):
-            say(*line)
-    if closing and failed - 128 in SIGNALS:
-        where = f"-n {hosts['']}" if "" in hosts else "--hosts " + ",".join(f"{host}:{n}" for host, n in hosts.items())
-        name = signal.Signals(failed - 128).name
-        say(f"stopped by {name}; go on with: dmtl launch {where} -- --resume {closing.folder}")
-    return failed if failed >= 0 else 128 - failed
+        has_folder = not all(host.folder for host in hosts) and Path(closing.folder, "config.toml").is_file()
+        _say_closing_lines(closing, warnings if code or not quiet else [], has_folder, quiet)
+    elif code - 128 in SIGNALS:
+        command = f"dmtl launch {_options(hosts, agent)} -- --resume {shlex.quote(closing.folder)}"
+        say(f"stopped by {signal.Signals(code - 128).name}; go on with: {command}")
+    else:
+        for text in warnings:
+            say(text, warning=True)
+    return code
+
+
+def _say_closing_lines(closing: Closing, warnings: list[str], has_folder: bool, quiet: bool) -> None:
+    """Print what a run has reached; a ``quiet`` one has only the ``warnings`` on sites, and its flagged tasks."""
+    folder = Path(closing.folder)
+    ending = Ending()
+    if has_folder and not quiet:
+        ending = read_ending(folder, closing.ranks, closing.byzantine, closing.last_third, closing.judged)
+    for line in ending._replace(sites=tuple(warnings)).lines(None if quiet else folder):
+        say(*line)
+    for sentence in describe_flagged(read_model_summary(folder, closing.method)) if has_folder else ():
+        say(sentence, warning=True)
+
+
+def _seconds(settings: Mapping[str, Any], key: str) -> float:
+    """Return a limit among settings that are not checked yet; the ranks refuse a wrong value."""
+    with suppress(KeyError, TypeError, ValueError):
+        return max(0.0, float(settings[key])) or inf
+    return float(getattr(Config(), key))
+
+
+def _options(hosts: Sequence[Host], agent: str) -> str:
+    """Return the options of ``dmtl launch`` that start ranks on the same hosts again."""
+    words = ["-n", str(hosts[0].size)]
+    if hosts[0].name:
+        words = ["--hosts", ",".join(f"{host.name}:{host.size}" for host in hosts)]
+        words += ["--agent", agent] if agent != "ssh" else []
+    for host in hosts:
+        for option, value in (("--port", host.port), ("--workdir", host.folder), ("--python", host.python)):
+            if value:
+                words += [option, f"{host.name}={value}" if host.name else str(value)]
+    return shlex.join(words)
 
 
 class _Network:
-    """The processes of all hosts; see ``runtime.tcp.relay`` for what they say."""
+    """The ranks of all hosts, as the launcher knows them."""
 
-    def __init__(self, hosts: Mapping[str, int], agent: str, arguments: Sequence[str]) -> None:
-        size = sum(hosts.values())
-        environment = {key: value for key, value in os.environ.items() if key.startswith(_PASSED_ON)}
-        self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._told_ports = False
-        self._living: dict[int, str] = {}
-        """rank -> its host"""
-        self._heard: SimpleQueue[Report | str | int] = SimpleQueue()
-        """what a host says, the name of one that has gone, or a signal"""
-        for host, number in hosts.items():
-            ranks = list(range(len(self._living), len(self._living) + number))
-            self._living |= dict.fromkeys(ranks, host)
-            command = [sys.executable, "-m", "dmtl.runtime.tcp.host"]
-            if host:
-                settings = [f"{key}={value}" for key, value in environment.items()]
-                command = [*shlex.split(agent), host, shlex.join(["env", *settings, *command])]
-            self._processes[host] = process = subprocess.Popen(
-                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True
-            )
-            _write(process, Orders(ranks, size, list(arguments), os.getcwd(), environment))
+    def __init__(self, patience: float, stall_warning: float) -> None:
+        self.lines: list[HostLine] = []
+        self.sites: dict[int, Site] = {}
+        """what the ranks have said at their ends"""
+        self._patience = max(patience, LEAST_PATIENCE)
+        self._stall_warning = max(stall_warning, 2 * PULSE)
+        self._inbox = Inbox()
+        self._secret = secrets.token_bytes(32)
+        self._living: dict[int, HostLine] = {}
+        self._codes: dict[int, int] = {}
+        """exit codes, negative for a signal"""
+        self._last_progress: dict[int, float] = {}
+        self._unheard: list[tuple[HostLine, list[int], str]] = []
+        """hosts and ranks whose ends are not known, and why"""
+
+    def start(self, hosts: Sequence[Host], agent: str, arguments: Sequence[str]) -> None:
+        """Start the processes of all hosts."""
+        size = sum(host.size for host in hosts)
+        for host in hosts:
+            line = HostLine(host, len(self._living), size, agent, arguments, self._inbox)
+            self.lines.append(line)
+            self._living |= dict.fromkeys(line.ranks, line)
+
+    def tell(self, answers: Answers) -> None:
+        """Send a line to all hosts."""
+        for line in self.lines:
+            line.tell(answers)
 
     def begin(self) -> Closing | None:
         """Answer the questions before round 0; return None if there is nothing to run."""
-        contacts = {}
-        for host, process in self._processes.items():
-            assert process.stdout
-            try:
-                contacts.update(msgspec.json.decode(process.stdout.readline(), type=Ports).contacts)
-            except msgspec.DecodeError:
-                raise TransportError(_gone(host)) from None
-            Thread(target=self._listen, args=(host,), daemon=True).start()
-        self._tell(Ports(contacts))
-        self._told_ports = True
         while True:
             questions = self._questions()
             if len({question.topic for question in questions}) > 1:
                 raise ConfigError("the ranks run different things. Give all hosts the same files and version of dmtl.")
             if questions[0].topic == BEGIN:
                 for number in SIGNALS:
-                    signal.signal(number, lambda number, _: self._heard.put(number))
-            self._tell(Answers([question.fact for question in questions]))
+                    signal.signal(number, lambda number, _: self._inbox.put(number))
+            self.tell(Answers([question.fact for question in questions]))
             if questions[0].topic == BEGIN:
                 return msgspec.json.decode(questions[0].fact, type=Closing) if questions[0].fact else None
 
     def _questions(self) -> list[Question]:
-        """Return the next question of each rank; raise the error of the first that has one."""
+        """Return the next question of each rank; raise the error of the first that has one, or is too late."""
         asked: dict[int, Question] = {}
+        first_asked = inf
+        warning = self._stall_warning
         while len(asked) < len(self._living):
-            heard = self._heard.get()
-            if not isinstance(heard, Report):
-                raise TransportError(_gone(str(heard)))
-            if heard.question is None:
-                raise TransportError(f"rank {heard.rank} has ended before round 0, with code {heard.exit_code}.")
-            if heard.question.exit_code:
-                raise AgreedError(heard.question.fact.decode(errors="replace"), heard.question.exit_code)
-            asked[heard.rank] = heard.question
+            item = self._inbox.get()
+            if isinstance(item, tuple) and (question := self._question(*item)):
+                asked[question[0]] = question[1]
+                first_asked = min(first_asked, self._inbox.clock)
+                continue
+            waited = self._inbox.clock - min(first_asked, *(line.last_heard for line in self.lines))
+            if waited > min(warning, self._patience):
+                text = f"the launcher has waited {waited:.0f} s for {self._late(asked)} before round 0"
+                if waited > self._patience:
+                    raise TransportError(f"{text}, and the job ends. If nothing hangs, give a larger --patience.")
+                say(f"{text}.")
+                warning *= 2
         return [asked[rank] for rank in sorted(asked)]
 
-    def wait(self) -> dict[int, int]:
-        """Pass on signals and votes until all ranks have ended; return their exit codes, negative for a signal."""
-        codes, votes = dict[int, int](), dict[int, bytes]()
+    def _question(self, line: HostLine, report: Report | None) -> tuple[int, Question] | None:
+        """Return the rank and its question to all others, if a report before round 0 has one."""
+        if report is None:
+            advice = "" if line.has_spoken else " It needs a Python with this version of dmtl: give --python HOST=PATH."
+            raise TransportError(f"{line.host} has gone before round 0.{advice}")
+        if report.rank is None:
+            return None
+        question = report.question
+        where = f"{line.host}: " if line.host.name else ""
+        if question is None:
+            raise TransportError(f"{where}rank {report.rank} has ended before round 0, with code {report.exit_code}.")
+        if question.exit_code:
+            raise AgreedError(where + question.fact.decode(errors="replace"), question.exit_code)
+        if question.topic == SITE:  # its exit code follows
+            return None
+        if question.topic != KEYS:
+            return report.rank, question
+        with suppress(msgspec.DecodeError):
+            edges = [sorted((report.rank, other)) for other in msgspec.json.decode(question.fact, type=list[int])]
+            keys = [hmac.digest(self._secret, str(edge).encode(), "sha256") for edge in edges]
+            line.tell(Answers(keys, rank=report.rank))
+        return None
+
+    def _late(self, asked: Mapping[int, Question]) -> str:
+        """Name the hosts that are silent, or else the ranks that have not asked."""
+        if silent := [str(line.host) for line in self.lines if self._silence(line) > 2 * PULSE]:
+            return ", ".join(silent)
+        late = {line: [rank for rank in line.ranks if rank not in asked] for line in self.lines}
+        return " and ".join(f"{listed(ranks[:8])} on {line.host}" for line, ranks in late.items() if ranks)
+
+    def _silence(self, line: HostLine) -> float:
+        return self._inbox.clock - line.last_heard
+
+    def wait(self) -> None:
+        """Pass on signals and votes until all ranks have ended, or are given up."""
+        votes = dict[int, bytes]()
+        warned = set[HostLine]()
+        self._last_progress = dict.fromkeys(self._living, self._inbox.clock)
+        next_check = 0.0
         while self._living:
-            heard = self._heard.get()
-            if isinstance(heard, int):
-                self._tell(Answers(signal=heard))
-            elif isinstance(heard, str):
-                if heard in self._living.values():
-                    say(f"{_gone(heard)} The other ranks go on.", warning=True)
-                self._living = {rank: host for rank, host in self._living.items() if host != heard}
-            elif heard.question:
-                votes[heard.rank] = heard.question.fact
-            else:
-                codes[heard.rank] = heard.exit_code
-                self._living.pop(heard.rank, None)
+            item = self._inbox.get()
+            if isinstance(item, int):
+                self.tell(Answers(signal=item))
+            elif item is not None:
+                warned.discard(item[0])
+                self._hear(*item, votes)
             if self._living and votes.keys() >= self._living.keys():
-                self._tell(Answers([votes.pop(rank) for rank in self._living]))
-        return codes
+                self.tell(Answers([votes.pop(rank) for rank in self._living]))
+            if self._inbox.clock > next_check:
+                next_check = self._inbox.clock + PULSE
+                for line in set(self._living.values()) - warned:
+                    if self._silence(line) > self._stall_warning:
+                        warned.add(line)
+                        say(f"{line.host} has been silent for {self._silence(line):.0f} s.", warning=True)
+                self._give_up_if_none_answers()
 
-    def hang_up(self) -> None:
-        """End the ranks before round 0, and wait a little for them: none may write once the error is printed."""
-        if self._told_ports:
-            self._tell(Answers(signal=signal.SIGTERM))
-        for process in self._processes.values():
-            with suppress(OSError, subprocess.TimeoutExpired):
-                assert process.stdin
-                process.stdin.close()
-                process.wait(HANGING_UP)
+    def _hear(self, line: HostLine, report: Report | None, votes: dict[int, bytes]) -> None:
+        if report is None:
+            if self._forget(line, "has gone"):
+                say(f"{line.host} has gone. The other ranks go on.", warning=True)
+        elif report.rank is None:
+            self._last_progress |= {rank: self._inbox.clock for rank in report.active if rank in line.ranks}
+        elif report.question is None:
+            self._codes[report.rank] = report.exit_code
+            self._living.pop(report.rank, None)
+        elif report.question.topic == SITE:
+            with suppress(msgspec.DecodeError):
+                self.sites[report.rank] = msgspec.json.decode(report.question.fact, type=Site)
+        else:
+            votes[report.rank] = report.question.fact
 
-    def _tell(self, line: Ports | Answers) -> None:
-        for process in self._processes.values():
-            _write(process, line)
+    def _give_up_if_none_answers(self) -> None:
+        """Stop waiting if each rank that is left is on a silent host, or hangs and was given up by a neighbour."""
+        given_up = {gap.neighbour for site in self.sites.values() for gap in site.gaps if gap.end is None}
+        for rank, line in self._living.items():
+            hangs = rank in given_up and self._inbox.clock - self._last_progress[rank] > self._patience
+            if not hangs and self._silence(line) <= self._patience:
+                return
+        for line in [line for line in self.lines if line in self._living.values()]:
+            if self._silence(line) > self._patience:
+                self._forget(line, f"has been silent for {self._silence(line):.0f} s and is given up")
+                line.process.kill()
+            else:
+                self._forget(line, "has ranks that hang, which are given up")
 
-    def _listen(self, host: str) -> None:
-        with suppress(OSError, msgspec.DecodeError):
-            for line in self._processes[host].stdout or ():
-                report = msgspec.json.decode(line, type=Report)
-                if self._living.get(report.rank) == host:  # no host speaks for the ranks of another
-                    self._heard.put(report)
-        self._heard.put(host)
+    def _forget(self, line: HostLine, why: str) -> bool:
+        """Stop waiting for the ranks of a host; return whether it had any left."""
+        ranks = [rank for rank in line.ranks if self._living.pop(rank, None)]
+        if ranks:
+            self._unheard.append((line, ranks, why))
+        return bool(ranks)
+
+    def judge(self, byzantine: Sequence[int]) -> tuple[list[str], int]:
+        """Return the warnings on honest sites that were cut off or have no model, and the exit code."""
+        sites = {rank: site for rank, site in self.sites.items() if rank not in byzantine}
+        gaps = [gap for site in sites.values() for gap in site.gaps if gap.neighbour not in byzantine]
+        missing = {gap.neighbour for gap in gaps if gap.end is None}
+        returned = {gap.neighbour for gap in gaps} - missing
+        for rank in returned & sites.keys():
+            sites[rank].unwritten = False  # that was its earlier process
+        warnings = describe_sites(self.sites, byzantine)
+        codes = []
+        failed = dict[tuple[HostLine, int], list[int]]()
+        for line in self.lines:
+            for rank in line.ranks:
+                code = self._codes.get(rank, 0)
+                if rank not in sites or not code or (rank in returned and not sites[rank].finished):
+                    continue
+                codes.append(code if code > 0 else TransportError.exit_code)
+                if not (sites[rank].finished or sites[rank].unwritten):
+                    failed.setdefault((line, code), []).append(rank)
+        for (line, code), ranks in failed.items():
+            how = f"exit code {code}" if code > 0 else f"signal {-code}"
+            warnings.append(f"{name_sites(ranks, sites)} on {line.host} ended without a model, with {how}.")
+        for line, ranks, why in self._unheard:
+            if unknown := [rank for rank in ranks if rank in sites and not (rank in returned or sites[rank].finished)]:
+                warnings.append(f"{line.host} {why}; {name_sites(unknown, sites)} may have no model.")
+                codes.append(TransportError.exit_code)
+        if missing:
+            codes.append(TransportError.exit_code)
+        return [*map(visible, warnings)], _exit_code(codes, any(site.finished for site in sites.values()))
 
 
-def _gone(host: str) -> str:
-    return f"host {host or 'localhost'!r} has gone."
-
-
-def _write(process: subprocess.Popen[bytes], line: Orders | Ports | Answers) -> None:
-    assert process.stdin
-    with suppress(OSError):  # the host is gone, which its answer will show
-        process.stdin.write(msgspec.json.encode(line) + b"\n")
-        process.stdin.flush()
+def _exit_code(codes: Sequence[int], any_finished: bool) -> int:
+    """Return the code that says most: a cause has precedence over the loss of edges, which follows from it."""
+    causes = [code for code in codes if code != TransportError.exit_code and not (any_finished and code >= 128)]
+    if ResultsError.exit_code in causes:
+        return ResultsError.exit_code
+    if causes:
+        return max(causes, key=lambda code: code - 128 in SIGNALS)
+    return TransportError.exit_code if codes else 0

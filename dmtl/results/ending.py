@@ -12,6 +12,7 @@ from dmtl.core.errors import ResultsError
 from dmtl.experiment.termination import describe_unsettled
 from dmtl.formats.host_files import last_run, members
 from dmtl.formats.numbers import NewerFormatError
+from dmtl.results._sites import site_warnings
 from dmtl.results.baseline import better_baseline
 from dmtl.results.checkpoints import loss_marker
 from dmtl.results.files import LARGEST_EVENTS, list_events, owner, parse_event, read_settings
@@ -24,7 +25,12 @@ MOST = 2**24
 """bytes at either end of a file of events in which evaluations are looked for: those of some 20,000 ranks"""
 MOST_FOLDERS = 100
 """folders beside that of the run in which a run without cooperation is looked for"""
-WORDS = {"test_error": "test error", "test_rmse": "test RMSE", "test_loss": "test loss"}
+WORDS = {
+    "test_error": "test error",
+    "test_rmse": "test RMSE",
+    "test_loss": "test loss",
+    "test_deviance": "test deviance",
+}
 
 Losses = Mapping[int, Any]
 """honest rank -> its training loss"""
@@ -47,11 +53,14 @@ class Ending(NamedTuple):
     """a warning if their training loss has risen much"""
     unsettled: str = ""
     """a warning if it has still changed in the last third"""
+    sites: tuple[str, ...] = ()
+    """warnings on sites that were cut off, or could not write their models"""
 
     def lines(self, folder: Path | None) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each with whether it is a warning."""
         where = folder and f"results are in {folder}; see: dmtl report {folder}"
-        lines = (self.error, False), (self.risen or self.unsettled, True), (where, False)
+        warnings = [(text, True) for text in (self.risen or self.unsettled, *self.sites)]
+        lines = [(self.error, False), *warnings, (where, False)]
         return [(text, warning) for text, warning in lines if text]
 
 
@@ -70,7 +79,8 @@ def read_ending(
     before = _honest(folder, ranks, byzantine, True, last_third) if whole else {}
     losses = [{rank: line.get("loss") for rank, line in each.items()} for each in (first, before, last)]
     error = _describe_error(_errors(last), folder, config, ranks, byzantine, dead)
-    return (judge_losses(config, losses[0], losses[1], losses[2], whole) if judged else Ending())._replace(error=error)
+    ending = judge_losses(config, losses[0], losses[1], losses[2], whole) if judged else Ending()
+    return ending._replace(error=error, sites=tuple(site_warnings(folder)))
 
 
 def judge_losses(config: Mapping[str, Any], first: Losses, before: Losses, last: Losses, settles: bool) -> Ending:

@@ -32,6 +32,8 @@ from dmtl.results.files import read_config
 from dmtl.results.signature import signed
 
 __all__ = [
+    "CONTACTS",
+    "PRIVATE",
     "EventLog",
     "check_free",
     "environment",
@@ -46,6 +48,10 @@ __all__ = [
 ]
 
 ANSWERS = ".answers"
+CONTACTS = ".contacts"
+"""end of the name of a host's file with the keys and contacts of its ranks"""
+PRIVATE = 0o600
+"""mode of files with keys, or with statistics of other sites"""
 
 
 def run_folder(config: Config) -> Path:
@@ -74,12 +80,13 @@ def prepare(plan: Plan, run: int, answers: bytes = b"") -> Path:
     with writing(folder):
         make_folder(folder)
         remove_old(folder, run)
-        (folder / ".stopped").unlink(missing_ok=True)
+        for stale in (folder / ".stopped", *folder.glob(f".*{CONTACTS}")):  # each start has keys of its own
+            stale.unlink(missing_ok=True)
         for name, text in _common_files(plan, {} if run or plan.config.format == FORMAT else read_config(folder)):
             with replacing(folder / name) as file:
                 file.write(text.encode())
         if answers:
-            with replacing(folder / ANSWERS) as file:
+            with replacing(folder / ANSWERS, PRIVATE) as file:
                 file.write(answers)
         else:
             (folder / ANSWERS).unlink(missing_ok=True)
@@ -118,8 +125,8 @@ def writing(folder: Path) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def replacing(path: Path) -> Iterator[IO[bytes]]:
-    """Open a temporary file that replaces ``path`` at the end.
+def replacing(path: Path, mode: int = 0o666) -> Iterator[IO[bytes]]:
+    """Open a temporary file that replaces ``path`` at the end, with the permissions of ``mode`` at most.
 
     So ``path`` is never incomplete, neither after a crash nor where several ranks write it at once. Content and name
     are on the disk when the block has ended: older files may go then.
@@ -128,7 +135,7 @@ def replacing(path: Path) -> Iterator[IO[bytes]]:
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
     try:
         # Two objects, because the caller may close its own.
-        with temporary.open("xb", buffering=0) as kept:
+        with open(temporary, "xb", buffering=0, opener=lambda name, flags: os.open(name, flags, mode)) as kept:
             with open(kept.fileno(), "wb", closefd=False) as file:
                 yield file
             sync(kept.fileno())

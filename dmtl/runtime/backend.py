@@ -28,6 +28,7 @@ from dmtl.core.errors import DmtlError
 from dmtl.core.loop import Stop
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
+from dmtl.results._sites import Site
 from dmtl.results.folder import run_folder
 from dmtl.runtime.abilities import Way
 from dmtl.runtime.signals import StopSignals
@@ -95,6 +96,8 @@ class Backend(ABC):
     """whether this process tells the user how to resume; a backend may do that itself"""
     closes = True
     """whether the first process reads the files of all ranks for the closing lines"""
+    private_output = True
+    """whether what this process prints stays on its machine; a launcher passes it on to another"""
     launcher = ""
     """what precedes ``dmtl run`` in the command that resumes the run"""
     nodes: Sequence[Node] = ()
@@ -153,7 +156,7 @@ class Backend(ABC):
         """Return the first round before which the loop can stop for sure."""
         return 0
 
-    def on_signal(self, round: int, number: int) -> None:  # noqa: B027  # nothing by default, as the last three
+    def on_signal(self, round: int, number: int) -> None:  # noqa: B027  # nothing by default, as the last four
         """Take note of a signal, in its handler; ``round`` is the ``earliest_stop``."""
 
     def stop_together(self, states: States) -> States:
@@ -168,6 +171,9 @@ class Backend(ABC):
     def timeline(self) -> dict[str, Any]:
         """Return where the time of this process went, as an event; empty if that was not noted."""
         return {}
+
+    def report(self, site: Site) -> None:  # noqa: B027
+        """Pass on what has become of the first rank of this process, once it has ended or failed."""
 
     def fail(self, error: BaseException) -> None:  # noqa: B027
         """End this process alone after an error, if the others are to go on."""

@@ -26,7 +26,6 @@ from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.groups import Group, GroupState, places_of
 from dmtl.runtime.links.addresses import address_of, machine
 from dmtl.runtime.links.arrivals import Arrivals
-from dmtl.runtime.links.contacts import listen, write_contact
 from dmtl.runtime.links.pacing import PacedExchange
 from dmtl.runtime.links.timing import TimedExchange, Timing
 from dmtl.runtime.links.trace import TracedExchange, Write
@@ -46,6 +45,7 @@ class Connected(Backend):
     exchange: Exchange
     _timing: Timing | None = None
     _place = 0
+    private_output = False
     command = ""
     """how a user starts a ``{size}`` of such processes"""
     address: str | None = None
@@ -82,19 +82,12 @@ class Connected(Backend):
         """Return whether processes of this job may open a port; the same in all of them."""
         return has(ways, Feature.ANY_TIME) and job.config.returns and not job.config.asynchronous
 
-    def arrivals(self, stack: ExitStack) -> Arrivals | None:
-        """Open a port for neighbours that return or join, unless none may; ``stack`` closes it."""
-        if self.address is None or not (self.admits and self.run.writes):
-            return None
-        found = Arrivals(*listen(self.address), self.unit.view.rank, self.job.run_identity)
-        self.publish(found, stack)
-        return found
-
     def publish(self, arrivals: Arrivals, stack: ExitStack) -> None:
-        """Write into the run folder how to reach this rank, until ``stack`` is closed."""
+        """Keep the port open, and the address book of this rank in the run folder, until ``stack`` is closed."""
+        view = self.unit.view
         stack.callback(arrivals.close)
-        write_contact(self.folder, self.unit.view.rank, arrivals.contact)
-        stack.callback(write_contact, self.folder, self.unit.view.rank, None)
+        arrivals.book.keep_in(self.folder, {*view.sources, *view.targets})
+        stack.callback(arrivals.book.note_leave)
 
     def _planned(self, config: Config, planner: Planner, ways: Sequence[Way]) -> Plan:
         collective, later = self.collective, config.join.count(ANY_TIME)

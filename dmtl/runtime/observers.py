@@ -107,6 +107,8 @@ class Outcome(NamedTuple):
     """the ``ending`` or the warning that says that more rounds would give other models; empty if there is none"""
     signal: int = 0
     folder: Path | None = None
+    cut_off: bool = False
+    """whether an edge between honest ranks fell silent, and was still missing at the end"""
 
     @property
     def stopped(self) -> bool:
@@ -116,7 +118,7 @@ class Outcome(NamedTuple):
     @property
     def exit_code(self) -> int:
         """What the command line returns."""
-        if self.reason == "death":
+        if self.reason == "death" or (self.cut_off and not self.stopped):
             return TransportError.exit_code
         return 128 + self.signal if self.stopped else 0
 

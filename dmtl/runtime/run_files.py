@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +12,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.recovery import handling
 from dmtl.formats.host_files import HostFiles, last_run
+from dmtl.results._sites import Site, has_ended, name_sites, unwritten_marker
 from dmtl.results.checkpoints import (
     Checkpointer,
     Saved,
@@ -45,6 +46,8 @@ class RunFiles(Observer):
         """the round from which this process resumes"""
         self.uneven = False
         """whether the ranks go on from states of different rounds"""
+        self.unwritten = False
+        """whether this process has failed to write its files"""
         self._run = 0
         """number of the run's first start; 0 before the claim"""
         self._recorders: dict[int, Recorder] = {}
@@ -67,7 +70,7 @@ class RunFiles(Observer):
         self._number = 1 + max(last for last, *_ in found)
         rounds = [known for _, _, *known in found] if len(own) == 1 else own
         since = self._since(rounds, backend) if any(lost for _, lost, *_ in found) else 0
-        return self._goes_on(rounds, own[0], since, run)
+        return self._goes_on(rounds, own[0], since, backend, run)
 
     def _since(self, rounds: list[list[int]], backend: Backend) -> int:
         """Return the first round to resume from, in a run that has lost a rank.
@@ -89,7 +92,7 @@ class RunFiles(Observer):
             check_identity(self.resume, self._job)
         return last
 
-    def _goes_on(self, rounds: list[list[int]], own: list[int], since: int, run: Run) -> bool:
+    def _goes_on(self, rounds: list[list[int]], own: list[int], since: int, backend: Backend, run: Run) -> bool:
         """Choose the round to resume from; a crash may have left ranks with different saved ``rounds``."""
         config = self._job.config
         if config.asynchronous:  # each rank resumes from its own round
@@ -98,16 +101,36 @@ class RunFiles(Observer):
             first = self._resumed = resume_round(rounds, since)
             late = dict(ranks_behind(rounds, since))
         self.uneven = bool(late)
-        if first >= config.rounds:
-            dead = [rank for rank, round in late.items() if round < first]
-            lost = f"; {listed(dead)} died on the way, start a new run to have all" if dead else ""
-            run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{lost}")
+        behind = [rank for rank, round in late.items() if round < first]
+        if first >= config.rounds and self._is_finished(behind, backend):
+            byzantine = f"; {listed(behind)} died on the way, start a new run to have all" if behind else ""
+            run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{byzantine}")
             return False
         run.tell(f"{self.folder} goes on from round {first}")
         if late:
             starts = ", ".join(f"rank {rank} from its own round {round}" for rank, round in late.items())
             run.tell(f"no {'recent ' * bool(since)}round was saved by all ranks: {starts}", warning=True)
         return True
+
+    def _is_finished(self, behind: list[int], backend: Backend) -> bool:
+        """Return whether all ranks have written their models, in a run whose rounds are done; collective.
+
+        Raises ResultsError if honest ranks are ``behind``: their neighbours have no rounds left to take them back.
+        """
+        job = self._job
+
+        def has_models() -> bool:
+            if missing := [rank for rank in behind if rank not in job.byzantine]:
+                raise ResultsError(
+                    f"--resume {self.folder}: the other ranks have done all {job.config.rounds} rounds, and "
+                    f"{self._name(missing)} ended on the way without a model. Give more --rounds, or start a new run."
+                )
+            return bool(behind) or has_ended(self.folder, [rank for ranks in backend.ranks for rank in ranks])
+
+        return all(ended for (ended,) in backend.gather([int(backend.together(has_models))]))
+
+    def _name(self, ranks: Sequence[int]) -> str:
+        return name_sites(ranks, {rank: Site(rank, self._job.label(rank)) for rank in ranks})
 
     def load(self, nodes: Sequence[Node]) -> list[NodeState]:
         """Return the states to resume from; empty before round 0.
@@ -148,10 +171,21 @@ class RunFiles(Observer):
         self._checkpoints = Checkpointer(files, backend.reached_by_all, self._job.run_identity)
         made = backend.together(lambda: begin_all(files, self._job, backend.nodes, self._number, self._resumed))
         self._recorders = {node.view.rank: recorder for node, recorder in zip(backend.nodes, made, strict=True)}
+        for rank in self._recorders if self._resumed is not None else ():
+            (self.folder / unwritten_marker(rank)).unlink(missing_ok=True)
 
         def closed(kind: object, error: BaseException | None, _: object) -> None:
-            for recorder in made:
-                recorder.__exit__(kind, error, None)
+            self.unwritten = isinstance(error, ResultsError) and isinstance(error.__cause__, OSError)
+            if not self.unwritten:
+                for recorder in made:
+                    recorder.__exit__(kind, error, None)
+                return
+            for rank, recorder in self._recorders.items():
+                is_first(self.folder, unwritten_marker(rank))
+                with suppress(ResultsError):
+                    recorder.__exit__(kind, error, None)
+            if len(made) < self._job.topology.size:
+                raise ResultsError(f"{self._name([*self._recorders])}: {error}") from error
 
         stack.push(closed)
 

@@ -17,18 +17,22 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack
-from math import isfinite
+from math import inf, isfinite
+from pathlib import Path
 from signal import Signals
 from typing import Any, Self
 
 from dmtl.core.growth import Growth
 from dmtl.core.node import Node
 from dmtl.experiment.plan import Plan
+from dmtl.results._sites import Site, find_gaps
 from dmtl.results.earlier.corrections import correction
+from dmtl.runtime._site_log import keep_at_site
 from dmtl.runtime.abilities import NO_FOLDER, VIRTUAL_CLOCK, Way, check
 from dmtl.runtime.backend import Backend, States, minimises
 from dmtl.runtime.deaths import Deaths
 from dmtl.runtime.evaluation import Evaluation
+from dmtl.runtime.links.failures import is_silence, listed
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import History, Message, Observer, Outcome, Reason
 from dmtl.runtime.progress import ProgressBar
@@ -70,6 +74,8 @@ class Runner:
         self._signals, self._ways = signals, ways
         self._stack, self._connected = ExitStack(), False
         self._growth: dict[int, Growth] = {}
+        self._edge_events: list[dict[str, Any]] = []
+        """the losses and returns of neighbours"""
         self._losses: list[dict[int, float]] = [{}, {}, {}]
         """rank -> its loss at the start, before the last third, and at the end"""
 
@@ -119,6 +125,7 @@ class Runner:
             self._stack.__exit__(kind, error, trace)
         finally:  # after the files have been told, because nothing may run in this process afterwards
             if error is not None and self._connected:
+                self._report(finished=False)
                 self.backend.fail(error)
 
     def _check(self) -> bool:
@@ -142,8 +149,9 @@ class Runner:
         *notes, why = ("", *job.pool.notes)
         for note in filter(None, [*notes, why and f"{why}; the loss is {(job.config.task or {}).get('name', '')}"]):
             self.tell(note)
-        for warning in job.warnings:
+        for warning in (*job.warnings, *job.data_warnings()):
             self.tell(warning, warning=True)
+        self._tell_private_notes()
         for observer in self._observers:
             self._stack.callback(observer.close)
         self._connected = True
@@ -156,6 +164,18 @@ class Runner:
             self.evaluate(self.states)
         elif not files:
             self._remember(Evaluation(self.nodes, self.states))
+
+    def _tell_private_notes(self) -> None:
+        """Tell what only the sites of this process may read; among several processes, tell only where to read it."""
+        ranks = [node.view.rank for node in self.nodes]
+        notes = self.job.private_notes(ranks)
+        if self.backend.private_output:
+            for note in notes:
+                self.tell(note, urgent=not self.backend.first)
+        elif notes:
+            path = (self.files.folder if self.files else Path()) / f"dmtl-rank-{ranks[0]:04d}.log"
+            text = f"there are notes on the data of {listed(ranks[:8])}, which stay at their site."
+            self.tell(f"{text} {keep_at_site(path, notes)}", urgent=True)
 
     def _open(self, files: RunFiles) -> None:
         self.claim()
@@ -198,13 +218,31 @@ class Runner:
             if files:
                 files.finish(self.states)
             ending = "" if reason == "death" else self._ending()
+        self._report(finished=reason not in ("signal", "left"))
         backend.leave(self.states)
         missed = ending if self.job.config.stop and reason != "goal" else ""
         history = self._history.arrays() if self._history else {}
         folder = files.folder if files else None
-        return Outcome(
+        outcome = Outcome(
             self.states, history, tuple(self.warnings), reason, self.round, ending, missed, backend.signal, folder
         )
+        return outcome._replace(cut_off=self._is_cut_off())
+
+    def _report(self, finished: bool) -> None:
+        """Tell the backend what has become of this process; ``finished``: it has written its models."""
+        view = self.nodes[0].view
+        neighbours = sorted({*view.sources, *view.targets})
+        gaps = find_gaps(self._edge_events, self.round if finished else inf)
+        unwritten = bool(self.files and self.files.unwritten)
+        self.backend.report(Site(view.rank, "", neighbours, gaps, finished, unwritten))
+
+    def _is_cut_off(self) -> bool:
+        """Return whether an edge between honest ranks has fallen silent and was not made again."""
+        byzantine = self.job.byzantine
+        if all(node.view.rank in byzantine for node in self.nodes):
+            return False
+        gaps = find_gaps(self._edge_events, self.round) if self._edge_events else []
+        return any(gap.end is None and is_silence(gap.why) and gap.neighbour not in byzantine for gap in gaps)
 
     @property
     def halted(self) -> bool:
@@ -308,6 +346,8 @@ class Runner:
 
     def note(self, event: str, about: Collection[int] | None = None, **values: Any) -> None:
         """Write an event, if there is a folder; see ``Run.note``."""
+        if event in ("lost", "returned"):
+            self._edge_events += [{"event": event, "neighbour": rank, **values} for rank in about or [None]]
         if event == "lost":
             self._deaths.lose(about or [values["neighbour"]], values["round"])
         if self.files:

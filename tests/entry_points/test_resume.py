@@ -16,6 +16,7 @@ import pytest
 
 from dmtl.formats.host_files import host, members
 from dmtl.results import files
+from dmtl.results._sites import site_warnings
 from dmtl.results.checkpoints import Saved
 from dmtl.results.files import list_ranks, read_events
 from dmtl.results.report.reader import read_run
@@ -191,6 +192,25 @@ def test_ranks_without_the_common_round_are_named(killed):
     done = dmtl("run", "--resume", "killed")
     assert done.code == 0
     assert "all 20 rounds are done; rank 1 died" in done.stderr
+    for path in unpacked(killed).glob("rank-0003*.npz"):  # unlike rank 1 it is honest
+        path.unlink()
+    done = dmtl("run", "--resume", "killed")
+    assert (done.code, "rank 3 ended on the way without a model" in done.stderr) == (5, True), done.stderr
+
+
+def test_a_run_whose_rounds_are_done_is_not_finished_before_its_models_are_written(monkeypatch):
+    def full_disk(*_):
+        raise OSError(28, "No space left on device")
+
+    flags = ("--data", "synthetic:rows=20", "--ranks", "3", "--rounds", "10", "--checkpoint-every", "5")
+    with monkeypatch.context() as patch:
+        patch.setattr("dmtl.results.recorder.final_members", full_disk)
+        assert dmtl("run", *flags, "--out", "full").code == 5
+    assert site_warnings(Path("full")) == ["ranks 0, 1, 2 could not write their models."]
+    done = dmtl("run", "--resume", "full")
+    assert (done.code, "finished already" in done.stderr, site_warnings(Path("full"))) == (0, False, [])
+    assert dmtl("run", *flags, "--out", "sound").code == 0
+    assert finals(Path("full")) == finals(Path("sound"))
 
 
 def test_a_run_without_checkpoints_starts_again():

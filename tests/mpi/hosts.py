@@ -7,6 +7,10 @@ root where users may open /dev/net/tun, has its own /dev/shm, and its names are 
 numbers and files are shared with the machine. The network is a tun device per host, and this program forwards the
 packets between them, so delay and loss need no netem in the kernel. Each host has a process that kills everything on it
 when its socket to this program closes, however this program ended.
+
+If the variable RULES names a folder, empty files in it change the network while they exist: ``cut-NAME`` drops all
+packets from and to a host, and ``guarded-NAME`` those that open a TCP connection to it, as a firewall does.
+``fragile-NAME`` cuts a host off once the network has carried 300 packets.
 """
 
 from __future__ import annotations
@@ -29,6 +33,8 @@ PLACES = ("--host", ",".join(f"{name}:2" for name in ADDRESSES), "--bind-to", "n
 """Two ranks on each. Every host would bind its first rank to the machine's first core."""
 
 _OPEN_TUN, _PLAIN_TUN = 0x400454CA, 0x1001
+_SYN, _ACK = 0x02, 0x10
+_NAMES = {address: name for name, address in ADDRESSES.items()}
 _ENTER = "nsenter --net --uts --mount --ipc --target"
 
 
@@ -85,6 +91,19 @@ def start(name: str, address: str) -> tuple[int, int, socket.socket]:
     return process.pid, devices[0], ours
 
 
+def is_blocked(packet: bytes, carried: int) -> bool:
+    """Return whether the rules drop an IPv4 packet between two hosts."""
+    if "RULES" not in os.environ:
+        return False
+    rules = os.listdir(os.environ["RULES"])
+    source, target = (_NAMES.get(socket.inet_ntoa(packet[at : at + 4])) for at in (12, 16))
+    opens = packet[9] == socket.IPPROTO_TCP and packet[4 * (packet[0] & 15) + 13] & (_SYN | _ACK) == _SYN
+    cuts = ("cut", "fragile") if carried >= 300 else ("cut",)
+    return any(f"{cut}-{name}" in rules for cut in cuts for name in (source, target)) or (
+        opens and f"guarded-{target}" in rules
+    )
+
+
 def forward(devices: dict[bytes, int], delay: float, loss: float, until: int) -> None:
     """Forward packets between devices, by IPv4 address, until the process behind ``until`` has ended."""
     draw, number, lost = random.Random(0), 0, 0
@@ -98,7 +117,7 @@ def forward(devices: dict[bytes, int], delay: float, loss: float, until: int) ->
         for device in ready:
             packet = os.read(device, 65536)
             target = devices.get(packet[16:20])
-            if target is None:  # IPv6 looks for routers
+            if target is None or is_blocked(packet, number):  # None: IPv6 looks for routers
                 continue
             number += 1
             if draw.random() < loss:

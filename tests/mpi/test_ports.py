@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.runtime.links.contacts import read_contacts
+from dmtl.runtime.links.contacts import AddressBook
 from tests.mpi import hosts
 from tests.mpi.hosts import ADDRESSES, across
 from tests.mpi.jobs import DATA, ENDLESS, check_as_if_never_stopped, check_returned, events, send, wait_for_round
@@ -91,7 +91,8 @@ def test_a_job_with_ulfm_on_one_machine_waits_for_ranks_on_loopback_or_nowhere(m
     job = mpirun(2, *DATA[:3], *flags, launcher=ulfm, wait=False)
     try:
         wait_for_round(job, tmp_path, range(2), 10)
-        ports = {found[0].port: "127.0.0.1" for found in read_contacts(tmp_path, {0, 1}).values()}
+        books = [AddressBook.read(tmp_path, rank, {1 - rank}) for rank in range(2)]
+        ports = {book.own.port: "127.0.0.1" for book in books if book.own}
         assert len(ports) == (2 if flag == "--returns" else 0)
         assert listening(tmp_path, 0) | listening(tmp_path, 1) == ports
     finally:
@@ -137,7 +138,7 @@ def test_hosts_that_cannot_reach_each_other_are_an_error_and_no_networks_of_one(
     launch = (*DMTL, "launch", "--hosts", "anna,bert", "--agent", shlex.join(ENTER), "--", *RUN, "--rounds", "10")
     cut = shlex.join([*ENTER, "bert", "ip route del 10.0.0.0/24"])
     done = run(*across(), "sh", "-c", f"{cut} && {shlex.join([*launch, '--out', str(tmp_path)])}")
-    assert (done.returncode, "rank 1 has no connection to rank 0" in done.stderr) == (4, True), done.stderr
+    assert (done.returncode, "cannot connect in either direction" in done.stderr) == (4, True), done.stderr
 
 
 @pytest.mark.slow
@@ -179,6 +180,6 @@ def test_an_edge_that_is_given_up_is_named_in_a_warning(tmp_path):
         wait_for_round(job, tmp_path, range(3), 10)
         send(tmp_path, signal.SIGSTOP, 2)
         try:
-            assert "goes on without rank 2" in job.stderr.readline()
+            assert any("goes on without rank 2" in line for line in job.stderr)
         finally:
             send(tmp_path, signal.SIGKILL, 2)

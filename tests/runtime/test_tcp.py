@@ -6,12 +6,9 @@ import hmac
 import os
 import select
 import socket
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from subprocess import PIPE, Popen
 
-import msgspec
 import networkx as nx
 import numpy as np
 import pytest
@@ -20,16 +17,18 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import Mailbox
 from dmtl.network.topology import Topology
 from dmtl.runtime.links import addresses, contacts
+from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.addresses import address_of
-from dmtl.runtime.links.arrivals import EACH, MOST, SEAT, Arrivals, Reached, ask, edge_key, reach
-from dmtl.runtime.links.contacts import Contact, listen, read_contacts, write_contact
+from dmtl.runtime.links.arrivals import EACH, MOST, RETURNING, Arrivals, Reached, reach
+from dmtl.runtime.links.contacts import AddressBook, Contact, listen
 from dmtl.runtime.links.edges import LEFT, Edges
+from dmtl.runtime.links.failures import DROPPED
 from dmtl.runtime.links.link import FORGED, Keyed, Link
-from dmtl.runtime.tcp.host import KEYS, Answers, Orders, Question, Report
 
 SIZE = 24
 OURS, THEIRS = b"key of what the link sends", b"key of what it receives"
 ONE, TWO = b"1" * SIZE, b"2" * SIZE
+KEYS = {2: b"key of the edge from 1 to 2", 3: b"key of the edge from 1 to 3"}
 
 
 @pytest.fixture
@@ -143,7 +142,7 @@ def test_a_flood_stays_with_its_sender(opened):
 
 def arrivals(opened: ExitStack, address: str = "127.0.0.1") -> tuple[Arrivals, Contact]:
     listener, contact = listen(address)
-    door = Arrivals(listener, contact, 1, "same")
+    door = Arrivals(listener, AddressBook(1, contact, KEYS), "same")
     opened.callback(door.close)
     return door, contact
 
@@ -151,7 +150,7 @@ def arrivals(opened: ExitStack, address: str = "127.0.0.1") -> tuple[Arrivals, C
 def knock(door: Arrivals, contact: Contact, rank: int, identity: str = "same", key: bytes = b"") -> Reached | None:
     """Take the first two steps of the handshake."""
     with ThreadPoolExecutor() as pool:
-        call = pool.submit(reach, contact, key or edge_key(contact.key, rank), rank, 1, identity, 30.0)
+        call = pool.submit(reach, contact, key or KEYS[rank], rank, 1, identity, 30.0)
         while not call.done():
             assert door.proven({2, 3}) == []
         return call.result()
@@ -161,19 +160,25 @@ def arrive(door: Arrivals, contact: Contact, rank: int, identity: str = "same", 
     """Let ``rank`` ask to be taken in; return the ranks that have proven themselves and got a message each way."""
     if not (reached := knock(door, contact, rank, identity, key)):
         return []
-    with ThreadPoolExecutor() as pool, reached.connection:
-        answer = pool.submit(ask, reached)
-        while not answer.done():
-            for found, connection, secret in door.proven({2, 3}):
-                with connection:
-                    connection.sendall(door.welcome(secret, found, 17))
-                    assert answer.result(30) == 17
-                    inside, outside = Link(connection, SIZE), Link(reached.connection, SIZE)
-                    inside.send(ONE)
-                    outside.send(TWO)
-                    assert (outside.wait(30), inside.wait(30)) == (ONE, TWO)
-                return [found]
-        return []
+    with reached.connection:
+        reached.ask(11, 5000)
+        while not (proven := door.proven({2, 3})):
+            pass
+        (arrival,) = proven
+        with arrival.connection:
+            door.welcome(arrival, 17)
+            assert (arrival.round, arrival.port, answer_of(reached)) == (11, 5000, 17)
+            inside, outside = Link(arrival.connection, SIZE), Link(reached.connection, SIZE)
+            inside.send(ONE)
+            outside.send(TWO)
+            assert (outside.wait(30), inside.wait(30)) == (ONE, TWO)
+        return [arrival.rank]
+
+
+def answer_of(reached: Reached) -> int:
+    while (round := reached.answer()) is None:
+        pass
+    return round
 
 
 def connect(opened: ExitStack, contact: Contact) -> socket.socket:
@@ -196,7 +201,7 @@ def test_only_an_expected_rank_with_its_own_key_and_the_same_experiment_is_taken
     door, contact = arrivals(opened, address)
     assert arrive(door, contact, 2) == [2]
     assert arrive(door, contact, 2, "another experiment") == []
-    assert arrive(door, contact, 2, key=edge_key(contact.key, 3)) == []
+    assert arrive(door, contact, 2, key=KEYS[3]) == []
     stranger = connect(opened, contact)
     stranger.sendall(os.urandom(10_000))
     assert heard(door, stranger) == b""
@@ -226,7 +231,7 @@ def test_a_recorded_handshake_opens_nothing_and_its_copies_are_few(opened, monke
         again.sendall(hello)
         answer = heard(door, again)
         assert len(answer) == len(challenge)
-        again.sendall(answer[-32:] if reflect else proof)
+        again.sendall(proof[:-32] + answer[-32:] if reflect else proof)
         assert heard(door, again) == b""
     for _ in range(5 * EACH):
         again = connect(opened, contact)
@@ -236,23 +241,31 @@ def test_a_recorded_handshake_opens_nothing_and_its_copies_are_few(opened, monke
     assert arrive(door, contact, 2) == [2]
 
 
-def test_the_first_round_of_an_edge_cannot_be_changed_on_the_way(opened):
+@pytest.mark.parametrize("changed", ["offer", "answer"])
+def test_the_first_round_of_an_edge_cannot_be_changed_on_the_way(opened, monkeypatch, changed):
     door, contact = arrivals(opened)
     reached = knock(door, contact, 2)
-    with ThreadPoolExecutor() as pool:
-        answer = pool.submit(ask, reached)
-        while not (found := door.proven({2})):
+    opened.enter_context(reached.connection)
+    if changed == "answer":
+        reached.ask(11, 5000)
+        while not (proven := door.proven({2})):
             pass
-        ((_, connection, secret),) = found
-        with connection:
-            connection.sendall(b"\x12" + door.welcome(secret, 2, 17)[1:])
-            assert answer.result(30) is None
+        opened.enter_context(proven[0].connection)
+    send = socket.socket.sendall
+    monkeypatch.setattr(socket.socket, "sendall", lambda self, record: send(self, b"\x12" + record[1:]))
+    if changed == "offer":
+        reached.ask(11, 5000)
+        assert heard(door, reached.connection) == b""
+    else:
+        door.welcome(proven[0], 17)
+        with pytest.raises(ConnectionError, match="not authentic"):
+            answer_of(reached)
 
 
 def test_an_address_at_which_somebody_else_answers_is_passed_over(opened):
     door, contact = arrivals(opened)
     other = opened.enter_context(socket.create_server(("127.0.0.2", contact.port)))
-    both = Contact(("127.0.0.2", "127.0.0.1"), contact.port, contact.key, contact.machine)
+    both = Contact(("127.0.0.2", "127.0.0.1"), contact.port, contact.machine)
     with ThreadPoolExecutor() as pool:
         pool.submit(lambda: opened.enter_context(other.accept()[0]).sendall(bytes(64)))
         assert arrive(door, both, 2) == [2]
@@ -275,21 +288,35 @@ def test_the_interface_is_a_device_or_a_network_and_by_default_loopback_on_one_m
 
 def test_an_address_that_leads_back_to_this_host_is_no_way_to_another(monkeypatch):
     monkeypatch.setattr(contacts, "interfaces", lambda: DEVICES)
-    assert Contact(("127.0.0.1", "172.17.0.1", "10.1.2.4"), 1, "", "another").routes() == ["10.1.2.4"]
+    assert Contact(("127.0.0.1", "172.17.0.1", "10.1.2.4"), 1, "another").routes() == ["10.1.2.4"]
 
 
-def test_contacts_are_those_of_all_hosts_of_a_rank_and_only_from_private_files(tmp_path, monkeypatch):
-    first, second, planted = (Contact(("127.0.0.1",), port, "ab") for port in (1, 2, 3))
-    for host, contact in {"anna": first, "bert": second, "carl": planted}.items():
-        monkeypatch.setattr(contacts, "host", lambda host=host: host)
-        for rank, entry in ((0, contact), (1, contact), (1, None)):
-            write_contact(tmp_path, rank, entry)
+def test_an_address_book_returns_from_its_own_folder_and_only_from_private_files(tmp_path, monkeypatch):
+    own, second, third, planted = (Contact(("127.0.0.1",), port) for port in (1, 2, 3, 4))
+    monkeypatch.setattr(contacts, "host", lambda: "anna")
+    book = AddressBook(1, own, dict(KEYS), {2: [second], 3: [third]})
+    book.keep_in(tmp_path, {2, 3})
+    book.note_move(3, "127.0.0.2", 33)
+    book.note_leave()
+    monkeypatch.setattr(contacts, "host", lambda: "carl")
+    AddressBook(2, planted, {1: b"planted"}).keep_in(tmp_path, {1})
     (tmp_path / ".carl.contacts").chmod(0o666)
     with (tmp_path / ".anna.contacts").open("a") as file:
-        file.write('{"rank": 0, "contact": {"hosts": ["a.name"], "port": 1, "key": "ab"}}\n')
-        file.write('{"rank": 0, "contact": {"hosts": ["::1"], "port": 99999, "key": "ab"}}\n')
-        file.write('{"rank": 0, "contact": {"hosts": ["::1"], "port": 1, "key": "no digits"}}\n')
-    assert read_contacts(tmp_path, {0, 1}) == {0: [first, second]}
+        file.write('{"rank": 2, "contact": {"hosts": ["a.name"], "port": 1}, "keys": {"1": "YWJj"}}\n')
+        file.write('{"rank": 2, "contact": {"hosts": ["::1"], "port": 99999}, "keys": {"1": "YWJj"}}\n')
+    moved = Contact(("127.0.0.2",), 33, addresses.machine())
+    assert AddressBook.read(tmp_path, 1, {2, 3}) == AddressBook(1, own, KEYS, {2: [second], 3: [moved, third]})
+    assert (tmp_path / ".anna.contacts").stat().st_mode & 0o777 == 0o600
+
+
+def test_in_a_shared_folder_a_new_rank_finds_its_keys_and_the_neighbours_that_have_not_left(tmp_path):
+    books = [AddressBook(rank, Contact(("127.0.0.1",), 10 + rank)) for rank in range(3)]
+    for book in books:
+        book.keep_in(tmp_path, {7} if book.rank < 2 else {8})
+    books[1].note_leave()
+    new = AddressBook.read(tmp_path, 7, {0, 1})
+    assert (new.keys, new.contacts) == ({rank: books[rank].keys[7] for rank in (0, 1)}, {0: [books[0].own]})
+    assert new.keys[0] != new.keys[1]
 
 
 def test_a_neighbour_that_stops_or_floods_is_silent_and_the_round_goes_on(opened):
@@ -297,7 +324,8 @@ def test_a_neighbour_that_stops_or_floods_is_silent_and_the_round_goes_on(opened
     view = Topology(graph, np.full((4, 4), 0.25)).view(0, 0)
     mailbox = Mailbox(view, (1, 3))
     lost = []
-    edges = Edges(view, mailbox, arrivals(opened)[0], 0.3, lambda rank, loss: lost.append((rank, loss.why)))
+    connector = Connector(arrivals(opened)[0], 0.3)
+    edges = Edges(view, mailbox, connector, 0.3, lambda rank, loss: lost.append((rank, loss.why)))
     others = {}
     for rank in (1, 2, 3):
         link, others[rank] = pair(opened)
@@ -305,6 +333,8 @@ def test_a_neighbour_that_stops_or_floods_is_silent_and_the_round_goes_on(opened
     mailbox.clear()
     others[1].sendall(frame(0, b"\0" + np.array([1.0, 2.0, 3.0]).tobytes()))
     others[2].sendall(frame(0, b"\2"))
+    for rank in (1, 2):
+        select.select([edges.links[rank]], [], [])
     edges.receive((1, 2, 3), 0)  # rank 3 sends nothing
     assert lost[0] == (2, LEFT)
     assert lost[1][0] == 3
@@ -314,22 +344,79 @@ def test_a_neighbour_that_stops_or_floods_is_silent_and_the_round_goes_on(opened
     assert inbox.messages[0, 0].tolist() == [1.0, 2.0, 3.0]
 
 
-def test_a_rank_of_ten_thousand_starts_and_gets_the_keys_of_its_own_edges_only(tmp_path):
-    """The rank is a stand-in for ``dmtl run`` in the folder of the job, and the test is the launcher."""
-    (tmp_path / "dmtl").mkdir()
-    (tmp_path / "dmtl" / "__init__.py").touch()
-    (tmp_path / "dmtl" / "__main__.py").write_text(
-        "import json, os, socket\n"
-        f"relay = socket.socket(fileno=json.loads(os.environ[{SEAT!r}])['relay'])\n"
-        f"relay.sendall({msgspec.json.encode(Question(KEYS, b'[6, 9999]'))} + b'\\n')\n"
-        "open('answer', 'wb').write(relay.makefile('rb').readline())\n"
-    )
-    keys = {rank: os.urandom(32).hex() for rank in range(10_000)}
-    orders = Orders([7], len(keys), [], str(tmp_path), {"PYTHONPATH": str(tmp_path)})
-    ports = {"contacts": {rank: {"key": key} for rank, key in keys.items()}}
-    with Popen([sys.executable, "-m", "dmtl.runtime.tcp.host"], stdin=PIPE, stdout=PIPE) as host:
-        host.stdin.write(msgspec.json.Encoder().encode_lines([orders, ports]))
-        host.stdin.flush()
-        assert msgspec.json.decode(host.stdout.readlines()[-1], type=Report) == Report(7)
-    found = msgspec.json.decode((tmp_path / "answer").read_bytes(), type=Answers).facts
-    assert found == [bytes.fromhex(keys[7]), edge_key(keys[6], 7), edge_key(keys[9999], 7)]
+def test_a_neighbour_that_sends_and_never_reads_is_given_up(opened):
+    view = Topology(nx.complete_graph(2), np.full((2, 2), 0.5)).view(0, 0)
+    mailbox = Mailbox(view, (1, 2**22))  # more than sockets hold
+    edges = Edges(view, mailbox, Connector(arrivals(opened)[0], 0.1), 0.1)
+    edges.add(1, pair(opened, mailbox.sent.nbytes)[0], 0)
+    edges.send([1], 0, False)
+    edges.receive((), 0)
+    assert "did not answer" in edges.lost[1].why
+
+
+def test_a_rank_that_was_given_up_learns_that_its_neighbour_has_not_died(opened):
+    link, theirs = pair(opened)
+    other = Link(Keyed(theirs, THEIRS, OURS), SIZE)
+    other.send(ONE)
+    other.drop()
+    for _ in range(3):
+        link.send(TWO)
+    assert (all_of(link), link.failure) == ([ONE], DROPPED)
+
+
+def neighbours(opened: ExitStack, closed: int | None = None, last: int = 100) -> list[Connector]:
+    """Ranks 0 and 1, whose edge may begin up to round ``last``; calls to the ``closed`` one are refused."""
+    ports = [listen("127.0.0.1") for _ in range(2)]
+    refusing = opened.enter_context(socket.socket())
+    refusing.bind(("127.0.0.1", 0))
+    wall = Contact(("127.0.0.1",), refusing.getsockname()[1], addresses.machine())
+    connectors = []
+    for rank, (listener, own) in enumerate(ports):
+        other = 1 - rank
+        book = AddressBook(rank, own, {other: b"key"}, {other: [wall if other == closed else ports[other][1]]})
+        connectors.append(Connector(Arrivals(listener, book, "same"), 0.0, lambda round: round <= last))
+        opened.callback(connectors[-1].close)
+    return connectors
+
+
+def connected(opened: ExitStack, connectors: list[Connector], rounds: tuple[int, int]) -> list[tuple[int, bool]]:
+    """Connect both ranks, check that they have the two ends of one link, and return what each has learnt."""
+    ends = {}
+    while len(ends) < 2:
+        for rank in {0, 1} - ends.keys():
+            connectors[rank].call([1 - rank])
+            connectors[rank].ask(rounds[rank])
+            for end in connectors[rank].collect([1 - rank], rounds[rank]):
+                ends[rank] = end
+    links = [Link(opened.enter_context(ends[rank].socket), SIZE) for rank in range(2)]
+    links[0].send(ONE)
+    links[1].send(TWO)
+    assert (links[1].wait(30), links[0].wait(30)) == (ONE, TWO)
+    assert not any(connector.asking for connector in connectors)
+    return [(ends[rank].first, ends[rank].returns) for rank in range(2)]
+
+
+@pytest.mark.parametrize("closed", [0, 1])
+def test_an_edge_is_made_in_the_open_direction_from_the_later_round_on(opened, closed):
+    assert connected(opened, neighbours(opened, closed), (40, 7)) == [(40, False), (40, False)]
+    assert connected(opened, neighbours(opened, closed), (RETURNING, 7)) == [(7, False), (7, True)]
+
+
+@pytest.mark.parametrize("order", [(0, 1), (1, 0)])
+def test_ranks_that_ask_each_other_at_the_same_time_get_one_edge(opened, order):
+    connectors = neighbours(opened)
+    while not all(connectors[rank].has_tried(1 - rank) for rank in order):
+        for rank in order:
+            connectors[rank].call([1 - rank])
+            assert connectors[rank].collect((), 0) == []
+    for rank in order:
+        connectors[rank].ask((5, 9)[rank])
+        assert connectors[rank].asking
+    assert connected(opened, connectors, (5, 9)) == [(9, False), (9, False)]
+
+
+def test_an_edge_that_would_begin_too_late_is_made_at_neither_end(opened):
+    early, late = neighbours(opened, closed=0, last=50)
+    while not early.failures:
+        early.call_again([1], 10)
+        assert early.collect([1], 10) == late.collect([0], 51) == []

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from dmtl.core.errors import ConfigError, TransportError
 
-__all__ = ["ALL", "AUTO", "address_of", "interfaces", "is_loopback", "machine", "open_port"]
+__all__ = ["ALL", "AUTO", "address_of", "interfaces", "is_loopback", "machine", "open_port", "source_address"]
 
 AUTO, ALL = "auto", "all"
 """values of the setting ``interface`` that name none"""
@@ -80,16 +80,29 @@ def address_of(interface: str, one_machine: bool) -> str:
     return found[0]
 
 
-def open_port(address: str) -> tuple[socket.socket, tuple[str, ...]]:
-    """Listen on an address, empty for all; return the socket and its addresses. Raises TransportError."""
+def source_address(destination: str) -> str:
+    """Return the address from which this host reaches another one, empty if it has no route; sends nothing."""
+    family = socket.AF_INET6 if ":" in destination else socket.AF_INET
+    with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+        probe.connect((destination, 1))
+        return str(probe.getsockname()[0])
+    return ""
+
+
+def open_port(address: str, port: int = 0) -> tuple[socket.socket, tuple[str, ...]]:
+    """Listen on an address, empty for all; return the socket and its addresses. Raises TransportError.
+
+    With ``port`` 0 the system chooses one.
+    """
     both = not address and socket.has_dualstack_ipv6()
     family = socket.AF_INET6 if both or ":" in address else socket.AF_INET
     try:
-        listener = socket.create_server((address, 0), family=family, backlog=BACKLOG, dualstack_ipv6=both)
+        listener = socket.create_server((address, port), family=family, backlog=BACKLOG, dualstack_ipv6=both)
     except OSError as error:
+        which = f"port {port}" if port else "a port"
         raise TransportError(
-            f"{socket.gethostname()} cannot open a port on {address or 'its addresses'}: {error.strerror}. "
-            f"Give another --interface."
+            f"{socket.gethostname()} cannot open {which} on {address or 'its addresses'}: "
+            f"{os.strerror(error.errno) if error.errno else error}. Give another {'--port' if port else '--interface'}."
         ) from None
     if address:
         return listener, (address,)

@@ -1,23 +1,21 @@
-"""How a rank that is not in this MPI job gets an edge to its neighbours while these run.
+"""The handshake by which two neighbours get an edge over TCP, and the open port of a rank.
 
 Theory of operation
 -------------------
-A rank that others may connect to listens on a port, and has a secret key (``contacts``). From it follows the key of
-each edge. The rank that arrives and its neighbour show each other that they have that key and run the same experiment:
+The rank that calls and its neighbour show each other that they have the key of their edge (``contacts``) and run the
+same experiment:
 
-    arriving    its rank, a random number, HMAC("hello")
+    caller      its rank, a random number, HMAC("hello")
     neighbour   a random number, HMAC("challenge")
-    arriving    HMAC("proof")
-    neighbour   the first round of the edge, HMAC("welcome"); then its last message
+    caller      the first round that it has not begun, its port, HMAC("proof")
+    neighbour   the first round that it has not begun, HMAC("welcome")
 
 The last three HMACs and the keys of the two directions of the ``Link`` are made with a secret of this connection: an
 HMAC over both random numbers, both ranks and the experiment. So nothing that was recorded is of use on another
 connection, in the other direction or in another step.
 
-The neighbour answers between two of its rounds, and decides by itself from which round on the edge is used. So nothing
-has to be agreed, and no other rank notices. The rank that arrives begins with the earliest of these rounds, and its
-later neighbours wait for it. Only ``reach`` and ``ask`` wait; they run in the rank that arrives, and no other rank
-waits for it before it has asked.
+The edge is used from the later of the two rounds, and no other rank takes part. A rank that returns or joins has no
+round yet, and names ``RETURNING``. Only ``reach`` waits, and no other rank waits for the caller before it has asked.
 
 *Strangers* get no byte. In a round a rank accepts at most ``MOST`` connections and reads 68 bytes of each. It keeps at
 most ``MOST`` that have not said hello, for ``LONGEST`` seconds. The oldest makes room for a new one, so silent
@@ -32,16 +30,18 @@ from __future__ import annotations
 import hmac
 import secrets
 import socket
+import struct
 from collections import Counter
 from collections.abc import Container
 from contextlib import suppress
+from ipaddress import IPv6Address, ip_address
 from time import monotonic
 from typing import NamedTuple
 
-from dmtl.runtime.links.contacts import Contact
+from dmtl.runtime.links.contacts import AddressBook, Contact
 from dmtl.runtime.links.link import Keyed
 
-__all__ = ["SEAT", "Arrivals", "Reached", "ask", "edge_key", "reach"]
+__all__ = ["RETURNING", "SEAT", "Arrival", "Arrivals", "Reached", "reach"]
 
 SEAT = "DMTL_SEAT"
 """Environment variable that tells a rank its place in a network without MPI."""
@@ -55,25 +55,52 @@ CONNECT = 5.0
 """Seconds in which a host must answer."""
 TRIES = 3
 """Connections to a port that hangs up: it may have made room before the hello arrived."""
+RETURNING = -1
+"""The round that a rank names before it has learnt the present one from its neighbours."""
 
-_NONCE, _RANK, _ROUND, _MAC = 32, 4, 8, 32
+_NONCE, _RANK, _MAC = 32, 4, 32
 _HELLO = _RANK + _NONCE + _MAC
+_OFFER = struct.Struct("<qH")
+"""round and port of the caller"""
+_ANSWER = struct.Struct("<q")
+"""round of its neighbour"""
 
 
-class Reached(NamedTuple):
-    """A connection to a neighbour that has proved itself, and has not been asked yet to take this rank in."""
+class Reached:
+    """The caller's end of a connection to a neighbour that has proved itself."""
 
+    def __init__(self, connection: socket.socket, secret: bytes) -> None:
+        self.connection = Keyed(connection, _mac(secret, "inwards"), _mac(secret, "outwards"))
+        self._secret = secret
+        self._records = _Records(self.connection)
+
+    def ask(self, round: int, port: int) -> None:
+        """Ask for an edge from ``round`` on; the caller listens on ``port``."""
+        offer = _OFFER.pack(round, port)
+        with suppress(OSError):  # the answer will show it
+            self.connection.sendall(offer + _mac(self._secret, "proof", offer))
+
+    def answer(self) -> int | None:
+        """Return the round that the neighbour names, None while it has not; raise OSError if it never will."""
+        if not (record := self._records.read(_ANSWER.size + _MAC)):
+            return None
+        if not hmac.compare_digest(record[-_MAC:], _mac(self._secret, "welcome", record[:-_MAC])):
+            raise ConnectionError("the answer is not authentic")
+        return max(int(_ANSWER.unpack(record[:-_MAC])[0]), RETURNING)
+
+
+class Arrival(NamedTuple):
+    """A caller that has proved itself, and waits for an answer."""
+
+    rank: int
     connection: Keyed
     secret: bytes
-
-
-def edge_key(key: str, rank: int) -> bytes:
-    """Return the key with which ``rank`` proves itself to the owner of a ``key``."""
-    return _mac(bytes.fromhex(key), "edge", rank.to_bytes(_RANK, "little"))
+    round: int
+    port: int
 
 
 def reach(contact: Contact, key: bytes, rank: int, neighbour: int, identity: str, patience: float) -> Reached | None:
-    """Connect ``rank``, whose ``edge_key`` is ``key``, to a neighbour; None if that is at none of its addresses."""
+    """Connect ``rank`` to a neighbour, with the ``key`` of their edge; None if that is at none of its addresses."""
     for address in contact.routes():
         for _ in range(TRIES):
             try:
@@ -82,9 +109,10 @@ def reach(contact: Contact, key: bytes, rank: int, neighbour: int, identity: str
                 break
             with connection:
                 nonce = secrets.token_bytes(_NONCE)
+                hello = rank.to_bytes(_RANK, "little") + nonce
                 try:
                     connection.settimeout(patience or None)
-                    connection.sendall(rank.to_bytes(_RANK, "little") + nonce + _mac(key, "hello", nonce))
+                    connection.sendall(hello + _mac(key, "hello", hello))
                     answer = _read(connection, _NONCE + _MAC)
                 except ConnectionError:
                     continue
@@ -93,59 +121,60 @@ def reach(contact: Contact, key: bytes, rank: int, neighbour: int, identity: str
                 secret = _secret(key, nonce + answer[:_NONCE], rank, neighbour, identity)
                 if not hmac.compare_digest(answer[_NONCE:], _mac(secret, "challenge")):
                     break
-                return Reached(Keyed(connection, _mac(secret, "inwards"), _mac(secret, "outwards")), secret)
-    return None
-
-
-def ask(reached: Reached) -> int | None:
-    """Ask a neighbour to take this rank in; return the first round of the edge, None if it does not."""
-    connection, secret = reached
-    with suppress(OSError):
-        connection.sendall(_mac(secret, "proof"))
-        answer = _read(connection, _ROUND + _MAC)
-        if hmac.compare_digest(answer[_ROUND:], _mac(secret, "welcome", answer[:_ROUND])):
-            return int.from_bytes(answer[:_ROUND], "little")
-    connection.close()
+                return Reached(connection, secret)
     return None
 
 
 class Arrivals:
-    """The open port of a rank that runs, and the connections that have not been taken in yet."""
+    """The open port of a rank, and the connections that have not been taken in yet."""
 
-    def __init__(self, listener: socket.socket, contact: Contact, rank: int, identity: str) -> None:
+    def __init__(self, listener: socket.socket, book: AddressBook, identity: str) -> None:
         """``identity``: digest of what all ranks have in common."""
         listener.setblocking(False)
-        self._listener, self.contact = listener, contact
-        self._rank, self._identity = rank, identity
+        self.book = book
+        self.identity = identity
+        self.port: int = listener.getsockname()[1]
+        self._listener = listener
         self._open: list[_Visitor] = []
         """the oldest first"""
 
-    def proven(self, expected: Container[int]) -> list[tuple[int, Keyed, bytes]]:
-        """Return (rank, connection, secret) of the ranks in ``expected`` that have shown their proof; never waits."""
+    def proven(self, expected: Container[int]) -> list[Arrival]:
+        """Return the ranks in ``expected`` that have shown their proof; never waits."""
         with suppress(OSError):  # nobody is there, or the port is closed
             for _ in range(MOST):
                 self._open.append(_Visitor(self._listener.accept()[0]))
         if not self._open:
             return []
-        found, kept, counts = dict[int, tuple[int, Keyed, bytes]](), [], Counter[int | None]()
+        arrivals = dict[int, Arrival]()
+        kept = []
+        counts = Counter[int | None]()
         for visitor in reversed(self._open):
             sound = self._hear(visitor)
-            rank, secret = visitor.rank, visitor.secret
-            if sound and visitor.proved and rank is not None and rank in expected and rank not in found:
-                found[rank] = rank, Keyed(visitor.connection, _mac(secret, "outwards"), _mac(secret, "inwards")), secret
-            # One that has proved itself stays, because this rank may not have noticed yet that the old process is dead.
+            rank = visitor.rank
+            if sound and visitor.offer and rank is not None and rank in expected and rank not in arrivals:
+                secret = visitor.secret
+                connection = Keyed(visitor.connection, _mac(secret, "outwards"), _mac(secret, "inwards"))
+                round, port = visitor.offer
+                arrivals[rank] = Arrival(rank, connection, secret, max(round, RETURNING), port)
+            # One that has proved itself stays, because this rank may not have noticed yet that the old edge is lost.
             elif sound and monotonic() < visitor.deadline and counts[rank] < (MOST if rank is None else EACH):
                 counts[rank] += 1
                 kept.append(visitor)
             else:
                 visitor.connection.close()
         self._open = kept[::-1]
-        return list(found.values())
+        return list(arrivals.values())
 
-    def welcome(self, secret: bytes, rank: int, first: int) -> bytes:
-        """Return the answer to a rank that is taken in from round ``first`` on; its message follows."""
-        round = first.to_bytes(_ROUND, "little")
-        return round + _mac(secret, "welcome", round)
+    def welcome(self, arrival: Arrival, round: int) -> None:
+        """Take a caller in; ``round`` is the first that this rank has not begun."""
+        answer = _ANSWER.pack(round)
+        with suppress(OSError):  # it has gone again, which its link will show
+            arrival.connection.sendall(answer + _mac(arrival.secret, "welcome", answer))
+            if arrival.round == RETURNING and arrival.port:
+                address = ip_address(arrival.connection.getpeername()[0])
+                if isinstance(address, IPv6Address):
+                    address = address.ipv4_mapped or address
+                self.book.note_move(arrival.rank, str(address), arrival.port)
 
     def close(self) -> None:
         """Close the port."""
@@ -156,31 +185,36 @@ class Arrivals:
     def _hear(self, visitor: _Visitor) -> bool:
         """Take the steps of the handshake that are possible now; return whether the visitor may stay."""
         try:
+            if visitor.offer:
+                return not visitor.read(1)  # raises if it has hung up
             if visitor.rank is None and (hello := visitor.read(_HELLO)):
-                rank, theirs = int.from_bytes(hello[:_RANK], "little"), hello[_RANK:-_MAC]
-                key, ours = edge_key(self.contact.key, rank), secrets.token_bytes(_NONCE)
-                if not hmac.compare_digest(hello[-_MAC:], _mac(key, "hello", theirs)):
+                rank = int.from_bytes(hello[:_RANK], "little")
+                theirs = hello[_RANK:-_MAC]
+                key = self.book.keys.get(rank)
+                if not (key and hmac.compare_digest(hello[-_MAC:], _mac(key, "hello", hello[:-_MAC]))):
                     return False
-                visitor.rank, visitor.secret = rank, _secret(key, theirs + ours, rank, self._rank, self._identity)
-                visitor.deadline = float("inf")  # it asks once all its neighbours have answered, however slow they are
+                ours = secrets.token_bytes(_NONCE)
+                visitor.rank = rank
+                visitor.secret = _secret(key, theirs + ours, rank, self.book.rank, self.identity)
+                visitor.deadline = float("inf")  # it asks between two of its rounds, however slow they are
                 visitor.connection.sendall(ours + _mac(visitor.secret, "challenge"))
-            elif visitor.rank is not None and not visitor.proved and (proof := visitor.read(_MAC)):
-                visitor.proved, visitor.deadline = True, monotonic() + LONGEST
-                return hmac.compare_digest(proof, _mac(visitor.secret, "proof"))
+            elif visitor.rank is not None and (proof := visitor.read(_OFFER.size + _MAC)):
+                if not hmac.compare_digest(proof[-_MAC:], _mac(visitor.secret, "proof", proof[:-_MAC])):
+                    return False
+                visitor.offer = _OFFER.unpack(proof[:-_MAC])
+                visitor.deadline = monotonic() + LONGEST
+                return not visitor.read(1)
         except OSError:
             return False
         return True
 
 
-class _Visitor:
-    """A connection that has not been taken in."""
+class _Records:
+    """Reads records of known lengths from a connection, without waiting."""
 
     def __init__(self, connection: socket.socket) -> None:
         connection.setblocking(False)
-        self.connection, self.deadline = connection, monotonic() + LONGEST
-        self.rank: int | None = None
-        """None before its hello"""
-        self.secret, self.proved = b"", False
+        self.connection = connection
         self._received = b""
 
     def read(self, length: int) -> bytes:
@@ -191,6 +225,19 @@ class _Visitor:
             return b""
         record, self._received = self._received, b""
         return record
+
+
+class _Visitor(_Records):
+    """A connection that has not been taken in."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        super().__init__(connection)
+        self.deadline = monotonic() + LONGEST
+        self.rank: int | None = None
+        """None before its hello"""
+        self.secret = b""
+        self.offer: tuple[int, ...] = ()
+        """its round and port; empty before its proof"""
 
 
 def _mac(key: bytes, purpose: str, content: bytes = b"") -> bytes:

@@ -4,25 +4,25 @@ Theory of operation
 -------------------
 A rank in an MPI job has such edges to neighbours that came (back) from outside of it, beside its MPI edges; a rank
 outside of any job has no others. ``send`` hands this round's messages to the sockets, ``receive`` waits for those of
-the neighbours and copies them into the mailbox. ``admit`` takes new neighbours in, between two rounds.
+the neighbours and copies them into the mailbox. ``admit`` makes missing edges, between two rounds.
+A rank outside of any job also answers callers while it waits, for it may be waiting for a rank that waits for them.
 
 Patience and heartbeats are those of ``mpi.requests``: a neighbour is given up after ``patience`` seconds without any
 sign, or some multiple of that with heartbeats only. ``idle`` is called during a wait, so that the MPI neighbours of
-this rank get heartbeats too.
+this rank get heartbeats too. A rank that catches up after a partition sends heartbeats to those that are ahead.
 """
 
 from __future__ import annotations
 
 import select
 from collections.abc import Callable, Container, Iterable
-from contextlib import suppress
-from time import monotonic
+from time import monotonic, sleep
 
 import numpy as np
 
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
-from dmtl.runtime.links.arrivals import Arrivals
+from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.failures import OnLoss, stalled
 from dmtl.runtime.links.link import Link
 
@@ -35,6 +35,8 @@ PATIENCE_WITH_HEARTBEATS = 8
 """Longest wait for a neighbour that sends heartbeats, in multiples of the patience, for a chain of length 0."""
 _PAUSE = 0.02
 """Seconds between two looks at clock and signals during a wait."""
+_SHORT_PAUSE = 1e-3
+"""Seconds between two looks for the answer to a call."""
 
 
 class Edges:
@@ -44,22 +46,30 @@ class Edges:
         self,
         view: View,
         mailbox: Mailbox,
-        arrivals: Arrivals,
+        connector: Connector,
         patience: float,
         on_loss: OnLoss | None = None,
         on_return: Callable[[int, int], None] | None = None,
         idle: Callable[[int], None] | None = None,
+        calls: bool = False,
     ) -> None:
         """``on_return`` is called with a neighbour that is taken in and its first round.
 
-        ``idle`` is called every 0.02 s during a wait, with the number of waiting ranks behind this one.
+        ``idle`` is called every 0.02 s during a wait, with the number of waiting ranks behind this one. ``calls``:
+        this rank has no other edges, and calls the neighbours that it has lost.
         """
         self.first: dict[int, int] = {}
         """neighbour -> the first round of its link"""
         self.links: dict[int, Link] = {}
         self.lost: dict[int, LostEdge] = {}
         """neighbours whose link was given up"""
-        self._view, self._mailbox, self._arrivals = view, mailbox, arrivals
+        self._view, self._mailbox, self._connector = view, mailbox, connector
+        self._neighbours = {*view.sources, *view.targets}
+        self._calls = calls
+        self._per_edge = False
+        """whether the mailbox has a message for each target"""
+        self._next_heartbeat = 0.0
+        self._latest_first = 0
         self._patience = patience
         self.stall_warning = 0.0
         """seconds after which a wait is logged, once; 0: never"""
@@ -70,25 +80,35 @@ class Edges:
     def add(self, rank: int, link: Link, first: int) -> None:
         """Use a link from round ``first`` on."""
         self.links[rank], self.first[rank] = link, first
+        self._latest_first = max(self._latest_first, first)
         self.lost.pop(rank, None)
 
     def admit(self, absent: Iterable[int], round: int, per_edge: bool) -> None:
-        """Take in the ``absent`` neighbours that have arrived, from ``round`` on; never waits."""
-        expected = {rank for rank in absent if rank not in self.links}
-        for rank, connection, nonce in self._arrivals.proven(expected):
-            with suppress(OSError):  # it has gone again, which its link will show
-                connection.sendall(self._arrivals.welcome(nonce, rank, round))
-            link = Link(connection, self._mailbox.sent.nbytes)
-            link.send(self._message(rank, per_edge))
-            self.add(rank, link, round)
-            if self._on_return:
-                self._on_return(rank, round)
+        """Make the edges to those ``absent`` neighbours that can be reached, from ``round`` on at the earliest.
+
+        It waits only for the answer of a neighbour that a call has just reached.
+        """
+        self._per_edge = per_edge
+        missing = {rank for rank in absent if rank not in self.links}
+        if missing and self._calls:
+            self._connector.call_again(missing, round)
+        self._collect(missing, round)
+        while self._connector.asking:
+            self.progress()
+            self._heartbeat_if_due(0)
+            if self._idle:
+                self._idle(0)
+            sleep(_SHORT_PAUSE)
+            self._collect(missing - self.links.keys(), round)
+        if round < self._latest_first:
+            self._heartbeat_if_due(0)
 
     def send(self, targets: Iterable[int], round: int, per_edge: bool) -> None:
         """Send the mailbox's messages to those of ``targets`` that have a link."""
+        self._per_edge = per_edge
         for rank in targets:
             if rank in self.links and round >= self.first[rank]:
-                self.links[rank].send(self._message(rank, per_edge))
+                self.links[rank].send(self._message(rank))
 
     def receive(self, sources: Iterable[int], round: int, late: Container[int] = ()) -> None:
         """Wait for the messages of those of ``sources`` that have a link, and copy them into the mailbox.
@@ -97,7 +117,7 @@ class Edges:
         """
         waiting = {rank for rank in sources if rank in self.links and round >= self.first[rank] + (rank in late)}
         began = monotonic()
-        next_heartbeat, stall = began + self._patience / 4, self.stall_warning
+        stall = self.stall_warning
         while True:
             for rank in list(waiting):
                 link = self.links[rank]
@@ -107,18 +127,22 @@ class Edges:
                     row[...] = np.frombuffer(message, row.dtype).reshape(row.shape)
                     waiting.discard(rank)
             now = monotonic()
-            # A neighbour that has answered is not looked at: if it fails now, it is silent from the next round on.
-            for rank in (*waiting, *(rank for rank in self.links if rank not in self._rows)):
-                if why := self._fault(self.links[rank], began, now):
+            for rank, link in list(self.links.items()):
+                if rank not in self._rows:
+                    link.receive()  # it sends no messages, but heartbeats and its end
+                # A neighbour that has answered is not looked at: if it fails now, it is silent from the next round on.
+                watched = rank in waiting or not link.flushed or (rank not in self._rows and link.failure)
+                if watched and (why := self._fault(link, began, now, rank in waiting)):
                     self._give_up(rank, round, why)
                     waiting.discard(rank)
             unsent = [link for link in self.links.values() if not link.flushed]
             if not (waiting or unsent):
                 return
             chain = 1 + max((self.links[rank].chain for rank in waiting), default=-1)
-            if self._patience and now > next_heartbeat:
-                next_heartbeat = now + self._patience / 4
-                self.heartbeat(chain)
+            if now - began > self._patience / 4:
+                self._heartbeat_if_due(chain)
+            if self._calls and len(self.links) < len(self._neighbours):
+                self._collect(self._neighbours - self.links.keys(), round + 1)
             if 0 < stall < now - began:
                 stall = 0.0
                 stalled(self._view.rank, now - began, sorted(waiting), round)
@@ -138,6 +162,7 @@ class Edges:
 
     def leave(self) -> None:
         """Send what is left, wait until the neighbours have finished too, and close all links."""
+        self._connector.close()  # first, or a caller would wait for an answer
         for link in self.links.values():
             link.finish()
         began = monotonic()
@@ -149,22 +174,39 @@ class Edges:
                 link.receive()
         for link in self.links.values():
             link.close()
-        self._arrivals.close()
 
-    def _message(self, rank: int, per_edge: bool) -> bytes:
-        mailbox = self._mailbox
-        return (mailbox.edges[self._places[rank]] if per_edge else mailbox.sent).tobytes()
+    def _collect(self, missing: set[int], round: int) -> None:
+        """Use the new connections to ``missing`` neighbours."""
+        for rank, connection, first, returns in self._connector.collect(missing, round):
+            link = Link(connection, self._mailbox.sent.nbytes)
+            if returns:
+                link.send(self._message(rank))
+            self.add(rank, link, first)
+            if self._on_return:
+                self._on_return(rank, first)
 
-    def _fault(self, link: Link, began: float, now: float) -> str:
-        """Return why a link that is waited for is given up; empty if it is not."""
-        if link.failure or link.finished:
+    def _heartbeat_if_due(self, chain: int) -> None:
+        if self._patience and (now := monotonic()) > self._next_heartbeat:
+            self._next_heartbeat = now + self._patience / 4
+            self.heartbeat(chain)
+
+    def _message(self, rank: int) -> bytes:
+        if self._per_edge and rank in self._places:
+            return self._mailbox.edges[self._places[rank]].tobytes()
+        return self._mailbox.sent.tobytes()
+
+    def _fault(self, link: Link, began: float, now: float, awaited: bool) -> str:
+        """Return why a link is given up, empty if it is not; ``awaited``: its message of this round is missing."""
+        if link.finished and not awaited and link.failure:
+            return ""  # it has had all that it needed
+        if link.failure or (link.finished and awaited):
             return link.failure or LEFT
         quiet, longest = now - max(began, link.last_sign), (PATIENCE_WITH_HEARTBEATS + link.chain) * self._patience
         late = self._patience and (quiet > self._patience or now - began > longest)
         return f"did not answer for {now - began:.0f} s" if late else ""
 
     def _give_up(self, rank: int, round: int, why: str) -> None:
-        self.links.pop(rank).close()
+        self.links.pop(rank).drop()
         self.lost[rank] = LostEdge(round, why)
         if self._on_loss:
             self._on_loss(rank, self.lost[rank])

@@ -14,23 +14,31 @@ if TYPE_CHECKING:
 
 __all__ = [
     "DIED",
+    "DROPPED",
     "FLOODS",
     "TOO_LONG",
     "OnLoss",
     "failed_ranks",
     "fault_tolerant",
     "handle_of",
+    "is_silence",
     "listed",
     "pid_space",
     "stalled",
 ]
 
 DIED = "died"
+DROPPED = "has given up the edge"
 FLOODS = "sent more than it was asked for"
 TOO_LONG = "sent a message that is too long"
 
 OnLoss = Callable[[int, LostEdge], None]
 """Called with a neighbour whose edge was given up."""
+
+
+def is_silence(why: str) -> bool:
+    """Return whether an edge was lost because one end has waited in vain for the other, which may well be alive."""
+    return why == DROPPED or why.startswith("did not answer")
 
 
 def fault_tolerant(environment: Mapping[str, str] = os.environ) -> bool:

@@ -21,13 +21,13 @@ import socket
 from contextlib import suppress
 from time import monotonic, sleep
 
-from dmtl.runtime.links.failures import DIED
+from dmtl.runtime.links.failures import DIED, DROPPED
 
 __all__ = ["FORGED", "Keyed", "Link"]
 
 FORGED = "sent something that is not authentic, or the network has changed it"
 
-_MESSAGE, _HEARTBEAT, _END = range(3)
+_MESSAGE, _HEARTBEAT, _END, _DROP = range(4)
 _CHAIN_BYTES, _TAG = 2, 32
 _READ = 2**20
 _PAUSE = 1e-3
@@ -67,7 +67,8 @@ class Link:
         connection.setblocking(False)
         with suppress(OSError):  # some systems refuse it once the other end has gone, which reading will show
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._socket, self._lengths = connection, {_MESSAGE: size, _HEARTBEAT: _CHAIN_BYTES, _END: 0}
+        self._socket = connection
+        self._lengths = {_MESSAGE: size, _HEARTBEAT: _CHAIN_BYTES, _END: 0, _DROP: 0}
         self._ahead = 2 * (1 + max(self._lengths.values()) + _TAG)
         """bytes that are read before they are needed"""
         self._outgoing, self._incoming = bytearray(), bytearray()
@@ -119,6 +120,8 @@ class Link:
                 return payload
             if kind == _HEARTBEAT:
                 self.chain = int.from_bytes(payload, "little")
+            elif kind == _DROP:
+                self._fail(DROPPED)
             else:
                 self.finished = True
         if self._closed:
@@ -141,8 +144,7 @@ class Link:
                 del self._outgoing[: self._socket.send(self._outgoing)]
         except BlockingIOError:
             pass
-        except OSError:
-            self._closed = DIED
+        except OSError:  # reading finds that out too, after the neighbour's last frames
             self._outgoing.clear()
         try:
             while len(self._incoming) < self._ahead and not self._closed:
@@ -159,6 +161,11 @@ class Link:
     def finish(self) -> None:
         """Tell the neighbour that no message follows."""
         self._send(_END, b"")
+
+    def drop(self) -> None:
+        """Close the connection, and tell a neighbour that wakes up later that this rank has not died."""
+        self._send(_DROP, b"")
+        self.close()
 
     def close(self) -> None:
         """Close the connection."""

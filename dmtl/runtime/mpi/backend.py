@@ -35,6 +35,8 @@ from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING, Any, cast
 
+from msgspec.structs import replace
+
 from dmtl.core.errors import DmtlError
 from dmtl.core.node import Node
 from dmtl.core.types import Exchange, LostEdge
@@ -45,6 +47,8 @@ from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, Way
 from dmtl.runtime.backend import AgreedError, States
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.groups import Group
+from dmtl.runtime.links.arrivals import Arrivals
+from dmtl.runtime.links.contacts import listen
 from dmtl.runtime.links.failures import DIED, FLOODS, fault_tolerant
 from dmtl.runtime.links.trace import TracedComm, Write
 from dmtl.runtime.mpi import departure, stalls, watchdog
@@ -139,9 +143,22 @@ class MpiBackend(Connected):
             *(comm, node, states[0], config.patience, self._on_loss),
             stall_warning=config.stall_warn,
             poll=self._poll,
-            arrivals=self.arrivals(stack),
+            arrivals=self._open_port(stack),
             on_return=self.on_return,
         )
+
+    def _open_port(self, stack: ExitStack) -> Arrivals | None:
+        """Open a port for neighbours that return or join, unless none may; ``stack`` closes it. Collective."""
+        from dmtl.runtime.mpi._introductions import exchange_contacts
+
+        if self.address is None or not (self.admits and self.run.writes):
+            return None
+        listener, contact = listen(self.address)
+        stack.enter_context(listener)
+        book = exchange_contacts(self.comm, replace(contact, in_mpi_job=True), sorted(self._neighbours))
+        arrivals = Arrivals(listener, book, self.job.run_identity)
+        self.publish(arrivals, stack)
+        return arrivals
 
     def on_signal(self, round: int, number: int) -> None:
         """Note when to save."""

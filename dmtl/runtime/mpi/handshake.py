@@ -20,6 +20,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.errors import DmtlError, TransportError
+from dmtl.runtime._site_log import text_for_others
 from dmtl.runtime.backend import disagreement
 from dmtl.runtime.links.failures import listed
 from dmtl.runtime.mpi import departure
@@ -57,7 +58,9 @@ def agree(comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tupl
         first = next(code for code, _ in errors if code)
         mine = errors[comm.rank]
         reports = mine[0] and mine not in errors[: comm.rank]
-        return Agreement(first, f"error: {mine[1]}" if reports else "")
+        is_own = errors.count(mine) == 1 < comm.size and "rank" not in mine[1]
+        whose = f"rank {comm.rank}: " if is_own else ""
+        return Agreement(first, f"error: {whose}{mine[1]}" if reports else "")
     shapes = [(int(f), int(d)) for f, d in (text.split() for _, _, text in records)]
     message = disagreement([digest for _, digest, _ in records], shapes)
     return Agreement(2 * bool(message), f"error: {message}" if message and comm.rank == 0 else "")
@@ -86,7 +89,8 @@ def _gather(
 ) -> list[tuple[int, str, str]]:
     """Return (exit code, digest, error message or shape) of every rank."""
     # Plain bytes and no pickles: a rank with another version of dmtl must be able to read them.
-    text = str(error).encode()[: _RECORD - _DIGEST - 1] if error else f"{shape[0]} {shape[1]}".encode()
+    message = text_for_others(error, comm.rank) if error else f"{shape[0]} {shape[1]}"
+    text = message.encode(errors="replace")[: _RECORD - _DIGEST - 1]
     mine = bytes([error.exit_code if error else 0]) + digest.encode().ljust(_DIGEST) + text
     send = np.frombuffer(mine.ljust(_RECORD, b"\0"), dtype=np.uint8)
     receive = np.empty((comm.size, _RECORD), dtype=np.uint8)

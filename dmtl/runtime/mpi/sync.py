@@ -32,6 +32,7 @@ from dmtl.core.errors import TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Outbox
+from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.arrivals import Arrivals
 from dmtl.runtime.links.edges import Edges
 from dmtl.runtime.links.failures import OnLoss
@@ -89,7 +90,8 @@ def connect(
         poll=poll,
     )
     if arrivals:
-        connections.tcp = Edges(node.view, mailbox, arrivals, patience, on_loss, on_return, connections.idle)
+        connector = Connector(arrivals, patience)
+        connections.tcp = Edges(node.view, mailbox, connector, patience, on_loss, on_return, connections.idle)
     attack = protocol_attack(node)
     if attack:
         return MalformedExchange(connections, mailbox, node, attack)

@@ -5,11 +5,13 @@ Theory of operation
 The ranks of ``dmtl launch`` plan together as MPI ranks do, by way of the launcher (``relay``), and then connect to
 their neighbours. After a signal they run to the latest round that any of them has voted for, if the launcher is there.
 
-For a rank that joins, new or as one that died, the run folder has all that it needs: the configuration, what the ranks
-agreed on, the contacts of its neighbours, and its own checkpoints. It connects to every neighbour that answers, asks
-all of them at the same time to take it in, and learns the first round of each edge. It begins with the earliest of
-these: from its newest state, or without one from the median of its neighbours' models. Until an edge begins, that
-neighbour is silent to it, and it to that neighbour.
+For a rank that returns, its own run folder has all that it needs: the configuration, what the ranks agreed on, its
+address book and its checkpoints. A new rank reads them where its neighbours have written them. It connects to every
+neighbour that answers, asks all of them at the same time to take it in, and learns the first round of each edge. It
+begins with the earliest of these: from its newest state, or without one from the median of its neighbours' models.
+Until an edge begins, that neighbour is silent to it, and it to that neighbour.
+
+An edge that is lost between two running ranks is made again (``links._connector``), wherever a rank could return.
 
 Where ranks regroup (``experiment.recovery``) its first messages make all of them start again. It is refused where they
 would have to and cannot, or have too few rounds left.
@@ -27,7 +29,6 @@ from typing import TypeVar
 
 import msgspec
 import numpy as np
-from msgspec.structs import replace
 
 from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError
 from dmtl.core.node import Node, NodeState
@@ -36,20 +37,22 @@ from dmtl.data.collective import Recalled
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.recovery import handling, rounds_needed
+from dmtl.results._sites import Site
 from dmtl.results.checkpoints import Saved
 from dmtl.results.files import list_ranks
 from dmtl.results.folder import is_first, read_answers, run_folder
 from dmtl.runtime.abilities import TCP, Way
 from dmtl.runtime.backend import States, disagreement, minimises
 from dmtl.runtime.connected import Connected
+from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.arrivals import Arrivals
-from dmtl.runtime.links.contacts import Contact, listen
+from dmtl.runtime.links.contacts import AddressBook, Contact, listen
 from dmtl.runtime.links.edges import LEFT, Edges
 from dmtl.runtime.links.failures import DIED
 from dmtl.runtime.links.link import Link
 from dmtl.runtime.links.trace import Write
 from dmtl.runtime.tcp.exchange import AllLeftError, TcpExchange
-from dmtl.runtime.tcp.meeting import Edge, RankAssignment, find_running, meet
+from dmtl.runtime.tcp.meeting import START, Edge, RankAssignment, find_running, meet, reopen_port
 from dmtl.runtime.tcp.relay import Relay
 
 __all__ = ["Closing", "Launched", "Rejoining"]
@@ -69,6 +72,8 @@ class Closing(msgspec.Struct):
     byzantine: list[int]
     last_third: int
     judged: bool
+    labels: list[str] = []
+    method: str = ""
 
 
 class _Tcp(Connected):
@@ -81,6 +86,7 @@ class _Tcp(Connected):
         super().open(job)
         channel = self.nodes[0].channel
         self.admits = job.config.returns and not (channel and channel.feedback)
+        self._handling = handling(job, self.nodes[0])
 
     def ways(self, job: Plan) -> Sequence[Way]:
         return (TCP,)
@@ -89,11 +95,28 @@ class _Tcp(Connected):
     def _meet(self) -> tuple[Arrivals, Mapping[int, Edge]]:
         """Return the open port, and the edge to each neighbour that answers."""
 
+    def _show_life(self) -> None:
+        """Take note that this rank has ended a round, or waits for its neighbours."""
+
+    def _may_heal(self, round: int) -> bool:
+        """Return whether an edge that was lost may be used again from a round on; the same on all ranks."""
+        if self._handling.obstacle or round >= self.job.config.rounds:
+            return False
+        return not self._handling.regroups or rounds_needed(self.job, round) <= self.job.config.rounds
+
     def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
         (node,), config = self.nodes, self.job.config
         arrivals, neighbours = self._meet()
         mailbox = node.mailbox()
-        edges = Edges(node.view, mailbox, arrivals, config.patience, self._on_loss, self.on_return)
+        connector = Connector(arrivals, config.patience, self._may_heal)
+        stack.callback(connector.close)
+        edges = Edges(
+            *(node.view, mailbox, connector, config.patience),
+            on_loss=self._on_loss,
+            on_return=self.on_return,
+            idle=lambda _: self._show_life(),
+            calls=self.admits,
+        )
         edges.stall_warning = config.stall_warn
         for neighbour in sorted({*node.view.sources, *node.view.targets}):
             if neighbour in neighbours:
@@ -104,12 +127,12 @@ class _Tcp(Connected):
             self.publish(arrivals, stack)
         else:
             arrivals.close()
-        return TcpExchange(node, mailbox, edges, self.begin)
+        return TcpExchange(node, mailbox, edges, self.begin, self._show_life)
 
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
         self.run.note("lost", neighbour=neighbour, round=loss.round, why=loss.why)
         if loss.why == DIED and is_first(self.folder, f".rank-{neighbour:04d}.died"):
-            others = "" if handling(self.job, self.nodes[0]).stops else "; the others went on without it"
+            others = "" if self._handling.stops else "; the others went on without it"
             self.run.tell(f"rank {neighbour} died in round {loss.round}{others}.", warning=True, urgent=True)
         elif loss.why not in (DIED, LEFT, SILENT):
             rank = self.unit.view.rank
@@ -134,6 +157,7 @@ class Launched(_Tcp):
 
     def __init__(self, seat: RankAssignment) -> None:
         self._relay = Relay(seat.rank, seat.size, seat.relay)
+        self._port = seat.port
         super().__init__(self._relay, seat.place)
 
     def listens(self, job: Plan, ways: Sequence[Way]) -> bool:
@@ -168,21 +192,36 @@ class Launched(_Tcp):
     def _meet(self) -> tuple[Arrivals, Mapping[int, Edge]]:
         job, (node,), relay = self.job, self.nodes, self._relay
         neighbours = sorted(rank for rank in {*node.view.sources, *node.view.targets} if rank < relay.size)
-        own, keys = relay.keys(neighbours)
+        keys = relay.keys(neighbours)
         try:
-            listener, contact = listen(self.address, own)
-            arrivals = Arrivals(listener, contact, relay.rank, job.run_identity)
-            ports = relay.exchange("ports", msgspec.json.encode(replace(contact, key="")))
-            contacts = {
-                rank: replace(msgspec.json.decode(ports[rank], type=Contact), key=keys[rank].hex())
-                for rank in neighbours
-            }
-            edges = meet(node, contacts, arrivals, job.run_identity, self.begin)
+            listener, own = listen(self.address, self._port)
+            contacts = relay.exchange("ports", msgspec.json.encode(own))
+            book = AddressBook(relay.rank, own, keys, {rank: [_contact(rank, contacts[rank])] for rank in neighbours})
+            arrivals = Arrivals(listener, book, job.run_identity)
+            edges = meet(node, Connector(arrivals, START), self.begin)
         except DmtlError as error:
             raise relay.fail(error) from error
-        closing = Closing(str(self.folder), job.topology.size, [*job.byzantine], job.last_third, minimises(job))
-        relay.begin(msgspec.json.encode(closing) if self.first else b"")
+        relay.begin(msgspec.json.encode(self._closing()) if self.first else b"")
         return arrivals, edges
+
+    def _closing(self) -> Closing:
+        job = self.job
+        return Closing(
+            folder=str(self.folder),
+            ranks=job.topology.size,
+            byzantine=[*job.byzantine],
+            last_third=job.last_third,
+            judged=minimises(job),
+            labels=[job.label(rank) for rank in range(self._relay.size)],
+            method=job.config.algorithm["name"],
+        )
+
+    def _show_life(self) -> None:
+        self._relay.show_life()
+
+    def report(self, site: Site) -> None:
+        """Tell the launcher, which writes the closing lines."""
+        self._relay.report(site)
 
     def on_signal(self, round: int, number: int) -> None:
         """Vote at once: this rank may be waiting for a neighbour that waits for the votes."""
@@ -228,7 +267,12 @@ class Rejoining(_Tcp):
                 f"rank {rank} cannot return: {handled.obstacle}. Once the run has ended, resume it as a whole from "
                 f"the last checkpoint of all ranks, or start a new one."
             )
-        self._neighbours, self.address = find_running(folder, node, job.run_identity, config.patience)
+        self._arrivals = reopen_port(folder, node, job.run_identity)
+        connector = Connector(self._arrivals, config.patience)
+        try:
+            self._neighbours = find_running(folder, node, connector)
+        finally:
+            connector.hang_up()
         last = max(edge.first for edge in self._neighbours.values())
         if handled.regroups and rounds_needed(job, last) > config.rounds:
             for edge in self._neighbours.values():  # before its first message, so the others have seen no change
@@ -260,8 +304,14 @@ class Rejoining(_Tcp):
         self.run.note("joined", round=self.begin, saved=max(saved, default=None))
         for neighbour, edge in sorted(self._neighbours.items()):
             self.on_return(neighbour, edge.first)
-        listener, contact = listen(self.address)
-        return Arrivals(listener, contact, rank, self.job.run_identity), self._neighbours
+        return self._arrivals, self._neighbours
+
+
+def _contact(rank: int, fact: bytes) -> Contact:
+    try:
+        return msgspec.json.decode(fact, type=Contact)
+    except msgspec.DecodeError as error:
+        raise ConfigError(f"rank {rank} says nothing intelligible about its port: {error}.") from None
 
 
 def _model(node: Node, link: Link) -> Vec | None:

@@ -6,6 +6,8 @@ ranks it receives the messages of the last round.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import numpy as np
 
 from dmtl.core.errors import TransportError
@@ -24,8 +26,9 @@ class AllLeftError(TransportError):
 class TcpExchange(Exchange):
     """The exchange of a rank all of whose edges are TCP connections."""
 
-    def __init__(self, node: Node, mailbox: Mailbox, edges: Edges, round: int) -> None:
-        """``round``: the first one."""
+    def __init__(self, node: Node, mailbox: Mailbox, edges: Edges, round: int, on_round: Callable[[], None]) -> None:
+        """``round`` is the first one; ``on_round`` is called after each."""
+        self._on_round = on_round
         self.edges, self.mailbox = edges, mailbox
         self.round = round
         self._view, self._active = node.view, node.active
@@ -53,6 +56,7 @@ class TcpExchange(Exchange):
         if not self.edges.links and LEFT in {loss.why for loss in self.edges.lost.values()}:
             raise AllLeftError("all neighbours have left.")
         self.round += 1
+        self._on_round()
         self.edges.admit({*self._view.sources, *self._view.targets}, self.round, self._per_edge)
         return self.mailbox.open(self._age if self._rushing else None)
 

@@ -1,12 +1,12 @@
 """Starts the ranks of one host for a network without MPI: ``python -m dmtl.runtime.tcp.host``.
 
-It talks to ``dmtl launch`` in lines of JSON on standard input and output: it gets the ranks that it is to start,
-answers with a new key for each, gets the keys of all ranks, and starts one process for each of its own. From then on
-it passes on questions and exit codes to the launcher, and answers and signals to the ranks; see ``relay``. If the
-launcher or its host is gone after round 0 has begun, the ranks go on and nothing is lost but their output.
+It talks to ``dmtl launch`` in lines of JSON on standard input and output: it gets the ranks that it is to start, and
+starts one process for each. From then on it passes on questions and exit codes to the launcher, and answers and signals
+to the ranks; see ``relay``. It also says every second that it is there. If the launcher or its host is gone after round
+0 has begun, the ranks go on and nothing is lost but their output.
 
-The question ``KEYS`` it answers itself. A rank gets its own key and those of its own edges only, so that it cannot pass
-for another one, and only those that it asks for, so that their number does not grow with the network.
+A rank asks for the ``KEYS`` of its own edges, and the answer goes to that rank alone. So a host learns no other keys,
+and their number does not grow with the network.
 """
 
 from __future__ import annotations
@@ -14,23 +14,28 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import suppress
 from socket import SHUT_WR, socket, socketpair
 from threading import Lock, Thread
+from time import sleep
 from typing import IO
 
 import msgspec
 
-from dmtl.runtime.links.arrivals import SEAT, edge_key
-from dmtl.runtime.links.contacts import new_key
+from dmtl.core.errors import ConfigError
+from dmtl.runtime.links.arrivals import SEAT
 
-__all__ = ["BEGIN", "KEYS", "STOP", "Answers", "Orders", "Ports", "Question", "Report", "main"]
+__all__ = ["ALIVE", "BEGIN", "KEYS", "PULSE", "SITE", "STOP", "Answers", "Orders", "Question", "Report", "main"]
 
 BEGIN, STOP = "begin", "stop"
 """topics of the last question before round 0, and of the only one after it"""
 KEYS = "keys"
-"""topic of the question for the keys of some ranks"""
+"""topic of the question for the keys of a rank's edges"""
+ALIVE, SITE = "alive", "site"
+"""topics that need no answer: a rank makes progress, and what has become of it at its end"""
+PULSE = 1.0
+"""seconds between two signs of life"""
 LAST_WORDS = 2.0
 """seconds for which the output of a rank that has ended is waited for: a child of it may hold the pipe"""
 _SAYING = Lock()
@@ -46,17 +51,8 @@ class Orders(msgspec.Struct):
     folder: str
     """where to start the ranks"""
     environment: dict[str, str]
-
-
-class _Port(msgspec.Struct):
-    key: str
-    """hexadecimal digits"""
-
-
-class Ports(msgspec.Struct):
-    """The keys to the ports that ranks will open: first line of a host, and second of the launcher, with all hosts."""
-
-    contacts: dict[int, _Port]
+    port: int = 0
+    """that of the first rank, and the others take the following ones; 0: any"""
 
 
 class Question(msgspec.Struct):
@@ -73,30 +69,39 @@ class Answers(msgspec.Struct):
 
     facts: list[bytes] = []
     signal: int = 0
+    rank: int | None = None
+    """the only rank that gets this line; None: all get it"""
 
 
 class Report(msgspec.Struct):
-    """A further line of a host: a rank asks, or has ended."""
+    """A line of a host: a rank asks or has ended, or the host is still there."""
 
-    rank: int
+    rank: int | None = None
+    """None: a sign of life of the host"""
     question: Question | None = None
     exit_code: int = 0
     """negative for a signal"""
+    active: list[int] = []
+    """the ranks that have made progress since the last sign of life"""
 
 
 def main() -> None:
     """Start the ranks of this host and wait for them."""
     orders = msgspec.json.decode(sys.stdin.readline(), type=Orders)
-    os.chdir(orders.folder)
-    os.environ.update(orders.environment)
-    _say(Ports({rank: _Port(new_key()) for rank in orders.ranks}))
-    if not (line := sys.stdin.readline()):  # another host has failed
+    try:
+        os.chdir(os.path.expanduser(orders.folder))
+    except OSError as error:
+        text = f"cannot work in {orders.folder}: {error.strerror}. Give its folder as --workdir HOST=DIR."
+        _say(Report(orders.ranks[0], Question("", text.encode(errors="replace"), ConfigError.exit_code)))
         return
-    keys = {rank: port.key for rank, port in msgspec.json.decode(line, type=Ports).contacts.items()}
-    ranks: list[tuple[subprocess.Popen[bytes], socket]] = []
+    os.environ.update(orders.environment)
+    ranks: dict[int, tuple[subprocess.Popen[bytes], socket]] = {}
+    active: set[int] = set()
+    Thread(target=_show_life, args=(active,), daemon=True).start()
     for place, rank in enumerate(orders.ranks):
         ours, theirs = socketpair()
-        seat = {"rank": rank, "size": orders.size, "place": place, "relay": theirs.fileno()}
+        port = orders.port + place if orders.port else 0
+        seat = {"rank": rank, "size": orders.size, "place": place, "relay": theirs.fileno(), "port": port}
         process = subprocess.Popen(
             [sys.executable, "-m", "dmtl", "run", *orders.arguments],
             env={**os.environ, SEAT: msgspec.json.encode(seat).decode()},
@@ -107,9 +112,9 @@ def main() -> None:
             start_new_session=True,  # what ends the connection to the launcher must not end the ranks
         )
         theirs.close()
-        ranks.append((process, ours))
+        ranks[rank] = process, ours
     Thread(target=_obey, args=(ranks,), daemon=True).start()
-    waiting = [Thread(target=_attend, args=(rank, *one, keys)) for rank, one in zip(orders.ranks, ranks, strict=True)]
+    waiting = [Thread(target=_attend, args=(rank, process, relay, active)) for rank, (process, relay) in ranks.items()]
     for thread in waiting:
         thread.start()
     for thread in waiting:
@@ -117,16 +122,22 @@ def main() -> None:
     os._exit(0)  # a thread still reads standard input
 
 
-def _say(line: Ports | Report) -> None:
+def _say(line: Report) -> None:
     with _SAYING, suppress(OSError):  # the launcher is gone
         sys.stdout.buffer.write(msgspec.json.encode(line) + b"\n")
         sys.stdout.buffer.flush()
 
 
-def _attend(rank: int, process: subprocess.Popen[bytes], relay: socket, keys: Mapping[int, str]) -> None:
+def _show_life(active: set[int]) -> None:
+    while True:
+        _say(Report(active=[active.pop() for _ in range(len(active))]))
+        sleep(PULSE)
+
+
+def _attend(rank: int, process: subprocess.Popen[bytes], relay: socket, active: set[int]) -> None:
     """Pass on the questions and the output of a rank, and then its exit code."""
     threads = [
-        Thread(target=_ask, args=(rank, relay, keys), daemon=True),
+        Thread(target=_ask, args=(rank, relay, active), daemon=True),
         Thread(target=_pass_on, args=(process.stderr,), daemon=True),
     ]
     for thread in threads:
@@ -137,16 +148,14 @@ def _attend(rank: int, process: subprocess.Popen[bytes], relay: socket, keys: Ma
     _say(Report(rank, exit_code=code))
 
 
-def _ask(rank: int, relay: socket, keys: Mapping[int, str]) -> None:
+def _ask(rank: int, relay: socket, active: set[int]) -> None:
     with suppress(OSError, msgspec.DecodeError):
         for line in relay.makefile("rb"):
             question = msgspec.json.decode(line, type=Question)
-            if question.topic != KEYS:
+            if question.topic == ALIVE:
+                active.add(rank)
+            else:
                 _say(Report(rank, question))
-                continue
-            asked = [keys.get(other, "") for other in msgspec.json.decode(question.fact, type=list[int])]
-            found = [bytes.fromhex(keys[rank]), *(edge_key(key, rank) for key in asked)]
-            relay.sendall(msgspec.json.encode(Answers(found)) + b"\n")
 
 
 def _pass_on(output: IO[bytes]) -> None:
@@ -157,15 +166,18 @@ def _pass_on(output: IO[bytes]) -> None:
             sys.stderr.buffer.flush()
 
 
-def _obey(ranks: Sequence[tuple[subprocess.Popen[bytes], socket]]) -> None:
-    """Send the answers and signals of the launcher to all ranks of this host, and hang up when it does."""
+def _obey(ranks: Mapping[int, tuple[subprocess.Popen[bytes], socket]]) -> None:
+    """Send the answers and signals of the launcher to the ranks of this host, and hang up when it does."""
     with suppress(OSError, msgspec.DecodeError):
         for line in sys.stdin:
-            number = msgspec.json.decode(line, type=Answers).signal
-            for process, relay in ranks:
+            answers = msgspec.json.decode(line, type=Answers)
+            for process, relay in ranks.values() if answers.rank is None else [ranks[answers.rank]]:
                 with suppress(OSError):  # that rank has ended
-                    process.send_signal(number) if number else relay.sendall(line.encode())
-    for _, relay in ranks:
+                    if answers.signal:
+                        process.send_signal(answers.signal)
+                    else:
+                        relay.sendall(line.encode())
+    for _, relay in ranks.values():
         with suppress(OSError):
             relay.shutdown(SHUT_WR)
 

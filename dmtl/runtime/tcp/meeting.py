@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 from time import monotonic, sleep
@@ -14,20 +12,21 @@ import msgspec
 from dmtl.core.errors import TransportError
 from dmtl.core.node import Node
 from dmtl.legacy import former_names
-from dmtl.runtime.links.addresses import is_loopback
-from dmtl.runtime.links.arrivals import Arrivals, Reached, ask, edge_key, reach
-from dmtl.runtime.links.contacts import Contact, read_contacts
+from dmtl.runtime.links._connector import LONGEST_PAUSE, Connector
+from dmtl.runtime.links.addresses import is_loopback, machine, source_address
+from dmtl.runtime.links.arrivals import CONNECT, RETURNING, Arrivals
+from dmtl.runtime.links.contacts import AddressBook, listen
 from dmtl.runtime.links.failures import listed
 from dmtl.runtime.links.link import Link
 
-__all__ = ["Edge", "RankAssignment", "find_running", "meet"]
+__all__ = ["Edge", "RankAssignment", "find_running", "meet", "reopen_port"]
 
 START = 120.0
 """Seconds in which all ranks of a network must start."""
+HEAD_START = 1.0
+"""Seconds for which only the higher rank of each edge calls, so that most edges need one connection."""
 PAUSE = 1e-3
 """Seconds between two looks for arrivals."""
-CALLS = 64
-"""Neighbours that a rank connects to at a time, at the start."""
 
 
 class Edge(NamedTuple):
@@ -47,85 +46,108 @@ class RankAssignment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """its number among the ranks of its host"""
     relay: int
     """descriptor of its socket to the launcher"""
+    port: int = 0
+    """where it is to listen; 0: on any port"""
 
 
-def meet(node: Node, contacts: Mapping[int, Contact], arrivals: Arrivals, identity: str, first: int) -> dict[int, Edge]:
-    """Return the edge to each of the ``contacts``, from round ``first`` on; raise TransportError if one is missing.
-
-    The contacts have the keys of the edges. Of two neighbours the one with the higher rank connects.
-    """
-    size, rank = node.message_bytes, node.view.rank
+def meet(node: Node, connector: Connector, first: int) -> dict[int, Edge]:
+    """Return the edge to each neighbour with a contact, from round ``first`` on; TransportError if one is missing."""
+    book = connector.arrivals.book
+    assert book.own
     edges: dict[int, Edge] = {}
-    failed: list[int] = []
-    end = monotonic() + START
-
-    def call(neighbour: int) -> None:
-        contact = contacts[neighbour]
-        reached = None if failed else reach(contact, bytes.fromhex(contact.key), rank, neighbour, identity, START)
-        if reached and ask(reached) is not None:
-            edges[neighbour] = Edge(Link(reached.connection, size), first)
-        else:
-            failed.append(neighbour)
-
-    pool = ThreadPoolExecutor(CALLS)
-    pool.map(call, [neighbour for neighbour in contacts if neighbour < rank])
-    while (missing := {other for other in contacts if other not in edges}) and not failed and monotonic() < end:
-        for neighbour, connection, secret in arrivals.proven(missing):
-            with suppress(OSError):  # it has gone again, which its link will show
-                connection.sendall(arrivals.welcome(secret, neighbour, first))
-            edges[neighbour] = Edge(Link(connection, size), first)
+    began = last_success = monotonic()
+    # A neighbour that this rank cannot reach tries the addresses of this host one after the other.
+    grace = CONNECT * (1 + len(book.own.hosts))
+    while missing := book.contacts.keys() - edges.keys():
+        now = monotonic()
+        if now - last_success > (grace if missing <= connector.failures.keys() else START):
+            other = book.contacts[min(missing)][0]
+            raise TransportError(
+                f"ranks {book.rank} and {min(missing)} cannot connect in either direction: they listen on port "
+                f"{book.own.port} of {', '.join(book.own.hosts)} and port {other.port} of {', '.join(other.hosts)}. "
+                f"Open a port on one of the hosts and give it as --port, or give the --interface of a common network."
+            )
+        connector.call([neighbour for neighbour in missing if neighbour < book.rank or now - began > HEAD_START])
+        connector.ask(first)
+        for connection in connector.collect(missing, first):
+            edges[connection.neighbour] = Edge(Link(connection.socket, node.message_bytes), first)
+            last_success = now
         sleep(PAUSE)
-    pool.shutdown(wait=False, cancel_futures=True)
-    if missing:
-        other = failed[0] if failed else min(missing)
-        raise TransportError(
-            f"rank {rank} has no connection to rank {other}, which listens on {', '.join(contacts[other].hosts)}, "
-            f"port {contacts[other].port}. Give the --interface of a network on which hosts reach each other's ports."
-        )
     return edges
 
 
-def find_running(folder: Path, node: Node, identity: str, patience: float) -> tuple[Mapping[int, Edge], str]:
-    """Return the edge to each neighbour that runs and takes this rank in; raise TransportError if there is none.
+def reopen_port(folder: Path, node: Node, identity: str) -> Arrivals:
+    """Open the port of a rank that returns or joins; raise TransportError if ``folder`` has no neighbour to reach.
 
-    ``folder`` has their contacts. A neighbour must answer within ``patience`` seconds, 0: without limit. The second
-    result is where this rank is to listen: on all addresses (empty) if they do, else on the one that has reached them.
+    It listens on all addresses if its neighbours do, else on the one that leads to them. It takes its former port if
+    that is free, because neighbours behind a firewall call it there.
     """
-    rank, neighbours = node.view.rank, sorted({*node.view.sources, *node.view.targets})
-    contacts = read_contacts(folder, neighbours)
-    if not contacts:
+    rank = node.view.rank
+    book = AddressBook.read(folder, rank, {*node.view.sources, *node.view.targets})
+    if not book.contacts:
         raise TransportError(
             f"no neighbour of rank {rank} can be reached: none has a contact in {folder}. A rank joins while the "
             f"others run, which 'dmtl launch' or mpirun --with-ft ulfm have started. To go on with a run that has "
             f"ended: dmtl run --resume {folder}"
         )
-    known = [contact for found in contacts.values() for contact in found]
+    known = [contact for contacts in book.contacts.values() for contact in contacts]
     if all(not contact.routes() and all(map(is_loopback, contact.hosts)) for contact in known):
         raise TransportError(
-            f"rank {rank} cannot reach {listed(sorted(contacts))}: the job in {folder} is on another machine, and "
+            f"rank {rank} cannot reach {listed(sorted(book.contacts))}: the job in {folder} is on another machine, and "
             f"listens on its loopback only. Start the rank there, or start or resume the job with --interface all."
         )
+    address = ""
+    if all(len(contact.hosts) == 1 for contact in known):
+        sources = [source_address(route) for contact in known for route in contact.routes()]
+        address = min(filter(None, sources), key=is_loopback, default="")
+    listener = None
+    if book.own:
+        with suppress(TransportError):
+            listener, book.own = listen(address, book.own.port)
+    if listener is None:
+        listener, book.own = listen(address)
+    return Arrivals(listener, book, identity)
 
-    def call(to: int) -> Reached | None:
-        tries = (reach(contact, edge_key(contact.key, rank), rank, to, identity, patience) for contact in contacts[to])
-        return next(filter(None, tries), None)
 
-    with ThreadPoolExecutor(len(contacts)) as pool:
-        reached = {to: found for to, found in zip(contacts, pool.map(call, contacts), strict=True) if found}
-        # All at the same time, because from then on each of them waits for this rank.
-        rounds = list(pool.map(ask, reached.values()))
-    edges = {
-        to: Edge(Link(connection, node.message_bytes), first)
-        for (to, (connection, _)), first in zip(reached.items(), rounds, strict=True)
-        if first is not None
-    }
+def find_running(folder: Path, node: Node, connector: Connector) -> dict[int, Edge]:
+    """Return the edge to each neighbour that runs and takes this rank in; raise TransportError if there is none.
+
+    Neighbours that this rank cannot reach call it themselves. It waits for that only if it has no other edge.
+    """
+    book = connector.arrivals.book
+    # All are asked at the same time, because from then on each of them waits for this rank.
+    while untried := [neighbour for neighbour in book.contacts if not connector.has_tried(neighbour)]:
+        connector.call(untried)
+        connector.collect((), RETURNING)
+        sleep(PAUSE)
+    connector.ask(RETURNING)
+    edges = _collect_edges(node, connector, 0.0)
+    if not edges and _may_be_called(book):
+        edges = _collect_edges(node, connector, 2 * (CONNECT + LONGEST_PAUSE))
     if not edges:
         raise TransportError(
-            f"no neighbour takes rank {rank} in: {len(contacts)} have a contact in {folder}, {len(reached)} answer. "
-            f"The run has ended, rank {rank} still runs, or it was started with other data."
+            f"no neighbour takes rank {book.rank} in, of the {len(book.contacts)} that have a contact in {folder}. "
+            f"The run has ended or cannot be reached, rank {book.rank} still runs, or it was started with other data."
         )
-    everywhere = all(any(len(contact.hosts) > 1 for contact in contacts[to]) for to in edges)
-    return edges, "" if everywhere else reached[min(edges)].connection.getsockname()[0]
+    return edges
+
+
+def _collect_edges(node: Node, connector: Connector, seconds: float) -> dict[int, Edge]:
+    """Return the edges of a returning rank once all that it has asked have answered; wait ``seconds`` for a first."""
+    edges: dict[int, Edge] = {}
+    deadline = monotonic() + seconds
+    neighbours = set(connector.arrivals.book.keys)
+    while connector.asking or (not edges and monotonic() < deadline):
+        for connection in connector.collect(neighbours - edges.keys(), RETURNING):
+            edges[connection.neighbour] = Edge(Link(connection.socket, node.message_bytes), connection.first)
+        sleep(PAUSE)
+    return edges
+
+
+def _may_be_called(book: AddressBook) -> bool:
+    """Return whether a neighbour that does not answer may be running behind a firewall."""
+    contacts = [contacts[0] for contacts in book.contacts.values()]
+    return any(contact.machine != machine() and not contact.in_mpi_job for contact in contacts)
 
 
 if not TYPE_CHECKING:

@@ -7,21 +7,25 @@ of them the ``Answers``. It reads no data and plans nothing.
 
 Before round 0 a rank that has an error, or has ended, makes the launcher report that once and hang up, and the other
 ranks leave in silence. The last such question is ``BEGIN``. From then on ranks need no launcher: they ask it only for a
-common round after a signal, and wait ``VOTING`` seconds at most.
+common round after a signal, and wait ``VOTING`` seconds at most. They tell it that they are alive, and at their end
+what has become of their edges and their model.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from socket import socket
+from socket import MSG_DONTWAIT, socket
+from time import monotonic
 
 import msgspec
 
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.data.collective import Collective
+from dmtl.results._sites import Site
+from dmtl.runtime._site_log import text_for_others
 from dmtl.runtime.backend import AgreedError
-from dmtl.runtime.tcp.host import BEGIN, KEYS, STOP, Answers, Question
+from dmtl.runtime.tcp.host import ALIVE, BEGIN, KEYS, PULSE, SITE, STOP, Answers, Question
 
 __all__ = ["Relay"]
 
@@ -37,6 +41,7 @@ class Relay(Collective):
         self._socket = socket(fileno=descriptor)
         self._socket.set_inheritable(False)
         self._lines, self._begun = self._socket.makefile("rb"), False
+        self._next_pulse = 0.0
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
         """Return the facts of all ranks; raise AgreedError if the launcher has hung up."""
@@ -45,17 +50,17 @@ class Relay(Collective):
             raise AgreedError("", TransportError.exit_code)
         return facts
 
-    def keys(self, neighbours: Sequence[int]) -> tuple[str, dict[int, bytes]]:
-        """Return the key of this rank's port, and that of its edge to each neighbour; raise as ``exchange`` does."""
+    def keys(self, neighbours: Sequence[int]) -> dict[int, bytes]:
+        """Return the key of the edge to each neighbour; raise as ``exchange`` does."""
         self._say(Question(KEYS, msgspec.json.encode(neighbours)))
-        if not (found := self._answers()):
+        if len(keys := self._answers()) != len(neighbours):
             raise AgreedError("", TransportError.exit_code)
-        return found[0].hex(), dict(zip(neighbours, found[1:], strict=True))
+        return dict(zip(neighbours, keys, strict=True))
 
     def fail(self, error: DmtlError) -> AgreedError:
         """Leave an error to the launcher, and return what this rank raises."""
         if not isinstance(error, AgreedError):
-            self._say(Question("", str(error).encode(errors="replace"), error.exit_code))
+            self._say(Question("", text_for_others(error, self.rank).encode(errors="replace"), error.exit_code))
         return AgreedError("", error.exit_code)
 
     def begin(self, fact: bytes) -> None:
@@ -63,6 +68,17 @@ class Relay(Collective):
         if not self._begun:
             self._begun = True
             self.exchange(BEGIN, fact)
+
+    def show_life(self) -> None:
+        """Tell the launcher now and then that this rank plays rounds, or waits for its neighbours; never waits."""
+        if (now := monotonic()) > self._next_pulse:
+            self._next_pulse = now + PULSE
+            with suppress(OSError):
+                self._socket.send(msgspec.json.encode(Question(ALIVE, b"")) + b"\n", MSG_DONTWAIT)
+
+    def report(self, site: Site) -> None:
+        """Tell the launcher what has become of this rank."""
+        self._say(Question(SITE, msgspec.json.encode(site)))
 
     def vote(self, round: int) -> None:
         """Say before which round this rank can stop; a signal handler may call it."""

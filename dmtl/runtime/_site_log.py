@@ -1,0 +1,39 @@
+"""Texts that quote a site's cells or lines stay at that site, in a file that only its user can read.
+
+Standard error is no such place: mpirun and ssh pass it on to the launcher's host.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Iterable
+from pathlib import Path
+
+from dmtl._inputs.text import visible
+from dmtl.core.errors import DmtlError
+from dmtl.results.folder import PRIVATE, replacing
+
+__all__ = ["keep_at_site", "text_for_others"]
+
+
+def keep_at_site(path: Path, texts: Iterable[str]) -> str:
+    """Write texts into a private file; return a sentence that tells anybody where to read them."""
+    try:
+        with replacing(path, PRIVATE) as file:
+            file.write("".join(f"{visible(text)}\n" for text in texts).encode(errors="replace"))
+    except OSError:
+        return f"For details run 'dmtl check' on {socket.gethostname()}."
+    return f"Details are in {os.path.abspath(path)} on {socket.gethostname()}."
+
+
+def text_for_others(error: DmtlError, process: int) -> str:
+    """Return what other processes and the launcher may learn of an error.
+
+    An error that quotes a site's data has the attribute ``public``, with the site and the kind of fault. Its whole text
+    goes into the working folder, because the run has no folder yet.
+    """
+    public = getattr(error, "public", None)
+    if not public:
+        return str(error)
+    return f"{public} {keep_at_site(Path(f'dmtl-rank-{process:04d}.log'), [str(error)])}"
