@@ -236,28 +236,51 @@ cli.add_command(rejoin, "join")  # its name in the release 71b63e5; ``dmtl.join`
 @click.option("-n", "ranks", type=click.IntRange(min=1), help="Number of ranks on this machine.")
 @click.option("--hosts", metavar="HOST:RANKS,...", help="Other machines and their numbers of ranks.")
 @click.option("--agent", default="ssh", show_default=True, help="Command that runs another one on a host.")
+@click.option(
+    "--port",
+    "ports",
+    metavar="[HOST=]PORT",
+    multiple=True,
+    help="TCP port of a host's first rank; its other ranks take the following ones. Default: any free port.",
+)
+@click.option(
+    "--workdir", "folders", metavar="[HOST=]DIR", multiple=True, help="Working folder of a host. Default: this one."
+)
+@click.option(
+    "--python", "pythons", metavar="[HOST=]PATH", multiple=True, help="Python with dmtl on a host. Default: this one."
+)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
-def launch(ranks: int | None, hosts: str | None, agent: str, arguments: tuple[str, ...]) -> int:
+def launch(
+    ranks: int | None,
+    hosts: str | None,
+    agent: str,
+    arguments: tuple[str, ...],
+    ports: tuple[str, ...] = (),
+    folders: tuple[str, ...] = (),
+    pythons: tuple[str, ...] = (),
+) -> int:
     """Run an experiment on several machines without MPI.
 
     It starts 'dmtl run ARGUMENTS' on each rank; give the ARGUMENTS after --. Ranks are connected by TCP. They outlive
-    the loss of any host, and of this launcher.
+    the loss of any host, and of this launcher. --port, --workdir and --python hold for all hosts, or with HOST= for
+    one, and may be repeated.
     """
-    from dmtl.cli.hosts import parse_hosts, start_network
-    from dmtl.core.errors import CompatibilityError, ConfigError
+    from dmtl.cli._launch import lay_out, names_absent_files
+    from dmtl.cli.hosts import start_network
+    from dmtl.core.errors import CompatibilityError
 
-    if (ranks is None) == (hosts is None):
-        raise ConfigError("launch needs -n RANKS or --hosts HOST:RANKS,..., and not both.")
+    layout = lay_out(ranks, hosts, ports, folders, pythons)
     given = run.make_context("dmtl run", list(arguments)).params
-    places = parse_hosts(hosts) if hosts else {"": int(ranks or 0)}
     flags = {key: value for key, value in given.items() if key not in ("quiet", "print_config")}
-    settings = reader(flags)()
     if given["print_config"]:
-        return _print_config(settings, sum(places.values()))
+        return _print_config(reader(flags)(), sum(host.size for host in layout))
+    settings = flags
+    if not ((hosts or folders) and names_absent_files(flags)):
+        settings = reader(flags)()
+        arguments = ("--trust-code", *arguments)  # The ranks have no terminal to ask on; here the user has agreed.
     if given["on_failure"] == "abort":
         raise CompatibilityError("the ranks of 'dmtl launch' outlive each other. For --on-failure abort use mpirun.")
-    # The ranks have no terminal to ask on; here the user has agreed.
-    return start_network(places, agent, ["--trust-code", *arguments], given["quiet"])
+    return start_network(layout, agent, arguments, given["quiet"], settings)
 
 
 @cli.command("list")
