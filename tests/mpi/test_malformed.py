@@ -36,11 +36,17 @@ def test_an_attack_on_the_protocol_costs_its_neighbours_one_edge_at_most(mpirun,
         "algorithm": "laplacian",
         "topology": "ring",
         "rounds": 300,
-        "patience": 2 if mpirun.open_mpi else 4,  # other ranks do not yield a core that they share
+        "patience": 1,
         "byzantine": [{"ranks": [3 * place], "attack": attack} for place, attack in enumerate(attacks)],
         "out": str(tmp_path / "out"),
     }
-    code = f"from dmtl.cli.start import start; raise SystemExit(start(lambda: {settings!r}))"
+    code = (
+        "from dmtl.cli.start import start\n"
+        "from dmtl.runtime.mpi.world import world\n"
+        "from tests.support.fair_clock import FairClock\n"
+        f"FairClock().start({str(tmp_path)!r}, world())\n"
+        f"raise SystemExit(start(lambda: {settings!r}))"
+    )
     done = mpirun(6, "-c", code)
     assert done.returncode == 0, done.stdout + done.stderr
     job = plan(load({**settings, "ranks": 6}))

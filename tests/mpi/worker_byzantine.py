@@ -21,6 +21,7 @@ import numpy as np
 from mpi4py import MPI
 
 from dmtl.core.task import Smooth
+from tests.support.fair_clock import FairClock
 
 HONEST_ROUNDS = 4
 """after which the next message has tag 0"""
@@ -31,7 +32,7 @@ FLOOD = 100_000
 HUGE = 1_000_000
 """numbers of a message that is much too long"""
 PATIENCE = 2.0
-"""Less, and a busy machine may keep an honest rank from answering."""
+"""Seconds of the fair clock."""
 LIMIT = 10.0
 """Seconds that MPI_Finalize may take."""
 INTEGERS = np.int64(12345)
@@ -39,6 +40,7 @@ INTEGERS = np.int64(12345)
 
 alive: list[Any] = []
 """what MPI may still read from or write to after a network has ended"""
+clock = FairClock()
 
 
 def honest_message(round: int, d: int) -> np.ndarray:
@@ -55,9 +57,9 @@ class Byzantine:
     def complete(self, requests) -> bool:
         """Wait for requests for as long as a neighbour might still answer."""
         alive.append(requests)
-        since = time.monotonic()
+        since = clock.now()
         while not MPI.Request.Testall(requests):
-            if time.monotonic() - since > 2 * PATIENCE:
+            if clock.now() - since > 2 * PATIENCE:
                 return False
         return True
 
@@ -153,7 +155,7 @@ class Byzantine:
         """The half of a long message, then nothing for longer than the patience, then the rest."""
         sends = [self.comm.Isend(np.ones(self.d), peer, HONEST_ROUNDS & 1) for peer in self.peers]
         MPI.Request.Testall(sends)
-        time.sleep(2.5 * PATIENCE)
+        clock.sleep(2.5 * PATIENCE)
         self.complete(sends)
 
 
@@ -226,6 +228,7 @@ def leave() -> None:
     """Without fault tolerance all finalise; with it a finalize might wait for ever."""
     from dmtl.runtime.mpi.shutdown import finalize, leave_at_once
 
+    clock.stop()
     leave_at_once(0) if FAULT_TOLERANT else finalize(0, LIMIT)
 
 
@@ -234,6 +237,7 @@ def main() -> None:
     from dmtl.runtime.mpi.world import world
 
     comm = world()
+    clock.start(sys.argv[1], comm)
     for network in sys.argv[2:]:
         mode, d, rounds = network.split(",")
         if comm.rank:

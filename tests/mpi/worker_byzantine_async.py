@@ -15,7 +15,7 @@ import zlib
 import numpy as np
 from mpi4py import MPI
 
-from tests.mpi.worker_byzantine import FLOOD, GRAPH, HUGE, PATIENCE, alive, at_the_end, be_honest, leave
+from tests.mpi.worker_byzantine import FLOOD, GRAPH, HUGE, PATIENCE, alive, at_the_end, be_honest, clock, leave
 
 ROUNDS = 300
 
@@ -49,9 +49,9 @@ class Byzantine:
         """Send the same so many times, at most 64 of them in flight, for as long as a neighbour receives them."""
         for _ in range(number // 64):
             window = [self.comm.Isend(message, self.peers[i % 2], tag) for i in range(64)]
-            since = time.monotonic()
+            since = clock.now()
             while not MPI.Request.Testall(window):
-                if time.monotonic() - since > 2 * PATIENCE:
+                if clock.now() - since > 2 * PATIENCE:
                     self.sent += window
                     return
 
@@ -109,7 +109,7 @@ class Byzantine:
         """The half of a long message, and no more until the others have ended."""
         self.send(frame(1, self.d))
         self.progress()
-        time.sleep(4 * PATIENCE)
+        clock.sleep(4 * PATIENCE)
 
 
 def be_byzantine(mode: str, d: int, way: str) -> None:
@@ -138,6 +138,7 @@ def main() -> None:
 
     comm = world()
     place, way, *networks = sys.argv[1:]
+    clock.start(place, comm)
     for network in networks:
         mode, d = network.split(",")
         if comm.rank:
