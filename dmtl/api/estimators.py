@@ -149,7 +149,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         self.tasks_ = np.array(self.network_.tasks)
         self.n_iter_ = outcome.round
         self.history_ = dict(outcome.history)
-        self.notes_ = job.pool.notes
+        self.notes_ = (*job.pool.notes, *job.notes)
         is_default = self.algorithm is _DEFAULT_ALGORITHM and "algorithm" not in gathered(self.settings or {})
         if is_default and job.several_tasks:
             warn([_DEFAULT_WARNING])
@@ -216,7 +216,9 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
             rows = features.numbers
         rows = rows.astype(np.float64) if hasattr(rows, "tocsr") else np.asarray(rows, np.float64)
         task_column = self._match_tasks(Text.of(row_tasks))
-        return self.network_.outputs(rows, rows_by_task(task_column), lambda row: f"row {row + 1}")
+        outputs = self.network_.outputs(rows, rows_by_task(task_column), lambda row: f"row {row + 1}")
+        warn(self.network_._choice.describe_new(task_column.values))
+        return outputs
 
     def _match_tasks(self, names: Text) -> Text:
         """Return the names as ``fit`` saw them: a transformer or a gap may have turned the task 1 into 1.0."""

@@ -36,6 +36,7 @@ from dmtl.results.report.metrics import compare
 from dmtl.results.report.page import errors_by_task, write_page
 from dmtl.results.report.reader import read_run
 from dmtl.results.report.summary import Classes, Outcome, Summary, judge_gain
+from dmtl.results.report.trust_history import trust_varies
 from dmtl.results.timeline import waiting
 
 if TYPE_CHECKING:
@@ -73,7 +74,7 @@ def print_report(folders: tuple[str, ...], as_json: bool, html: bool, out: str |
         }
         print(json.dumps(in_report(document), indent=1))
     else:
-        _print_tables(summaries, table, sentences, everything, any(run.trust_varies for run in runs))
+        _print_tables(summaries, table, sentences, everything, any(map(trust_varies, runs)))
         for run in runs:
             if text := waiting(run.folder):
                 print(f"\n{run.folder}: {text}")

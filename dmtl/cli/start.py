@@ -61,6 +61,8 @@ class Console(Observer):
         method = config.algorithm["name"]
         screen = "+".join(spec["name"] for spec in config.screen)
         say(f"method {method}, graph {config.topology['name']}, screen {screen}")
+        for note in self._job.notes:
+            say(note)
         if self._default_method and self._job.several_tasks and make("data", config.data).own:
             say(
                 f"--algorithm was left to its default, {method}, which trains one common model for all tasks; "

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -13,14 +14,15 @@ if TYPE_CHECKING:
 
 __all__ = ["describe_flagged", "read_model_summary"]
 
-_METHODS = ("auto", "mixed-model")
-"""Only these can judge tasks. The models of other methods, which may be large, are not read."""
 _MOST_NAMED = 10
 
 
-def read_model_summary(folder: Path, method: str) -> Summary | None:
-    """Return the summary of the run in a folder; None if its method has none or its models cannot be read."""
-    if method not in _METHODS:
+def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("mixed-model",)) -> Summary | None:
+    """Return the summary of the run in a folder; None if its models cannot be read.
+
+    It is also None unless its ``method`` is among ``methods``: other models may be large, and flag no task.
+    """
+    if method not in methods:
         return None
     from dmtl.results.trained import Trained
 

@@ -73,6 +73,15 @@ def test_gaps_pass_in_new_rows_and_in_a_column_that_one_site_never_measured():
     assert model.fit(frame, y).score(frame, y) > 0.99
 
 
+def test_a_new_task_is_predicted_from_the_population_with_a_warning():
+    frame, y = clinics()
+    model = dmtl.MultiTaskRegressor("auto", task="site").fit(frame, y)
+    assert "'auto' chose 'mixed-model'" in model.notes_[-1]
+    typical = np.mean([model.predict(frame.assign(site=site)) for site in model.tasks_], axis=0)
+    with pytest.warns(UserWarning, match="not in the run.*c9"):
+        assert model.predict(frame.assign(site="c9")) == pytest.approx(typical, abs=0.5)
+
+
 def test_a_polars_frame_gives_the_same_predictions():
     polars = pytest.importorskip("polars", reason="polars is not installed")
     frame, y = clinics()

@@ -33,6 +33,12 @@ def test_only_the_default_method_on_the_users_tasks_gets_the_warning(options, wa
     assert done.stderr.count(HINT) == warns
 
 
+def test_auto_says_what_it_has_chosen():
+    lines = dmtl("run", "--data", "rows.npz", "--algorithm", "auto").stderr.splitlines()
+    assert lines[0].startswith("dmtl: method mixed-model, ")
+    assert lines[1].startswith("dmtl: 'auto' chose 'mixed-model'")
+
+
 def test_a_quiet_run_and_a_refused_one_say_neither():
     assert dmtl("run", "--data", "rows.npz", "--rounds", "2", "--out", "run", "--quiet").stderr == ""
     assert dmtl("run", "--data", "rows.npz", "--rounds", "2", "--out", "run").stderr.startswith("dmtl: error: ")

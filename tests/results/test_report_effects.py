@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -101,6 +102,46 @@ def test_a_higher_error_rate_is_no_loss_where_the_log_loss_fell():
     assert answers([run]) == [
         "run: in log loss, 1 of 1 rank gains over alone; the error rate is lower for 0 and higher for 1."
     ]
+
+
+def write_sites():
+    """Write a table of ten sites, of which one has its doses in other units."""
+    rng = np.random.default_rng(0)
+    site = np.arange(200) % 10
+    age = rng.normal(60, 10, 200)
+    dose = (50 + 0.3 * age + rng.normal(0, 2, 10)[site] + rng.normal(size=200)) * np.where(site == 7, 1000, 1)
+    lines = [f"s{one},{years:.1f},{amount:.2f}\n" for one, years, amount in zip(site, age, dose, strict=True)]
+    Path("sites.csv").write_text("".join(["site,age,dose\n", *lines]))
+
+
+def test_a_site_in_other_units_is_named_by_a_quiet_run_and_by_its_report(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write_sites()
+    done = dmtl("run", "--data", "sites.csv,task=site,target=dose", "--algorithm", "auto", "--out", "run", "--quiet")
+    (line,) = done.stderr.splitlines()
+    assert line.startswith("dmtl: warning: task 's7' does not fit the others: its values of 'dose'")
+    assert "run: task 's7' does not fit the others" in dmtl("report", "run").stdout
+    (run,) = json.loads(dmtl("report", "run", "--json").stdout)["runs"]
+    assert [task["name"] for task in run["flagged"]] == ["s7"]
+
+
+def test_the_page_of_a_fit_begins_with_flagged_tasks_effects_and_gains(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    write_sites()
+    assert dmtl("fit", "sites.csv", "--target", "dose", "--task", "site", "--out", "model").code == 0
+    assert dmtl("report", "model", "--html").code == 0
+    page = Path("model/report.html").read_text("utf-8")
+    age = json.loads(dmtl("summary", "model", "--json").stdout)["effects"][1]
+    parts = (
+        "the cross-validated RMSE is",
+        "that do not fit",
+        "Forest plot",
+        f"<td>{age['se']:.4g}</td>",
+        "The gain of",
+    )
+    positions = [page.index(part) for part in parts]
+    assert positions == sorted(positions)
+    assert "Trust" not in page
 
 
 def test_a_page_on_classes_has_their_scores_and_no_trust_without_a_screen(tmp_path, monkeypatch):

@@ -14,6 +14,9 @@ from dmtl.results.report.reader import Run
 
 __all__ = ["Fitted", "read_fitted"]
 
+_METHODS = ("mixed-model", "empirical-bayes")
+"""What ``auto`` chooses from."""
+
 
 class Fitted(NamedTuple):
     """The summary of the models of a run."""
@@ -36,7 +39,7 @@ class Fitted(NamedTuple):
     @property
     def class_scores(self) -> ClassScores | None:
         """AUC and calibration on the cross-validated rows."""
-        return getattr(self.model.validation, "classes", None)
+        return self.model.validation.classes if self.model.validation else None
 
     def describe(self) -> list[str]:
         """Return sentences on the cross-validated error and on the tasks that do not fit."""
@@ -61,5 +64,5 @@ class Fitted(NamedTuple):
 
 def read_fitted(runs: Sequence[Run], names: Sequence[str]) -> list[Fitted]:
     """Return the summary of each run that has one."""
-    models = (read_model_summary(run.folder, run.algorithm) for run in runs)
+    models = (read_model_summary(run.folder, run.algorithm, _METHODS) for run in runs)
     return [Fitted(name, model) for name, model in zip(names, models, strict=True) if model]

@@ -158,7 +158,7 @@ def _draw_tasks(figure: SubFigure, summary: Summary, tasks: Sequence[TaskSummary
         return
     named = len(tasks) <= _MOST_NAMED_TASKS
     flagged = np.array([bool(task.flagged) for task in tasks])
-    all_axes = figure.subplots(1, len(panels), sharey=True, squeeze=False)[0]
+    all_axes = figure.subplots(1, len(panels), sharey=True, squeeze=False, gridspec_kw={"wspace": 0.08})[0]
     first_order = np.argsort(panels[0][2][0], kind="stable")
     for axes, (title, population, figures) in zip(all_axes, panels, strict=True):
         order = first_order if named else np.argsort(figures[0], kind="stable")

@@ -30,7 +30,7 @@ def gain_plot(gains: Sequence[tuple[str, float]], metric: str) -> Figure:
     if named:
         axes.bar(positions, values, color=[COLOURS[2] if gain > 0 else RED for gain in values])
         names = [literal(shortened(name, 20), index) for index, (name, _) in enumerate(ranking)]
-        upright = len(names) > 12 or max(map(len, names), default=0) > 6
+        upright = len(names) * (1 + max(map(len, names), default=0)) > 48
         axes.set_xticks(positions, names, fontsize=8.5, rotation=90 if upright else 0)
     else:
         axes.stairs(np.maximum(values, 0), fill=True, color=COLOURS[2])

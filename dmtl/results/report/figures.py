@@ -187,6 +187,9 @@ def _distribution(axes: Axes, summaries: Sequence[Summary]) -> None:
             axes.ecdf(
                 found, label=literal(summary.name), color=run_colour(summaries, number), linestyle=style, linewidth=1.8
             )
+    values = [value for summary in summaries for value in _known(summary.outcomes).values()]
+    if values and min(values) > 0 and max(values) > 30 * float(np.median(values)):
+        axes.set_xscale("log")
     axes.set_xlabel(f"{_metric(summaries)}  (lower is better)")
     axes.set_ylabel("share of honest ranks with at most this error")
 

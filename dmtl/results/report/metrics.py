@@ -15,6 +15,7 @@ from dmtl._inputs.text import visible
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.results._class_scores import PROBABILISTIC_LOSSES, pool_calibration
+from dmtl.results._sites import site_warnings
 from dmtl.results.baseline import better_baseline
 from dmtl.results.report.formatting import listed
 from dmtl.results.report.message_status import count_status
@@ -24,7 +25,7 @@ from dmtl.results.report.summary import Classes, Outcome, Series, Summary, diffe
 
 __all__ = ["METRICS", "compare", "describe_rise", "metric", "summarise"]
 
-METRICS = ("test_error", "test_rmse", "test_loss")
+METRICS = ("test_deviance", "test_error", "test_rmse", "test_loss")
 """the error of a run is the first of these that its ranks report"""
 
 _SETTLED = 0.02
@@ -41,8 +42,9 @@ _READING_RULES = ("guessed", "min_count", "min_groups")
 def compare(runs: Sequence[Run]) -> tuple[list[Summary], list[str]]:
     """Return the results of all runs, each compared with the local baseline that fits it best, and all warnings."""
     warnings = [warning for run in runs for warning in run.warnings]
+    warnings += [f"{run.folder}: {sentence}" for run in runs for sentence in site_warnings(run.folder)]
     names = _names(runs)
-    baselines = [number for number, run in enumerate(runs) if run.algorithm == "local"]
+    baselines = [number for number, run in enumerate(runs) if run.algorithm == "local" and not _has_failed(run)]
     summaries = []
     others: dict[str, list[str]] = {}  # runs tested on other rows than the one they are compared with
     for number, run in enumerate(runs):
@@ -140,6 +142,10 @@ def describe_rise(config: Mapping[str, Any], losses: Sequence[tuple[float, float
         f"the mean training loss rose from {first:.3g} to {last:.3g}, so the models are worse than untrained ones. "
         f"Lower the step size or the momentum; against an attack give a --screen."
     )
+
+
+def _has_failed(run: Run) -> bool:
+    return all(rank.failed for rank in run.ranks)
 
 
 def _minimises(config: Mapping[str, Any]) -> bool:

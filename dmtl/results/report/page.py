@@ -22,11 +22,14 @@ from dmtl.results.report.grid import Grid
 from dmtl.results.report.message_status import status_shares
 from dmtl.results.report.reader import Run
 from dmtl.results.report.summary import Outcome, Summary, difference, judge_gain
+from dmtl.results.report.trust_history import trust_history, trust_varies
 
 __all__ = ["errors_by_task", "write_page"]
 
 _MOST_DETAILED = 4
 """Runs that get figures of their own effects and gains."""
+_MOST_ON_GRAPH = 200
+"""Ranks beyond which the links of a drawn graph cannot be told apart."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -116,7 +119,7 @@ def _render(
         ],
         fitted=fitted[:_MOST_DETAILED],
         tested=any(summary.metric for summary in summaries),
-        with_trust=any(run.trust_varies for run in runs),
+        with_trust=any(map(trust_varies, runs)),
         open_ended=[bool(run.config.get("stop")) and any(rank.ended for rank in run.ranks) for run in runs],
         with_classes=any(summary.classes for summary in summaries),
         pictures=pictures,
@@ -251,13 +254,14 @@ def _pictures_of_test_rows(summaries: Sequence[Summary]) -> Iterator[Picture]:
 def _pictures_of_trust(runs: Sequence[Run], summaries: Sequence[Summary]) -> Iterator[Picture]:
     """Yield the graphs of the runs in which trust varies, then their trust over time, then their trust as matrices."""
     from dmtl.results.report.figures import png
-    from dmtl.results.report.trust_history import trust_history
     from dmtl.results.report.trust_map import trust_map
     from dmtl.results.report.trust_matrices import trust_matrices
 
     pairs = enumerate(zip(runs, summaries, strict=True))
-    varying = [(index, run, summary) for index, (run, summary) in pairs if run.trust_varies]
+    varying = [(index, run, summary) for index, (run, summary) in pairs if trust_varies(run)]
     for index, run, summary in varying:
+        if run.size > _MOST_ON_GRAPH:
+            continue
         alt = f"Graph of {summary.name}, its links coloured by trust."
         content = png(trust_map(run, summary.name))
         yield Picture(

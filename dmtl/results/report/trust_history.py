@@ -16,12 +16,14 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["LinkHistory", "histories", "trust_history"]
+__all__ = ["LinkHistory", "histories", "trust_history", "trust_varies"]
 
 MOST_NAMES = 40
 """links up to which each one has a name"""
 MOST_ROWS = 240
 """rows that can still be told apart; of more links, those with similar trust share one"""
+_EQUAL_TRUST = 0.05
+"""difference in trust that is not worth a figure"""
 
 Trust = NDArray[np.float64]
 """(links, rounds); NaN where no message was judged"""
@@ -33,6 +35,26 @@ class LinkHistory(NamedTuple):
     links: list[tuple[int, int]]
     """(source, target) of each"""
     trust: Trust
+
+
+def trust_varies(run: Run) -> bool:
+    """Return whether some links were trusted clearly less than others, on average or at the end.
+
+    The trust of a mixed model is the weight of each task, which its table of tasks has. It counts only under attack.
+    """
+    if run.algorithm == "mixed-model" and not run.byzantine:
+        return False
+    judges = [rank for rank in run.honest if rank.communicates and "trust" in rank.table]
+    means = []
+    for rank in judges:
+        trust = rank.table["trust"][rank.table["round"] > 0]
+        means.append(np.nanmean(trust[:, np.isfinite(trust).any(axis=0)], axis=0) if len(trust) else np.zeros(0))
+    for parts in (means, [rank.trust for rank in judges]):
+        values = np.concatenate([np.zeros(0), *parts])
+        values = values[np.isfinite(values)]
+        if len(values) and np.ptp(values) > _EQUAL_TRUST:
+            return True
+    return False
 
 
 def histories(run: Run) -> tuple[list[int], LinkHistory, LinkHistory]:
