@@ -55,46 +55,87 @@ class _Record(NamedTuple):
 
 def layout_of(place: str, lines: Sequence[str], how: Reading, separator: str = "") -> Layout:
     """Return the form of the table that begins with these lines; raise ValueError if they hold nothing."""
-    told = re.fullmatch(r'"?sep=(.)"?[,;\t]*\n?', lines[0], re.IGNORECASE) if lines and not separator else None
-    lines = ["\n", *lines[1:]] if told else lines
-    given = told[1] if told else separator
-    occurring = [mark for mark in SEPARATORS if mark in ";," or any(mark in line for line in lines)]
-    found = {mark: _records(place, lines, mark) for mark in ([given] if given else occurring)}
-    separator = max(found, key=lambda mark: _fit(found[mark], mark)) if len(found) > 1 else next(iter(found))
-    COLUMNS.check(place, max((len(record.cells) for record in found[separator]), default=0))
-    records = [record._replace(cells=[*map(tidy, record.cells)]) for record in found[separator]]
-    if not (records := [record for record in records if any(record.cells)]):
-        raise ValueError("it is empty")
-    for record in records if separator == BLANKS else ():
-        if record.cells[0] == "#" and len(record.cells) == len(records[-1].cells) + 1:
-            record.cells[:2] = [f"# {record.cells[1]}"]  # as numpy writes a header
-    head, *body = records
-    if body and all(len(row.cells) == len(head.cells) + 1 and re.match(r'"\d+"[^"]', lines[row.start]) for row in body):
-        head.cells[:0] = [""] * lines[head.start].startswith('"')  # R writes no name above the numbers of its rows
+    if not separator:
+        lines, separator = _declared_separator(lines)
+    separator, records = _split(place, lines, separator)
+    _repair_header(records, lines, separator)
     width = max(len(record.cells) for record in records)
-    top, named = _top([record.cells for record in records], how)
+    top, has_header = _top([record.cells for record in records], how)
     for record in records:
         record.cells.extend([""] * (width - len(record.cells)))
-    head, body = records[top], records[top + named :]
-    notes = [f"lines above the table are left out: {top}"] * bool(top)
-    if named:
-        names, start = [re.sub(r"^Unnamed: \d+$", "", name) for name in head.cells], head.end
-        if names[0].startswith("#") and (bare := names[0].lstrip("# ")) and lines[head.start].startswith("# "):
-            names[0] = names[0] if names[0] in how.known or " " in bare else bare
-    else:
-        used = [any(record.cells[column] for record in body) for column in range(width)]
-        last = max(column for column in range(width) if used[column])
-        names, start = [str(column + 1) * (column <= last) for column in range(width)], head.start
-        notes.append(f"there is no header: the columns are called 1 to {last + 1}")
-    first, numbered = 0, 0 if named else sum(map(bool, names))
-    if named and _are_units([record.cells for record in body]):
-        first, start, body = body[0].end - start, body[0].end, body[1:]
+    notes = [f"lines above the table are left out: {top}"] if top else []
+    if not has_header:
+        names = _number_columns(records[top:])
+        count = sum(map(bool, names))
+        notes.append(f"there is no header: the columns are called 1 to {count}")
+        return Layout(
+            separator, _spell(names, how), [], records[top].start, 0, _kinds(records[top:], width), notes, count
+        )
+    header, *body = records[top:]
+    names = _name_columns(header.cells, lines[header.start], how)
+    start = header.end
+    if _are_units([record.cells for record in body]):
+        start = body.pop(0).end
         notes.append("the row of units below the header is left out")
-    new = matched(names, how.known)
-    kinds = [{kind_of(record.cells[column]) for record in body} for column in range(width)]
     return Layout(
-        separator, [new.get(name, name) for name in names], head.cells * named, start, first, kinds, notes, numbered
+        separator, _spell(names, how), [*header.cells], start, start - header.end, _kinds(body, width), notes, 0
     )
+
+
+def _declared_separator(lines: Sequence[str]) -> tuple[Sequence[str], str]:
+    """Return the lines without a first one such as ``sep=;``, and the separator that it names; empty for none."""
+    declared = re.fullmatch(r'"?sep=(.)"?[,;\t]*\n?', lines[0], re.IGNORECASE) if lines else None
+    return (["\n", *lines[1:]], declared[1]) if declared else (lines, "")
+
+
+def _split(place: str, lines: Sequence[str], given: str) -> tuple[str, list[_Record]]:
+    """Return the separator, which is the ``given`` one or else fits best, and the rows that are not empty."""
+    candidates = [given] if given else [mark for mark in SEPARATORS if mark in ";," or mark in "".join(lines)]
+    splits = {mark: _records(place, lines, mark) for mark in candidates}
+    separator = given or max(splits, key=lambda mark: _fit(splits[mark], mark))
+    COLUMNS.check(place, max((len(record.cells) for record in splits[separator]), default=0))
+    tidied = [record._replace(cells=[*map(tidy, record.cells)]) for record in splits[separator]]
+    records = [record for record in tidied if any(record.cells)]
+    if not records:
+        raise ValueError("it is empty")
+    return separator, records
+
+
+def _repair_header(records: Sequence[_Record], lines: Sequence[str], separator: str) -> None:
+    """Give the headers of numpy and R as many cells as the rows below have."""
+    for record in records if separator == BLANKS else ():
+        if record.cells[0] == "#" and len(record.cells) == len(records[-1].cells) + 1:
+            record.cells[:2] = [f"# {record.cells[1]}"]  # numpy begins a header with "# "
+    header, *body = records
+    numbered = (len(row.cells) == len(header.cells) + 1 and re.match(r'"\d+"[^"]', lines[row.start]) for row in body)
+    if body and all(numbered) and lines[header.start].startswith('"'):
+        header.cells.insert(0, "")  # R writes no name above the numbers of its rows
+
+
+def _name_columns(header: Sequence[str], line: str, how: Reading) -> list[str]:
+    """Return the names in a header, without those that pandas invents and without the mark of a comment."""
+    names = [re.sub(r"^Unnamed: \d+$", "", name) for name in header]
+    bare = names[0].lstrip("# ")
+    is_comment = names[0].startswith("#") and line.startswith("# ")
+    if is_comment and bare and " " not in bare and names[0] not in how.known:
+        names[0] = bare
+    return names
+
+
+def _number_columns(body: Sequence[_Record]) -> list[str]:
+    """Return the names 1, 2 .. up to the last column that has a cell, and empty names after it."""
+    last = max(column for record in body for column, cell in enumerate(record.cells) if cell)
+    return [str(column + 1) if column <= last else "" for column in range(len(body[0].cells))]
+
+
+def _spell(names: Sequence[str], how: Reading) -> list[str]:
+    """Return the names as the settings spell them."""
+    spelling = matched(names, how.known)
+    return [spelling.get(name, name) for name in names]
+
+
+def _kinds(body: Sequence[_Record], width: int) -> list[set[Kind]]:
+    return [{kind_of(record.cells[column]) for record in body} for column in range(width)]
 
 
 def _records(place: str, lines: Sequence[str], separator: str) -> list[_Record]:
@@ -136,24 +177,35 @@ def _fit(records: Sequence[_Record], separator: str) -> tuple[int, float, bool]:
 def _top(rows: Sequence[list[str]], how: Reading) -> tuple[int, bool]:
     """Return the first row of the table, and whether it is a header."""
     later = rows[len(rows) // 2 :]
-    filled = Counter(column for row in later for column, cell in enumerate(row) if cell)
-    used = sorted(column for column, count in filled.items() if 2 * count >= len(later))
-    needed = used[len(used) > 1 :]  # the first column may be an index
+    used = _used_columns(later)
+    needed = used[1:] or used  # the first column may be an index
 
-    def full(row: list[str]) -> bool:
-        return all(column < len(row) and row[column] for column in needed)
+    def is_full(index: int) -> bool:
+        return all(_at(rows[index], column) for column in needed)
 
-    wanted = {*map(name_key, how.wanted[:50])}
-    if how.header != "none":
-        words = {name for name in wanted if not name.isdecimal() or int(name[:9]) > len(rows[-1])}
-        naming = [place for place in range(min(40, len(rows))) if words and _names(rows, place, words)]
-        if naming:
-            return next((place for place in naming if full(rows[place])), naming[0]), True
-    tops = [place for place, row in enumerate(rows) if not re.match(r"# |```", row[0])] or [0]
-    numeric = [column for column in used if any(kind_of(_at(row, column)) in NUMBERS for row in later)]
+    if how.header != "none" and (naming := _rows_with_wanted_names(rows, how)):
+        return next(filter(is_full, naming), naming[0]), True
+    candidates = [index for index, row in enumerate(rows) if not re.match(r"# |```", row[0])] or [0]
+    numeric = _numeric_columns(later, used)
     # A first row with gaps is not full, but it has numbers where the later ones do.
-    top = next((place for place in tops if full(rows[place]) or _has_numbers(rows[place], numeric)), tops[0])
-    return top, how.header == "first" or (how.header == "auto" and not _is_data(rows[top], rows[top + 1 :]))
+    top = next((index for index in candidates if is_full(index) or _has_numbers(rows[index], numeric)), candidates[0])
+    return top, not _is_data(rows[top], rows[top + 1 :]) if how.header == "auto" else how.header == "first"
+
+
+def _used_columns(rows: Sequence[Sequence[str]]) -> list[int]:
+    """Return the columns that have a cell in at least half of the rows."""
+    filled = Counter(column for row in rows for column, cell in enumerate(row) if cell)
+    return sorted(column for column, count in filled.items() if 2 * count >= len(rows))
+
+
+def _numeric_columns(rows: Sequence[Sequence[str]], columns: Sequence[int]) -> list[int]:
+    return [column for column in columns if any(kind_of(_at(row, column)) in NUMBERS for row in rows)]
+
+
+def _rows_with_wanted_names(rows: Sequence[Sequence[str]], how: Reading) -> list[int]:
+    """Return those of the first rows that name a wanted column; the number of a column is no such name."""
+    names = {name for name in map(name_key, how.wanted[:50]) if not name.isdecimal() or int(name[:9]) > len(rows[-1])}
+    return [index for index in range(min(40, len(rows))) if names and _names(rows, index, names)]
 
 
 def _at(row: Sequence[str], column: int) -> str:
@@ -165,14 +217,14 @@ def _has_numbers(row: Sequence[str], columns: Sequence[int]) -> bool:
     return Kind.TEXT not in kinds and any(kind in NUMBERS for kind in kinds)
 
 
-def _names(rows: Sequence[Sequence[str]], place: int, wanted: set[str]) -> bool:
+def _names(rows: Sequence[Sequence[str]], index: int, wanted: set[str]) -> bool:
     """Return whether a row has a wanted name that is no value of its column, as y is among the answers y and n."""
-    row = rows[place]
+    row = rows[index]
     columns = [column for column, cell in enumerate(row) if {name_key(cell), name_key(cell.lstrip("# "))} & wanted]
-    below = [other for other in rows[place + 1 :] if other != row]
+    below = [other for other in rows[index + 1 :] if other != row]
     if not columns or not _is_data(row, below):
         return bool(columns)
-    if any(sum(map(bool, other)) >= sum(map(bool, row)) for other in rows[:place]):
+    if any(sum(map(bool, other)) >= sum(map(bool, row)) for other in rows[:index]):
         return False
     return any(all(_at(other, column) != row[column] for other in below) for column in columns)
 
