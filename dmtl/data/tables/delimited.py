@@ -57,13 +57,14 @@ def parsed(empty: Table, opened: Callable[[], AbstractContextManager[IO[str]]], 
             with opened() as file:
                 lines = _head(empty.file, file)
                 layout = layout_of(empty.file, lines, how, given)
-                body, rest = _Body(empty, layout, how, late), _Rest(empty.file, layout, lines, file)
-                found = body.table(pandas, rest)
-                if found is not None and (rest.lines > body.rows or rest.longest > CELL.most):
+                body = _Body(empty, layout, how, late)
+                rest = _Rest(empty.file, layout, lines, file)
+                table = body.table(pandas, rest)
+                if table is not None and (rest.lines > body.rows or rest.longest > CELL.most):
                     file.seek(0)
                     _check_cells(empty, layout, file)
-            if found is not None:
-                return found
+            if table is not None:
+                return table
             late = body.text
     except (ValueError, OSError) as error:  # the errors of pandas and of csv
         if line := re.search(r"Expected \d+ fields in line (\d+)", str(error)):
@@ -133,9 +134,13 @@ class _Body:
     """One reading of the rows."""
 
     def __init__(self, empty: Table, layout: Layout, how: Reading, late: set[int]) -> None:
-        self._empty, self._layout, self._how = empty, layout, how
-        self._names, self._dropped, self._notes = [*layout.names, ""], set(how.drop), list(layout.notes)
-        counts = Counter(name for name in layout.names if name and name not in self._dropped)
+        self._empty = empty
+        self._layout = layout
+        self._how = how
+        self._names = [*layout.names, ""]
+        self._dropped = set(how.drop)
+        self._notes = list(layout.notes)
+        counts = Counter(filter(self._keeps, layout.names))
         if doubled := next((name for name, count in counts.items() if count > 1), ""):
             raise ConfigError(f"{empty.place} has two columns with the name {shown(doubled)}. Rename one.")
         named = how.as_text | {*filter(IDENTIFIER.fullmatch, layout.names if how.features else ())}
@@ -154,28 +159,20 @@ class _Body:
 
     def table(self, pandas: Any, rest: _Rest) -> Table | None:
         """Return the table; None if it must be read again, with the columns in ``text`` as text."""
-        kept, last = list[_Chunk](), list[_Chunk]()  # a footer may begin in the last chunk but one
+        kept: list[_Chunk] = []
+        last: list[_Chunk] = []  # a footer may begin in the last chunk but one
         for chunk in self._chunks(pandas, rest):
             last.append(chunk)
             if len(last) > 2:
                 kept.append(self._own(last.pop(0)))
         if not last:
             raise ConfigError(f"{self._empty.place} has no rows.")
-        while (len(last) > 1 or len(last[0].lines) > 1) and self._ends_in_footer(last[-1]):
-            chunk = last.pop()
-            if len(chunk.lines) > 1:
-                last.append(chunk.only(np.arange(len(chunk.lines)) < len(chunk.lines) - 1))
+        self._remove_footer(last)
         kept += map(self._own, last)
         if self.text & self._typed:
             return None
-        columns = dict[str, Any]()
-        for column, name in enumerate(self._names):
-            if name and name not in self._dropped:
-                columns[name] = joined([chunk.columns[column] for chunk in kept])
-                for chunk in kept:
-                    chunk.columns[column] = None  # so that the table is in memory once
         return self._empty._replace(
-            columns=columns,
+            columns=self._join(kept),
             notes=tuple(dict.fromkeys(self._notes)),
             lines=np.concatenate([chunk.lines for chunk in kept]),
             dropped=tuple(name for name in self._names if name in self._dropped),
@@ -183,9 +180,28 @@ class _Body:
             separator=self._layout.separator,
         )
 
+    def _remove_footer(self, chunks: list[_Chunk]) -> None:
+        while (len(chunks) > 1 or len(chunks[0].lines) > 1) and self._ends_in_footer(chunks[-1]):
+            chunk = chunks.pop()
+            if len(chunk.lines) > 1:
+                chunks.append(chunk.only(np.arange(len(chunk.lines)) < len(chunk.lines) - 1))
+
+    def _join(self, chunks: Sequence[_Chunk]) -> dict[str, Any]:
+        """Return the kept columns, and take them out of the chunks so that the table is in memory once."""
+        columns = {}
+        for index, name in enumerate(self._names):
+            if self._keeps(name):
+                columns[name] = joined([chunk.columns[index] for chunk in chunks])
+                for chunk in chunks:
+                    chunk.columns[index] = None
+        return columns
+
+    def _keeps(self, name: str) -> bool:
+        return bool(name) and name not in self._dropped
+
     def _chunks(self, pandas: Any, rest: _Rest) -> Iterator[_Chunk]:
         """Yield the rows that are not empty and do not repeat the header."""
-        dropped = {str(place): DROPPED for place, name in enumerate(self._names) if name in self._dropped}
+        dropped = {str(index): DROPPED for index, name in enumerate(self._names) if name in self._dropped}
         with pandas.read_csv(
             rest,
             sep=r"\s+" if self._layout.separator == BLANKS else self._layout.separator,
@@ -199,42 +215,45 @@ class _Body:
             chunksize=max(FEWEST, CHUNK // len(self._names)),
         ) as frames:
             for frame in frames:
-                columns = [self._column(place, series) for place, (_, series) in enumerate(frame.items())]
-                kept, self.rows = np.zeros(len(frame), np.bool_), self.rows + len(frame)
-                for column in columns:
-                    if not kept.all():
-                        kept |= _filled(column)
-                cells = zip(self._layout.header, self._names, columns, strict=False)
-                named = [(cell, column) for cell, name, column in cells if name and name not in self._dropped]
-                if len(named) > 1 and all(isinstance(one, Text) and name in one.values for name, one in named):
-                    kept &= ~np.all([column.where(name.__eq__) for name, column in named], axis=0)
-                    self._notes.append("rows that repeat the header are left out")
+                columns = [self._column(index, series) for index, (_, series) in enumerate(frame.items())]
+                self.rows += len(frame)
+                kept = _any_filled(columns) & ~self._repeat_header(columns)
                 if kept.any():
                     yield _Chunk(columns, frame.index.to_numpy(np.int64) + self._layout.first).only(kept)
 
-    def _column(self, place: int, series: Any) -> Any:
-        if self._names[place] in self._dropped:
+    def _repeat_header(self, columns: Sequence[Any]) -> Mask:
+        """Return which rows repeat the header, as they do where files were joined."""
+        triples = zip(self._layout.header, self._names, columns, strict=False)
+        named = [(cell, column) for cell, name, column in triples if self._keeps(name)]
+        if len(named) < 2 or not all(isinstance(column, Text) and cell in column.values for cell, column in named):
+            return np.zeros(len(columns[0]), np.bool_)
+        self._notes.append("rows that repeat the header are left out")
+        repeats: Mask = np.all([column.where(cell.__eq__) for cell, column in named], axis=0)
+        return repeats
+
+    def _column(self, index: int, series: Any) -> Any:
+        if self._names[index] in self._dropped:
             return series.to_numpy(DROPPED)
         if series.dtype.kind in "iuf":
             numbers = series.to_numpy()
             known = numbers[~np.isnan(numbers)] if numbers.dtype.kind == "f" else numbers
             if len(known):
-                self._typed.add(place)
-                if numbers.dtype.kind == "f" and not self._has_points(place, known):
-                    self.text.add(place)
+                self._typed.add(index)
+                if numbers.dtype.kind == "f" and not self._has_points(index, known):
+                    self.text.add(index)
             return numbers
         codes, uniques = series.factorize()
         values = uniques.tolist()
-        self.text.add(place)
+        self.text.add(index)
         if not all(isinstance(value, str) for value in values):  # pandas has taken them for truth values
-            self._typed.add(place)
+            self._typed.add(index)
             values = [*map(str, values)]
         CELL.check(self._empty.file, max(map(len, values), default=0))
         return Text(["", *map(tidy, values)], codes + 1)
 
-    def _has_points(self, place: int, numbers: NDArray[Any]) -> bool:
+    def _has_points(self, index: int, numbers: NDArray[Any]) -> bool:
         """Return whether the points in a column cannot divide thousands."""
-        if place < len(self._layout.kinds) and Kind.POINT in self._layout.kinds[place]:
+        if index < len(self._layout.kinds) and Kind.POINT in self._layout.kinds[index]:
             return True
         size = np.abs(numbers)
         whole = size == np.rint(size)
@@ -248,37 +267,48 @@ class _Body:
         if not isinstance(first, Text) or np.count_nonzero(first.codes == first.codes[-1]) > 1:
             return False
         named = [one for name, one in zip(self._names, chunk.columns, strict=True) if name or _filled(one).any()]
-        if found := is_footer([tidy(Text.of(column[-1:]).cell(0)) for column in named]):
+        if is_no_data := is_footer([tidy(Text.of(column[-1:]).cell(0)) for column in named]):
             self._notes.append(f"row {chunk.lines[-1] + 1}, {shown(first.cell(-1))}, holds no data and is left out")
-        return found
+        return is_no_data
 
     def _own(self, chunk: _Chunk) -> _Chunk:
         """Return the rows and columns that are kept; raise ConfigError for cells without a header."""
-        unnamed = [place for place, name in enumerate(self._names) if not name]
-        first, *_, last = [place for place, name in enumerate(self._names) if name] * 2 or [0, 0]
-        for place in unnamed:
-            column = chunk.columns[place]
-            if not (filled := _filled(column)).any():
+        self._check_unnamed(chunk)
+        for index, name in enumerate(self._names):
+            if not self._keeps(name):
+                chunk.columns[index] = np.zeros(len(chunk.lines), np.bool_)
+        task = self._how.task
+        if self._how.keep is None or task not in self._names or task in self._dropped:
+            return chunk
+        return chunk.only(chunk.columns[self._names.index(task)].where(self._how.keep))
+
+    def _check_unnamed(self, chunk: _Chunk) -> None:
+        """Raise ConfigError for cells without a header, unless they come first and number the rows."""
+        named = [index for index, name in enumerate(self._names) if name] or [0]
+        for index, column in enumerate(chunk.columns):
+            if self._names[index] or not (filled := _filled(column)).any():
                 continue
-            if place > last:
+            if index > named[-1]:
                 row = int(chunk.lines[filled.argmax()]) - self._layout.first
                 raise _too_long(self._empty, row + 1 + self._layout.start)
-            if place > first or len(np.unique(column.codes if isinstance(column, Text) else column)) < len(column):
+            if index > named[0] or len(np.unique(column.codes if isinstance(column, Text) else column)) < len(column):
                 raise ConfigError(
-                    f"{self._empty.place}: column {place + 1} has no name. Name it, or write frames with index=False."
+                    f"{self._empty.place}: column {index + 1} has no name. Name it, or write frames with index=False."
                 )
             self._notes.append("the first column has no name and numbers the rows: it is left out")
-        for place, name in enumerate(self._names):
-            if not name or name in self._dropped:
-                chunk.columns[place] = np.zeros(len(chunk.lines), np.bool_)
-        keep, task = self._how.keep, self._how.task
-        if keep is None or task not in self._names or task in self._dropped:
-            return chunk
-        return chunk.only(chunk.columns[self._names.index(task)].where(keep))
+
+
+def _any_filled(columns: Sequence[Any]) -> Mask:
+    """Return which rows have a cell."""
+    filled = np.zeros(len(columns[0]), np.bool_)
+    for column in columns:
+        if not filled.all():
+            filled |= _filled(column)
+    return filled
 
 
 def _filled(column: Any) -> Mask:
     if isinstance(column, Text):
         return column.where(bool)
-    found: Mask = column != b"" if column.dtype.kind == "S" else column == column
-    return found
+    filled: Mask = column != b"" if column.dtype.kind == "S" else column == column
+    return filled

@@ -14,6 +14,7 @@ from dmtl.core.types import Mat
 from dmtl.data._disclosure import TableError
 from dmtl.data.sparse import compressed, entries, is_sparse, with_entries
 from dmtl.data.tables.columns import as_names, as_numbers, check_distinct, likeness, without_gaps
+from dmtl.data.tables.former import guessed_text
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import Reading, Table, Text, shown
 
@@ -141,27 +142,34 @@ class _Block(NamedTuple):
 
 
 def _coded(table: Table, name: str, categories: Sequence[str], how: Reading, notes: list[str]) -> _Block:
-    given = table.columns[name]
-    if how.former and not isinstance(given, Text):  # 1.0 was not 1
-        as_text = Text.of(given.astype(str)).mapped(lambda text: "" if text == "nan" else text)
-        table = table._replace(columns={name: as_text})
+    if how.former:
+        table = table._replace(columns={name: guessed_text(table.columns[name])})
     column = as_names(table, name, how)
     index = {"": GAP} | {category: number for number, category in enumerate(categories)}
     unknown = [value for value in column.values if value not in index]
     if not (how.features or how.stored):
         check_distinct(table, name, column, [*categories, *unknown], how)
     elif unknown:
-        # A frame has the codes 01 and 02 as numbers, and nobody has misspelt them.
-        typed = not (how.former or isinstance(given, Text))
-        meant = _match_spellings(unknown, categories) if typed or not how.is_exact(name) else {}
+        meant = _read_unseen(table, name, unknown, categories, how, notes)
         index |= {value: index[category] for value, category in meant.items()}
-        notes += _describe_unseen(table, name, column, {} if typed else meant)
-        notes += _describe_unseen(table, name, column, {value: "" for value in unknown if value not in meant})
     codes = np.array([index.get(value, OTHER) for value in column.values], np.int64)[column.codes]
     if not how.fill and (codes == GAP).any():
         row = int((codes == GAP).argmax())
         raise _not_finite(table, name, row, table.text(name).cell(row), True)
     return _Block(codes, len(categories))
+
+
+def _read_unseen(
+    table: Table, name: str, unseen: Sequence[str], categories: Sequence[str], how: Reading, notes: list[str]
+) -> dict[str, str]:
+    """Return the categories that some ``unseen`` texts of new rows mean, and add to ``notes`` how all are read."""
+    column = table.text(name)
+    # A frame has the codes 01 and 02 as numbers, and nobody has misspelt them.
+    typed = not isinstance(table.columns[name], Text)
+    meant = _match_spellings(unseen, categories) if typed or not how.is_exact(name) else {}
+    notes += _describe_unseen(table, name, column, {} if typed else meant)
+    notes += _describe_unseen(table, name, column, {value: "" for value in unseen if value not in meant})
+    return meant
 
 
 def _match_spellings(texts: Sequence[str], categories: Sequence[str]) -> dict[str, str]:

@@ -16,7 +16,7 @@ from dmtl.data.tables.frames import frame_table
 from dmtl.data.tables.streams import open_text
 from dmtl.data.tables.table import Reading, Table, Text, unreadable
 
-__all__ = ["NO_NUMBER", "SUFFIXES", "read_guessed", "with_guessed_types"]
+__all__ = ["NO_NUMBER", "SUFFIXES", "guessed_text", "read_guessed", "with_guessed_types"]
 
 SUFFIXES = (".npz", ".csv", ".tsv", ".parquet", ".svm", ".libsvm")
 NO_VALUE = (
@@ -56,14 +56,14 @@ def read_guessed(path: Path, how: Reading) -> list[Table]:
         if separator not in first and 1 < len(first.split()) == len(second.split()):
             separator = r"\s+"
         names = next(csv.reader([first], delimiter=separator), []) if len(separator) == 1 else first.split()
-        found = frame(".")
-        if separator != "," and any(has_commas(found[name]) for name in found if name not in text):
-            found = frame(",")
-        if not len(found) or not isinstance(found.index, pandas.RangeIndex):
+        rows = frame(".")
+        if separator != "," and any(has_commas(rows[name]) for name in rows if name not in text):
+            rows = frame(",")
+        if not len(rows) or not isinstance(rows.index, pandas.RangeIndex):
             raise ValueError("it has no rows, or they are longer than its header")
     except (ValueError, csv.Error) as error:
         raise unreadable(repr(str(path)), error, "Write it again with a header and rows of equal length.") from error
-    return [frame_table(str(path), found, how)]
+    return [frame_table(str(path), rows, how)]
 
 
 def with_guessed_types(tables: Sequence[Table], how: Reading) -> list[Table]:
@@ -71,15 +71,26 @@ def with_guessed_types(tables: Sequence[Table], how: Reading) -> list[Table]:
     columns = [dict(table.columns) for table in tables]
     names = {name for one in columns for name, column in one.items() if isinstance(column, Text)}
     for name in names - {how.task, how.group or "group", *how.names}:
-        having = [one for one in columns if name in one]
-        texts = [one[name] if isinstance(one[name], Text) else Text.of(one[name].astype(str)) for one in having]
-        try:
-            found: list[Any] = [*map(_numbers, texts)]
-        except ValueError:
-            found = texts
-        for one, column in zip(having, found, strict=True):
-            one[name] = column
+        _guess_type(name, [one for one in columns if name in one])
     return [table._replace(columns=one) for table, one in zip(tables, columns, strict=True)]
+
+
+def guessed_text(column: Any) -> Text:
+    """Return a column of categories as text, in which 1.0 is not 1."""
+    if isinstance(column, Text):
+        return column
+    return Text.of(column.astype(str)).mapped(lambda text: "" if text == "nan" else text)
+
+
+def _guess_type(name: str, tables: Sequence[dict[str, Any]]) -> None:
+    """Replace a column by numbers in all tables, or else by text in all."""
+    texts = [one[name] if isinstance(one[name], Text) else Text.of(one[name].astype(str)) for one in tables]
+    try:
+        converted: list[Any] = [*map(_numbers, texts)]
+    except ValueError:
+        converted = texts
+    for columns, column in zip(tables, converted, strict=True):
+        columns[name] = column
 
 
 def _numbers(text: Text) -> Any:

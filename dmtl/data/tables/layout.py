@@ -232,18 +232,28 @@ def _names(rows: Sequence[Sequence[str]], index: int, wanted: set[str]) -> bool:
 def _is_data(row: Sequence[str], below: Sequence[Sequence[str]]) -> bool:
     """Return whether a row is like those below it."""
     cells = [cell for cell in row if cell]
-    if len(cells) > 2 and cells in ([str(first + step) for step in range(len(cells))] for first in (0, 1)):
-        return False  # the names that a frame without names gets
-    alike = recurring = 0
+    if _are_default_names(cells):
+        return False
+    alike = 0
+    recurring = 0
     for column, cell in enumerate(row[:200]):
         others = [_at(other, column) for other in below[:20]]
-        kinds = [kind for kind in map(kind_of, others) if kind not in GAPS]
-        numbers = 2 * sum(kind in NUMBERS for kind in kinds) > len(kinds)
-        if numbers and kind_of(cell) == Kind.TEXT:
+        is_numeric = _are_mostly_numbers(others)
+        if is_numeric and kind_of(cell) == Kind.TEXT:
             return False
-        alike += kind_of(cell) in NUMBERS and (numbers or not below)
+        alike += kind_of(cell) in NUMBERS and (is_numeric or not below)
         recurring += bool(cell) and cell in others
     return bool(alike) or 2 * recurring > len(cells[:200])
+
+
+def _are_default_names(cells: list[str]) -> bool:
+    """Return whether cells count up from 0 or 1, as the columns of a frame without names do."""
+    return len(cells) > 2 and any(cells == [*map(str, range(first, first + len(cells)))] for first in (0, 1))
+
+
+def _are_mostly_numbers(cells: Sequence[str]) -> bool:
+    kinds = [kind for kind in map(kind_of, cells) if kind not in GAPS]
+    return 2 * sum(kind in NUMBERS for kind in kinds) > len(kinds)
 
 
 def _are_units(rows: Sequence[Sequence[str]]) -> bool:

@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from dmtl._inputs.cells import NUMBERS, Kind, kind_of
 from dmtl._inputs.text import folded, name_order
 from dmtl.core.types import Mask, Mat, Vec
-from dmtl.data._disclosure import TableError
+from dmtl.data._disclosure import Gate, TableError
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import stacked
 from dmtl.data.tables._advice import advise_target, undivided
@@ -42,14 +42,11 @@ def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: 
     task_column = Text.joined([_tasks(table, how) for table in tables])
     notes += _check_task_names(tables, tasks or task_column.values, how)
 
-    # With several targets each row of a table is in the pool once for each.
-    values = np.concatenate([columns[index] for index in range(len(how.targets)) for columns in y.y])
-    row_tasks = task_column
-    if len(how.targets) > 1:
-        row_tasks = Text.joined([task_column.with_suffix(target) for target in how.targets])
+    values, row_tasks = _stack_targets(y, task_column, how.targets)
     kept = _choose_rows(values, row_tasks, least, tables[0].place, notes)
     rows = np.tile(np.arange(len(task_column)), len(how.targets))[kept]
     labels, task_numbers = _numbered(row_tasks[kept], _order(tables, how.task, task_column, asked.by_type))
+    public_notes, private_notes = _divide_notes(sources.gate, tables, quoting_notes)
     pool = Pool(
         x if len(how.targets) == 1 and kept.all() else x[rows],
         values[kept],
@@ -59,19 +56,28 @@ def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: 
         labels=labels,
         features=feature_names(tables[0], schema, how),
         kinds=y.classes,
+        notes=(*notes, *public_notes, *y.notes),
         schema=None if how.former else schema,
         missing=how.missing,
         min_count=sources.gate.min_count,
+        private_notes=tuple(private_notes),
         **{name: column[rows] for name, column in _read_marked_columns(tables, schema, how, y).items()},
     )
-    if labels == ("",):
-        pool = replace(pool, labels=(), undivided=undivided(tables[0], how))
-    if not sources.gate.active:
-        return replace(pool, notes=(*notes, *quoting_notes, *y.notes))
-    redacted = [
-        f"{table.place}: {note}" for table in tables for note in table.notes if note != sources.gate.redact(note)
-    ]
-    return replace(pool, notes=(*notes, *y.notes), private_notes=(*redacted, *quoting_notes))
+    return replace(pool, labels=(), undivided=undivided(tables[0], how)) if labels == ("",) else pool
+
+
+def _stack_targets(y: Targets, tasks: Text, names: Sequence[str]) -> tuple[Vec, Text]:
+    """Return target and task of each row of the pool, which has the rows of the tables once for each target."""
+    values = np.concatenate([columns[index] for index in range(len(names)) for columns in y.y])
+    return values, tasks if len(names) == 1 else Text.joined([tasks.with_suffix(name) for name in names])
+
+
+def _divide_notes(gate: Gate, tables: Sequence[Table], quoting: list[str]) -> tuple[list[str], list[str]]:
+    """Return those of the notes that quote cells which all may read, and those which stay at their site."""
+    if not gate.active:
+        return quoting, []
+    of_readers = [f"{table.place}: {note}" for table in tables for note in table.notes if note != gate.redact(note)]
+    return [], [*of_readers, *quoting]
 
 
 def _read_tables(sources: Sources, how: Reading) -> tuple[Agreed, Reading]:

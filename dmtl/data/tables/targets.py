@@ -175,7 +175,7 @@ class _TargetReader:
         return _Values(frequent, decimals=any(dtype.kind == "f" for dtype in types), gaps=gaps, withheld=withheld)
 
     def _ask_unnamed(self, answers: Sequence[_Values], named: Collection[Any]) -> list[_Unnamed]:
-        """Return the answers of the tables that have values which are not among the ``named`` ones."""
+        """Return the answers of all tables, that with most values first; none if all values are ``named``."""
         if not any(answer.withheld for answer in answers):
             return []
         codes = range(max(self._asked.classes, 2))
@@ -195,8 +195,10 @@ class _TargetReader:
         if len(values) > self._limit or any(answer.many for answer in answers):
             return None
         unnamed = self._ask_unnamed(answers, values)
-        if not unnamed:
-            return sorted(values)
+        return self._with_unnamed(values, unnamed) if unnamed else sorted(values)
+
+    def _with_unnamed(self, values: set[float], unnamed: Sequence[_Unnamed]) -> list[float] | None:
+        """Return the same where tables have rare values too; raise ConfigError if these may be further classes."""
         codes = {*map(float, range(max(self._asked.classes, 2)))}
         if values <= codes and all(table.codes for table in unnamed):
             return sorted(codes)
