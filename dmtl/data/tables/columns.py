@@ -61,7 +61,7 @@ def seen(table: Table, name: str, how: Reading) -> Seen:
             return Seen(truths=len(known))
         fractions = bool((known != np.rint(known)).any())
         return Seen(len(known), gaps=len(numbers) - len(known), fractions=fractions, marks="." * fractions)
-    if how.is_exact(name):
+    if how.is_exact(name) or (how.onehot and name in table.categorical):
         gaps = int(np.count_nonzero(column.where(("", *how.gaps).__contains__)))
         return Seen(texts=len(column) - gaps, gaps=gaps)
     count = np.bincount(column.kinds(how.gaps)[column.codes], minlength=len(Kind)).tolist()

@@ -226,6 +226,8 @@ class Table(NamedTuple):
     """the decimal mark of columns that prove none"""
     expected: str = ""
     """the decimal mark that a trained model expects"""
+    categorical: tuple[str, ...] = ()
+    """columns that the file declares to be categories, although their cells may look like numbers"""
 
     @property
     def place(self) -> str:
