@@ -12,6 +12,7 @@ from importlib.util import find_spec
 from time import process_time
 from typing import Any
 
+import msgspec
 import networkx as nx
 import numpy as np
 
@@ -19,11 +20,14 @@ from dmtl.cli._conditions import condition_lines
 from dmtl.cli._console import Line, json_of, print_json, print_sections
 from dmtl.cli._costs import Share, host_lines, measure, memory_lines, share_lines, start_lines, traffic_lines
 from dmtl.cli._diagnosis import fault_check
+from dmtl.cli._disclosure import TITLE, read_site, run_lines, site_lines
 from dmtl.cli._programs import ompi_info, output
 from dmtl.cli._resilience import components, screen_lines
 from dmtl.cli._rules import agreement_sections
 from dmtl.cli.topology import describe_components, graph_lines
-from dmtl.experiment.config import load
+from dmtl.core.errors import ConfigError
+from dmtl.data.pool import Pool
+from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.specs import describe
 from dmtl.legacy.keys import in_check
@@ -45,16 +49,33 @@ def print_check(
     machines. ``loading`` are the processor seconds in which this process has loaded the modules of a rank.
     """
     launched, began = launcher(), process_time()
-    job = plan(load({**raw, "force": True}), launched.size if launched.size > 1 else 0)
+    prints_text = not (as_json or launched.rank)
+    job, site = _plan_with_site(load({**raw, "force": True}), launched.size if launched.size > 1 else 0, prints_text)
     if launched.rank:
         return
     job.data_identity  # noqa: B018  # each rank reads and compares all data, and then makes its own task alone
     start = start_lines(loading, process_time() - began, -(-job.topology.size // hosts), cores())
     sections = {**examine(job, b, hosts), "start-up (estimate for machines like this one)": start}
+    if disclosure := site_lines(site, job.config) if site else run_lines(job):
+        sections[TITLE] = disclosure
     if as_json:
         print_json(in_check({title: json_of(lines) for title, lines in sections.items()}))
     else:
         print_sections(sections)
+
+
+def _plan_with_site(config: Config, ranks: int, prints_text: bool) -> tuple[Plan, Pool | None]:
+    """Return the plan, and the rows of the site if the data are one site's own file; these are divided at random."""
+    try:
+        job = plan(config, ranks)
+    except ConfigError:
+        site = read_site(config)
+        if site and site.undivided and not config.partition:
+            return _plan_with_site(msgspec.structs.replace(config, partition={"name": "iid"}), ranks, prints_text)
+        if site and prints_text:  # its rows may be too few for a run of their own
+            print_sections({TITLE: site_lines(site, config)})
+        raise
+    return job, read_site(config) if job.pool.task_count == 1 else None
 
 
 def examine(job: Plan, b: int | None = None, hosts: int = 1) -> dict[str, list[Line]]:
@@ -96,6 +117,7 @@ def _honest_lines(job: Plan) -> list[Line]:
 def _run_lines(job: Plan, shares: Sequence[Share]) -> list[Line]:
     config = job.config
     warnings = [warning.replace("forced: ", "refused without --force: ") for warning in job.warnings]
+    warnings += job.data_warnings()
     if len({share.message for share in shares}) > 1:
         warnings.append("ranks differ in the shape of their messages and cannot exchange them. Use equal features.")
     keys = ("data", "partition", "shift", "features", "task", "algorithm")
@@ -104,6 +126,7 @@ def _run_lines(job: Plan, shares: Sequence[Share]) -> list[Line]:
     return [
         Line("ranks", len(shares), str(len(shares))),
         *(Line(key, spec, str(spec["name"])) for key, spec in pieces.items() if spec),
+        *([Line("notes", list(job.notes), "\n".join(job.notes))] if job.notes else []),
         *([] if job.absolute_method is job.method else [Line("absolute_strengths", absolute, spec_text(absolute))]),
         *_data_lines(job, shares),
         *share_lines(shares),

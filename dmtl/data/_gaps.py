@@ -73,7 +73,8 @@ def estimate_population(tasks: Sequence[KnownValues]) -> Population:
         return Population(*np.full((4, means.shape[1]), np.nan))
     reach = _FAR * scale.deviation
     typical = (np.abs(means - scale.mean) <= reach) & (variances >= 0)
-    counts = np.where(typical, np.clip(counts, 1, 4 * max(np.median(np.nan_to_num(counts)), 1)), 0.0)
+    largest_count = 4 * np.maximum(np.median(np.nan_to_num(counts, posinf=0.0), axis=0), 1)
+    counts = np.where(typical, np.clip(counts, 1, largest_count), 0.0)
     offsets = np.where(typical, means - scale.mean, 0.0)
     variances = np.where(typical, np.minimum(variances, reach**2), 0.0)
     voters = typical.sum(axis=0)

@@ -103,8 +103,8 @@ class OwnRanks:
 
         answers, own = self.ask(topic, encoded, list[bytes]), self.ranks[0]
         lengths = [[len(part) for part in answer] for answer in answers]
-        for other, found in enumerate(lengths):
-            if found != lengths[own]:
+        for other, their_lengths in enumerate(lengths):
+            if their_lengths != lengths[own]:
                 raise ConfigError(
                     f"ranks {other} and {own} differ in the size of their {topic.partition(',')[0]}. Give all ranks "
                     f"data with the same columns and classes."
@@ -144,14 +144,14 @@ class Recalled(Collective):
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
         """Return the answers of the start; raise ConfigError if this rank has other rows or settings now."""
-        found = [msgspec.msgpack.encode([answer]) for answer in self._answers.get(topic, ())]
+        answers = [msgspec.msgpack.encode([answer]) for answer in self._answers.get(topic, ())]
         # Only the hash must be the same: computed numbers may differ in their last bits on another machine.
-        if len(found) != self.size or (topic == ROWS and found[self.rank] != fact):
+        if len(answers) != self.size or (topic == ROWS and answers[self.rank] != fact):
             raise ConfigError(
                 f"rank {self.rank} has other data or settings than at the start of the run. Bring back the files that "
                 f"it read, or start a new run."
             )
-        return found
+        return answers
 
     def told(self, topic: str, what: str, fact: Callable[[], T], silent: T, kind: type[T]) -> T:
         """Work it out here."""
@@ -159,10 +159,10 @@ class Recalled(Collective):
 
 
 def _decoded(topic: str, answers: Sequence[bytes], kind: type[T]) -> list[T]:
-    found = list[T]()
+    decoded = list[T]()
     for rank, content in enumerate(answers):
         try:
-            found.append(msgspec.msgpack.decode(content, type=kind))
+            decoded.append(msgspec.msgpack.decode(content, type=kind))
         except msgspec.DecodeError as error:
             raise ConfigError(f"rank {rank} says nothing intelligible about its {topic}: {error}.") from None
-    return found
+    return decoded

@@ -48,15 +48,15 @@ def _turns(code: Rows, shuffled: Rows) -> tuple[Rows, Rows]:
 
 def _places(counts: Rows) -> Rows:
     """Return 0, 1 .. for each of some stretches of these lengths, one after the other."""
-    found: Rows = np.arange(counts.sum()) - (counts.cumsum() - counts).repeat(counts)
-    return found
+    positions: Rows = np.arange(counts.sum()) - (counts.cumsum() - counts).repeat(counts)
+    return positions
 
 
 def _shuffled(counts: Rows, rngs: Sequence[np.random.Generator]) -> Rows:
     """Return an order in which each stretch of these lengths is shuffled by its own generator."""
     orders = np.concatenate([rng.permutation(count) for rng, count in zip(rngs, counts.tolist(), strict=True)])
-    found: Rows = orders + (counts.cumsum() - counts).repeat(counts)
-    return found
+    order: Rows = orders + (counts.cumsum() - counts).repeat(counts)
+    return order
 
 
 def spread_out(labels: Vec, rng: np.random.Generator, reserve: bool = False) -> Rows:
@@ -247,10 +247,10 @@ def chosen(spec: str, labels: tuple[str, ...], count: int) -> list[int]:
     if labels and not all(map(str.isdecimal, labels)):
         hint = f"{hint[:-1]}, or names such as {labels[0]}."
     named = {label: number for number, label in enumerate(labels) if not re.fullmatch(r"0|[1-9][0-9]*", label)}
-    found: list[int] = []
+    numbers: list[int] = []
     for part in map(str.strip, spec.split(",")):
         if part in named:
-            found.append(named[part])
+            numbers.append(named[part])
             continue
         part = part.replace(" ", "")
         match = re.fullmatch(r"([0-9]{1,9})(?:-([0-9]{1,9}))?", part)
@@ -259,10 +259,10 @@ def chosen(spec: str, labels: tuple[str, ...], count: int) -> list[int]:
         low, high = int(match[1]), int(match[2] or match[1])
         if not low <= high < count:
             raise ConfigError(f"--tasks {spec!r} is out of range at {part!r}: there are {count} tasks. {hint}")
-        found.extend(range(low, high + 1))
-    if len(set(found)) < len(found):
+        numbers.extend(range(low, high + 1))
+    if len(set(numbers)) < len(numbers):
         raise ConfigError(f"--tasks {spec!r} names a task twice. {hint}")
-    return found
+    return numbers
 
 
 def in_precision(data: Dataset, dtype: str) -> Dataset:

@@ -9,8 +9,7 @@ from pathlib import Path
 import numpy as np
 
 from dmtl.core.types import Vec
-from dmtl.data.file import File
-from dmtl.data.pool import Data, Pool
+from dmtl.data.pool import Pool
 from dmtl.experiment.saved_models import Model, read_models
 
 __all__ = ["EarlierRun"]
@@ -24,12 +23,8 @@ class EarlierRun:
         self.models = read_models(Path(folder))
         self._honest = [model for model in self.models.values() if not model.facts.byzantine] or [*self.models.values()]
         self._facts = self._honest[0].facts
-
-    def adapt(self, data: Data) -> Data:
-        """Return a source that reads the user's tables by the stored schema; any other source as it is."""
-        if isinstance(data, File) and self._facts.schema and not data.reading.former:
-            return data._continuing(self._facts.schema, self._facts.kinds)
-        return data
+        self.schema = self._facts.schema
+        self.classes = self._facts.kinds
 
     def order_features(self, pool: Pool) -> Pool:
         """Return the pool with its features in the stored order, if it has the same ones."""

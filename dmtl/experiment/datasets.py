@@ -161,14 +161,16 @@ class Datasets:
         first, groups = groups_of(pool.group[rows], owner)
         groups -= np.searchsorted(owner[first], owner)  # each rank counts its own from 0
         marks = [column[rows] for column in (pool.test, pool.weights, pool.exposure) if column is not None]
-        x, columns, found = pool.x[rows], (pool.y[rows], pool.task[rows], groups, *marks), []
+        x = pool.x[rows]
+        columns = (pool.y[rows], pool.task[rows], groups, *marks)
+        digests = []
         for start, end in pairwise([0, *sizes.cumsum().tolist()]):
             digest = hashlib.sha256()
             for array in (*arrays(x if len(ranks) == 1 else x[start:end]), *[own[start:end] for own in columns]):
                 digest.update(np.ascontiguousarray(array).data)
             # A few rows could be guessed from their hash.
-            found.append(digest.hexdigest() if self._gate.allows(end - start) else f"{end - start} rows")
-        return found
+            digests.append(digest.hexdigest() if self._gate.allows(end - start) else f"{end - start} rows")
+        return digests
 
     @cached_property
     def ranks(self) -> Sequence[int]:
@@ -206,8 +208,8 @@ class Datasets:
         for equal in _groups(ranks, [len(self.rows[rank]) for rank in ranks]):
             rows, parts = np.array([self.rows[rank] for rank in equal]), np.array([*map(self._division, equal)])
             counts = zip(*[(parts == part).sum(axis=1).tolist() for part in (1, 2)], strict=True)
-            for places in _groups(range(len(equal)), counts):
-                yield [equal[place] for place in places], divided_together(self.pool, rows[places], parts[places])
+            for indices in _groups(range(len(equal)), counts):
+                yield [equal[index] for index in indices], divided_together(self.pool, rows[indices], parts[indices])
 
     def _poisons(self, rank: int) -> bool:
         return rank in self.byzantine and bool(self.byzantine[rank].poison)
@@ -403,7 +405,7 @@ def _has_gaps(data: Dataset) -> bool:
 
 def _groups(items: Iterable[int], keys: Iterable[Hashable]) -> list[list[int]]:
     """Return the items with equal keys, where there are enough for a stack."""
-    found: dict[Hashable, list[int]] = {}
+    by_key: dict[Hashable, list[int]] = {}
     for item, key in zip(items, keys, strict=True):
-        found.setdefault(key, []).append(item)
-    return [group for group in found.values() if len(group) >= FEWEST]
+        by_key.setdefault(key, []).append(item)
+    return [group for group in by_key.values() if len(group) >= FEWEST]

@@ -42,7 +42,7 @@ def test_a_column_that_a_site_never_measured_has_the_mean_of_the_others_and_no_s
     scale, filling = job.scaling(3)
     assert filling[1] == pytest.approx(rows.bmi[:30].mean())
     assert (scale.mean[1], scale.deviation[1]) == (others.mean[1], others.deviation[1])
-    (warning,) = job._data.warnings()
+    (warning,) = job.data_warnings()
     assert "'bmi' has no value in the training rows of 'd'" in warning
 
 

@@ -54,3 +54,41 @@ def test_the_default_scale_is_common_but_for_ranks_that_do_not_cooperate(algorit
     means = [abs(job.dataset(rank).x.mean(axis=0)).max() for rank in range(5)]
     assert (max(means) < 1e-12) == (scale == "own")
     assert np.array_equal(job.dataset(2).x, other.dataset(2).x)
+
+
+def site(*deviations):
+    return Statistics(np.zeros(len(deviations)), np.square(deviations, dtype=float))
+
+
+@pytest.mark.parametrize("false", [1e-6, 1e6])
+@pytest.mark.parametrize(("constant", "honest"), [(10, 1), (5, 6), (9, 2)])
+def test_one_rank_does_not_decide_the_scale_of_a_feature_that_others_have_constant(constant, honest, false):
+    scale = common_scale([site(0)] * constant + [site(0.5)] * honest + [site(false)])
+    assert scale.deviation.tolist() == [0.5]
+
+
+def test_ranks_with_other_units_have_no_say_on_a_rare_feature():
+    sites = [site(2, 0)] * 14 + [site(2, 0.5)] * 2 + [site(2000, 500)] * 4
+    assert common_scale(sites).deviation.tolist() == [2, 0.5]
+    assert common_scale(sites, robust=False).deviation.tolist() == [2, 500]
+
+
+def test_a_rank_that_tells_nothing_of_a_feature_has_no_say_on_it():
+    silent = Statistics(np.full(3, np.nan), np.full(3, np.nan))
+    for part, whole in zip(common_scale(ranks(0, 3)), common_scale([silent] * 9 + ranks(0, 3)), strict=True):
+        assert np.array_equal(part, whole)
+    assert np.array_equal(common_scale([silent]), [np.zeros(3), np.ones(3)])
+
+
+def test_a_column_on_another_scale_is_named_with_its_task_and_stored_runs_keep_their_scale(tmp_path):
+    pytest.importorskip("pandas")
+    doses = {"a": 0, "b": 0, "c": 0, "d": 1, "e": 1e-6}
+    rows = [f"{task},{dose * (row % 3 == 0)},{row}.5" for task, dose in doses.items() for row in range(6)]
+    (tmp_path / "t.csv").write_text("\n".join(["task,drug,y", *rows]))
+    settings = {"data": str(tmp_path / "t.csv"), "test": 0}
+    job = plan(load(settings))
+    assert job.scaling(0)[0].deviation == pytest.approx(3**-0.5)
+    assert job.data_warnings() == [
+        "the column 'drug' is on another scale in 'e' than in the other tasks. Check its units."
+    ]
+    assert plan(load({**settings, "format": 3})).scaling(0)[0].deviation == pytest.approx(1e-6 * 3**-0.5)

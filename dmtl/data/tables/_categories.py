@@ -42,7 +42,7 @@ def may_be_text(count: Seen, how: Reading) -> bool:
 
 def are_quantities(texts: set[str], count: Seen) -> bool:
     """Return whether the different texts of a column are too many numbers, amounts or dates to be categories."""
-    if count.padded:
+    if count.padded or count.declared:
         return False
     numbers = sum(kind_of(text) in NUMBERS for text in texts)
     if numbers > CODES and count.texts < 4 * count.numbers:

@@ -35,6 +35,8 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
     """the decimal marks that its numbers prove"""
     commas: bool = False
     """whether a number has a comma"""
+    declared: bool = False
+    """whether a file declares the column to be categories"""
 
     @property
     def is_empty(self) -> bool:
@@ -49,6 +51,7 @@ class Seen(msgspec.Struct, frozen=True, array_like=True):
             self.padded or other.padded,
             "".join(mark for mark in MARKS if mark in self.marks or mark in other.marks),
             self.commas or other.commas,
+            self.declared or other.declared,
         )
 
 
@@ -60,7 +63,7 @@ def seen(table: Table, name: str, how: Reading) -> Seen:
         if column.dtype.kind == "b":
             return Seen(truths=len(known))
         fractions = bool((known != np.rint(known)).any())
-        return Seen(len(known), gaps=len(numbers) - len(known), fractions=fractions, marks="." * fractions)
+        return Seen(len(known), gaps=len(numbers) - len(known), fractions=fractions, marks="." if fractions else "")
     if how.is_exact(name) or (how.onehot and name in table.categorical):
         gaps = int(np.count_nonzero(column.where(("", *how.gaps).__contains__)))
         return Seen(texts=len(column) - gaps, gaps=gaps)
@@ -72,7 +75,7 @@ def seen(table: Table, name: str, how: Reading) -> Seen:
         gaps=sum(count[kind] for kind in GAPS),
         fractions=any(count[kind] for kind in MARKED),
         padded=bool(count[Kind.PADDED]),
-        marks="." * bool(count[Kind.POINT]) + "," * bool(count[Kind.COMMA]),
+        marks="".join(mark for mark, kind in ((".", Kind.POINT), (",", Kind.COMMA)) if count[kind]),
         commas=any(count[kind] for kind in MARKED) and any("," in value for value in column.values),
     )
 

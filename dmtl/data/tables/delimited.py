@@ -117,7 +117,8 @@ class _Rest(io.TextIOBase):
         lengths = [*map(len, text.split("\n"))]
         lengths[0] += self._line
         self.lines += len(lengths) - 1 + bool(self._line and not text)
-        self._line, self.longest = lengths[-1] * bool(text), max(self.longest, *lengths)
+        self._line = lengths[-1] if text else 0
+        self.longest = max(self.longest, *lengths)
         CELL.check(self._place, -(-self.longest // LINE))
         return text
 

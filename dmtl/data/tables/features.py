@@ -69,8 +69,8 @@ def features(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Ma
         return np.concatenate([block.array() for block in blocks], axis=1)
     from scipy import sparse
 
-    found: Mat = sparse.hstack([block.compressed() for block in blocks], format="csr")
-    return found
+    rows: Mat = sparse.hstack([block.compressed() for block in blocks], format="csr")
+    return rows
 
 
 def _array(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Mat:
@@ -93,8 +93,8 @@ def _array(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Mat:
         else:
             row, column = divmod(at, schema.width)
         raise _not_finite(table, f"{name}[:, {column}]", row, str(entries(x).flat[at]), np.isnan(entries(x).flat[at]))
-    found: Mat = compressed(x) if schema.sparse else x
-    return found
+    rows: Mat = compressed(x) if schema.sparse else x
+    return rows
 
 
 def _finite(table: Table, name: str, how: Reading) -> NDArray[Any]:
@@ -124,9 +124,9 @@ class _Block(NamedTuple):
         """Return the features (m, k)."""
         if not self.categories:
             return self.values[:, None]
-        found: Mat = (self.values[:, None] == np.arange(self.categories)).astype(np.float64)
-        found[self.values == GAP] = np.nan
-        return found
+        indicators: Mat = (self.values[:, None] == np.arange(self.categories)).astype(np.float64)
+        indicators[self.values == GAP] = np.nan
+        return indicators
 
     def compressed(self) -> Any:
         """Return the features (m, k) as compressed rows."""

@@ -29,8 +29,6 @@ from dmtl.data.tables.targets import Asked
 
 __all__ = ["own_pool"]
 
-_Asking = RankSources
-
 
 class _Listing(NamedTuple):
     """What a process finds under a path."""

@@ -46,11 +46,12 @@ class Text:
 
     def __init__(self, values: Iterable[str], codes: NDArray[Any]) -> None:
         """Row i has the text ``values[codes[i]]``; ``values`` may repeat, and may have texts that no row has."""
-        given, place = list(values), dict[str, int]()
+        given = list(values)
+        index: dict[str, int] = {}
         used = np.flatnonzero(np.bincount(codes, minlength=len(given)))
         numbers = np.zeros(len(given), np.int64)
-        numbers[used] = [place.setdefault(given[code], len(place)) for code in used.tolist()]
-        self.values: list[str] = list(place)
+        numbers[used] = [index.setdefault(given[code], len(index)) for code in used.tolist()]
+        self.values: list[str] = list(index)
         self.codes: NDArray[np.int64] = numbers[codes]
         self.shape = self.codes.shape
 
@@ -96,8 +97,8 @@ class Text:
 
     def where(self, test: Callable[[str], bool]) -> Mask:
         """Return which rows pass a test, (m,)."""
-        found: Mask = np.array([test(value) for value in self.values], np.bool_)[self.codes]
-        return found
+        passing: Mask = np.array([test(value) for value in self.values], np.bool_)[self.codes]
+        return passing
 
     def kinds(self, gaps: Collection[str] = ()) -> NDArray[np.int8]:
         """Return the ``Kind`` of each of ``values``; ``gaps`` count as empty."""
@@ -250,8 +251,8 @@ class Table(NamedTuple):
     @property
     def held(self) -> str:
         """The names of its columns, for a message."""
-        names = [visible(name[:60]) for name in list(self.columns)[:21]]
-        return ", ".join(names[:20]) + ", .." * (len(names) > 20) or "none"
+        names = ", ".join(visible(name[:60]) for name in list(self.columns)[:20])
+        return f"{names}, .." if len(self.columns) > 20 else names or "none"
 
     def get(self, name: str, role: str, hint: str = "") -> Any:
         """Return a column; raise ConfigError if it is missing. ``role`` is the setting that names it, if one does."""

@@ -82,12 +82,14 @@ class _Unnamed(msgspec.Struct, frozen=True):
     """Whether they are 0 or 1, or numbers of the classes that were asked for."""
 
 
-def targets(sources: Sources, found: Agreed, how: Reading, asked: Asked) -> Targets:
+def targets(sources: Sources, agreement: Agreed, how: Reading, asked: Asked) -> Targets:
     """Return the targets; raise ConfigError where they are not what was asked for. All ranks call it."""
     if asked.stored:
-        y = [[_read_stored_classes(table, name, how, asked.stored) for name in how.targets] for table in found.tables]
+        y = [
+            [_read_stored_classes(table, name, how, asked.stored) for name in how.targets] for table in agreement.tables
+        ]
         return Targets(y, asked.stored, [_describe_classes(how, asked.stored, len(asked.stored))])
-    reader = _TargetReader(sources, found, how, asked)
+    reader = _TargetReader(sources, agreement, how, asked)
     answers = reader.ask_values()
     result = reader.read_texts(answers) if reader.is_text else reader.read_numbers(answers)
     if gaps := sum(answer.gaps for answer in answers):

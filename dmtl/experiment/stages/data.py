@@ -17,7 +17,7 @@ from dmtl.core.types import Method, Needs
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.file import File
 from dmtl.data.partition import check_count
-from dmtl.data.pool import Data, Poison, Pool
+from dmtl.data.pool import Data, Partition, Poison, Pool
 from dmtl.data.sparse import dense, is_sparse
 from dmtl.data.split import choose_tasks, chosen, reordered
 from dmtl.data.tables._notes import list_names
@@ -89,9 +89,7 @@ def read_rows(
     """
     data: Data = make("data", config.data)
     earlier = EarlierRun(config.start_from) if config.start_from and config.preprocessing == "robust" else None
-    source = earlier.adapt(data) if earlier else data
-    if isinstance(source, File) and config.task and config.task["name"] == "poisson":
-        source = source._counting()
+    source = _adapt(data, config, earlier)
 
     def on_nodes(labels: Sequence[str]) -> list[int]:
         return _on_nodes(labels, graph(len(labels)), named and data.own)
@@ -106,28 +104,16 @@ def read_rows(
 
     # Nobody knows the numbers of rows before they are read.
     own = holding(seat, [1] * ranks) if seat and _splits(data, config) else None
-    if own and (own.one_each or type(data).load_ranks is not Data.load_ranks):
-        apart, spec, pool = True, NATURAL, source.load_ranks(own, arranged)
-        if (order := on_nodes(pool.labels)) != sorted(order):
-            raise ConfigError(
-                f"rank 0 has the rows of {pool.labels[0]!r}, and node 0 of the graph is {pool.labels[order[0]]!r}. "
-                f"Start the ranks in the order of the graph's nodes."
-            )
+    apart = bool(own and (own.one_each or type(data).load_ranks is not Data.load_ranks))
+    if own and apart:
+        pool = source.load_ranks(own, arranged)
+        _check_order(pool.labels, on_nodes(pool.labels))
+        partition = make("partition", NATURAL)
         rows = [np.flatnonzero(pool.task == rank) if rank in own.ranks else np.arange(0) for rank in range(ranks)]
-        partition, longest = make("partition", spec), max(own.ask("number of rows", lambda rank: len(rows[rank]), int))
+        longest = max(own.ask("number of rows", lambda rank: len(rows[rank]), int))
     else:
-        apart, pool = False, source.load(ranks or 8, config.seed)
-        pool = choose_tasks(pool, config.tasks) if config.tasks else pool
-        if pool.undivided and not config.partition:
-            raise ConfigError(pool.undivided)
-        spec = config.partition or (NATURAL if pool.task_count > 1 else {"name": "iid"})
-        ranks = ranks or (pool.task_count if spec == NATURAL else 8)
-        if spec == NATURAL:
-            check_count(pool.task_count, ranks)
-            if pool.labels and not getattr(data, "by_type", False):
-                pool = reordered(pool, on_nodes(pool.labels))
-        partition = make("partition", spec)
-        rows = partition.assign(pool, ranks, config.seed)
+        pool, partition, rows = _divide(source.load(ranks or 8, config.seed), data, config, ranks, on_nodes)
+        ranks = len(rows)
         longest = max(map(len, rows))
         own = own or (holding(seat, [*map(len, rows)]) if seat else None)
     pool = earlier.order_features(pool) if earlier else pool
@@ -140,8 +126,43 @@ def read_rows(
     warnings: list[str] = []
     if config.test:
         asking = own if apart else None
-        warnings += _untested(pool, rows, asking, spec == NATURAL) + _unlearnt(pool, rows, asking)
+        warnings += _untested(pool, rows, asking, settings["partition"] == NATURAL) + _unlearnt(pool, rows, asking)
     return Rows({**settings}, pool, rows, task, longest, warnings, own, apart)
+
+
+def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
+    """Return the source with what the run knows of it: the schema of an earlier run, or that its targets are counts."""
+    # A subclass that loads rows in a way of its own keeps that way.
+    if not (isinstance(data, File) and (type(data).load, type(data).load_ranks) == (File.load, File.load_ranks)):
+        return data
+    if earlier and earlier.schema and not data.reading.former:
+        return data._continuing(earlier.schema, earlier.classes)
+    return data._counting() if config.task and config.task["name"] == "poisson" else data
+
+
+def _check_order(labels: Sequence[str], order: list[int]) -> None:
+    if order != sorted(order):
+        raise ConfigError(
+            f"rank 0 has the rows of {labels[0]!r}, and node 0 of the graph is {labels[order[0]]!r}. "
+            f"Start the ranks in the order of the graph's nodes."
+        )
+
+
+def _divide(
+    pool: Pool, data: Data, config: Config, ranks: int, on_nodes: Callable[[Sequence[str]], list[int]]
+) -> tuple[Pool, Partition, list[NDArray[np.int64]]]:
+    """Return the chosen tasks of a pool in the order of the nodes, its partition, and the rows of each rank."""
+    pool = choose_tasks(pool, config.tasks) if config.tasks else pool
+    if pool.undivided and not config.partition:
+        raise ConfigError(pool.undivided)
+    spec = config.partition or (NATURAL if pool.task_count > 1 else {"name": "iid"})
+    if spec == NATURAL:
+        ranks = ranks or pool.task_count
+        check_count(pool.task_count, ranks)
+        if pool.labels and not getattr(data, "by_type", False):
+            pool = reordered(pool, on_nodes(pool.labels))
+    partition = make("partition", spec)
+    return pool, partition, partition.assign(pool, ranks or 8, config.seed)
 
 
 def _usual_loss(pool: Pool) -> str:
@@ -218,12 +239,12 @@ def _unlearnt(pool: Pool, rows: list[NDArray[np.int64]], own: OwnRanks | None) -
         return np.unique(y[~tested]).tolist(), np.unique(y[tested]).tolist()
 
     said = own.ask("classes", classes, tuple[list[int], list[int]]) if own else [*map(classes, range(len(rows)))]
-    found = list[str]()
+    warnings = list[str]()
     for kind in sorted(set(range(pool.classes)).difference(*(learnt for learnt, _ in said))):
         if ranks := sum(kind in tested for _, tested in said):
             name, having = pool.kinds[kind] if pool.kinds else str(kind), f"{ranks} rank{'s' * (ranks > 1)}"
-            found.append(f"class {name!r} is in the test rows of {having} and in nobody's training rows.")
-    return found
+            warnings.append(f"class {name!r} is in the test rows of {having} and in nobody's training rows.")
+    return warnings
 
 
 def _on_nodes(labels: Sequence[str], graph: Graph, strict: bool) -> list[int]:
