@@ -2,6 +2,7 @@
 
 import json
 from concurrent.futures import ThreadPoolExecutor, wait
+from functools import cached_property
 from pathlib import Path
 from threading import Barrier
 
@@ -23,6 +24,12 @@ pytest.importorskip("pandas", reason="tables are read by the optional package pa
 def sites(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     write_sites(tmp_path)
+    monkeypatch.setattr(cached_property, "__get__", cache_without_lock)
+
+
+def cache_without_lock(self, instance, owner=None):
+    """Python 3.11 holds one lock for all instances, so ranks in threads would wait for each other."""
+    return self if instance is None else vars(instance).setdefault(self.attrname, self.func(instance))
 
 
 def plan_apart(size=4, **settings):
@@ -136,7 +143,7 @@ def test_a_fault_that_all_ranks_have_is_no_secret():
 def test_names_in_the_task_column_of_one_site_stay_there():
     replace_in("site2/rows.csv", "west", "OKAPI")
     errors, sent = plan_apart()
-    assert all("rank 2 finds other tasks" in str(error) for error in errors)
+    assert {str(error).partition(" in ")[0] for error in errors} == {"rank 2 finds other tasks"}
     assert find_planted(sent + repr(errors).encode()) == []
 
 

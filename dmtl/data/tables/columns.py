@@ -64,9 +64,10 @@ def seen(table: Table, name: str, how: Reading) -> Seen:
             return Seen(truths=len(known))
         fractions = bool((known != np.rint(known)).any())
         return Seen(len(known), gaps=len(numbers) - len(known), fractions=fractions, marks="." if fractions else "")
-    if how.is_exact(name) or (how.onehot and name in table.categorical):
+    declared = how.onehot and name in table.categorical
+    if how.is_exact(name) or declared:
         gaps = int(np.count_nonzero(column.where(("", *how.gaps).__contains__)))
-        return Seen(texts=len(column) - gaps, gaps=gaps)
+        return Seen(texts=len(column) - gaps, gaps=gaps, declared=declared)
     count = np.bincount(column.kinds(how.gaps)[column.codes], minlength=len(Kind)).tolist()
     return Seen(
         numbers=sum(count[kind] for kind in NUMBERS),
