@@ -95,6 +95,15 @@ def test_categories_that_are_read_as_numbers_are_named(codes, visits, tmp_path):
     assert any("'ward' is stored as categories and read as numbers" in note for note in pool.notes)
 
 
+@pytest.mark.parametrize("codes", [["1", "2", "7"], [1, 2, 7], list(range(36))])
+def test_a_column_of_categories_stays_one(codes, visits, tmp_path):
+    wards = codes * (36 // len(codes))
+    visits.assign(ward=pandas.Categorical(wards)).to_parquet(tmp_path / "t.parquet")
+    pool = File(str(tmp_path / "t.parquet"), task="clinic", categories="onehot").load(0, 0)
+    assert pool.schema.categories == {"ward": tuple(map(str, codes))}
+    assert [codes[column] for column in pool.x[:, 2:].argmax(axis=1)] == wards
+
+
 @pytest.mark.parametrize("keys", [["clinic"], ["year", "clinic"]])
 def test_a_partitioned_folder_has_the_rows_of_its_frame(keys, visits, tmp_path):
     visits.to_parquet(tmp_path / "t.parquet", partition_cols=keys)

@@ -109,9 +109,11 @@ def _read_file(path: Path, how: Reading) -> Table | None:
         raise unreadable(repr(str(path)), error, "Write it again.") from error
     if not first_row:
         return None
-    table = concatenate_tables(batches)
-    notes = () if how.former else _describe_columns(table, frame, names, how)
-    return table._replace(dropped=dropped, notes=(*table.notes, *notes))
+    table = concatenate_tables(batches)._replace(dropped=dropped)
+    if how.former:
+        return table
+    table = table._replace(categorical=_find_codes(table, frame, how))
+    return table._replace(notes=(*table.notes, *_describe_columns(table, frame, names, how)))
 
 
 def _check_size(path: Path, metadata: Any) -> None:
@@ -133,16 +135,19 @@ def _as_categories(series: Any) -> Any:
     return series.astype("Int64").astype("string").astype("category")
 
 
+def _find_codes(table: Table, frame: Any, how: Reading) -> tuple[str, ...]:
+    """Return the features that are stored as categories, and whose cells would be read as numbers."""
+    has_role = {*map(name_key, how.known)}
+    names = [tidy(str(name)) for name, dtype in frame.dtypes.items() if dtype.name == "category"]
+    features = [name for name in names if name in table.columns and name_key(name) not in has_role]
+    return tuple(name for name in features if np.isin(table.text(name).kinds(), NUMBERS).any())
+
+
 def _describe_columns(table: Table, frame: Any, stored_names: list[str], how: Reading) -> Iterator[str]:
     """Yield notes on a stored index that is left out, and on categories that are read as numbers."""
     present = {*map(name_key, table.columns)}
     for name in frame.index.names:
         if name in stored_names and name_key(name) not in present:
             yield f"the stored index {name!r} is left out; write the frame with reset_index() to make it a feature"
-    has_role = {*map(name_key, how.known)}
-    for name, dtype in frame.dtypes.items():
-        column = table.columns.get(tidy(str(name)))
-        if how.onehot or dtype.name != "category" or name_key(str(name)) in has_role or not isinstance(column, Text):
-            continue
-        if np.isin(column.kinds(), NUMBERS).any():
-            yield f"the column {name!r} is stored as categories and read as numbers; categories=onehot keeps them"
+    for name in () if how.onehot else table.categorical:
+        yield f"the column {name!r} is stored as categories and read as numbers; categories=onehot keeps them"
