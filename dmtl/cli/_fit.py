@@ -84,6 +84,7 @@ def _with_flags(message: str) -> str:
     """Return a message of the table readers, whose advice names settings of ``--data``, with the options of fit."""
     message = message.replace(", or divide the rows at random with --partition iid", "")
     message = re.sub(r",(?=(?:target|task)=)", " ", message)
+    message = re.sub(r"(?<= )(?=(?:gaps|decimal|encoding|header|sheet|target_kind|min_count)=)", "--set data.", message)
     return _SETTING.sub(lambda match: f"--{(match[1] or 'categories').replace('_', '-')} ", message)
 
 

@@ -12,13 +12,14 @@ from scipy.special import expit, logsumexp, ndtri, softmax, stdtrit
 
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.errors import ConfigError
+from dmtl.data.sparse import dense, entries
 from dmtl.experiment.saved_models import Model
-from dmtl.results._contrasts import variances
+from dmtl.results._contrasts import columns_of_features, layout, variances
 from dmtl.results._fit_record import FitRecord
 from dmtl.results._model_choice import list_names
 from dmtl.results._new_tasks import best_informed
 
-__all__ = ["Calibration", "check_level", "conformity_scores", "posterior_bounds"]
+__all__ = ["Calibration", "check_level", "conformity_scores", "posterior_bounds", "variance_of_gaps"]
 
 _BLOCK = 2**22
 """Numbers in the gradients of class probabilities that are held at a time."""
@@ -32,11 +33,14 @@ def check_level(level: object) -> None:
         raise ConfigError(f"interval is {level!r}. Give a probability between 0 and 1, such as 0.9 for 90 %.")
 
 
-def posterior_bounds(model: Model, design: Mat, exposure: Vec, level: float) -> tuple[Vec, Vec]:
+def posterior_bounds(
+    model: Model, design: Mat, exposure: Vec, level: float, unknown: Vec | float = 0.0
+) -> tuple[Vec, Vec]:
     """Return the ends (m,) of the interval for each row of ``design`` (m, q), which the model multiplies.
 
     The interval holds a new number or count. Of classes it holds a probability: that of the second of two classes, and
-    otherwise that of the predicted class. Raises ConfigError if the method has given the model no posterior.
+    otherwise that of the predicted class. ``unknown`` (m,) is a further variance of each score.
+    Raises ConfigError if the method has given the model no posterior.
     """
     facts = model.facts
     own = model.own
@@ -51,14 +55,38 @@ def posterior_bounds(model: Model, design: Mat, exposure: Vec, level: float) -> 
     scores = design @ (model.shares @ model.models).reshape(design.shape[1], -1)
     if facts.classes:
         log_odds, variance = _log_odds(design, scores, own.covariance)
-        margin = ndtri(upper) * np.sqrt(variance)
+        margin = ndtri(upper) * np.sqrt(variance + unknown)
         return expit(log_odds - margin), expit(log_odds + margin)
-    variance = variances(design, own.covariance)
+    variance = variances(design, own.covariance) + unknown
     if facts.task.get("name") == "poisson":
         return _count_bounds(scores[:, 0] + np.log(exposure), variance, upper)
     centre = facts.level + facts.unit * scores[:, 0]
     margin = facts.unit * stdtrit(own.freedom, upper) * np.sqrt(variance + own.noise)
     return centre - margin, centre + margin
+
+
+def variance_of_gaps(model: Model, rows: Mat, notes: list[str]) -> Vec | float:
+    """Return how much each score varies with the values that ``rows`` (m, p) lack, if the columns are independent.
+
+    Where that is not known it is 0, and ``notes`` say so.
+    """
+    facts = model.facts
+    if not np.isnan(entries(rows)).any():
+        return 0.0
+    if facts.mapping or layout(model)[1] > 1:
+        notes.append("gaps are filled, and the intervals of their rows take the filled values as known")
+        return 0.0
+    slopes = (model.shares @ model.models)[: facts.columns] / model.deviation
+    variance = np.zeros(rows.shape[0])
+    for features in columns_of_features(facts).values():
+        effects = slopes[features]
+        shares = model.mean[features]
+        if len(features) == 1:
+            spread = float(effects[0] * model.deviation[features[0]]) ** 2
+        else:
+            spread = float(np.cov(effects, aweights=shares if shares.sum() > 0 else None, ddof=0))
+        variance += spread * np.isnan(dense(rows[:, features[:1]], "an interval")[:, 0])
+    return variance
 
 
 def _log_odds(design: Mat, scores: Mat, covariance: Mat) -> tuple[Vec, Vec]:

@@ -66,8 +66,9 @@ class ModelChoice:
         if self._common:
             return self._common
         if not task:
+            column = f" Or give the rows a column {self._facts.by!r}." if self._facts.target else ""
             raise ConfigError(
-                f"each of the {len(models)} tasks has its own model. Name one of them: {list_names(models)}."
+                f"each of the {len(models)} tasks has its own model. Name one of them: {list_names(models)}.{column}"
             )
         if self._typical:
             return self._typical.model

@@ -122,7 +122,7 @@ def _with_population(summary: Summary, models: Mapping[str, Model], model: Model
     task_effects = _task_effects(contrasts, population, models)
     task_levels = _task_effects(centre, population, models)
     for index, task in enumerate(tasks):
-        if task.rows or task.name in models:
+        if task.rows or (task.name in models and not models[task.name].facts.byzantine):
             level = task_levels[index][0] if one_score else None
             tasks[index] = replace(task, effects=task_effects[index], level=level)
     return replace(

@@ -84,7 +84,8 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
     if rows.ndim != 2 or rows.shape[1] != facts.columns:
         raise ConfigError(f"the rows have shape {rows.shape}. Give (m, {facts.columns}), a column a feature.")
     exposure = exposure_of(table, reading_for(facts, Reading()), rows.shape[0], notes)
-    return NewRows(rows, tasks or {task: np.arange(rows.shape[0])}, exposure, lambda row: f"row {row + 1}", notes)
+    tasks = {task: np.arange(rows.shape[0])} if tasks is None else tasks
+    return NewRows(rows, tasks, exposure, lambda row: f"row {row + 1}", notes)
 
 
 def exposure_of(table: Table | None, how: Reading, count: int, notes: list[str]) -> Vec | None:

@@ -423,7 +423,7 @@ class Trained:
         return read_given(self.facts, x, str(task), self._choice.names)
 
     def _warn(self, rows: NewRows, notes: Sequence[str]) -> None:
-        for note in (*notes, *self._choice.describe_new(rows.tasks)):
+        for note in dict.fromkeys((*notes, *self._choice.describe_new(rows.tasks))):
             warnings.warn(note, stacklevel=3)
 
     def _inputs(
@@ -452,7 +452,7 @@ class Trained:
 
     def _bounds(self, rows: NewRows, level: float, conformal: bool, notes: list[str]) -> dict[str, Vec]:
         """Return the columns ``low`` and ``high``, NaN for a row without a task; add to ``notes``."""
-        from dmtl.results._intervals import Calibration, posterior_bounds
+        from dmtl.results._intervals import Calibration, posterior_bounds, variance_of_gaps
 
         low, high = np.full((2, rows.features.shape[0]), np.nan)
         exposure = np.ones(len(low)) if rows.exposure is None else rows.exposure
@@ -462,7 +462,9 @@ class Trained:
                 name = task or model.facts.label
                 low[own], high[own] = calibration.bounds(name, compute_outputs(model, inputs) * exposure[own])
             else:
-                low[own], high[own] = posterior_bounds(model, design_matrix(model, inputs), exposure[own], level)
+                design = design_matrix(model, inputs)
+                unknown = variance_of_gaps(model, rows.features[own], notes) if model.own else 0.0
+                low[own], high[own] = posterior_bounds(model, design, exposure[own], level, unknown)
         notes += calibration.notes if calibration else []
         return {"low": low, "high": high}
 

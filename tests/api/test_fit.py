@@ -184,6 +184,21 @@ def test_few_whole_numbers_are_classes_only_if_they_look_like_codes(values, loss
     assert dmtl.fit(table, "dose", "site", folds=0).summary().loss == loss
 
 
+@pytest.mark.parametrize(("rows", "validated"), [(slice(20), 20), (slice(41), 40), (slice(None, None, 20), None)])
+def test_one_site_and_sites_of_one_row_are_fitted(rows, validated):
+    table = draw_sites(8)[rows]
+    model = dmtl.fit(table, "dose", "site", folds=2)
+    assert model.tasks == tuple(table.site.unique())
+    assert np.abs(model.predict(table) - table.dose).mean() < 2
+    assert getattr(model.summary().validation, "rows", None) == validated
+
+
+@pytest.mark.parametrize("values", [range(1, 81), [f"p{number}" for number in range(80)]])
+def test_a_column_that_names_the_rows_gets_a_warning(values):
+    with pytest.warns(UserWarning, match="drop=record"):
+        dmtl.fit(draw_sites(4).assign(record=values), "dose", "site", folds=0, robust=False)
+
+
 def test_a_later_run_in_the_folder_does_not_inherit_the_errors_of_a_fit():
     draw_sites(4).to_csv("table.csv", index=False)
     dmtl.fit("table.csv", "dose", "site", folds=2, out="model")

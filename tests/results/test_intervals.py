@@ -46,6 +46,12 @@ def test_intervals_cover_and_the_command_writes_the_same(conformal, fitted, tmp_
     np.testing.assert_allclose(written[["dose", "low", "high"]], bounds, rtol=1e-12)
 
 
+@pytest.mark.parametrize("column", ["age", "ward"])
+def test_the_interval_of_a_row_with_a_gap_allows_for_the_missing_value(column, fitted):
+    folder, rows = fitted
+    assert 0.85 < share_within(dmtl.load(folder).predict(rows.assign(**{column: None}), interval=0.9), rows) < 0.99
+
+
 def test_a_conformal_margin_is_the_right_order_statistic(fitted):
     folder, rows = fitted
     model = dmtl.load(folder)

@@ -27,6 +27,7 @@ _MOST_NEAREST = 2000
 """Up to so many tasks, every rank keeps the summaries of all, if they fit into its memory."""
 _TABLE_DEFAULTS = {"categories": "onehot", "missing": "shrunk", "group": "none", "test": "none"}
 _TARGET_KINDS = {"least-squares": "numbers", "poisson": "numbers", "logistic": "classes", "softmax": "classes"}
+_OTHER_ADVICE = ", or divide the rows at random with --partition iid"
 _NOT_FOR_FIT = ("data", "partition", "test", "shift", "stream", "start_from", "resume")
 """Settings of ``run`` that decide which rows a model learns from."""
 
@@ -54,7 +55,7 @@ class Request:
         """Return the settings that do not depend on the data; raise ConfigError for a wrong argument."""
         self._check()
         loss = self.loss or ("poisson" if self.exposure else None)
-        own = {"data": self._table_spec(loss), "algorithm": self._method_spec(), "task": loss}
+        own = {"data": self._table_spec(loss), "algorithm": self._method_spec(), "task": loss, "partition": "natural"}
         return gathered({**self.options, **own, "test": float(self.calibration)})
 
     def configure(self, settings: Mapping[str, Any]) -> Config:
@@ -67,8 +68,11 @@ class Request:
 
     def complete(self, settings: Mapping[str, Any], seat: Collective | None) -> dict[str, Any]:
         """Return the settings with the defaults that depend on the data. All processes of a job call it together."""
-        shared = {key: settings[key] for key in ("data", "tasks", "ranks", "topology", "transport") if key in settings}
+        keys = "data", "partition", "tasks", "ranks", "topology", "transport"
+        shared = {key: settings[key] for key in keys if key in settings}
         probe = plan(self.configure({**shared, "algorithm": "local", "test": 0.0, "rounds": 1}), 0, seat)
+        if probe.pool.undivided:
+            raise ConfigError(probe.pool.undivided.replace(_OTHER_ADVICE, ""))
         tasks = probe.topology.size
         completed = dict(settings)
         completed.setdefault("topology", f"random-regular:d={_NEIGHBOURS}" if tasks > _NEIGHBOURS + 1 else "complete")

@@ -126,7 +126,7 @@ class Fitter:
 
         def make_plan(ranks: int = 0, seat: Collective | None = None) -> Plan:
             job = plan(configure(seat), ranks, seat)
-            return job._replace(warnings=(*job.warnings, *_warn_of_row_numbers(job.pool)))
+            return job._replace(warnings=(*job.warnings, *_warn_of_row_numbers(job.pool), *_warn_of_names(job.pool)))
 
         if not self._on_mpi:
             self.backend = Local()
@@ -152,8 +152,11 @@ class Fitter:
         count = self._request.folds
         folds = assign_folds(job, count)
         held_out = defaultdict[int, list[HeldOut]](list)
+        used = {fold for own in self.backend.gather(np.unique(folds[folds >= 0]).tolist()) for fold in own}
         try:
             for fold in self._track(range(count)) if self.backend.first else range(count):
+                if fold not in used:
+                    continue
                 for rank, rows in self._run_fold(job, FoldRows(job, folds, fold)).items():
                     held_out[rank].append(rows)
         except DmtlError as error:
@@ -221,6 +224,18 @@ def _warn_of_row_numbers(pool: Pool) -> list[str]:
     columns = np.flatnonzero((np.diff(pool.x[:_FIRST_ROWS], axis=0) == 1).all(axis=0) & np.isin(pool.x[0], (0, 1)))
     names = [pool.features[column] for column in columns if (np.diff(pool.x[:, column]) > 0).all()]
     return [f"the feature {name!r} only numbers the rows. Leave it out with drop={name}." for name in names]
+
+
+def _warn_of_names(pool: Pool) -> list[str]:
+    """Return a warning for each column of text in which most rows of several tasks have a category of their own."""
+    if not pool.schema or len(np.unique(pool.task)) < 2 or pool.min_count > 1:
+        return []
+    return [
+        f"the column {name!r} has {len(levels):,} different texts in {len(pool.y):,} rows, and each is a category. "
+        f"If they are names, leave it out with drop={name}."
+        for name, levels in pool.schema.categories.items()
+        if len(levels) > max(len(pool.y) / 2, _FIRST_ROWS)
+    ]
 
 
 def _has_counts(job: Plan) -> bool:
