@@ -1,6 +1,7 @@
 """What a mixed model adds to a model file: the uncertainty of the rank's own model, and the population.
 
-The arrays are named ``own.FIELD`` and ``population.FIELD``, after the fields of the two classes below.
+The arrays are named ``own.FIELD`` and ``population.FIELD``, after the fields of ``OwnPosterior`` and
+``Population``.
 """
 
 from __future__ import annotations
@@ -17,11 +18,23 @@ from dmtl.core.arrays import Mat, Vec
 __all__ = [
     "OwnPosterior",
     "Population",
+    "Verdict",
     "own_arrays",
     "population_arrays",
     "read_own",
     "read_population",
+    "verdict_at",
 ]
+
+
+class Verdict(NamedTuple):
+    """What a rank has concluded about one task; ``Inference`` explains the fields."""
+
+    rows: int
+    weight: float
+    flag: Flag
+    first_column: int
+    second_column: int
 
 
 class OwnPosterior(NamedTuple):
@@ -33,6 +46,8 @@ class OwnPosterior(NamedTuple):
     """Residual variance; 1 for classes and counts."""
     freedom: float
     """Degrees of freedom of that variance."""
+    verdict: Verdict | None = None
+    """None for a task that was in no run."""
 
 
 class Population(NamedTuple):
@@ -61,12 +76,21 @@ _POPULATION_ARRAYS = Population._fields[:-1]
 _MAY_BE_INFINITE = ("effects_freedom", "noise_freedom", "freedom")
 
 
-def own_arrays(inference: Inference) -> dict[str, NDArray[Any]]:
+def own_arrays(own: OwnPosterior) -> dict[str, NDArray[Any]]:
     """Return the arrays that store an ``OwnPosterior``."""
-    return {f"own.{name}": np.atleast_1d(getattr(inference, f"own_{name}")) for name in OwnPosterior._fields}
+    fields = own._asdict().items()
+    return {f"own.{name}": np.array(value, np.float64, ndmin=1) for name, value in fields if value is not None}
 
 
-def population_arrays(inference: Inference) -> dict[str, NDArray[Any]]:
+def verdict_at(tasks: Inference | Population, index: int) -> Verdict:
+    """Return the verdict on the task at ``index`` of the arrays."""
+    flag = Flag(int(tasks.flags[index]))
+    return Verdict(
+        int(tasks.rows[index]), float(tasks.task_weights[index]), flag, *tasks.flagged_columns[index].tolist()
+    )
+
+
+def population_arrays(inference: Inference | Population) -> dict[str, NDArray[Any]]:
     """Return the arrays that store a ``Population``, but for its names."""
     return {f"population.{name}": np.atleast_1d(getattr(inference, name)) for name in _POPULATION_ARRAYS}
 
@@ -78,7 +102,12 @@ def read_own(arrays: Mapping[str, Any], size: int) -> OwnPosterior | None:
     own = OwnPosterior(**_checked(arrays, "own", {"covariance": (size, size), "noise": (), "freedom": ()}))
     if own.noise < 0 or own.freedom <= 0:
         raise ValueError("its residual variance is negative or has no degrees of freedom")
-    return own
+    if "own.verdict" not in arrays:
+        return own
+    rows, weight, flag, first, second = _checked(arrays, "own", {"verdict": (len(Verdict._fields),)})[
+        "verdict"
+    ].tolist()
+    return own._replace(verdict=Verdict(int(rows), weight, Flag(flag), int(first), int(second)))
 
 
 def read_population(arrays: Mapping[str, Any], size: int, names: Sequence[str]) -> Population | None:

@@ -20,7 +20,7 @@ from dmtl.data.file import File
 from dmtl.data.pool import Dataset, Pool
 from dmtl.data.split import divided
 from dmtl.data.tables.streams import stem
-from dmtl.experiment._stored_inference import OwnPosterior, Population
+from dmtl.experiment._stored_inference import OwnPosterior, Population, own_arrays, population_arrays
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.experiment.specs import make
 from dmtl.formats.durable import make_folder
@@ -146,8 +146,8 @@ def _contents(model: Model, with_population: bool) -> tuple[dict[str, Any], dict
     arrays = {"model.0": model.models[0], "shares": model.shares, "mean": model.mean, "deviation": model.deviation}
     if model.filling is not None:
         arrays["filling"] = model.filling
-    arrays |= {f"own.{name}": value for name, value in model.own._asdict().items()}
+    arrays |= own_arrays(model.own)
     if with_population:
-        arrays |= {f"population.{name}": getattr(model.population, name) for name in Population._fields[:-1]}
+        arrays |= population_arrays(model.population)
         metadata["dmtl.tasks"] = msgspec.json.encode(model.population.names).decode()
     return arrays, metadata

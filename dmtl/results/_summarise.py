@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from itertools import compress, repeat
 from math import pi, sqrt
 
 import numpy as np
@@ -10,7 +11,7 @@ from msgspec.structs import asdict, replace
 from scipy.special import ndtri, stdtrit
 
 from dmtl.core._inference import Flag
-from dmtl.experiment._stored_inference import Population
+from dmtl.experiment._stored_inference import Population, Verdict, verdict_at
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.results._contrasts import (
     Contrasts,
@@ -103,10 +104,10 @@ def _with_population(summary: Summary, models: Mapping[str, Model], model: Model
     notes = []
     if len(population.names) < model.facts.ranks:
         notes.append(
-            f"These figures rest on the {len(population.names):,} tasks nearest to {model.facts.label!r}, of "
+            f"The population figures rest on the {len(population.names):,} tasks nearest to {model.facts.label!r}, of "
             f"{model.facts.ranks:,}. The setting 'nearest' of the method raises that number."
         )
-    tasks = _flags(model.facts, population)
+    tasks = _judge_tasks(model.facts, population, models)
     if not _has_effects(model):
         notes.append("The model is linear in mapped features, so a column has no single effect.")
         return replace(summary, tasks=tuple(tasks), notes=tuple(notes))
@@ -122,31 +123,17 @@ def _with_population(summary: Summary, models: Mapping[str, Model], model: Model
     task_effects = _task_effects(contrasts, population, models)
     task_levels = _task_effects(centre, population, models)
     for index, task in enumerate(tasks):
-        if task.rows or (task.name in models and not models[task.name].facts.byzantine):
-            level = task_levels[index][0] if one_score else None
-            tasks[index] = replace(task, effects=task_effects[index], level=level)
+        if task.name in task_effects:
+            level = task_levels[task.name][0] if one_score else None
+            tasks[index] = replace(task, effects=task_effects[task.name], level=level)
     return replace(
         summary,
         effects=effects,
         level=_population_effects(centre, population)[0] if one_score else None,
         between=_between(model.facts, contrasts, centre, population),
-        tasks=(*tasks, *_unlisted_tasks(contrasts, population, models)),
+        tasks=tuple(tasks),
         notes=tuple(notes),
     )
-
-
-def _unlisted_tasks(contrasts: Contrasts, population: Population, models: Mapping[str, Model]) -> list[TaskSummary]:
-    """Return the tasks that have a model here and are not in the population: distant ones, and new ones."""
-    listed = {*population.names}
-    quantile = float(ndtri(_UPPER))
-    tasks = []
-    for name, model in models.items():
-        if name not in listed and model.own:
-            estimates = contrasts.matrix @ (model.shares @ model.models) + contrasts.offsets
-            errors = np.sqrt(variances(contrasts.matrix, model.own.covariance))
-            figures = zip(contrasts.names, estimates.tolist(), errors.tolist(), strict=True)
-            tasks.append(TaskSummary(name, effects=tuple(_effect(*figure, quantile) for figure in figures)))
-    return tasks
 
 
 def _has_effects(model: Model) -> bool:
@@ -174,25 +161,28 @@ def _population_effects(contrasts: Contrasts, population: Population) -> tuple[E
 
 def _task_effects(
     contrasts: Contrasts, population: Population, models: Mapping[str, Model]
-) -> list[tuple[Effect, ...]]:
-    """Return the effects of each task in the population.
+) -> dict[str, tuple[Effect, ...]]:
+    """Return the effects of each task that has an honest model here, or a valid summary in the population.
 
-    They are those of the task's own model where it is here. The population has the error of each parameter but not
-    their covariances, so the error of a combination of several parameters needs that model.
+    The population has the error of each parameter but not their covariances, so the error of a combination of several
+    parameters needs the model of that task.
     """
     matrix = contrasts.matrix
-    estimates = population.task_models @ matrix.T + contrasts.offsets
     errors = population.task_errors @ np.abs(matrix.T)
     errors[:, np.count_nonzero(matrix, axis=1) > 1] = np.nan
-    for index, name in enumerate(population.names):
-        if name in models and (own := models[name].own) and not models[name].facts.byzantine:
-            estimates[index] = matrix @ (models[name].shares @ models[name].models) + contrasts.offsets
-            errors[index] = np.sqrt(variances(matrix, own.covariance))
-    quantile = float(ndtri(_UPPER))
-    return [
-        tuple(_effect(*figures, quantile) for figures in zip(contrasts.names, own_estimates, own_errors, strict=True))
-        for own_estimates, own_errors in zip(estimates.tolist(), errors.tolist(), strict=True)
-    ]
+    figures = dict(
+        compress(zip(population.names, zip(population.task_models, errors, strict=True), strict=True), population.rows)
+    )
+    for name, model in models.items():
+        if model.own and not model.facts.byzantine:
+            figures[name] = model.shares @ model.models, np.sqrt(variances(matrix, model.own.covariance))
+    quantiles = repeat(float(ndtri(_UPPER)))
+    return {
+        name: tuple(
+            map(_effect, contrasts.names, (matrix @ own + contrasts.offsets).tolist(), own_errors.tolist(), quantiles)
+        )
+        for name, (own, own_errors) in figures.items()
+    }
 
 
 def _effect(name: str, estimate: float, error: float, quantile: float) -> Effect:
@@ -224,19 +214,26 @@ def _between(facts: Facts, contrasts: Contrasts, centre: Contrasts, population: 
     return Between(sd, correlation, sqrt(level_variance), residual_sd, icc)
 
 
-def _flags(facts: Facts, population: Population) -> list[TaskSummary]:
-    """Return each task with its rows and its flag."""
+def _judge_tasks(facts: Facts, population: Population, models: Mapping[str, Model]) -> list[TaskSummary]:
+    """Return the tasks of the population, and then the others that have a model here, with their rows and flags.
+
+    The others are new, or too far from the rank that holds the population; then their own ranks have judged them.
+    """
+    verdicts: dict[str, Verdict | None] = {name: verdict_at(population, at) for at, name in enumerate(population.names)}
+    verdicts |= {name: model.own.verdict for name, model in models.items() if model.own and name not in verdicts}
     columns = {} if facts.mapping else columns_of_features(facts)
     column_of = {feature: repr(column) for column, features in columns.items() for feature in features}
     tasks = []
-    for index, name in enumerate(population.names):
-        flag = Flag(int(population.flags[index]))
-        first, second = (
-            column_of.get(feature, "some columns") for feature in population.flagged_columns[index].tolist()
+    for name, verdict in verdicts.items():
+        if verdict is None:
+            tasks.append(TaskSummary(name))
+            continue
+        reason = _REASONS.get(verdict.flag, "").format(
+            first=column_of.get(verdict.first_column, "some columns"),
+            second=column_of.get(verdict.second_column, "some columns"),
+            target=repr(_target(facts)),
         )
-        reason = _REASONS.get(flag, "").format(first=first, second=second, target=repr(_target(facts)))
-        rows = int(population.rows[index]) or None
-        tasks.append(TaskSummary(name, rows, flag is not Flag.NONE, reason, float(population.task_weights[index])))
+        tasks.append(TaskSummary(name, verdict.rows or None, bool(verdict.flag), reason, verdict.weight))
     return tasks
 
 

@@ -10,7 +10,7 @@ import numpy as np
 from dmtl.core._inference import Inference
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
-from dmtl.experiment._stored_inference import own_arrays, population_arrays
+from dmtl.experiment._stored_inference import OwnPosterior, own_arrays, population_arrays, verdict_at
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model, unpacked_model
 from dmtl.formats.table import FORMAT
@@ -79,7 +79,10 @@ def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inferenc
     )
     metadata = {"dmtl": msgspec.json.encode(facts).decode(), "dmtl.format": str(FORMAT)}
     if inference is not None:
-        arrays |= own_arrays(inference)
+        verdict = verdict_at(inference, int(np.searchsorted(inference.ranks, rank)))
+        arrays |= own_arrays(
+            OwnPosterior(inference.own_covariance, inference.own_noise, inference.own_freedom, verdict)
+        )
         population = population_arrays(inference)
         if _stores_population(plan, rank, sum(array.nbytes for array in population.values())):
             arrays |= population

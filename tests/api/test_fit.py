@@ -177,6 +177,16 @@ def test_a_site_in_other_units_is_named_and_left_out_of_the_error():
     assert summary.validation.scores[0].model < 1.3
 
 
+def test_tasks_beyond_the_nearest_are_judged_by_their_own_ranks():
+    table = draw_sites(24, 12)
+    table.loc[table.site == "s12", "dose"] *= 1000
+    with pytest.warns(UserWarning, match="task 's12' does not fit"):
+        model = dmtl.fit(table, "dose", "site", folds=0, algorithm="auto:nearest=9", topology="ring")
+    summary = model.summary()
+    assert "rest on the 9 tasks nearest to 's0', of 24" in summary.notes[0]
+    assert [(task.rows, len(task.effects)) for task in summary.tasks] == [(12, 3)] * 24
+
+
 @pytest.mark.parametrize(("values", "loss"), [((1, 2, 3), "softmax"), ((60, 70, 80), "least-squares")])
 def test_few_whole_numbers_are_classes_only_if_they_look_like_codes(values, loss):
     table = draw_sites(4)
