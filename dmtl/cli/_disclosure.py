@@ -9,6 +9,7 @@ from numpy.typing import NDArray
 
 from dmtl._inputs.text import visible
 from dmtl.cli._console import Line
+from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, ROWS_PER_PARAMETER, Gate
 from dmtl.data.file import File
 from dmtl.data.pool import Pool
@@ -30,10 +31,13 @@ def read_site(config: Config) -> Pool | None:
 
     It is one if its task column has a single name, if its path has {host}, or if it has no tasks and min_count is set.
     """
-    data = make("data", config.data)
-    if type(data) is not File or not data.place(0).is_file() or "{rank}" in data.path:
+    try:
+        data = make("data", config.data)
+        if type(data) is not File or not data.place(0).is_file() or "{rank}" in data.path:
+            return None
+        pool = data.load(1, config.seed)
+    except ConfigError:  # the plan reports it
         return None
-    pool = data.load(1, config.seed)
     is_own = pool.task_count == 1 and (pool.labels or data.min_count or "{host}" in data.path)
     return replace(pool, min_count=data.min_count or MIN_COUNT) if is_own else None
 

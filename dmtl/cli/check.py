@@ -26,7 +26,6 @@ from dmtl.cli._resilience import components, screen_lines
 from dmtl.cli._rules import agreement_sections
 from dmtl.cli.topology import describe_components, graph_lines
 from dmtl.core.errors import ConfigError
-from dmtl.data.pool import Pool
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.specs import describe
@@ -49,13 +48,20 @@ def print_check(
     machines. ``loading`` are the processor seconds in which this process has loaded the modules of a rank.
     """
     launched, began = launcher(), process_time()
-    prints_text = not (as_json or launched.rank)
-    job, site = _plan_with_site(load({**raw, "force": True}), launched.size if launched.size > 1 else 0, prints_text)
-    if launched.rank:
-        return
-    job.data_identity  # noqa: B018  # each rank reads and compares all data, and then makes its own task alone
-    start = start_lines(loading, process_time() - began, -(-job.topology.size // hosts), cores())
-    sections = {**examine(job, b, hosts), "start-up (estimate for machines like this one)": start}
+    config = load({**raw, "force": True})
+    try:
+        job = _plan_alone(config, launched.size if launched.size > 1 else 0)
+        if launched.rank:
+            return
+        job.data_identity  # noqa: B018  # each rank reads and compares all data, and then makes its own task alone
+        start = start_lines(loading, process_time() - began, -(-job.topology.size // hosts), cores())
+        sections = {**examine(job, b, hosts), "start-up (estimate for machines like this one)": start}
+    except ConfigError:
+        # One site's rows may be too few for a run of their own.
+        if not (as_json or launched.rank) and (site := read_site(config)):
+            print_sections({TITLE: site_lines(site, config)})
+        raise
+    site = read_site(config) if job.pool.task_count == 1 else None
     if disclosure := site_lines(site, job.config) if site else run_lines(job):
         sections[TITLE] = disclosure
     if as_json:
@@ -64,18 +70,15 @@ def print_check(
         print_sections(sections)
 
 
-def _plan_with_site(config: Config, ranks: int, prints_text: bool) -> tuple[Plan, Pool | None]:
-    """Return the plan, and the rows of the site if the data are one site's own file; these are divided at random."""
+def _plan_alone(config: Config, ranks: int) -> Plan:
+    """Return the plan of a run. The rows of a site's own file are divided at random, also without a task column."""
     try:
-        job = plan(config, ranks)
+        return plan(config, ranks)
     except ConfigError:
         site = read_site(config)
-        if site and site.undivided and not config.partition:
-            return _plan_with_site(msgspec.structs.replace(config, partition={"name": "iid"}), ranks, prints_text)
-        if site and prints_text:  # its rows may be too few for a run of their own
-            print_sections({TITLE: site_lines(site, config)})
-        raise
-    return job, read_site(config) if job.pool.task_count == 1 else None
+        if not (site and site.undivided) or config.partition:
+            raise
+    return plan(msgspec.structs.replace(config, partition={"name": "iid"}), ranks)
 
 
 def examine(job: Plan, b: int | None = None, hosts: int = 1) -> dict[str, list[Line]]:

@@ -164,7 +164,7 @@ def test_rare_targets_are_classes_only_where_that_tells_nothing():
 
 
 def test_check_shows_a_site_what_it_would_send():
-    done = dmtl("check", "--json", "--data", DATA.replace("{rank}", "2"), "--ranks", "3")
+    done = dmtl("check", "--json", "--data", DATA.replace("{rank}", "2") + ",drop=weight", "--ranks", "3")
     assert done.code == 0, done.stderr
     (section,) = [lines for title, lines in json.loads(done.stdout).items() if "sends" in title]
     assert section["sites"]["west"]["texts"] == {"ward": {"named": ["A", "B"], "withheld": 1}}

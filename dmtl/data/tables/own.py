@@ -127,11 +127,12 @@ def ask_task_names(own: OwnRanks, tasks_of: Callable[[int], tuple[str, ...]], so
     answers = own.ask("tasks", answer, _Tasks)
     if all(tasks.count <= 1 for tasks in answers):
         return [tasks.name for tasks in answers]
-    for rank, tasks in enumerate(answers):
-        if tasks != answers[0]:
+    rank = next(rank for rank, tasks in enumerate(answers) if tasks.count > 1)
+    for other, tasks in enumerate(answers):
+        if tasks != answers[rank]:
             raise ConfigError(
-                f"rank {rank} finds other tasks in {source} than rank 0: {tasks.count} against {answers[0].count}. "
-                f"Give all ranks the same, or each the rows of one task."
+                f"rank {rank} finds other tasks in {source} than rank {other}: {answers[rank].count} against "
+                f"{tasks.count}. Give all ranks the same, or each the rows of one task."
             )
     return None
 
