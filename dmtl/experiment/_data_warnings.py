@@ -38,8 +38,7 @@ def warn_of_gaps(pool: Pool, tasks: Sequence[str], known: Sequence[KnownValues])
         lacking[lacking.all(axis=1)] = False  # these sites are too small to tell anything
     fault = "no value" if pool.min_count == 1 else f"fewer than {pool.min_count} values"
     return [
-        f"the column {column!r} has {fault} in the training rows of {names}: the mean of the other tasks fills in "
-        f"where a task has none."
+        f"the column {column!r} has {fault} in the training rows of {names}, so the common mean fills the gaps there."
         for column, names in _by_column(pool, tasks, lacking).items()
     ]
 

@@ -260,6 +260,8 @@ class Datasets:
         """Return (p,) what replaces the missing features of a rank; raise ConfigError if one has no known value."""
         known = describe_known(data.x)
         if self._population:
+            # The mean of too few values would put them into the file of the model.
+            known = known.where((known.count >= self.pool.min_count) | np.isnan(self._population.mean))
             row = self._population.filling(known, shrink=self.pool.missing == "shrunk")
         else:
             row = np.where(known.count > 0, known.mean, np.nan)

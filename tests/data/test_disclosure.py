@@ -168,5 +168,5 @@ def test_check_shows_a_site_what_it_would_send():
     assert done.code == 0, done.stderr
     (section,) = [lines for title, lines in json.loads(done.stdout).items() if "sends" in title]
     assert section["sites"]["west"]["texts"] == {"ward": {"named": ["A", "B"], "withheld": 1}}
-    assert "tiny: 2 rows, 1 for training; too few" in dmtl("check", "--data", DATA, "--ranks", "4").stdout
+    assert "3: 2 rows, 1 for training; too few" in dmtl("check", "--data", DATA, "--ranks", "4").stdout
     assert "tiny: 2 rows, 1 for training; too few" in dmtl("check", "--data", DATA.replace("{rank}", "3")).stdout
