@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from numbers import Integral
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -75,7 +74,7 @@ def split_task_column(x: Any, column: str | int) -> tuple[Any, Any]:
         if column not in x.columns:
             raise unknown("task column", column, [str(name) for name in x.columns])
         position = list(x.columns).index(column)
-    elif isinstance(column, Integral) and -width <= column < width:
+    elif isinstance(column, int | np.integer) and -width <= column < width:
         position = int(column) % width
     else:
         raise ConfigError(

@@ -113,7 +113,7 @@ def _print_tables(
     if not everything:
         error = f"error: {_metrics(summaries)}, mean over honest ranks. --all shows more tables."
         tested = any(summary.metric for summary in summaries)
-        explain([held_out_note(summaries), error if tested else "No rows were set aside for a test."])
+        explain([held_out_note(summaries), error if tested else ""])
         return
     output.print()
     shares = status_shares(summaries)

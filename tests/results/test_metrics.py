@@ -14,6 +14,7 @@ from dmtl.cli.watch import latest
 from dmtl.core.errors import ResultsError
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
+from dmtl.results._sites import unwritten_marker
 from dmtl.results.report import metrics
 from dmtl.results.report.formatting import held_out_note
 from dmtl.results.report.metrics import summarise
@@ -215,6 +216,22 @@ def test_failed_ranks_are_in_no_mean_and_in_one_warning(tmp_path: Path) -> None:
         write_rank(tmp_path / "many", rank, [start(rank, []), failure])
     (warning,) = read_run(tmp_path / "many").warnings
     assert "22 more" in warning
+
+
+def test_a_rank_that_could_not_write_is_named(tmp_path: Path) -> None:
+    folder = attacked_run(tmp_path / "run")
+    write_rank(folder, 2, [start(2, [0, 1, 3]), evaluation(5, 0.5, [1, 1, 1], [1.0] * 3)])
+    (folder / unwritten_marker(2)).touch()
+    assert f"{folder}: rank 2 ('p2') could not write its model." in compare([read_run(folder)])[1]
+
+
+def test_a_run_that_has_failed_is_no_baseline(tmp_path: Path) -> None:
+    folder = baseline_run(tmp_path / "baseline")
+    for rank in range(4):
+        failure = {"event": "failed", "error": "ValueError"}
+        write_rank(folder, rank, [start(rank, [], byzantine=False), evaluation(0, 9.0, [], []), failure])
+    (_, summary), _ = compare([read_run(folder), read_run(attacked_run(tmp_path / "run"))])
+    assert (summary.baseline, summary.gain) == (None, None)
 
 
 def test_without_a_configuration_the_ranks_name_the_byzantine_ones(tmp_path: Path) -> None:

@@ -14,6 +14,7 @@ from dmtl.results._summary import Between, Effect, Summary, TaskSummary
 from dmtl.results.report._forest import forest_plot
 from dmtl.results.report._score_figures import gain_plot
 from dmtl.results.report.answer import answers
+from dmtl.results.report.formatting import number
 from dmtl.results.report.summary import Classes, Outcome, judge_gain
 from tests.support.commands import dmtl
 from tests.support.runs import summary_of
@@ -142,6 +143,16 @@ def test_the_page_of_a_fit_begins_with_flagged_tasks_effects_and_gains(tmp_path,
     positions = [page.index(part) for part in parts]
     assert positions == sorted(positions)
     assert "Trust" not in page
+
+
+def test_counts_are_judged_by_their_deviance(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    rng = np.random.default_rng(0)
+    np.savez("rows.npz", x=rng.normal(size=(60, 1)), y=rng.poisson(3, 60), task=np.arange(60) % 3)
+    done = dmtl("run", "--data", "rows.npz", "--task", "poisson", "--algorithm", "local", "--out", "run")
+    (run,) = json.loads(dmtl("report", "run", "--json").stdout)["runs"]
+    assert run["metric"] == "test_deviance"
+    assert f"mean test deviance of 3 ranks, each alone: {number(run['error'])}" in done.stderr
 
 
 def test_a_page_on_classes_has_their_scores_and_no_trust_without_a_screen(tmp_path, monkeypatch):

@@ -11,11 +11,9 @@ from dmtl.results._flagged import describe_flagged, read_model_summary
 from dmtl.results._summary import Summary as ModelSummary
 from dmtl.results.report.formatting import number
 from dmtl.results.report.reader import Run
+from dmtl.results.report.summary import difference
 
 __all__ = ["Fitted", "read_fitted"]
-
-_METHODS = ("mixed-model", "empirical-bayes")
-"""What ``auto`` chooses from."""
 
 
 class Fitted(NamedTuple):
@@ -29,7 +27,8 @@ class Fitted(NamedTuple):
     def gains(self) -> list[tuple[str, float]]:
         """Each task's cross-validated error alone less that of the model, in the first metric."""
         scores = [(task.name, task.scores[0]) for task in self.model.tasks if task.scores]
-        return [(name, score.alone - score.model) for name, score in scores if score.alone is not None]
+        gains = [(name, difference(score.alone, score.model)) for name, score in scores]
+        return [(name, gain) for name, gain in gains if gain is not None]
 
     @property
     def metric(self) -> str:
@@ -52,6 +51,8 @@ class Fitted(NamedTuple):
         if not (self.model.validation and self.model.validation.scores):
             return ""
         score = self.model.validation.scores[0]
+        if score.model is None:
+            return ""
         baselines = {"for each task alone": score.alone, "for one pooled model": score.pooled}
         others = " and ".join(f"{number(error)} {way}" for way, error in baselines.items() if error is not None)
         sentence = f"the cross-validated {score.metric} is {number(score.model)}"
@@ -59,10 +60,19 @@ class Fitted(NamedTuple):
             sentence += f", against {others}"
         if gains := self.gains:
             sentence += f"; it is lower than alone for {sum(gain > 0 for _, gain in gains):,} of {len(gains):,} tasks"
+        if scores := self.class_scores:
+            sentence += (
+                f"; the AUC is {number(scores.auc)} and the calibration error {number(scores.calibration.error)}"
+            )
         return f"{sentence}."
+
+
+def _methods_with_summary(run: Run) -> tuple[str, ...]:
+    """Return the methods that ``auto`` chooses from; ``dmtl fit`` cross-validates whichever it has run."""
+    return (run.algorithm,) if run.config.get("name") == "fit" else ("mixed-model", "empirical-bayes")
 
 
 def read_fitted(runs: Sequence[Run], names: Sequence[str]) -> list[Fitted]:
     """Return the summary of each run that has one."""
-    models = (read_model_summary(run.folder, run.algorithm, _METHODS) for run in runs)
+    models = (read_model_summary(run.folder, run.algorithm, _methods_with_summary(run)) for run in runs)
     return [Fitted(name, model) for name, model in zip(names, models, strict=True) if model]

@@ -179,7 +179,9 @@ def _change(run: Run) -> float:
 def _names(runs: Sequence[Run]) -> list[str]:
     """Return the names of the runs: those of their folders where they have none or share one, or else the paths."""
     given = [str(run.config.get("name") or "") for run in runs]
-    names = [run.folder.name if name in ("", Config().name) else name for run, name in zip(runs, given, strict=True)]
+    names = [
+        run.folder.name if name in ("", Config().name, "fit") else name for run, name in zip(runs, given, strict=True)
+    ]
     for other in (lambda run: run.folder.name, lambda run: str(run.folder)):
         count = Counter(names)
         names = [other(run) if count[name] > 1 else name for run, name in zip(runs, names, strict=True)]
