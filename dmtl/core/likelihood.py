@@ -1,4 +1,4 @@
-"""Tasks whose rows have a likelihood, so that a method can weigh priors by their evidence."""
+"""Tasks whose rows have a likelihood, so that a method can compare priors by their marginal likelihood."""
 
 from __future__ import annotations
 
@@ -14,37 +14,37 @@ __all__ = ["Expansion", "Likelihood"]
 
 
 class Expansion(NamedTuple):
-    """The derivatives of ``Likelihood.misfit`` at a model, which is a matrix (q, c) row by row; in double precision."""
+    """The derivatives of ``Likelihood.misfit``, in double precision. The model is a row-major matrix (q, c)."""
 
     slope: Vec
-    """(q c,) the gradient"""
+    """The gradient, of shape (q * c,)."""
     features: Mat
-    """(q, q)"""
+    """The first Kronecker factor of the Hessian, of shape (q, q)."""
     scores: Mat
-    """(c, c); the Hessian is the Kronecker product of both matrices: exactly for c = 1, and otherwise nearly"""
+    """The second factor, of shape (c, c). The factorisation is exact for c = 1 and approximate otherwise."""
 
 
 class Likelihood(Task):
-    """A linear model of q features with c scores for each row; its ``intercepts`` are none, or c."""
+    """A linear model with q features and c outputs for each row. It has either no ``intercepts`` or c of them."""
 
     __slots__ = ()
 
     @default
     def has_noise(self) -> bool:
-        """Whether targets have Gaussian noise of unknown variance; otherwise they are classes or counts."""
+        """Whether the targets have Gaussian noise of unknown variance. Otherwise they are classes or counts."""
         return False
 
     @abstractmethod
     def misfit(self, w: Vec) -> float:
-        """Minus the logarithm of the likelihood of all training rows, with a noise of variance 1 and no constant."""
+        """Return the negative log-likelihood of all training rows, with unit noise variance and without constants."""
 
     @abstractmethod
     def expansion(self, w: Vec) -> Expansion:
-        """The derivatives of ``misfit`` at ``w`` (d,)."""
+        """Return the gradient and the Hessian of ``misfit`` at ``w``."""
 
     @abstractmethod
     def alone(self) -> tuple[Vec, float]:
-        """The model (d,) of ``l2=auto``, and the variance of a weight that it assumes, in variances of the noise."""
+        """Return the local model of ``l2=auto``, and its prior variance of a weight relative to the noise variance."""
 
     def _mean_weight(self) -> float:
         """Return the mean weight of a training row."""

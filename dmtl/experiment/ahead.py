@@ -9,7 +9,7 @@ from typing import Generic, TypeVar
 from dmtl.core._batched.stacked_task import FEWEST
 from dmtl.experiment._batching import batching_enabled, log_fallback
 
-__all__ = ["Ahead", "BatchedCache"]
+__all__ = ["BatchedCache"]
 
 T = TypeVar("T")
 
@@ -53,6 +53,3 @@ class BatchedCache(Generic[T]):
             self._values.update(self._compute_many(block))
         except Exception as error:
             log_fallback(f"the data of ranks {block[0]} to {block[-1]}", error)
-
-
-Ahead = BatchedCache

@@ -1,4 +1,4 @@
-"""What all ranks of a run share, and the node that each rank makes of it."""
+"""Create the node of each rank from the components that all ranks of a run share."""
 
 from __future__ import annotations
 
@@ -30,75 +30,76 @@ from dmtl.screens.compiled import use_sums
 __all__ = ["NodeFactory", "common_smoothness", "lipschitz"]
 
 _WHOLE_STEP = ("fedavg-gossip", "fedprox-gossip")
-"""consensus methods that the compressor's gamma does not damp where ``own_vector`` is 'copy'"""
+"""The consensus methods that the compressor's gamma does not damp if ``own_vector`` is 'copy'."""
 _TYPICAL = 100
-"""times the median to which one rank can raise the common Lipschitz constant, with ``agreement="trusting"``"""
+"""With ``agreement="trusting"``, one rank can raise the common Lipschitz constant to this multiple of the median."""
 
 
 @dataclass(frozen=True)
 class NodeFactory:
-    """Graph, method, screen, attacks and links, the same on all ranks."""
+    """The graph, method, screen, attacks and links of a run, which are the same on all ranks."""
 
     config: Config
     info: GraphInfo
     algorithm: Algorithm[Any]
     screen: Screen
     byzantine: Mapping[int, Attack | None]
-    """Byzantine rank -> its attack; None: its messages are honest"""
+    """The attack of each Byzantine rank, or None if its messages are honest."""
     conditions: Conditions
     changing: ChangingGraph | None
-    """active links of each round; None: all links in every round"""
+    """The active links of each round. With None, all links are always active."""
     compressor: Compressor | None
     task: Callable[[int], Task]
-    """the task of any rank, for central methods and for attacks that know all data"""
+    """Returns the task of any rank, for central methods and omniscient attacks."""
     constants: Callable[[], Sequence[float]]
-    """the Lipschitz constants of all ranks, see ``lipschitz``"""
+    """Returns the Lipschitz constants of all ranks; see ``lipschitz``."""
     forgers: Mapping[int, Algorithm[Any]] = field(default_factory=dict)
-    """Byzantine ranks that run a dishonest form of the method in place of their attack on messages"""
-    _stepped: dict[float, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
-    """Lipschitz constant -> the method with that default step size"""
-    _ended: dict[Any, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
-    """the methods with their termination"""
+    """Byzantine ranks that run a dishonest form of the method in place of their attack on messages."""
+    _by_smoothness: dict[float, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
+    """The method with its default step size, by Lipschitz constant."""
+    _with_stopping: dict[Any, Algorithm[Any]] = field(default_factory=dict, init=False, repr=False, compare=False)
+    """A cache of the methods wrapped in their stopping criterion."""
 
     def node(self, rank: int, task: Task, stochastic: bool) -> Node:
-        """Return a rank's node; ``stochastic``: gradients are taken on mini-batches.
+        """Create a rank's node. ``stochastic`` says whether its gradients are taken on mini-batches.
 
-        Raises ConfigError or CompatibilityError where its data or task do not fit.
+        Raises ConfigError or CompatibilityError if its data or its task do not suit the run.
         """
         knows_byzantine = rank in self.byzantine or self.screen.needs_byzantine
         colluders = self._colluders if knows_byzantine else ()
         view = self.info.topology.view(rank, self.config.seed, stochastic, colluders)
         method = self.forgers.get(rank) or self.method(rank, task, stochastic)
         shape = method.message_shape(task)
-        attack = self.byzantine.get(rank) if shape[0] else None  # without messages there is none to replace
+        attack = self.byzantine.get(rank) if shape[0] else None  # Without messages there is nothing to attack.
         if attack:
-            attack = informed(attack, self._knowledge(rank))
-        channel = self._channel(view, shape, method.consensus and not self.screen.anchored)
+            attack = informed(attack, self._make_knowledge(rank))
+        channel = self._make_channel(view, shape, method.consensus and not self.screen.anchored)
         if channel and channel.compressor and self.config.own_vector == "copy":
             damped = method.consensus and self.config.algorithm["name"] not in _WHOLE_STEP
             channel.gamma = channel.compressor.step if damped else 1.0
         return use_sums(Node(view, task, method, self.screen, attack, channel, self.config.dtype), self.config.sums)
 
     def method(self, rank: int, task: Task, stochastic: bool, trial: bool = False) -> Algorithm[Any]:
-        """Return the method of a rank's node, which ranks share where they can; ``trial``: it is one of --tune.
+        """Return the method of a rank's node. Ranks share one object where they can, so that they can be batched.
 
-        Raises CompatibilityError where the task does not fit.
+        ``trial`` says whether it is for a trial of --tune. Raises CompatibilityError if the task does not suit the
+        method.
         """
         on_rank(self.algorithm, self.screen, task, rank, self.config, rank not in self.byzantine, self.compressor)
         method = self._central[rank] if isinstance(self.algorithm, CentralMethod) else self._with_common_step(task)
         if not self.config.stop:
             return method
-        key = id(method), method.message_shape(task), stochastic, trial  # this factory keeps the method alive
-        if key not in self._ended:
-            ended = self._until(method, key[1], stochastic)
-            # One value with which a method hardly converges must not take the rounds of all others.
-            if trial and isinstance(ended, Until):
-                ended = replace(ended, most=TRIAL_ROUNDS + 10 * ended.first)
-            self._ended[key] = ended
-        return self._ended[key]
+        key = id(method), method.message_shape(task), stochastic, trial  # This factory keeps the id valid.
+        if key not in self._with_stopping:
+            stopping = self._add_stopping(method, key[1], stochastic)
+            # One candidate that barely converges must not use up the rounds of all others.
+            if trial and isinstance(stopping, Until):
+                stopping = replace(stopping, most=TRIAL_ROUNDS + 10 * stopping.first)
+            self._with_stopping[key] = stopping
+        return self._with_stopping[key]
 
-    def _until(self, method: Algorithm[Any], shape: tuple[int, int], stochastic: bool) -> Algorithm[Any]:
-        """Return the method with its termination, unless it ends by a certificate."""
+    def _add_stopping(self, method: Algorithm[Any], shape: tuple[int, int], stochastic: bool) -> Algorithm[Any]:
+        """Wrap the method in its stopping criterion, unless it terminates by a bound on the optimality gap."""
         goal = parse_stop(self.config.stop)
         if goal.figure == GAP:
             return method
@@ -107,12 +108,14 @@ class NodeFactory:
             central = isinstance(self.algorithm, CentralMethod)
             return Until(method, goal, shape, noisy=noisy, frozen=not central)
         info = self.info
-        # The longest that a step of a method with exact averages can take, and a few of them.
-        first = 4 * (info.diameter + len(info.roots)) if Needs.STATIC in method.needs else 2 * info.diameter
+        # A method with exact averages gets the rounds of a few steps before convergence is first tested.
+        first_test = 4 * (info.diameter + len(info.roots)) if Needs.STATIC in method.needs else 2 * info.diameter
         # The largest change needs no average, and neither does a run that ends before any answer can arrive.
         averages = goal.figure != SETTLED or (noisy and info.diameter < self.config.rounds)
         reach = Reach(info.diameter, info.roots if averages else ())
-        return Until(method, goal, shape, reach, max(FIRST, first, method.least_rounds), noisy, bounded=self._robust)
+        return Until(
+            method, goal, shape, reach, max(FIRST, first_test, method.least_rounds), noisy, bounded=self._robust
+        )
 
     @property
     def _robust(self) -> bool:
@@ -120,27 +123,28 @@ class NodeFactory:
 
     @property
     def reach(self) -> Reach:
-        """How all ranks answer a question."""
+        """What ranks need to know of the graph to compute a maximum or an average over all of them."""
         return Reach(self.info.diameter, self.info.roots)
 
     def _with_common_step(self, task: Task) -> Algorithm[Any]:
-        """Return the method with the default step size of all ranks, where it needs one."""
+        """Give the method the default step size that all ranks share, if it needs one."""
         if not (self.algorithm.common_step and bare(self.algorithm).step_size is None and isinstance(task, Smooth)):
             return self.algorithm
         own = 0.0 if self.algorithm.lowers_gain else lipschitz(task, self.algorithm)
-        if (smoothness := max(self._smoothness, own)) not in self._stepped:
-            self._stepped[smoothness] = self.algorithm.with_smoothness(smoothness)
-        return self._stepped[smoothness]
+        if (smoothness := max(self._smoothness, own)) not in self._by_smoothness:
+            self._by_smoothness[smoothness] = self.algorithm.with_smoothness(smoothness)
+        return self._by_smoothness[smoothness]
 
     @cached_property
     def _smoothness(self) -> float:
         """The Lipschitz constant on which all ranks agree before round 0."""
         return common_smoothness(self.constants(), self.screen.linear, self.algorithm.steepest, self._robust)
 
-    def _channel(self, view: View, shape: tuple[int, int], consensus: bool) -> Channel | None:
-        """Return a rank's channel; None if its links are perfect and its attack is not rushing."""
-        conditions, age = self.conditions, None
-        if conditions.unreliable and not self.config.asynchronous:  # asynchronous transports lose messages themselves
+    def _make_channel(self, view: View, shape: tuple[int, int], consensus: bool) -> Channel | None:
+        """Return a rank's channel, or None if its links are perfect and its attack is not rushing."""
+        conditions = self.conditions
+        age = None
+        if conditions.unreliable and not self.config.asynchronous:  # Asynchronous transports drop messages themselves.
             age = conditions.age
         rushing = self._rushing if shape[0] else frozenset()
         joins = conditions.joins.get(view.rank, 0)
@@ -161,7 +165,7 @@ class NodeFactory:
 
     @cached_property
     def _colluders(self) -> tuple[int, ...]:
-        """The Byzantine ranks, ascending."""
+        """The Byzantine ranks, in ascending order."""
         return tuple(sorted(self.byzantine))
 
     @cached_property
@@ -176,32 +180,33 @@ class NodeFactory:
         tasks = [self.task(rank) for rank in range(self.info.ranks)]
         return self.algorithm.with_tasks(tasks, self.info)
 
-    def _knowledge(self, rank: int) -> Knowledge:
+    def _make_knowledge(self, rank: int) -> Knowledge:
         """Return what an omniscient attack on ``rank`` knows."""
-        asked = Needs.UNSCREENED not in self.algorithm.needs
-        screen = self.screen if asked else Average()  # what is never asked need not fit to the messages
+        is_screened = Needs.UNSCREENED not in self.algorithm.needs
+        screen = self.screen if is_screened else Average()  # A screen that is never called may not suit the messages.
         return Knowledge(rank, self.info.topology, self.algorithm, screen, self._colluders, self.task)
 
 
 def lipschitz(task: Task, method: Method) -> float:
-    """Return the Lipschitz constant of a task's gradient times the method's gain; 0 where it is not known."""
+    """Return the Lipschitz constant of a task's gradient times the method's gain, or 0 if it is not known."""
     if not isinstance(task, Smooth):
         return 0.0
     return task.smoothness * (method.gain(task) if isinstance(method, Algorithm) else 1.0)
 
 
 def common_smoothness(constants: Sequence[float], trusted: bool, steepest: float = inf, robust: bool = True) -> float:
-    """Return the Lipschitz constant L whose step size 1 / L all ranks take, from the ``constants`` of their tasks.
+    """Return the Lipschitz constant L for the common step size 1 / L, given the ``constants`` of all ranks' tasks.
 
-    That is the largest. Where a screen says that ranks are not ``trusted``, outliers do not count, because a
-    Byzantine rank, or one with broken data, could stop all others by a huge one; a rank whose own is larger takes the
-    smaller step that it needs. Unless ``robust``, they count up to 100 times the median. ``steepest`` is that of the
-    method, which may allow less.
+    Normally it is the largest. If ranks are not ``trusted``, outliers are ignored, because a Byzantine rank or one with
+    broken data could stall all others with a huge constant. A rank whose own constant is larger then takes the smaller
+    step that it needs. Without ``robust``, outliers count up to 100 times the median. The method's ``steepest`` may
+    lower that.
     """
     if robust and not trusted:
         typical = largest_typical(constants)
         constants = [max(number, 0.0) if number <= typical else typical for number in constants]
-    largest, most = max(constants), steepest if trusted else min(steepest, _TYPICAL)
+    largest = max(constants)
+    most = steepest if trusted else min(steepest, _TYPICAL)
     return largest if most == inf else min(largest, most * sorted(constants)[(len(constants) - 1) // 2])
 
 

@@ -1,13 +1,14 @@
-"""The one reader of settings: whatever a user writes at any entry point becomes the same plain values.
+"""Normalise settings: whatever form a user writes at any entry point becomes the same plain values.
 
-A piece is text, a table or an object, and a topology may be a graph of networkx. Byzantine ranks are
+A component is a string, a dictionary or an object, and a topology may also be a graph of networkx. Byzantine ranks
+have four forms, of which the first two need ``attack=``, ``poison=`` or both:
 
-    2 or "2"                               so many, drawn by the seed    with attack=, poison= or both
-    [3, 7] or "3,7" (one rank: "3,")       these                         the same
-    {3: "alie", 7: SignFlip()}             each with its attack or poison
+    2 or "2"                               that many ranks, drawn by the seed
+    [3, 7] or "3,7" (one rank: "3,")       these ranks
+    {3: "alie", 7: SignFlip()}             each rank with its attack or poison
     [{"count": 2, "attack": "alie"}, ..]   groups, as a configuration stores them
 
-``config.load`` then checks the values.
+``config.load`` then validates the values.
 """
 
 from __future__ import annotations
@@ -38,18 +39,19 @@ from dmtl.screens.piped import Piped
 __all__ = ["DEFAULTS", "PIECES", "combine", "gathered", "overridden", "piece", "read_file", "spelled"]
 
 PIECES = ("data", "shift", "features", "task", "partition", "topology", "time_varying", "algorithm", "compressor")
-"""settings that are one piece"""
+"""The settings whose value is one component."""
 DEFAULTS = {"data": "synthetic", "topology": "ring", "algorithm": "diffusion"}
-"""those of them that a run always has"""
+"""The components that every run has, with their defaults."""
 _FLAGS = {"compress": "compressor", "split": "splits"}
-"""options of the command line -> their settings"""
+"""The settings of those command-line options whose name differs."""
 _FAULTS = ("attack", "poison")
 
 
 def gathered(flags: Mapping[str, Any], stored: Mapping[str, Any] | None = None) -> dict[str, Any]:
-    """Return the settings of options by their names, with the file ``config`` below and ``assignments`` above them.
+    """Merge command-line options into settings.
 
-    An option that is None was not given. ``stored`` are the settings of a run that is resumed, below all others.
+    From the lowest priority to the highest, the sources are the ``stored`` settings of a resumed run, the file named by
+    the option ``config``, the other options, and the option ``assignments``. An option that is None was not given.
     """
     given = {key: value for key, value in flags.items() if not (value is None or (type(value) is tuple and not value))}
     path = given.pop("config", None)
@@ -68,7 +70,7 @@ def read_file(path: str) -> dict[str, Any]:
         raise
     except OSError as error:
         raise ConfigError(f"--config {path}: {error.strerror or error}. Give the path of a TOML file.") from None
-    except (ValueError, RecursionError) as error:  # the parser passes on those of numbers and of brackets
+    except (ValueError, RecursionError) as error:  # The parser raises these for huge numbers and deep nesting.
         raise ConfigError(f"--config {path} is not TOML: {error}.") from None
 
 
@@ -87,15 +89,15 @@ def combine(file: Mapping[str, Any], flags: Mapping[str, Any], assignments: Sequ
 
 
 def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Return settings with changes in any spelling; an attack or poison alone is that of all Byzantine ranks."""
+    """Apply changes, given in any form, to settings. An attack or a poison alone applies to all Byzantine ranks."""
     changed = {_FLAGS.get(key, str(key).replace("-", "_")): _to_builtin(value) for key, value in changes.items()}
     for key, value in changed.items():
         _check_depth(key, value)
-    if isinstance(changed.get("tune"), bool):  # as the option without a value
+    if isinstance(changed.get("tune"), bool):  # True is the option without a value.
         changed["tune"] = "auto" if changed["tune"] else ""
     if isinstance(changed.get("splits"), str):
         changed["splits"] = [changed["splits"]]
-    if isinstance(parts := changed.get("partition"), tuple | str):  # with an @ it divides the network and not the data
+    if isinstance(parts := changed.get("partition"), tuple | str):  # With an @ it splits the network, not the data.
         del changed["partition"]
         for part in [parts] if isinstance(parts, str) else parts:
             changed |= {"splits": [*changed.get("splits", ()), part]} if "@" in part else {"partition": part}
@@ -111,7 +113,7 @@ def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[
 
 
 def spelled(key: str, value: Any) -> Any:
-    """Return the value of a setting with each piece in it as a spec."""
+    """Convert every component in the value of a setting to a spec."""
     if key in PIECES:
         return None if value is None and key not in DEFAULTS else piece(key.replace("_", "-"), value, key)
     if key == "screen":
@@ -130,7 +132,7 @@ def spelled(key: str, value: Any) -> Any:
 
 
 def piece(kind: str, given: Any, where: str) -> Spec:
-    """Return the spec of a piece in any spelling; ``where`` is its setting."""
+    """Convert a component in any form to a spec. ``where`` names the setting, for error messages."""
     given = _to_builtin(given)
     networkx = sys.modules.get("networkx")
     if kind == "topology" and networkx and isinstance(given, networkx.Graph):
@@ -159,14 +161,14 @@ def _check_depth(setting: str, value: Any) -> None:
 
 
 def _to_builtin(value: Any) -> Any:
-    """Return a path as text, and a number of numpy as one of Python."""
+    """Convert a path to a string, and a numpy scalar to a Python number."""
     if isinstance(value, os.PathLike):
         return os.fspath(value)
     return value.item() if isinstance(value, np.generic) else value
 
 
 def _parse_groups(given: Any) -> list[dict[str, Any]]:
-    """Return Byzantine ranks in any spelling as groups."""
+    """Convert Byzantine ranks in any form to a list of groups."""
     value = _to_builtin(given)
     if isinstance(value, str):
         try:
@@ -199,16 +201,16 @@ def _name_fault(fault: Any) -> str:
 
 
 def _is_file(text: str) -> bool:
-    """Return whether the data are given by the path of a file or folder alone, perhaps with settings."""
+    """Return whether a data source is given as a bare path to a file or folder, perhaps followed by settings."""
     if text.partition(":")[0].strip() in names("data"):
         return False
-    from dmtl.data.tables.formats import names_data  # loads the readers
+    from dmtl.data.tables.formats import names_data  # This import loads the table readers.
 
     return names_data(text)
 
 
 def _assign(raw: dict[str, Any], path: list[str], value: Any) -> None:
-    """Set one value; a piece given as text is parsed into its settings first."""
+    """Set one nested value. A component given as a string is parsed into its settings first."""
     head, *rest = path
     if not rest:
         raw[head] = value
@@ -226,5 +228,5 @@ def _parse_value(text: str) -> Any:
     """Return ``text`` as a TOML value, or as a plain string if it is none."""
     try:
         return tomllib.loads(f"value = {text}")["value"]
-    except ValueError:  # also of a number with thousands of digits
+    except ValueError:  # A number with thousands of digits raises it too.
         return text

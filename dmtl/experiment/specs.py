@@ -1,7 +1,8 @@
-"""Pieces as text: ``torus:2x4``, ``trimmed-mean:b=1``, ``nnm:f=2+trimmed-mean:b=2``, or a table in a TOML file.
+"""Specs: the plain description of a component, and its conversions to and from strings and objects.
 
-A piece from the user's code is ``own.py:Class:key=value`` or ``package.module:Class:key=value``. A setting may be a
-piece itself: ``sleeper:t0=50,inner=(alie:z=1.5)``; the brackets are needed only around a comma.
+A string looks like ``torus:2x4``, ``trimmed-mean:b=1`` or ``nnm:f=2+trimmed-mean:b=2``. A component from the user's
+code is ``own.py:Class:key=value`` or ``package.module:Class:key=value``. A setting may itself be a component, as in
+``sleeper:t0=50,inner=(alie:z=1.5)``, where the brackets are needed only around a comma.
 """
 
 from __future__ import annotations
@@ -45,18 +46,18 @@ __all__ = [
 ]
 
 Spec = dict[str, Any]
-"""``name`` and the given settings; a value without a key has the key '' and belongs to the first field"""
+"""A component's ``name`` and its given settings. A value without a key is stored under '', for the first field."""
 
 LARGEST = 10**9
-"""the largest whole number that a setting may have, so that counts and indices fit into machine numbers"""
+"""The largest integer that a setting may have, so that counts and indices fit into machine integers."""
 EXTREME = 1e30
-"""the largest finite number of a setting, and 1 over the smallest: products of a few stay finite"""
+"""The largest finite number in a setting, and the inverse of the smallest, so that products of a few stay finite."""
 PIECES: Mapping[Any, str] = {Attack: "attack", Penalty: "penalty", Penalty | None: "penalty", Linked: "penalty"}
-"""types of settings that are pieces themselves -> their kind"""
+"""The kind of each type of setting that is itself a component."""
 
 
 class Given(dict[str, Any]):
-    """The spec of a piece that was given as an object, which ``make`` then returns as it is."""
+    """The spec of a component that was given as an object. ``make`` returns that same object."""
 
     def __init__(self, spec: Spec, piece: Any) -> None:
         super().__init__(spec)
@@ -64,12 +65,14 @@ class Given(dict[str, Any]):
 
 
 def parse(text: Any, where: str) -> Spec:
-    """Return the spec of one piece; ``where`` is its flag or key. A graph may be the path of its file alone."""
+    """Parse one component into a spec. ``where`` is its option or key. A graph may be given as a bare file path."""
     if isinstance(text, Mapping) and isinstance(text.get("name"), str):
         return text if isinstance(text, Given) else dict(text)
     if not isinstance(text, str):
         raise ConfigError(f'{where} is {text!r}. Write a string, or a table {{ name = "NAME", key = value }}.')
-    if where in ("topology", "graph") and ":" not in text and "." in text.partition(",")[0]:  # code has a colon
+    if (
+        where in ("topology", "graph") and ":" not in text and "." in text.partition(",")[0]
+    ):  # An import path has a colon.
         text = f"file:{text}"
     name, _, rest = text.strip().partition(":")
     if is_place(name):
@@ -104,7 +107,7 @@ def parse_chain(text: Any, where: str) -> list[Spec]:
 
 
 def settings(kind: str, name: str) -> dict[str, Any]:
-    """Return the fields of a piece and their types, in order."""
+    """Return the settings of a component with their types, in order."""
     return _get_field_types(find(kind, name))
 
 
@@ -117,12 +120,12 @@ def _get_field_types(piece: Any) -> dict[str, Any]:
 
 
 def make(kind: str, spec: Spec) -> Any:
-    """Return the piece of a spec; raise ConfigError for the first wrong setting."""
+    """Create the component of a spec. Raises ConfigError for the first invalid setting."""
     return _make_nested(kind, spec, 0)
 
 
 def _make_nested(kind: str, spec: Spec, depth: int) -> Any:
-    """Return the piece of a spec that is a setting of ``depth`` other pieces."""
+    """Create a component that is nested in ``depth`` others."""
     if depth:
         NESTING.check(kind, depth)
     if isinstance(spec, Given):
@@ -151,19 +154,19 @@ def _make_nested(kind: str, spec: Spec, depth: int) -> Any:
 
 
 def optional(kind: str, spec: Spec | None) -> Any:
-    """Return the piece of a spec, or None."""
+    """Create the component of a spec, or return None if there is no spec."""
     return make(kind, spec) if spec else None
 
 
 def explicit(kind: str, piece: Any, spec: Spec | None = None) -> Spec | None:
-    """Return the full spec of a piece that was made from ``spec``; None of None."""
+    """Return the full spec of a component that was created from ``spec``, or None if there is no component."""
     if isinstance(spec, Given) and spec.piece is piece:
         return spec
     return None if piece is None else describe(kind, piece)
 
 
 def describe(kind: str, piece: Any) -> Spec:
-    """Return the full spec of a piece: its name and every setting that is not None."""
+    """Return the full spec of a component: its name and every setting that is not None."""
     name = named(kind, f"{type(piece).__module__}:{type(piece).__qualname__}")
     fields = dataclasses.fields(piece) if dataclasses.is_dataclass(piece) else ()
     given = {field.name: value for field in fields if (value := getattr(piece, field.name)) is not None}
@@ -171,13 +174,13 @@ def describe(kind: str, piece: Any) -> Spec:
 
 
 def _describe_value(value: Any) -> Any:
-    """Return the value of a setting, and the spec of one that is a piece itself."""
+    """Return a setting's value, or its spec if it is itself a component."""
     kind = next((kind for base, kind in PIECES.items() if isinstance(value, base)), "")
     return describe(kind, value) if kind else value
 
 
 def make_screen(specs: list[Spec]) -> Screen:
-    """Return the screen of the last spec, with the pre-screens of the others in front."""
+    """Create the screen of the last spec, preceded by the pre-screens of the others."""
     pre_screens = tuple(make("pre-screen", spec) for spec in specs[:-1])
     screen: Screen = make("screen", specs[-1])
     merging = next((spec["name"] for spec, part in zip(specs, pre_screens, strict=False) if part.merges), "")
@@ -190,13 +193,13 @@ def make_screen(specs: list[Spec]) -> Screen:
 
 
 def weighted(graph: Graph, weights: str) -> Topology:
-    """Return a graph with the mixing weights of that name."""
+    """Combine a graph with the mixing weights of that name."""
     rule = find("weights", weights)
     if not is_place(weights):
         return Topology(graph, rule.on(graph))
     try:
         matrix = np.asarray(rule(as_networkx(graph)), np.float64)
-    except Exception as error:  # the user's function may raise anything
+    except Exception as error:  # The user's function may raise anything.
         raise ConfigError(
             f"the weights {weights!r} failed on the graph, {type(error).__name__}: {error}. "
             f"Give a function that returns a matrix."
@@ -205,7 +208,7 @@ def weighted(graph: Graph, weights: str) -> Topology:
 
 
 def describe_screen(screen: Screen) -> list[Spec]:
-    """Return the full specs of pre-screens and screen, from which ``make_screen`` makes it."""
+    """Return the full specs of a screen and its pre-screens. This is the inverse of ``make_screen``."""
     if not isinstance(screen, Piped):
         return [describe("screen", screen)]
     return [*(describe("pre-screen", part) for part in screen.pre), describe("screen", screen.screen)]
@@ -248,7 +251,7 @@ def _unknown_setting(kind: str, name: str, got: str, hints: Mapping[str, Any]) -
 
 
 def _convert(value: Any, hint: Any, where: str) -> Any:
-    """Return a value in the type of its field; where strings are allowed too, text that is a number becomes one."""
+    """Convert a value to the type of its field. If that type allows strings too, a numeric string becomes a number."""
     members = typing.get_args(hint) or (hint,)
     if isinstance(value, str) and str in members and float in members:
         try:

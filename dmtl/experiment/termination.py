@@ -1,11 +1,11 @@
-"""When a run ends: after a given number of rounds, or when its ranks find that it has reached its goal.
+"""When a run ends: after a given number of rounds, or when its ranks find that a stopping criterion is met.
 
-Without a number of rounds a run goes on until its models have settled. Where ranks cannot find that out together, it
-has a fixed number.
+Without a number of rounds, a run continues until convergence. If the ranks cannot detect that together, it gets a
+fixed number of rounds.
 
-Beside Byzantine ranks they cannot: one that tells its neighbours different things could make some leave while others
-still need them. So the number is agreed before round 0, from the steps that the ranks need alone, and no message of the
-run can change it.
+With Byzantine ranks they cannot, because one that tells its neighbours different things could make some leave while
+others still need them. So the number is agreed before round 0, from the steps that the ranks need to converge alone,
+and no later message can change it.
 """
 
 from __future__ import annotations
@@ -46,41 +46,41 @@ __all__ = [
 GAP = "gap"
 STEADY = "steady"
 DEFAULT = "settled=0.01%"
-"""for gradient steps, which can creep on for long while the predictions hardly move"""
+"""The criterion for gradient steps, which can make slow progress for a long time."""
 FAST = "steady=0.5%"
-"""for the faster solvers, which have far less ahead of them than they did in the last third"""
+"""The criterion for accelerated solvers, whose remaining error is far below their change in the last third."""
 TRIAL = "settled=0.1%"
-"""for runs that only compare settings"""
+"""The criterion for trials that only compare hyperparameters."""
 TRIAL_ROUNDS = 2000
-"""most rounds of such a run, and ten times those before the ranks first ask whether it has settled"""
+"""The most rounds of a trial, in addition to ten times those before its first test for convergence."""
 TRIAL_BESIDE = 200
-"""rounds of such a run beside Byzantine ranks"""
+"""The rounds of a trial with Byzantine ranks."""
 FIXED = 300
-"""least rounds of a run that cannot find out whether its models have settled"""
+"""The fewest rounds of a run that cannot detect convergence."""
 MOST = 10_000
-"""rounds after which a run ends if its models do not settle"""
+"""The rounds after which a run ends if it does not converge."""
 STEPS = 200
-"""additional rounds for each rank where a step takes exact averages, of up to as many rounds as there are ranks"""
+"""The extra rounds per rank for a method with exact averages, each of which may take a round per rank."""
 TUNED = 5
-"""times as many where settings are chosen"""
+"""The factor by which tuning raises that limit."""
 ASKED = 64
-"""most ranks that say how many rounds they need: a process may have to work that out for all of them"""
+"""The most ranks that are asked how many rounds they need, because one process may compute that for all."""
 MOVING = 0.02
-"""change of the mean loss in the last third above which a run has not settled; mini-batches never come to rest"""
+"""A larger relative change of the loss in the last third counts as not converged. It allows for mini-batch noise."""
 _GAPS = 1e9
 
 
 def with_rounds(
     config: Config, method: Method, topology: Topology, conditions: Conditions, byzantine: Collection[int], rows: int
 ) -> Config:
-    """Return the configuration with a number of rounds, and a goal if ranks can agree that they have reached it.
+    """Fill in the number of rounds, and a stopping criterion if the ranks can evaluate one together.
 
     ``rows`` is the largest number of training rows of a rank.
     """
     stop = config.stop or (FAST if isinstance(method, Accelerable) and method.accelerated else DEFAULT)
     if config.rounds:
-        asks = config.tune and (not byzantine or isinstance(method, Local))
-        return msgspec.structs.replace(config, stop=stop) if asks else config
+        tests_convergence = config.tune and (not byzantine or isinstance(method, Local))
+        return msgspec.structs.replace(config, stop=stop) if tests_convergence else config
     if config.stream:
         return msgspec.structs.replace(config, rounds=max(1, ceil(rows / config.stream)))
     if method.planned_rounds and not config.stop:
@@ -94,19 +94,19 @@ def with_rounds(
     return msgspec.structs.replace(config, rounds=most * (TUNED if config.tune else 1), stop=stop)
 
 
-def agreed_rounds(method: Method, ranks: int, of: Callable[[range], Sequence[float]]) -> int:
-    """Return the rounds of a run beside Byzantine ranks; ``of`` returns what some ranks say of their ``needed``.
+def agreed_rounds(method: Method, ranks: int, gather: Callable[[range], Sequence[float]]) -> int:
+    """Choose the length of a run with Byzantine ranks. ``gather`` returns the ``needed`` steps of a sample of ranks.
 
-    If fewer than half of these are Byzantine, it is at least what one honest rank needs, and at most four times that of
-    another. Only the default step size lets one conclude from a rank alone to the method.
+    If fewer than half of the sample are Byzantine, the result is at least what one honest rank needs, and at most four
+    times what another needs. The steps of a rank alone say something about the method only with the default step size.
     """
     if method.step_size is not None:
         return method.planned_rounds or FIXED
-    return int(min(MOST, max(FIXED, largest_typical(of(range(0, ranks, ceil(ranks / ASKED)))))))
+    return int(min(MOST, max(FIXED, largest_typical(gather(range(0, ranks, ceil(ranks / ASKED)))))))
 
 
 def needed(task: Task, config: Config) -> int:
-    """Return the steps after which a rank has settled alone; 0 where that says nothing, as on mini-batches."""
+    """Return the steps in which a rank converges alone, or 0 if that is not meaningful, as with mini-batches."""
     if not isinstance(task, Smooth) or task.batches > 1:
         return 0
     x = np.asarray(task.start(stream(config.seed, Purpose.START)), config.dtype)
@@ -114,22 +114,23 @@ def needed(task: Task, config: Config) -> int:
 
 
 def describe_unsettled(rounds: int, losses: Sequence[Sequence[float]]) -> str:
-    """Return a warning if a run of a length that the user did not choose has not settled; else nothing.
+    """Return a warning if a run whose length the user did not choose has not converged, or an empty string.
 
-    ``losses`` are those of each honest rank at the start, before the last third and at the end. A rank counts by its
-    relative change, so that one with large losses hides no other.
+    ``losses`` has each honest rank's loss at the start, before the last third and at the end. Each rank counts with its
+    relative change, so that one with large losses does not hide the others.
     """
-    changes = [vote(own[-1] + START * own[0], own[-2] + START * own[0]) for own in losses]
+    changes = [vote(curve[-1] + START * curve[0], curve[-2] + START * curve[0]) for curve in losses]
     if not changes or (change := abs(sum(changes)) / len(changes)) <= MOVING:
         return ""
+    or_more = " or more" if change >= VOTE else ""
     return (
         f"the models have not settled after {rounds} rounds: the training losses still changed by "
-        f"{1 - exp(-change):.0%}{' or more' * (change >= VOTE)} in the last third. Give more, as --rounds {3 * rounds}."
+        f"{1 - exp(-change):.0%}{or_more} in the last third. Give more, as --rounds {3 * rounds}."
     )
 
 
 def unreliable(conditions: Conditions, config: Config) -> str:
-    """Return the setting by which a message may be missing or late; empty if there is none."""
+    """Name a setting by which a message may be missing or late, or return an empty string."""
     settings = {
         f"transport {config.transport!r}": config.asynchronous,
         "a time-varying graph": config.time_varying,
@@ -141,7 +142,7 @@ def unreliable(conditions: Conditions, config: Config) -> str:
 
 
 def parse_stop(text: str) -> Goal:
-    """Return the goal of a text such as ``gap=1e-6`` or ``settled=0.1%``; raise ConfigError for other text."""
+    """Parse a stopping criterion such as ``gap=1e-6`` or ``settled=0.1%``. Raises ConfigError for other text."""
     figure, _, value = (part.strip() for part in text.partition("="))
     try:
         limit = float(value.removesuffix("%")) / (100 if value.endswith("%") else 1)

@@ -1,4 +1,4 @@
-"""The method stage of a plan: method and screen with their defaults for a network, the end of the run, the checks."""
+"""The method stage of planning: fill in the defaults of method and screen, choose the run's length, and check."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ from dmtl.experiment.wrappers import wrapped
 __all__ = ["Learning", "describe_unfinished", "learning", "on_graph"]
 
 HELD_OUT = 0.3
-"""share of the training groups held out for a screen that judges by data, where the user holds out none"""
+"""The fraction of training groups held out for a screen that validates models, if the user holds out none."""
 
 
 class Learning(NamedTuple):
-    """What the stage has made; see ``Plan`` for the fields."""
+    """The result of this stage. ``Plan`` describes the fields."""
 
     config: Config
-    """with the settings of this stage explicit"""
+    """The configuration, with the defaults of this stage filled in."""
     info: GraphInfo
     method: Method
     algorithm: Algorithm[Any]
@@ -41,37 +41,41 @@ class Learning(NamedTuple):
 def learning(
     config: Config, method: Method, network: Network, several: bool, longest: int, tasks: Sequence[Task]
 ) -> Learning:
-    """Return method and screen for a network; raise CompatibilityError for pieces that do not go together.
+    """Adapt the method and the screen to a network. Raises CompatibilityError if they do not work together.
 
-    ``several``: ranks have different tasks; ``longest``: most rows of a rank; ``tasks``: the given ones, if any.
+    ``several`` says whether the ranks have different tasks, ``longest`` is the largest number of rows of a rank, and
+    ``tasks`` are those that the user has passed in, if any.
     """
     _, topology, changing, compressor, conditions, byzantine, _ = network
     method = method.for_links(network.plain_links)
-    can_judge = all(task.held_out_rows for task in tasks)
-    *before, last = config.screen
-    if last == {"name": "auto"} and method.self_contained:
-        last = {"name": "average"}
-    elif last == {"name": "auto"}:
-        among = max(exposed(topology, byzantine).values(), default=1)
-        last = {"name": "gate-cap-anchor"} if several and can_judge else {"name": "cs-plus", "b": among}
-    judged = can_judge if tasks else make("screen", last).needs_held_out or method.holds_out
-    held_out = config.held_out or (HELD_OUT if judged else TUNED_ON if config.tune else 0.0)
-    config = replace(config, screen=[*before, last], held_out=held_out)
+    can_validate = all(task.held_out_rows for task in tasks)
+    *pre_screens, screen_spec = config.screen
+    if screen_spec == {"name": "auto"} and method.self_contained:
+        screen_spec = {"name": "average"}
+    elif screen_spec == {"name": "auto"}:
+        most_attackers = max(exposed(topology, byzantine).values(), default=1)
+        screen_spec = (
+            {"name": "gate-cap-anchor"} if several and can_validate else {"name": "cs-plus", "b": most_attackers}
+        )
+    validates = can_validate if tasks else make("screen", screen_spec).needs_held_out or method.holds_out
+    held_out = config.held_out or (HELD_OUT if validates else TUNED_ON if config.tune else 0.0)
+    config = replace(config, screen=[*pre_screens, screen_spec], held_out=held_out)
     screen = make_screen(config.screen)
     method = defended(method, screen, topology, byzantine, config)
     method = with_solver(method, screen, topology, byzantine, config, tasks)
     info = GraphInfo(topology, changing is not None or conditions.incomplete, config.dtype)
-    # check_run refuses a directed graph
-    placed = method.on_graph(info) if isinstance(method, GraphMethod) and not topology.directed else method
+    # A graph method cannot be bound to a directed graph. check_run refuses that combination below.
+    bound = method.on_graph(info) if isinstance(method, GraphMethod) and not topology.directed else method
     config = with_rounds(config, method, topology, conditions, byzantine, longest)
-    warnings = check_run(placed, screen, topology, conditions, changing, compressor, byzantine, config)
-    warnings += filter(None, [describe_unfinished(method, config)])
+    warnings = check_run(bound, screen, topology, conditions, changing, compressor, byzantine, config)
+    if unfinished := describe_unfinished(method, config):
+        warnings.append(unfinished)
     config = replace(config, algorithm=explicit("algorithm", method, config.algorithm), screen=describe_screen(screen))
-    return Learning(config, info, method, wrapped(placed, config, info), screen, warnings)
+    return Learning(config, info, method, wrapped(bound, config, info), screen, warnings)
 
 
 def describe_unfinished(method: Method, config: Config, planned_rounds: int = 0) -> str:
-    """Return a warning if a run ends before a method of a fixed number of rounds is finished; else nothing.
+    """Return a warning if the run ends before a method with a fixed number of rounds is finished, or an empty string.
 
     ``planned_rounds`` is given for a method whose rounds depend on the graph.
     """
@@ -85,7 +89,7 @@ def describe_unfinished(method: Method, config: Config, planned_rounds: int = 0)
 
 
 def on_graph(method: Method, config: Config, info: GraphInfo) -> Algorithm[Any]:
-    """Return a method on this graph, inside its wrappers."""
-    placed = method.on_graph(info) if isinstance(method, GraphMethod) else method
-    algorithm: Algorithm[Any] = wrapped(placed, config, info)
+    """Bind a method to a graph, and apply its wrappers."""
+    bound = method.on_graph(info) if isinstance(method, GraphMethod) else method
+    algorithm: Algorithm[Any] = wrapped(bound, config, info)
     return algorithm
