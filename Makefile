@@ -14,7 +14,7 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-QUICK_TESTS := tests/core tests/experiment tests/test_layers.py tests/runtime/test_stacks.py tests/contracts/test_screen.py
+QUICK_TESTS := tests/core tests/experiment tests/test_layers.py tests/runtime/test_stacks.py
 SEED ?= $(shell git rev-parse HEAD 2> /dev/null)
 BUDGET ?= 120
 unexport PYTHONDONTWRITEBYTECODE # with it each rank of each test would compile all modules

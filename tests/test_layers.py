@@ -6,9 +6,11 @@ import ast
 import subprocess
 import sys
 from collections import Counter
+from collections.abc import Iterator
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -31,21 +33,30 @@ def modules() -> dict[str, Path]:
 
 
 @cache
-def imports(path: Path, anywhere: bool = True, typing: bool = False) -> frozenset[str]:
+def import_statements(path: Path) -> list[tuple[str, bool, bool]]:
+    """Each name that a file imports, whether that happens at its top level, and whether for type checkers alone."""
+
+    def visit(statements: list[Any], top_level: bool, typing: bool) -> Iterator[tuple[str, bool, bool]]:
+        for node in statements:
+            if isinstance(node, ast.Import):
+                yield from ((alias.name, top_level, typing) for alias in node.names)
+            elif isinstance(node, ast.ImportFrom) and node.module:
+                names = (node.module, *(f"{node.module}.{alias.name}" for alias in node.names))
+                yield from ((name, top_level, typing) for name in names)
+            is_guard = isinstance(node, ast.If) and "TYPE_CHECKING" in ast.unparse(node.test)
+            yield from visit(getattr(node, "body", []), is_guard, typing or is_guard)
+            for block in ("orelse", "handlers", "finalbody", "cases"):
+                yield from visit(getattr(node, block, []), False, typing)
+
+    return list(visit(ast.parse(path.read_text("utf-8")).body, True, False))
+
+
+def imports(path: Path, anywhere: bool = True, typing: bool = False) -> set[str]:
     """Modules that a file imports; ``anywhere``: also inside functions; ``typing``: also for type checkers alone."""
-    tree = ast.parse(path.read_text("utf-8"))
-    for node in ast.walk(tree):
-        if isinstance(node, ast.If) and "TYPE_CHECKING" in ast.unparse(node.test):
-            if typing:
-                tree.body += node.body
-            node.body = []
-    found: set[str] = set()
-    for node in ast.walk(tree) if anywhere else tree.body:
-        if isinstance(node, ast.Import):
-            found |= {alias.name for alias in node.names}
-        elif isinstance(node, ast.ImportFrom) and node.module:
-            found |= {node.module, *(f"{node.module}.{alias.name}" for alias in node.names)}
-    return frozenset(found)
+    statements = import_statements(path)
+    return {
+        name for name, top_level, for_typing in statements if (anywhere or top_level) and (typing or not for_typing)
+    }
 
 
 def own(path: Path, anywhere: bool = True, typing: bool = False) -> set[str]:

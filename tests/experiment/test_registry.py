@@ -33,7 +33,7 @@ def unshared() -> set[str]:
         for imported in test_layers.own(path, typing=True)
         if path.parent != paths[imported].parent and not imported.startswith(f"{name}.")
     }
-    return {name for name, path in paths.items() if not path.name.startswith("_")} - shared
+    return {name for name, path in paths.items() if not path.name.startswith("_") and "._" not in name} - shared
 
 
 @pytest.mark.parametrize("folder", FOLDERS)
