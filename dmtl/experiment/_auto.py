@@ -39,7 +39,7 @@ def find_obstacle_in_settings(auto: Auto, config: Config) -> str:
     obstacles = {
         "summaries=false keeps summaries at their sites": not auto.summaries,
         "directions and folds are settings of 'empirical-bayes'": has_own_settings,
-        "the settings are those of an earlier release": config.format < _FIRST_FORMAT_WITH_SUMMARIES,
+        "the settings are those of an earlier release": config._format < _FIRST_FORMAT_WITH_SUMMARIES,
         "a screen of messages was given": config.screen not in ([{"name": "average"}], [{"name": "auto"}]),
         "sealed summaries cannot be compressed": config.compressor,
         "--stop watches models round by round": config.stop,

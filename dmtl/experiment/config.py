@@ -12,7 +12,7 @@ import msgspec
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.experiment.settings import DEFAULTS, PIECES, combine, overridden, read_file, spelled
 from dmtl.experiment.specs import LARGEST, Spec
-from dmtl.formats.settings import completed, numbered, without_additions
+from dmtl.formats.settings import UNSTORED, completed, format_of, numbered, without_additions
 from dmtl.formats.table import FORMAT
 from dmtl.network.conditions import parse_link
 from dmtl.network.generators.common import MOST_RANKS
@@ -170,8 +170,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     own_vector : {"auto", "copy"}, default="auto"
         What a rank contributes to its own average of compressed messages. ``"copy"`` always uses the decoded copy that
         its neighbours have.
-    format : int, optional
+    format : int, default=3
         The format of the stored run from which the settings come. Missing settings get the defaults of that format.
+        The default, together with ``preprocessing="robust"``, stands for new settings in the current format.
     sums : {"auto", "numpy"}, default="auto"
         How screens sum distances. ``"auto"`` uses compiled loops for long vectors if numba is installed.
     interface : str, default="auto"
@@ -244,7 +245,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     targets: Literal["auto", "common", "own", "none"] = "auto"
     agreement: Literal["robust", "trusting"] = "robust"
     own_vector: Literal["auto", "copy"] = "auto"
-    format: int = FORMAT
+    format: int = 3
     sums: Literal["auto", "numpy"] = "auto"
     interface: str = "auto"
     returns: bool = True
@@ -268,6 +269,11 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
             raise ConfigError(f"name is {self.name!r}. It becomes a folder's name: at least one letter, no '/'.")
 
     @property
+    def _format(self) -> int:
+        """The format that the settings really have; see ``UNSTORED``."""
+        return format_of({"format": self.format, "preprocessing": self.preprocessing})
+
+    @property
     def asynchronous(self) -> bool:
         """Whether ranks do not wait for each other's messages."""
         return self.transport in ("async", "simulated-async")
@@ -289,6 +295,8 @@ def load(raw: Mapping[str, Any]) -> Config:
     if plain["format"] < FORMAT:
         with_defaults = {**DEFAULTS, "screen": "average", **plain}
         plain = completed({key: spelled(key, value) for key, value in with_defaults.items()}, plain["format"])
+    elif plain.get("preprocessing", "robust") == "robust":
+        plain |= UNSTORED  # The result then equals a Config that was created directly.
     # Components bypass the conversion, which would copy their specs and so lose the objects that these refer to.
     components = {key: plain.pop(key) for key in _SPELLED if key in plain}
     return Config(**msgspec.structs.asdict(_convert(plain, Config, "")) | components)

@@ -14,13 +14,15 @@ from typing import Any
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT, SETTINGS
 
-__all__ = ["completed", "format_of", "numbered", "resumed", "with_pieces", "without_additions"]
+__all__ = ["UNSTORED", "completed", "format_of", "numbered", "resumed", "with_pieces", "without_additions"]
 
 Change = Callable[[str, dict[str, Any]], dict[str, Any]]
 """kind and spec of a piece -> its new spec"""
 
 DIGESTS = 2
 """the format whose settings are in every digest"""
+UNSTORED = {"format": 3, "preprocessing": "robust"}
+"""The mark of new settings. ``Config.format`` keeps its released default 3, but no run of format 3 has this pair."""
 _KINDS = {
     **{kind: kind for kind in ("data", "shift", "features", "task", "partition", "topology", "algorithm")},
     "compressor": "compressor",
@@ -42,7 +44,8 @@ _EDITED = 5
 def format_of(raw: Mapping[str, Any], where: object = "the configuration") -> int:
     """Return the format of settings: by their number, else by their shape. Those written by hand have today's."""
     if "format" in raw:
-        return checked(raw["format"], where)
+        number = checked(raw["format"], where)
+        return FORMAT if all(raw.get(key) == value for key, value in UNSTORED.items()) else number
     if len(_ALWAYS - raw.keys()) > _EDITED or any(value is None for value in raw.values()):  # TOML has no None
         return FORMAT
     return 2 if raw.keys() & {"tune", "start_from", "place", "timeline"} else 1
@@ -53,7 +56,8 @@ def numbered(raw: Mapping[str, Any], where: object = "the configuration") -> dic
 
     Raises ResultsError for a newer format.
     """
-    return {"format": format_of(raw, where), **raw}
+    number = {"format": format_of(raw, where)}
+    return {**number, **raw, **number}  # The number is the first key.
 
 
 def completed(raw: Mapping[str, Any], number: int) -> dict[str, Any]:

@@ -82,7 +82,7 @@ def prepare(plan: Plan, run: int, answers: bytes = b"") -> Path:
         remove_old(folder, run)
         for stale in (folder / ".stopped", *folder.glob(f".*{CONTACTS}")):  # each start has keys of its own
             stale.unlink(missing_ok=True)
-        for name, text in _common_files(plan, {} if run or plan.config.format == FORMAT else read_config(folder)):
+        for name, text in _common_files(plan, {} if run or plan.config._format == FORMAT else read_config(folder)):
             with replacing(folder / name) as file:
                 file.write(text.encode())
         if answers:
