@@ -9,6 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from tests.mpi.conftest import mpirun  # noqa: F401  # a fixture
 from tests.support.commands import dmtl
 from tests.support.planted import DATA, TEXTS, find_planted, write_sites
 from tests.support.runs import final
@@ -36,7 +37,7 @@ main()
 
 
 @pytest.fixture(params=["mpi", "tcp"])
-def run(request, mpirun, tmp_path, monkeypatch):
+def run(request, mpirun, tmp_path, monkeypatch):  # noqa: F811
     """Run the four sites; return the finished command, and all that it printed, exchanged before round 0 or wrote."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=":")
     monkeypatch.chdir(tmp_path)
