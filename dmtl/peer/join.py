@@ -8,44 +8,50 @@ import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling, has_form
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Method
 from dmtl.experiment.settings import combine, gathered, piece, spelled
-from dmtl.peer._exchange.backend import Alone, Turns
-from dmtl.peer.options import MARK, typed
+from dmtl.legacy import former_names
+from dmtl.peer._exchange.backend import PeerBackend, SingleRankBackend
+from dmtl.peer.options import MARK, read_options
 from dmtl.peer.peer import Peer
 from dmtl.peer.pieces import Loop, coupling_of
-from dmtl.peer.process_groups import keep_apart
+from dmtl.peer.process_groups import hide_ranks_from_accelerate
 from dmtl.runtime.observers import warn
 
-__all__ = [
-    "MARK",
-    "join",
-    "method_of",
-    "overridden",
-    "place",
-    "settings_of",
-]
+__all__ = ["MARK", "build_settings", "join", "override_settings", "resolve_method", "thread_context"]
 
 PATIENCE = 3600.0
 """seconds that a neighbour may train between two averages, unless ``patience`` is given"""
 PIECES = "dmtl.peer.pieces"
 AVERAGE = "average"
 """the method that only averages models"""
-_OWN = ("data", "task", "algorithm", "partition", "rounds", "stop", "tune", "tasks", "features", "shift", "start_from")
+_LOOP_SETTINGS = (
+    "data",
+    "task",
+    "algorithm",
+    "partition",
+    "rounds",
+    "stop",
+    "tune",
+    "tasks",
+    "features",
+    "shift",
+    "start_from",
+)
 """settings that are up to the loop"""
-_IDLE = ("test", "held_out", "standardise", "targets")
+_ROW_SETTINGS = ("test", "held_out", "standardise", "targets")
 """settings of rows, which do no harm where there are none"""
 
-_INNER = {"step_size", "optimizer", "weight_decay", "epochs", "smoothness", "epsilon"}
+_OPTIMISER_SETTINGS = {"step_size", "optimizer", "weight_decay", "epochs", "smoothness", "epsilon"}
 """settings of a method that are up to the user's optimiser"""
 
-place = threading.local()
-"""``place.turns`` makes the network of a thread of ``dmtl.spawn`` from the settings; ``place.peers`` are its peers"""
+thread_context = threading.local()
+"""in a thread of ``dmtl.spawn``: ``make_backend`` creates the backend from the settings, and ``peers`` are its peers"""
 
 
 def join(
@@ -61,52 +67,90 @@ def join(
 ) -> Peer:
     """Join the network as one of its ranks, with a training loop of your own.
 
-    ::
+    Under ``mpirun`` each MPI rank becomes one peer; a script that is started alone is a network of one. All ranks give
+    the same settings. Options in the environment variable ``DMTL_OPTIONS`` override the arguments, and options after
+    ``--dmtl`` on the command line override both: ``python train.py --dmtl --method auto --screen median``.
 
-        with dmtl.join(topology="complete", screen="cs-plus:b=1") as peer:
-            for epoch in range(20):
-                train(model, optimizer, loader)
-                peer.average(model)
+    Parameters
+    ----------
+    topology : str or networkx.Graph, optional
+        The graph of the ranks, such as ``"complete"``. The default is a ring.
+    screen : str or Screen, optional
+        The rule that aggregates the neighbours' models, such as ``"median"``. The default is the weighted average.
+    method : str or Method, default="average"
+        ``"average"`` and local-step methods such as ``"local-gossip"`` train one common model. ``"bounded-pull"``
+        (which ``"auto"`` selects), ``"laplacian"`` and others keep a model for each site. ``dmtl list algorithms``
+        marks all methods that a loop can use.
+    private : str or sequence of str, default=()
+        Names or patterns of layers that are not shared, such as ``"head"`` or ``"*.lora_B"``.
+    buffers : bool, str or sequence of str, default=True
+        Whether running statistics are shared. Names or patterns select further buffers to share.
+    start : {"common", "own"}, default="common"
+        With "common", ranks that were initialised differently take the weights of one of them before the first step of
+        an optimiser. With "own" they keep theirs.
+    weight_limit : float, optional
+        No neighbour counts for more than this factor times the larger of the own and the median weight. The default is
+        3 with the plain average, and 1 with a screen.
+    **settings : dict
+        Other options of ``dmtl run`` by name, except those of data and training: ``byzantine=2, attack="alie"``,
+        ``config="settings.toml"``. ``out`` is the run folder, for checkpoints, ``dmtl report`` and ``dmtl watch``.
 
-    Started by ``mpirun`` there is one peer for each MPI rank; started alone, a network of one. All ranks give the same
-    settings: the options of ``dmtl run`` by their names (``byzantine="2", attack="alie"``, ``config="settings.toml"``),
-    besides those of data and method. Pieces may be objects, and the graph one of networkx. The default graph is a ring,
-    and the default screen the average. Options in the variable ``DMTL_OPTIONS`` override them, and last
-    what follows ``--dmtl`` on the command line: ``python train.py --dmtl --method auto --screen median``.
+    Returns
+    -------
+    Peer
+        This rank of the network. Use it as a context manager, or call its ``close`` when the training has ended.
 
-    ``method`` is "average", one that keeps a model for each site, as "auto" or "laplacian", or one that trains a common
-    model by local steps, as "local-gossip:momentum=0.8". ``dmtl list algorithms`` marks all of them.
-    ``private`` are names or patterns of layers that are not shared. Without ``buffers`` running statistics stay too;
-    names or patterns there are those of further buffers to share. With ``start="own"`` ranks keep their different first
-    parameters. No neighbour counts for more than ``weight_limit`` times the own or the median weight: by default 3 with
-    the plain average, and 1 with a screen.
-    ``out`` is the folder for the files of the run, for ``dmtl report`` and ``dmtl watch``.
-    Raises ConfigError for wrong settings, and TransportError where MPI cannot be loaded.
+    Raises
+    ------
+    ConfigError
+        If a setting is wrong, or is one that the training loop decides.
+    TransportError
+        If the script runs under ``mpirun``, and MPI cannot be loaded.
+
+    See Also
+    --------
+    spawn : Run all ranks in one process, without MPI.
+
+    Examples
+    --------
+    Three sites take gradient steps towards their own targets 0, 1 and 2, and learn the mean.
+
+    >>> import numpy as np
+    >>> import dmtl
+    >>> def train():
+    ...     model = np.zeros(1)
+    ...     with dmtl.join(topology="complete") as peer:
+    ...         for step in range(30):
+    ...             model -= 0.5 * (model - peer.rank)
+    ...             peer.average(model)
+    ...     return round(model.item(), 3)
+    >>> dmtl.spawn(train, ranks=3)
+    [1.0, 1.0, 1.0]
     """
     if start not in ("common", "own"):
         raise ConfigError(f"start is {start!r}. It is 'common' or 'own'.")
     if weight_limit is not None and not weight_limit >= 1:
         raise ConfigError(f"weight_limit is {weight_limit}. It is a factor, at least 1.")
-    for options in typed():
+    for options in read_options():
         method = options.get("method", method)
-    chosen = method_of(method)
-    given = settings_of({"topology": topology, "screen": screen} | settings, chosen)
+    resolved_method = resolve_method(method)
+    run_settings = build_settings({"topology": topology, "screen": screen} | settings, resolved_method)
     loop = Loop()
-    make: Callable[[dict[str, Any], Loop], Turns] = getattr(place, "turns", _of_process)
-    turns = make(given, loop)
-    if isinstance(chosen, Coupling) and turns.rank == 0:
-        _warn_of_substitute(chosen)
-    if isinstance(chosen, InnerOuter):
-        chosen = chosen.for_links(turns.plain_links)
-    private, buffers = (
-        [private] if isinstance(private, str) else private,
-        [buffers] if isinstance(buffers, str) else buffers,
+    make_backend: Callable[[dict[str, Any], Loop], PeerBackend] = getattr(
+        thread_context, "make_backend", _make_process_backend
     )
-    peer = Peer(turns, loop, private, buffers, chosen, start, weight_limit)
-    if make is _of_process:
-        atexit.register(peer.close)
+    backend = make_backend(run_settings, loop)
+    if isinstance(resolved_method, Coupling) and backend.rank == 0:
+        _warn_of_substitute(resolved_method)
+    if isinstance(resolved_method, InnerOuter):
+        resolved_method = resolved_method.for_links(backend.plain_links)
+    private = [private] if isinstance(private, str) else private
+    buffers = [buffers] if isinstance(buffers, str) else buffers
+    peer = Peer(backend, loop, private, buffers, resolved_method, start, weight_limit)
+    if make_backend is _make_process_backend:
+        atexit.register(peer._close_at_exit)
     else:
-        place.peers.append(peer)
+        thread_context.peers.append(peer)
     return peer
 
 
@@ -121,7 +165,7 @@ def _warn_of_substitute(coupling: Coupling) -> None:
         warn([f"{text} Write method={actual!r} for new runs."])
 
 
-def method_of(method: str | Method) -> InnerOuter | Coupling | None:
+def resolve_method(method: str | Method) -> InnerOuter | Coupling | None:
     """Return the method of a text; None for the average. Raise ConfigError for one that has no form for a loop."""
     from dmtl.experiment.registry import find, names
     from dmtl.experiment.specs import make
@@ -136,30 +180,30 @@ def method_of(method: str | Method) -> InnerOuter | Coupling | None:
         kinds = {name: find("algorithm", name) for name in names("algorithm")}
         allowed = [name for name, kind in kinds.items() if issubclass(kind, InnerOuter) or has_form(kind)]
         raise ConfigError(f"method is {method!r}. Allowed: {', '.join([AVERAGE, *allowed])}.")
-    if own := _INNER & spec.keys():
-        raise ConfigError(f"method is {method!r}, and {min(own)} is up to your optimiser. Leave it out.")
-    made: InnerOuter = make("algorithm", spec)
-    return made
+    if optimiser_settings := _OPTIMISER_SETTINGS & spec.keys():
+        raise ConfigError(f"method is {method!r}, and {min(optimiser_settings)} is up to your optimiser. Leave it out.")
+    local_step_method: InnerOuter = make("algorithm", spec)
+    return local_step_method
 
 
-def settings_of(flags: Mapping[str, Any], method: InnerOuter | Coupling | None = None) -> dict[str, Any]:
+def build_settings(flags: Mapping[str, Any], method: InnerOuter | Coupling | None = None) -> dict[str, Any]:
     """Return the settings of a run, with the options of the environment and the command line."""
     from dmtl.experiment.config import OPEN_END, load
     from dmtl.experiment.specs import make, make_screen
 
-    changes = typed()
+    changes = read_options()
     files = [options["config"] for options in changes if "config" in options]
     raw = gathered({**flags, "config": files[-1]} if files else flags)
     for options in changes:
         plain = {key: value for key, value in options.items() if key not in ("config", "assignments", "method")}
         raw = combine(raw, plain, options.get("assignments", ()))
-    raw = _checked(raw)
-    average: dict[str, Any] = {"name": f"{PIECES}:OwnLoop"}
+    raw = _normalise(raw)
+    algorithm: dict[str, Any] = {"name": f"{PIECES}:OwnLoop"}
     if isinstance(method, Coupling):
-        average |= {"coupling": method.name}
+        algorithm |= {"coupling": method.name}
     elif method is not None:
-        average |= {"vectors": method.outer().vectors, "renormalises": method.renormalises}
-        average |= {"needs_plain_links": method.needs_plain_links, "stable_between": method.stable_between}
+        algorithm |= {"vectors": method.outer().vectors, "renormalises": method.renormalises}
+        algorithm |= {"needs_plain_links": method.needs_plain_links, "stable_between": method.stable_between}
     config = load(raw)
     if config.screen[-1] != {"name": "auto"}:  # which is chosen for the network
         make_screen(config.screen)  # a network of one never needs it, and the next one may
@@ -171,7 +215,7 @@ def settings_of(flags: Mapping[str, Any], method: InnerOuter | Coupling | None =
         **raw,
         "data": {"name": f"{PIECES}:NoData"},
         "task": {"name": f"{PIECES}:OwnModel"},
-        "algorithm": average,
+        "algorithm": algorithm,
         "partition": {"name": f"{PIECES}:OwnRows"},
         "rounds": OPEN_END,
         "test": 0.0,
@@ -179,24 +223,26 @@ def settings_of(flags: Mapping[str, Any], method: InnerOuter | Coupling | None =
     }
 
 
-def overridden(given: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of ``settings_of`` with changes that ``join`` takes too."""
+def override_settings(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of ``build_settings`` with changes that ``join`` takes too."""
     faults = {key: changes.get(key) for key in ("byzantine", "attack", "poison")}
     raw = gathered({key: value for key, value in changes.items() if key not in faults})
-    return {**given, **_checked(combine({"byzantine": given.get("byzantine")} | raw, faults))}
+    return {**settings, **_normalise(combine({"byzantine": settings.get("byzantine")} | raw, faults))}
 
 
-def _checked(raw: Mapping[str, Any]) -> dict[str, Any]:
+def _normalise(raw: Mapping[str, Any]) -> dict[str, Any]:
     """Return settings in the one spelling that ranks can compare; raise ConfigError for those that need the rows."""
-    found = {key: spelled(key, value) for key, value in raw.items() if key not in (*_OWN, *_IDLE)}
-    poisons = ["poison" for group in found.get("byzantine", ()) if group.get("poison")]
-    if wrong := [key for key in _OWN if key in raw] + poisons:
+    settings = {key: spelled(key, value) for key, value in raw.items() if key not in (*_LOOP_SETTINGS, *_ROW_SETTINGS)}
+    wrong = [key for key in _LOOP_SETTINGS if key in raw]
+    if any(group.get("poison") for group in settings.get("byzantine", ())):
+        wrong.append("poison")
+    if wrong:
         raise ConfigError(f"{wrong[0]} is up to your own loop. Leave it out of the settings.")
-    warn(f"{key} has no effect: your own loop reads the rows." for key in _IDLE if key in raw)
-    return found
+    warn(f"{key} has no effect: your own loop reads the rows." for key in _ROW_SETTINGS if key in raw)
+    return settings
 
 
-def _of_process(given: dict[str, Any], loop: Loop) -> Turns:
+def _make_process_backend(settings: dict[str, Any], loop: Loop) -> PeerBackend:
     """Return the network of the ranks that a launcher has started."""
     from dmtl.runtime.links.arrivals import SEAT
     from dmtl.runtime.mpi.launchers import is_child
@@ -204,12 +250,22 @@ def _of_process(given: dict[str, Any], loop: Loop) -> Turns:
 
     if SEAT in os.environ:
         raise CompatibilityError("a loop of your own needs MPI. Start it with mpirun in place of 'dmtl launch'.")
-    if not is_rank(given.get("transport")):
+    if not is_rank(settings.get("transport")):
         if is_child():
             warn(["an MPI rank has started this process, so it learns alone. Call dmtl.join in the rank itself."])
-        return Alone(str(given.get("out", "")))
-    from dmtl.peer.mpi import MpiTurns
+        return SingleRankBackend(str(settings.get("out", "")))
+    from dmtl.peer.mpi import MpiPeerBackend
 
-    turns = MpiTurns(given, loop)
-    keep_apart()
-    return turns
+    backend = MpiPeerBackend(settings, loop)
+    hide_ranks_from_accelerate()
+    return backend
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(
+        __name__,
+        method_of="resolve_method",
+        overridden="override_settings",
+        place="thread_context",
+        settings_of="build_settings",
+    )

@@ -20,33 +20,72 @@ __all__ = ["launch"]
 R = TypeVar("R")
 
 TASK = "task"
-"""file with the function"""
+"""name of the file with the pickled function"""
 
 
 def launch(train: Callable[[], R], ranks: int = 8, timeout: float | None = None) -> list[R]:
-    """Run ``train`` on that many MPI ranks of this machine; return what each rank has returned.
+    """Run a training function on real MPI ranks of this machine, from a script or a notebook.
 
-    ``train`` calls ``dmtl.join`` and may be defined anywhere, in a notebook too. What the ranks print appears here.
-    ``timeout`` is the most seconds that they may take. Needs an MPI and cloudpickle: pip install 'dmtl[mpi,notebook]'.
-    Raises what a rank raises, and TransportError if the ranks end in another way.
+    It needs an MPI library and cloudpickle: ``pip install 'dmtl[mpi,notebook]'``. What the ranks print appears here
+    when they have ended. An exception on any rank is raised here.
+
+    Parameters
+    ----------
+    train : callable
+        A function without arguments that calls `dmtl.join`. It may be defined anywhere, also in a notebook.
+    ranks : int, default=8
+        Number of MPI ranks.
+    timeout : float, optional
+        Seconds after which the ranks are stopped. By default there is no limit.
+
+    Returns
+    -------
+    list
+        What `train` has returned on each rank.
+
+    Raises
+    ------
+    TransportError
+        If the ranks cannot be started, exceed the `timeout`, or end without a result.
+    ConfigError
+        If this process is an MPI rank already.
+
+    See Also
+    --------
+    spawn : The same in one process, without MPI, and with the same results.
+
+    Examples
+    --------
+    >>> import numpy as np
+    >>> import dmtl
+    >>> def train():
+    ...     with dmtl.join(out="run") as peer:
+    ...         return peer.average(np.array([float(peer.rank)])).item()
+    >>> dmtl.launch(train, ranks=2)  # doctest: +SKIP
+    [0.5, 0.5]
+
+    Without MPI, `spawn` gives the same result.
+
+    >>> dmtl.spawn(train, ranks=2)
+    [0.5, 0.5]
     """
     cloudpickle = optional_module("launch", "cloudpickle", "cloudpickle")
     if launched().parallel:
         raise ConfigError("this process is an MPI rank already. Call the function itself.")
     with tempfile.TemporaryDirectory(prefix="dmtl-") as folder:
         Path(folder, TASK).write_bytes(cloudpickle.dumps(train))
-        code = _run(command(ranks, ["-m", "dmtl.peer.worker", folder]), timeout)
-        answers = [_answer(Path(folder, str(rank))) for rank in range(ranks)]
-    for rank, (error, _) in enumerate(answers):
+        code = _run_and_print(command(ranks, ["-m", "dmtl.peer.worker", folder]), timeout)
+        outcomes = [_read_result(Path(folder, str(rank))) for rank in range(ranks)]
+    for rank, (error, _) in enumerate(outcomes):
         if error is not None:
             error.add_note(f"(rank {rank} of dmtl.launch; its traceback is above)")
             raise error
-    if code or any(result is None for _, result in answers):
-        raise TransportError(f"the ranks ended with code {code}. What they said is above.")
-    return [result[0] for _, result in answers if result is not None]
+    if code or any(result is None for _, result in outcomes):
+        raise TransportError(f"the ranks ended with code {code}. Their output is above.")
+    return [result[0] for _, result in outcomes if result is not None]
 
 
-def _run(job: list[str], timeout: float | None) -> int:
+def _run_and_print(job: list[str], timeout: float | None) -> int:
     """Run a command, and print what it says: a notebook shows nothing else."""
     with tempfile.TemporaryFile("w+", encoding="utf-8", errors="replace") as output:
         try:
@@ -61,7 +100,7 @@ def _run(job: list[str], timeout: float | None) -> int:
     return process.returncode
 
 
-def _answer(path: Path) -> tuple[BaseException | None, tuple[Any] | None]:
+def _read_result(path: Path) -> tuple[BaseException | None, tuple[Any] | None]:
     """Return the exception of a rank, or its result in a tuple; None for what there is not."""
     try:
         error, result = pickle.loads(path.read_bytes())  # written by this user's own ranks

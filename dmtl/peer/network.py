@@ -1,4 +1,4 @@
-"""What the networks of MPI ranks and of ``dmtl.spawn`` know of a loop's settings before its first average."""
+"""What the backends of MPI and of ``dmtl.spawn`` derive from a loop's settings before its first exchange."""
 
 from __future__ import annotations
 
@@ -6,39 +6,41 @@ import sys
 from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import make_screen
 from dmtl.experiment.stages.network import network_of
+from dmtl.legacy import former_names
 from dmtl.peer.pieces import Loop
 
-__all__ = ["check_judge", "folder_at", "graph_at", "hops", "never_averages"]
+__all__ = ["bound_diameter", "check_judge", "find_neighbours", "make_absence_error", "make_folder_name"]
 
 
-def graph_at(given: Mapping[str, Any], size: int, rank: int) -> tuple[tuple[int, ...], bool]:
+def find_neighbours(settings: Mapping[str, Any], size: int, rank: int) -> tuple[tuple[int, ...], bool]:
     """Return the ranks whose models arrive at this one, and whether the links are plain (``Method.for_links``).
 
     Raise ConfigError for wrong settings.
     """
-    network = network_of(load(given), size)
+    network = network_of(load(settings), size)
     return network.topology.sources(rank), network.plain_links
 
 
-def hops(job: Plan) -> int:
+def bound_diameter(job: Plan) -> int:
     """Return a bound on the number of edges between two ranks, whatever their direction."""
     return job.topology.size - 1 if job.topology.directed else job.info.diameter
 
 
-def check_judge(given: Mapping[str, Any], loop: Loop) -> None:
+def check_judge(settings: Mapping[str, Any], loop: Loop) -> None:
     """Raise ConfigError for a screen that needs what the loop has not given."""
-    config = load(given)
+    config = load(settings)
     if config.screen[-1] == {"name": "auto"} or config.force:
         return
-    screen, name = make_screen(config.screen), config.screen[-1]["name"]
-    if screen.needs_held_out and not loop.subject.rows:
+    screen = make_screen(config.screen)
+    name = config.screen[-1]["name"]
+    if screen.needs_held_out and not loop.tensors.rows:
         raise ConfigError(
             "the screen judges neighbours on held-out rows. Give average or optimizer judge=, a function that returns "
             "the model's loss on each of them."
@@ -47,11 +49,21 @@ def check_judge(given: Mapping[str, Any], loop: Loop) -> None:
         raise ConfigError(f"{name!r} keeps each rank near its own model. Use it with a method such as 'laplacian'.")
 
 
-def never_averages(rank: int) -> ConfigError:
+def make_absence_error(rank: int) -> ConfigError:
     """Return the error where one rank never averages."""
     return ConfigError(f"rank {rank} never averages, and others do. Average on all ranks.")
 
 
-def folder_at(time: datetime) -> str:
+def make_folder_name(time: datetime) -> str:
     """Return the folder for the files of a run that begins at this time, unless the user gives one."""
     return f"runs/{Path(sys.argv[0]).stem or 'loop'}-{time:%Y%m%d-%H%M%S}"
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(
+        __name__,
+        folder_at="make_folder_name",
+        graph_at="find_neighbours",
+        hops="bound_diameter",
+        never_averages="make_absence_error",
+    )

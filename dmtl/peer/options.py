@@ -8,16 +8,17 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dmtl.core.errors import ConfigError
+from dmtl.legacy import former_names
 
-__all__ = ["MARK", "VARIABLE", "take_from_command_line", "typed"]
+__all__ = ["MARK", "VARIABLE", "read_options", "take_from_command_line"]
 
 MARK = "--dmtl"
 """what follows it on the command line are options of ``dmtl run``, and ``--method``"""
 VARIABLE = "DMTL_OPTIONS"
-"""has such options too"""
+"""the environment variable with such options"""
 
 _taken: list[str] = []
 
@@ -27,31 +28,37 @@ def take_from_command_line() -> None:
     # While "python -m NAME" looks for its module, the name is in the original arguments only.
     program = sys.orig_argv[-len(sys.argv)].removeprefix("-m") if sys.argv[0] == "-m" else sys.argv[0]
     if os.path.basename(program) != "dmtl":  # whose commands pass the options on to a script
-        at = sys.argv.index(MARK)
-        _taken[:] = sys.argv[at + 1 :]
-        del sys.argv[at:]
+        index = sys.argv.index(MARK)
+        _taken[:] = sys.argv[index + 1 :]
+        del sys.argv[index:]
 
 
-def typed() -> list[dict[str, Any]]:
+def read_options() -> list[dict[str, Any]]:
     """Return the options of the environment and those of the command line by their names; the later ones override."""
     try:
         environment = shlex.split(os.environ.get(VARIABLE, ""))
     except ValueError as error:
         raise ConfigError(f"{VARIABLE}: {error}. Write options as on a command line: '--screen median'.") from None
     command_line = sys.argv[sys.argv.index(MARK) + 1 :] if MARK in sys.argv else _taken
-    return [_parsed(words, where) for words, where in ((environment, f"{VARIABLE}="), (command_line, MARK)) if words]
+    return [_parse(words, where) for words, where in ((environment, f"{VARIABLE}="), (command_line, MARK)) if words]
 
 
-def _parsed(words: list[str], where: str) -> dict[str, Any]:
+def _parse(words: list[str], where: str) -> dict[str, Any]:
     from dmtl.experiment.options import parsed
 
-    rest, method, left = [], {}, iter(words)
-    for word in left:
+    run_options = []
+    method = {}
+    remaining = iter(words)
+    for word in remaining:
         name, equals, value = word.partition("=")
         if name != "--method":
-            rest.append(word)
-        elif text := value if equals else next(left, ""):
+            run_options.append(word)
+        elif text := value if equals else next(remaining, ""):
             method = {"method": text}
         else:
             raise ConfigError(f"after {where}: --method needs a name, as in --method auto.")
-    return parsed(rest, where) | method
+    return parsed(run_options, where) | method
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, typed="read_options")

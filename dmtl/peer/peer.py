@@ -1,4 +1,4 @@
-"""One rank of a network whose training is a loop of the user's own."""
+"""One rank of a network whose training is the user's own loop."""
 
 from __future__ import annotations
 
@@ -12,17 +12,19 @@ from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Vec
 from dmtl.peer._checkpoints.saved import Checkpoints
-from dmtl.peer._exchange.backend import Turns
-from dmtl.peer._exchange.scheduler import Meetings
-from dmtl.peer._exchange.states import with_arrays
-from dmtl.peer._exchange.weights import checked_weight
+from dmtl.peer._exchange.backend import PeerBackend
+from dmtl.peer._exchange.records import EVENT_FIELDS
+from dmtl.peer._exchange.scheduler import ExchangeScheduler
+from dmtl.peer._exchange.states import copy_to_numpy
+from dmtl.peer._exchange.weights import check_weight
 from dmtl.peer._tensors.judging import Judge
-from dmtl.peer._tensors.names import Choice
-from dmtl.peer._training.averages import Averages
-from dmtl.peer._training.optimizers import Optimizers
-from dmtl.peer._training.sharing import Vectors
+from dmtl.peer._tensors.names import SharingRules
+from dmtl.peer._training.averages import ModelAverager
+from dmtl.peer._training.optimizers import OptimizerRegistry
+from dmtl.peer._training.sharing import SharedVectors
 from dmtl.peer.pieces import Loop
 from dmtl.peer.process_groups import refuse_ddp
+from dmtl.runtime.observers import warn
 
 __all__ = ["Peer"]
 
@@ -32,15 +34,44 @@ Optimizer = TypeVar("Optimizer")
 
 
 class Peer:
-    """One rank of the network: it trains by itself and exchanges its model with its neighbours.
+    """One rank of the network: it trains its own model, and exchanges it with its neighbours.
 
-    A context manager. At its end the rank stays in the exchange until all ranks have finished, and then takes leave.
-    Made by ``dmtl.join``.
+    Get one from `dmtl.join`, and use it as a context manager. At the end of the ``with`` block the rank exchanges its
+    last optimiser steps, serves the other ranks until all have finished, and leaves. The model is final after that.
+
+    Parameters
+    ----------
+    turns : PeerBackend
+        The network, which `dmtl.join` creates.
+    loop : Loop
+        What the network knows of the training loop; `dmtl.join` creates it.
+    private : sequence of str, default=()
+        Names or patterns of layers that are not shared.
+    buffers : bool or sequence of str, default=True
+        Whether running statistics are shared, or names of further buffers to share.
+    method : InnerOuter or Coupling, optional
+        The method. By default models are averaged.
+    start : {"common", "own"}, default="common"
+        Whether ranks that were initialised differently agree on one initialisation.
+    weight_limit : float, optional
+        Largest factor by which a neighbour may count more than this site or the median site.
+
+    Examples
+    --------
+    >>> import numpy as np
+    >>> import dmtl
+    >>> def train():
+    ...     with dmtl.join(topology="complete") as peer:
+    ...         model = np.array([float(peer.rank)])
+    ...         peer.average(model)
+    ...     return peer.neighbours, model.tolist()
+    >>> dmtl.spawn(train, ranks=2)
+    [((1,), [0.5]), ((0,), [0.5])]
     """
 
     def __init__(
         self,
-        turns: Turns,
+        turns: PeerBackend,
         loop: Loop,
         private: Sequence[str] = (),
         buffers: bool | Sequence[str] = True,
@@ -48,77 +79,177 @@ class Peer:
         start: Literal["common", "own"] = "common",
         weight_limit: float | None = None,
     ) -> None:
-        """``method`` None: models are averaged. The rest as for ``dmtl.join``."""
-        self._turns, self._loop, self._method = turns, loop, method
-        choice = Choice(tuple(private), buffers if isinstance(buffers, bool) else tuple(buffers))
-        self._meetings = meetings = Meetings(turns, loop, weight_limit)
-        meetings.on_open = self._open
-        self._averages = Averages(meetings, choice, method if isinstance(method, Coupling) else None)
-        self._optimizers = Optimizers(meetings, choice, method, moves=start == "common")
-        self._sent: Vectors | None = None
-        self._last: list[Callable[[], None]] = []
+        self._backend = turns
+        self._loop = loop
+        self._method = method
+        rules = SharingRules(tuple(private), buffers if isinstance(buffers, bool) else tuple(buffers))
+        self._scheduler = ExchangeScheduler(turns, loop, weight_limit)
+        self._scheduler.on_connect = lambda: refuse_ddp(self.size)
+        self._models = ModelAverager(self._scheduler, rules, method if isinstance(method, Coupling) else None)
+        self._optimizers = OptimizerRegistry(self._scheduler, rules, method, common_start=start == "common")
+        self._sent: SharedVectors | None = None
+        self._leaving_actions: list[Callable[[], None]] = []
+        self._training_has_ended = False
 
     @property
     def averages(self) -> int:
-        """How often this rank has exchanged."""
-        return self._meetings.averages
+        """Number of exchanges in which this rank has taken part."""
+        return self._scheduler.exchange_count
 
     @averages.setter
     def averages(self, number: int) -> None:
-        self._meetings.averages = number
+        self._scheduler.exchange_count = number
 
     @property
     def rank(self) -> int:
-        """The number of this rank, from 0."""
-        return self._turns.rank
+        """Index of this rank, from 0 to ``size - 1``."""
+        return self._backend.rank
 
     @property
     def size(self) -> int:
-        """The number of ranks."""
-        return self._turns.size
+        """Number of ranks in the network."""
+        return self._backend.size
 
     @property
     def neighbours(self) -> tuple[int, ...]:
-        """The ranks whose models arrive here."""
-        return self._turns.neighbours
+        """Ranks whose models this rank receives."""
+        return self._backend.neighbours
 
     @property
     def trust(self) -> dict[int, float]:
-        """The share of each neighbour's last model that the screen and the method have used."""
-        heard = self._meetings.heard
-        return dict(zip(self.neighbours, heard.trust.tolist(), strict=True)) if heard else {}
+        """For each neighbour, the fraction of its last model that the screen and the method have used."""
+        statistics = self._scheduler.last_statistics
+        return dict(zip(self.neighbours, statistics.trust.tolist(), strict=True)) if statistics else {}
 
     @property
     def lost(self) -> frozenset[int]:
-        """The neighbours that have died or were given up."""
-        return self._meetings.lost
+        """Neighbours that have died or were given up."""
+        return self._scheduler.lost
+
+    @property
+    def folder(self) -> str:
+        """The run folder, or an empty string if there is none."""
+        return self._backend.folder
+
+    @property
+    def waits(self) -> bool:
+        """Whether an exchange that `begin` or `send` has started is still to be completed."""
+        return self._sent is not None or self._models.is_in_flight
 
     def average(self, model: M, weight: float | None = None, judge: Callable[[], Any] | None = None) -> M:
-        """Exchange ``model`` with the neighbours, and replace it by the screened average, or take the method's step.
+        """Exchange a model with the neighbours, and replace it by the screened average or take the method's step.
 
-        A ``torch.nn.Module``, an array or tensor, or a list or dictionary of these. It is changed in place and
-        returned; arrays that cannot be changed, as those of JAX, are returned anew. ``weight`` is how much this site
-        counts, such as its rows. ``judge`` returns the loss of the model as it is on held-out rows, or one for each.
-        Raises ConfigError if the model is none, or has other names or shapes than those of the other ranks.
+        Parameters
+        ----------
+        model : torch.nn.Module, array, tensor, or a list or dict of arrays or tensors
+            The model. It is changed in place.
+        weight : float, optional
+            How much this site counts, such as its number of rows. By default all sites count equally.
+        judge : callable, optional
+            Returns the current model's loss on held-out rows, or one loss for each row. It is called while the model
+            holds the parameters that are to be judged.
+
+        Returns
+        -------
+        object
+            The same model. Immutable arrays, such as those of JAX, are replaced by new ones.
+
+        Raises
+        ------
+        ConfigError
+            If `model` is no model, or its names or shapes differ from those of the other ranks.
+        DivergedError
+            If the model is not finite.
+
+        Examples
+        --------
+        >>> import numpy as np
+        >>> import dmtl
+        >>> def train():
+        ...     with dmtl.join() as peer:
+        ...         model = {"w": np.array([4.0 * peer.rank])}
+        ...         return peer.average(model, weight=[10, 30][peer.rank])
+        >>> dmtl.spawn(train, ranks=2)
+        [{'w': array([3.])}, {'w': array([3.])}]
         """
-        self._check_free("average")
-        found: M = self._averages.average(model, self._weight(weight), judge)
-        return found
+        self._check_can_exchange("average")
+        averaged: M = self._models.average(model, self._check_weight(weight), judge)
+        return averaged
 
     def begin(self, model: Any, weight: float | None = None) -> None:
-        """Send ``model`` to the neighbours, and return while the messages travel; ``finish`` ends the exchange."""
-        self._check_free("begin")
-        self._averages.begin(model, self._weight(weight))
+        """Start a non-blocking exchange of a model. Train on, and complete the exchange with `finish`.
+
+        Parameters
+        ----------
+        model : torch.nn.Module, array, tensor, or a list or dict of arrays or tensors
+            The model, of which a copy is sent.
+        weight : float, optional
+            How much this site counts, as for `average`.
+
+        Raises
+        ------
+        ConfigError
+            If another exchange is under way, or the method keeps a model for each site.
+        """
+        self._check_can_exchange("begin")
+        self._models.begin(model, self._check_weight(weight))
 
     def finish(self, model: M) -> M:
-        """Replace ``model`` by the screened average plus what it has learnt since ``begin``."""
-        found: M = self._averages.finish(model)
-        return found
+        """Complete the exchange that `begin` has started.
+
+        Parameters
+        ----------
+        model : torch.nn.Module, array, tensor, or a list or dict of arrays or tensors
+            The model that was given to `begin`. It is changed in place.
+
+        Returns
+        -------
+        object
+            The model: the screened average, plus what it has learnt since `begin`.
+
+        Raises
+        ------
+        ConfigError
+            If `begin` was not called, or with a model of another size.
+
+        Examples
+        --------
+        >>> import numpy as np
+        >>> import dmtl
+        >>> def train():
+        ...     with dmtl.join() as peer:
+        ...         model = np.array([2.0 * peer.rank])
+        ...         peer.begin(model)
+        ...         model += 10
+        ...         return peer.finish(model).tolist()
+        >>> dmtl.spawn(train, ranks=2)
+        [[11.0], [11.0]]
+        """
+        averaged: M = self._models.finish(model)
+        return averaged
 
     def agree(self, model: M) -> M:
-        """Give the shared tensors of ``model`` the values that one of the ranks has; all call it before they train."""
-        found: M = self._averages.agree(model)
-        return found
+        """Give all ranks the initial weights of one of them. All ranks call it before they train.
+
+        A loop that uses `optimizer` need not call it.
+
+        Parameters
+        ----------
+        model : torch.nn.Module, array, tensor, or a list or dict of arrays or tensors
+            The untrained model. Its shared tensors are changed in place.
+
+        Returns
+        -------
+        object
+            The model.
+
+        Raises
+        ------
+        ConfigError
+            If the models differ in names or shapes, or the transport is asynchronous.
+        """
+        initialised: M = self._models.agree(model)
+        return initialised
 
     def optimizer(
         self,
@@ -128,24 +259,85 @@ class Peer:
         weight: float | None = None,
         judge: Callable[[], Any] | None = None,
     ) -> Optimizer:
-        """Exchange after each ``every`` steps of a ``torch.optim`` optimiser, which is returned.
+        """Make a PyTorch optimiser exchange its parameters at regular steps.
 
-        Nothing else in the loop changes: its steps are the local ones of the method that ``join`` was given. Without
-        one the parameters are averaged. ``every`` is by default 1 without a method, else its ``steps`` or 10.
-        ``model`` is the module, which has the names and the running statistics. ``weight`` and ``judge`` as for
-        ``average``. Ranks whose parameters differ before the first step take those of one of them, and say so.
+        Nothing else in the training loop changes. The optimiser's steps are the local steps of the method that
+        `dmtl.join` was given. Ranks that were initialised differently take the weights of one of them before the first
+        step, with a warning. If the method learns one common model, the steps after the last regular exchange are
+        exchanged when the peer closes.
+
+        Parameters
+        ----------
+        optimizer : torch.optim.Optimizer
+            The optimiser. It may be a subclass, be wrapped by Accelerate, Lightning or Opacus, or have a compiled step.
+        every : int, optional
+            Steps between two exchanges. The default is 1 for the average, the setting ``steps`` of a local-step method,
+            and 10 for a multi-task method.
+        model : torch.nn.Module, optional
+            The module that is trained. It is needed for private layers and for running statistics.
+        weight : float, optional
+            How much this site counts, as for `average`.
+        judge : callable, optional
+            Returns the current model's loss on held-out rows, as for `average`.
+
+        Returns
+        -------
+        torch.optim.Optimizer
+            The same optimiser.
+
+        Raises
+        ------
+        ConfigError
+            If `optimizer` is no PyTorch optimiser or was given before, or `every` is below 1.
+
+        Examples
+        --------
+        >>> import torch
+        >>> import dmtl
+        >>> def train():
+        ...     w = torch.zeros(1, requires_grad=True)
+        ...     with dmtl.join() as peer:
+        ...         optimizer = peer.optimizer(torch.optim.SGD([w], lr=0.5), every=5)
+        ...         for _ in range(12):
+        ...             optimizer.zero_grad()
+        ...             (w - peer.rank).square().sum().backward()
+        ...             optimizer.step()
+        ...     return peer.averages, w.item()
+        >>> dmtl.spawn(train, ranks=2)
+        [(3, 0.5), (3, 0.5)]
         """
-        self._optimizers.add(optimizer, every, model, self._weight(weight), judge and Judge(judge, model))
+        self._optimizers.add(optimizer, every, model, self._check_weight(weight), judge and Judge(judge, model))
         return optimizer
 
     def settle(self) -> None:
-        """Stay in the exchanges of the other ranks until all of them have called this, or have ended."""
-        self._meetings.settle()
+        """Wait until all ranks have called this or have finished, and take part in their exchanges meanwhile."""
+        if not self._training_has_ended:
+            self._scheduler.serve_until_idle()
 
     def shard(self, data: D) -> D:
-        """Return this rank's part of the rows: as many for each rank, every ``size``-th one.
+        """Return this rank's part of a data set: every ``size``-th row, and equally many rows for each rank.
 
-        An array, a list, a data set of PyTorch, or its DataLoader, which keeps its settings.
+        Parameters
+        ----------
+        data : array, list, data frame, data set or DataLoader
+            The rows of all ranks. Data sets may be those of PyTorch or of Hugging Face. In a dictionary, such as a
+            ``DatasetDict``, each value is sharded.
+
+        Returns
+        -------
+        object
+            The same kind of object. A ``DataLoader`` keeps its settings, and a PyTorch data set becomes a ``Subset``.
+
+        Raises
+        ------
+        ConfigError
+            If `data` has no length or fewer rows than there are ranks, or is a loader with a sampler of its own.
+
+        Examples
+        --------
+        >>> import dmtl
+        >>> dmtl.spawn(lambda: dmtl.join().shard(list("abcde")), ranks=2)
+        [['a', 'c'], ['b', 'd']]
         """
         from dmtl.peer.shards import shard
 
@@ -153,106 +345,214 @@ class Peer:
         return part
 
     def state_dict(self) -> dict[str, Any]:
-        """Return all that the next exchanges depend on, as arrays and plain values in lists and dictionaries.
+        """Return the state of the network on this rank, for a checkpoint of your own.
 
-        What a method of local steps remembers is in the state of its optimiser.
+        The state of a local-step method is not included: it is in the ``state_dict`` of the optimiser.
+
+        Returns
+        -------
+        dict
+            Arrays and plain values, nested in lists and dictionaries.
         """
-        meetings = self._meetings
-        meetings.wait()
-        lanes = {**meetings.saved, **{key: lane.state_dict() for key, lane in meetings.lanes.items()}}
-        parts = {"models": self._averages.state_dict(), "optimizers": self._optimizers.state_dict()}
-        return {"averages": self.averages, "lanes": {str(key): dict(lane) for key, lane in lanes.items()}, **parts}
+        scheduler = self._scheduler
+        scheduler.wait()
+        channels = scheduler.saved_channels | {key: channel.state_dict() for key, channel in scheduler.channels.items()}
+        return {
+            "averages": self.averages,
+            "lanes": {str(key): dict(state) for key, state in channels.items()},
+            "models": self._models.state_dict(),
+            "optimizers": self._optimizers.state_dict(),
+        }
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Go on from a ``state_dict``, before the first exchange. The log of what follows has a folder of its own."""
-        if self._meetings.opened:
+        """Resume from a state, before the first exchange. The log continues in a subfolder of the run folder.
+
+        Parameters
+        ----------
+        state : mapping
+            What `state_dict` has returned.
+
+        Raises
+        ------
+        ConfigError
+            If the rank has exchanged already.
+        """
+        if self._scheduler.connection:
             raise ConfigError("a state is loaded after an exchange. Load it before the first one.")
-        saved = with_arrays(state)
+        saved = copy_to_numpy(state)
         self.averages = int(saved["averages"])
-        self._meetings.saved = {int(key): lane for key, lane in saved.get("lanes", {}).items()}
-        self._averages.load_state_dict(saved.get("models", {}))
+        self._scheduler.saved_channels = {int(key): channel for key, channel in saved.get("lanes", {}).items()}
+        self._models.load_state_dict(saved.get("models", {}))
         self._optimizers.load_state_dict(saved.get("optimizers", []))
         if self.folder:
             self.begin_in(f"{self.folder}/from-{self.averages}")
 
-    @property
-    def folder(self) -> str:
-        """The folder of the run; empty: there is none."""
-        return self._turns.folder
-
     def begin_in(self, folder: str) -> None:
-        """Write the log into another folder; before the first exchange."""
-        self._turns.given["out"] = folder
+        """Write the log into another folder. Call it before the first exchange.
+
+        Parameters
+        ----------
+        folder : str
+            The folder, which is the same on all ranks.
+        """
+        self._backend.settings["out"] = folder
 
     def gather(self, numbers: Sequence[int]) -> Sequence[Sequence[int]]:
-        """Return the numbers of each rank, up to 256 of at least 0; all ranks call it, before the first exchange."""
-        if self._meetings.opened:
+        """Collect a few integers from every rank. All ranks call it, before the first exchange.
+
+        Parameters
+        ----------
+        numbers : sequence of int
+            Up to 256 non-negative integers.
+
+        Returns
+        -------
+        sequence of sequence of int
+            The numbers of each rank, in the order of the ranks.
+
+        Raises
+        ------
+        ConfigError
+            If the rank has exchanged already.
+        """
+        if self._scheduler.connection:
             raise ConfigError("gather comes after an exchange, when ranks hear their neighbours only. Call it before.")
-        return self._turns.common(numbers)
+        return self._backend.allgather(numbers)
 
     def save(self, **parts: Any) -> None:
-        """Save models, optimisers, arrays and plain values in the folder ``out``, with all that the network remembers.
+        """Write a checkpoint into the run folder, with the state of the network and the global random generators.
 
-        All ranks call it equally often, and wait for each other. ``step`` or ``epoch`` among the values names the file.
-        The global random generators are saved too. Raises ConfigError for a value that ``restore`` could not return.
+        All ranks call it equally often, and wait for each other.
+
+        Parameters
+        ----------
+        **parts : dict
+            Models, optimisers, arrays and plain values, by name. A value named ``step`` or ``epoch`` names the file.
+
+        Raises
+        ------
+        ConfigError
+            If `dmtl.join` was given no ``out``, or for a value that `restore` could not return.
         """
         checkpoints = self._checkpoints
-        if not self._meetings.left:
-            self.settle()
-        checkpoints.save(parts, settled=self.size == 1 or bool(self._meetings.opened))
+        self.settle()
+        checkpoints.save(parts, synchronised=self.size == 1 or bool(self._scheduler.connection))
 
     def restore(self, **parts: Any) -> dict[str, Any]:
-        """Give ``parts`` the states that ``save`` has written under these names; return all other values.
+        """Resume from the newest checkpoint that the ranks have in common.
 
-        All ranks call it, before their first step or average. The answer is empty if nothing was saved.
-        Raises ResultsError if there are checkpoints and none can be used.
+        All ranks call it, before their first step or exchange.
+
+        Parameters
+        ----------
+        **parts : dict
+            Models, optimisers and arrays, under the names that `save` was given. They are changed in place.
+
+        Returns
+        -------
+        dict
+            All other saved values. It is empty if there is no checkpoint.
+
+        Raises
+        ------
+        ResultsError
+            If there are checkpoints, and none can be used.
+        ConfigError
+            If a part was not saved or does not fit, or the rank has exchanged already.
+
+        Examples
+        --------
+        >>> import numpy as np
+        >>> import dmtl
+        >>> with dmtl.join(out="run") as peer:
+        ...     peer.save(model=np.ones(2), epoch=7)
+        >>> model = np.zeros(2)
+        >>> with dmtl.join(out="run") as peer:
+        ...     peer.restore(model=model)
+        {'epoch': 7}
+        >>> model
+        array([1., 1.])
         """
-        if self.averages or self._meetings.opened:
+        if self.averages or self._scheduler.connection:
             raise ConfigError("restore comes after an average or a step. Call it before the first one.")
         return self._checkpoints.restore(parts)
 
-    @cached_property
-    def _checkpoints(self) -> Checkpoints:
-        return Checkpoints(self, bool(self._turns.given.get("overwrite")))
+    def log(self, /, **metrics: float) -> None:
+        """Record metrics for ``dmtl report`` and ``dmtl watch``. They are written at the next exchange.
 
-    def log(self, **metrics: float) -> None:
-        """Note numbers such as ``loss`` and ``test_error`` for the files of the run, which ``dmtl report`` reads."""
-        self._loop.metrics |= {name: float(value) for name, value in metrics.items()}
-        self._loop.has_news = True
+        Parameters
+        ----------
+        **metrics : float
+            Numbers by name, such as ``loss`` and ``test_error``. A name that the log uses itself, such as ``round`` or
+            ``seconds``, is stored with the prefix ``logged_``.
+        """
+        for name, value in metrics.items():
+            self._loop.metrics[f"logged_{name}" if name in EVENT_FIELDS else name] = float(value)
+        self._loop.has_new_metrics = True
 
     def exchange(self, vectors: tuple[Vec, ...]) -> tuple[Vec, ...]:
-        """Send f vectors (d,), and return their screened averages."""
-        self._check_free("exchange")
-        part = Vectors(self._meetings, vectors)
-        self._meetings.meet(part)
-        return part.averages
+        """Average plain vectors with the neighbours, for a method of your own.
+
+        Parameters
+        ----------
+        vectors : tuple of ndarray of shape (d,)
+            Vectors of one length and type. They are not changed.
+
+        Returns
+        -------
+        tuple of ndarray of shape (d,)
+            The screened average of each vector.
+        """
+        self._check_can_exchange("exchange")
+        group = SharedVectors(self._scheduler, vectors)
+        self._scheduler.exchange(group)
+        return group.averages
 
     def send(self, vectors: tuple[Vec, ...]) -> None:
-        """Send f vectors (d,), and return while they travel; ``receive`` ends the exchange."""
-        self._check_free("send")
-        part = Vectors(self._meetings, vectors)
-        self._meetings.meet(part, ahead=True)
-        self._sent = part
+        """Start a non-blocking `exchange`, which `receive` completes.
+
+        Parameters
+        ----------
+        vectors : tuple of ndarray of shape (d,)
+            Vectors of one length and type, of which copies are sent.
+        """
+        self._check_can_exchange("send")
+        group = SharedVectors(self._scheduler, vectors)
+        self._scheduler.exchange(group, non_blocking=True)
+        self._sent = group
 
     def receive(self) -> tuple[Vec, ...]:
-        """Return the screened averages of what was sent last."""
-        if not self._sent:
-            raise ConfigError("receive is called without send.")
-        part, self._sent = self._sent, None
-        self._meetings.wait()
-        return part.averages
+        """Complete the exchange that `send` has started.
 
-    @property
-    def waits(self) -> bool:
-        """Whether an exchange is under way."""
-        return self._sent is not None or self._averages.waits
+        Returns
+        -------
+        tuple of ndarray of shape (d,)
+            The screened average of each vector.
+
+        Raises
+        ------
+        ConfigError
+            If `send` was not called.
+        """
+        group = self._sent
+        if not group:
+            raise ConfigError("receive is called without send.")
+        self._sent = None
+        self._scheduler.wait()
+        return group.averages
 
     def before_leaving(self, action: Callable[[], None]) -> None:
-        """Call ``action`` when the loop has ended without an error, before this rank leaves."""
-        self._last.append(action)
+        """Register a function that runs when the model is final, before this rank leaves the network.
+
+        Parameters
+        ----------
+        action : callable
+            A function without arguments. It is not called if the loop ends with an exception.
+        """
+        self._leaving_actions.append(action)
 
     def close(self) -> None:
-        """Take leave of the neighbours."""
+        """End the training and leave the network, as the end of the ``with`` block does. The model is then final."""
         self._leave(None)
 
     def __enter__(self) -> Self:
@@ -261,35 +561,62 @@ class Peer:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None) -> None:
         self._leave(None if isinstance(error, SystemExit) and not error.code else error)
 
-    def _leave(self, error: BaseException | None) -> None:
-        meetings = self._meetings
-        if meetings.left:
-            return
+    @cached_property
+    def _checkpoints(self) -> Checkpoints:
+        return Checkpoints(self, bool(self._backend.settings.get("overwrite")))
+
+    def _flush(self) -> None:
+        """Exchange the optimiser steps that were taken since the last exchange, because no more will follow."""
+        if not self._training_has_ended:
+            self._optimizers.flush()
+
+    def _end_training(self) -> bool:
+        """Make the model final, and wait until all ranks have finished; return whether that has changed the model."""
+        if self._training_has_ended:
+            return False
+        exchanges_before = self.averages
+        self._optimizers.connect_if_needed()
+        self._optimizers.flush()
+        self._scheduler.serve_until_idle(final=True)
+        self._training_has_ended = True
+        was_averaged = self.averages > exchanges_before and not isinstance(self._method, Coupling)
+        return self._optimizers.finalise() or was_averaged
+
+    def _close_at_exit(self) -> None:
+        """Close a peer that the script has left open. A change to the model now comes too late for the script."""
+        if not self._scheduler.has_left and self._leave(None):
+            text = (
+                f"the model of rank {self.rank} has changed in exchanges after the end of the script. Call "
+                f"peer.close() before you evaluate or save the final model, or use 'with dmtl.join(...) as peer'."
+            )
+            warn([text])
+
+    def _leave(self, error: BaseException | None) -> bool:
+        """Leave the network, unless the rank has; return whether the end of training has changed the model."""
+        if self._scheduler.has_left:
+            return False
+        has_changed = False
         try:
             if error is None:
-                self._optimizers.follow()
-                meetings.settle(ends=True)
-                self._optimizers.end()
-                for action in self._last:
+                has_changed = self._end_training()
+                for action in self._leaving_actions:
                     action()
         except BaseException as raised:
             error = raised
             raise
         finally:
-            meetings.left = True
-            self._turns.leave(error)
+            self._training_has_ended = True
+            self._scheduler.has_left = True
+            self._backend.leave(error)
+        return has_changed
 
-    def _open(self) -> None:
-        """Do what comes once before the first exchange of a network of several ranks."""
-        refuse_ddp(self.size)
-
-    def _check_free(self, call: str) -> None:
+    def _check_can_exchange(self, call: str) -> None:
         if isinstance(self._method, InnerOuter) and call in ("average", "begin") and not self._optimizers.hooks:
             raise ConfigError("the method counts the steps of an optimiser: it exchanges by peer.optimizer(optimizer).")
         if self.waits:
             raise ConfigError("an exchange is under way. Call finish before the next one.")
 
-    def _weight(self, weight: float | None) -> float:
-        if weight is not None and self._turns.given.get("transport") == "async":
-            raise CompatibilityError("weights need ranks that wait for each other. Leave out transport='async'.")
-        return checked_weight(weight)
+    def _check_weight(self, weight: float | None) -> float:
+        if weight is not None and self._backend.settings.get("transport") == "async":
+            raise CompatibilityError("weights need synchronous ranks. Leave out weight, or transport='async'.")
+        return check_weight(weight)

@@ -1,14 +1,14 @@
-"""Data, task and method of a run whose training is a loop of the user's own.
+"""Data, task and method of a run whose training is the user's own loop.
 
-A run is made from settings alone, so these pieces have names like all others; what only the loop knows, they find in
-``loops``.
+A run is built from settings alone, so these components have names like all others, and stored runs refer to them.
+What only the loop knows, they find in ``loops``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -21,13 +21,14 @@ from dmtl.data.pool import Data, Dataset, Partition, Pool
 from dmtl.experiment.registry import find
 from dmtl.experiment.settings import piece
 from dmtl.experiment.specs import make, settings
+from dmtl.legacy import former_names
 
-__all__ = ["Loop", "NoData", "OwnLoop", "OwnModel", "OwnRows", "OwnTask", "State", "Subject", "coupling_of", "loops"]
+__all__ = ["Loop", "NoData", "OwnLoop", "OwnModel", "OwnRows", "OwnTask", "State", "TensorView", "coupling_of", "loops"]
 
 
 @dataclass(slots=True)
-class Subject:
-    """The list of tensors that a rank is exchanging, as screens, attacks and methods see it."""
+class TensorView:
+    """The tensors that a rank is exchanging, as the flat vector that screens, attacks and methods see."""
 
     dim: int
     model: Callable[[], Vec]
@@ -38,20 +39,20 @@ class Subject:
     trained: Vec | None = None
     """(d,) where the loop's training has ended, for a multi-task method"""
     gradient: Vec | None = None
-    """(d,) that with which one step of the method would have gone there"""
+    """(d,) the pseudo-gradient with which one step of the method would have gone there"""
 
 
 class Loop:
     """What the network knows of a rank's own loop."""
 
     def __init__(self) -> None:
-        self.subject = Subject(0, lambda: np.zeros(0))
+        self.tensors = TensorView(0, lambda: np.zeros(0))
         self.metrics: dict[str, float] = {}
-        """the last numbers that were logged"""
-        self.has_news = True
-        """whether there are new ones since the last evaluation"""
-        self.bytes = 0
-        """of all models that it has sent"""
+        """the last value of each logged metric"""
+        self.has_new_metrics = True
+        """whether any were logged since the last evaluation"""
+        self.bytes_sent = 0
+        """bytes of all models that the rank has sent"""
 
 
 loops: dict[int, Loop] = {}
@@ -95,7 +96,7 @@ class OwnModel(TaskSettings):
 
 
 class OwnTask(Task):
-    """The task of a rank that trains by itself: what its last training and its judge tell of the present subject."""
+    """The task of a rank that trains by itself: its gradient is the last training, and its loss that of the judge."""
 
     def __init__(self, loop: Loop) -> None:
         self.loop = loop
@@ -103,34 +104,34 @@ class OwnTask(Task):
     @property
     def dim(self) -> int:
         """Length d of the parameter vector."""
-        return self.loop.subject.dim
+        return self.loop.tensors.dim
 
     @property
     def held_out_rows(self) -> int:
         """Number of losses that the judge returns."""
-        return self.loop.subject.rows
+        return self.loop.tensors.rows
 
     def start(self, rng: np.random.Generator) -> Vec:
         """Return the model as it is."""
-        return self.loop.subject.model()
+        return self.loop.tensors.model()
 
     def held_out_losses(self, models: Mat) -> Mat:
         """Return what the judge says."""
-        judge = self.loop.subject.judge
+        judge = self.loop.tensors.judge
         return judge(models) if judge else np.zeros((len(models), 0))
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
         """Return the judge's loss; else half the squared distance from the trained model, or the last loss logged."""
-        subject = self.loop.subject
-        if subject.judge:
-            return float(subject.judge(w[None]).mean())
-        if subject.trained is not None:
-            return float(np.square(w - subject.trained).sum()) / 2
+        tensors = self.loop.tensors
+        if tensors.judge:
+            return float(tensors.judge(w[None]).mean())
+        if tensors.trained is not None:
+            return float(np.square(w - tensors.trained).sum()) / 2
         return self.loop.metrics.get("loss", np.nan)
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient that stands for the last training, at any ``w``; 0 where models are just averaged."""
-        gradient = self.loop.subject.gradient
+        gradient = self.loop.tensors.gradient
         return np.zeros(w.shape, w.dtype) if gradient is None else gradient
 
 
@@ -153,7 +154,7 @@ class OwnLoop(Algorithm[State]):
     """
 
     vectors: int = 1
-    """f"""
+    """f, the number of vectors in a message"""
     renormalises: bool = False
     needs_plain_links: bool = False
     stable_between: tuple[float, float] = (-1.0, 1.0)
@@ -191,8 +192,8 @@ class OwnLoop(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average."""
-        merged = tuple([mix(row) for row in range(self.vectors)])
-        return State(merged[0], merged)
+        averages = tuple([mix(row) for row in range(self.vectors)])
+        return State(averages[0], averages)
 
 
 def coupling_of(method: Any) -> Coupling:
@@ -212,3 +213,7 @@ def coupling_of(method: Any) -> Coupling:
         raise ConfigError(f"in your own loop {name!r} has no setting {wrong[0]}. It has: {', '.join(form.settings)}.")
     algorithm = make("algorithm", {"name": f"{form.kind.__module__}:{form.kind.__name__}", **form.defaults, **given})
     return Coupling(name, algorithm, tuple(sorted(given)), form)
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, Subject="TensorView")

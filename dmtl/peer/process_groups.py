@@ -1,19 +1,21 @@
-"""Frameworks that take the ranks of mpirun for their own, and would share gradients past graph and screen."""
+"""Frameworks that take the ranks of mpirun for their own, and would share gradients without graph or screen."""
 
 from __future__ import annotations
 
 import gc
 import os
 import sys
+from typing import TYPE_CHECKING
 
 from dmtl.core.errors import CompatibilityError
+from dmtl.legacy import former_names
 
-__all__ = ["keep_apart", "refuse_ddp"]
+__all__ = ["hide_ranks_from_accelerate", "refuse_ddp"]
 
 _FRAMEWORKS = ("accelerate", "lightning", "pytorch_lightning", "deepspeed")
 
 
-def keep_apart() -> None:
+def hide_ranks_from_accelerate() -> None:
     """Let Accelerate, and so ``transformers.Trainer``, see a job of one process; call it once MPI has started.
 
     On a CPU it starts DDP if the first of some variables says that there are more. That first one is MPICH's, which
@@ -33,10 +35,14 @@ def refuse_ddp(size: int) -> None:
     wrapper = sys.modules["torch.nn.parallel"].DistributedDataParallel
     # A script may use a process group for something else than gradients.
     if any(name in sys.modules for name in _FRAMEWORKS) or any(
-        wrapper in type(one).__mro__ for one in gc.get_objects()
+        wrapper in type(instance).__mro__ for instance in gc.get_objects()
     ):
         raise CompatibilityError(
-            f"torch.distributed joins {processes} processes, which share their gradients past graph and screen. Let "
+            f"torch.distributed joins {processes} processes, which share their gradients without graph or screen. Let "
             f"each rank train by itself: no DistributedDataParallel; for Lightning devices=1 and strategy='auto'; for "
             f"transformers and Accelerate call dmtl.join first, and then set os.environ['PMI_SIZE'] = '1'."
         )
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, keep_apart="hide_ranks_from_accelerate")

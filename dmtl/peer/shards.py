@@ -1,34 +1,75 @@
-"""The part of the rows that belongs to one rank."""
+"""The part of a data set that belongs to one rank."""
 
 from __future__ import annotations
 
+import copy
 import sys
+from collections.abc import Mapping, MutableMapping
 from typing import Any
 
 from dmtl.core.errors import ConfigError
 
 __all__ = ["shard"]
 
+_LOADER_SETTINGS = (
+    *("batch_size", "num_workers", "collate_fn", "pin_memory", "drop_last", "timeout", "worker_init_fn"),
+    *("multiprocessing_context", "generator", "prefetch_factor", "persistent_workers"),
+)
+
 
 def shard(data: Any, rank: int, size: int) -> Any:
-    """Return the rows rank, rank + size, .. of ``data``; as many for each rank, so that all take as many steps."""
-    utils = getattr(sys.modules.get("torch"), "utils", None)
-    if utils and isinstance(data, utils.data.DataLoader):
-        return _loader(data, shard(data.dataset, rank, size), utils.data)
-    if not hasattr(data, "__len__"):
-        raise ConfigError(f"{type(data).__name__} has no length. Give a list, an array or a data set with one.")
-    each = len(data) // size
-    if not each:
-        raise ConfigError(f"{len(data)} rows are too few for {size} ranks. Give one to each.")
-    if utils and isinstance(data, utils.data.Dataset):
-        return utils.data.Subset(data, range(rank, each * size, size))
-    return data[rank : each * size : size]
+    """Return the rows rank, rank + size, ... of ``data``; equally many for each rank, and so equally many steps."""
+    if _is_instance(data, "torch.utils.data", "DataLoader"):
+        return _copy_loader(data, shard(data.dataset, rank, size))
+    is_torch_dataset = _is_instance(data, "torch.utils.data", "Dataset")
+    if isinstance(data, Mapping) and not is_torch_dataset:
+        shards = copy.copy(data) if isinstance(data, MutableMapping) else {}
+        for name, value in data.items():
+            shards[name] = shard(value, rank, size)
+        return shards
+    row_count = _count_rows(data)
+    if row_count < size:
+        raise ConfigError(f"{row_count} rows are too few for {size} ranks. Give at least one row for each rank.")
+    rows = range(rank, row_count // size * size, size)
+    if _is_instance(data, "datasets", "Dataset"):
+        return data.select(rows)
+    if not is_torch_dataset and (part := _slice_rows(data, rows)) is not None:
+        return part
+    if torch_data := sys.modules.get("torch.utils.data"):  # a loader takes any object with a length and an index
+        return torch_data.Subset(data, rows)
+    raise ConfigError(f"a slice of {type(data).__name__} is not a part of its rows. Give a list or an array.")
 
 
-def _loader(loader: Any, rows: Any, data: Any) -> Any:
-    """Return a loader of other rows with the same settings."""
-    if loader.batch_size is None or not isinstance(loader.sampler, data.RandomSampler | data.SequentialSampler):
+def _is_instance(data: Any, module: str, name: str) -> bool:
+    """Return whether ``data`` is of a library's class, without importing the library."""
+    kind = getattr(sys.modules.get(module), name, None)
+    return isinstance(kind, type) and isinstance(data, kind)
+
+
+def _count_rows(data: Any) -> int:
+    try:
+        return int(data.shape[0]) if hasattr(data, "tocsr") else len(data)  # SciPy's sparse arrays have no len
+    except TypeError:
+        raise ConfigError(
+            f"{type(data).__name__} has no length. Give a list, an array or a data set with one."
+        ) from None
+
+
+def _slice_rows(data: Any, rows: range) -> Any:
+    """Return the rows as a slice of ``data``, or None if its slices are something else, such as a batch of columns."""
+    try:
+        part = getattr(data, "iloc", data)[rows.start : rows.stop : rows.step]
+    except (TypeError, KeyError):
+        return None
+    is_batch = isinstance(part, Mapping | tuple) and not isinstance(data, tuple)
+    return None if is_batch else part
+
+
+def _copy_loader(loader: Any, dataset: Any) -> Any:
+    """Return a loader of another data set with the same settings."""
+    from torch.utils.data import DataLoader, RandomSampler, SequentialSampler
+
+    if loader.batch_size is None or not isinstance(loader.sampler, RandomSampler | SequentialSampler):
         raise ConfigError("the DataLoader has a sampler of its own. Shard the data set: peer.shard(loader.dataset).")
-    kept = ("batch_size", "num_workers", "collate_fn", "pin_memory", "drop_last", "timeout", "worker_init_fn")
-    settings = {name: getattr(loader, name) for name in (*kept, "generator", "persistent_workers")}
-    return data.DataLoader(rows, shuffle=isinstance(loader.sampler, data.RandomSampler), **settings)
+    settings = {name: getattr(loader, name) for name in _LOADER_SETTINGS}
+    return DataLoader(dataset, shuffle=isinstance(loader.sampler, RandomSampler), **settings)

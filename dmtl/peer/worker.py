@@ -14,13 +14,13 @@ if __name__ == "__main__":
     cloudpickle = optional_module("launch", "cloudpickle", "cloudpickle")
     folder = Path(sys.argv.pop())
     sys.argv[0] = "loop"  # names the folder of the run
-    answer = folder / str(launcher().rank)
+    result_file = folder / str(launcher().rank)
     train = cloudpickle.loads((folder / TASK).read_bytes())
     try:
         result = train()
     except Exception as error:
-        answer.write_bytes(cloudpickle.dumps((error, None)))
+        result_file.write_bytes(cloudpickle.dumps((error, None)))
         raise
     temporary = folder / f".{os.getpid()}"
     temporary.write_bytes(cloudpickle.dumps((None, result)))
-    temporary.replace(answer)
+    temporary.replace(result_file)

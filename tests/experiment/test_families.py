@@ -11,7 +11,7 @@ from dmtl.experiment import registry
 from dmtl.experiment.accepted import OWN_LOOP, accepted
 from dmtl.experiment.families import FAMILIES, RECOMMENDED, families
 from dmtl.experiment.registry import BUILTIN
-from dmtl.peer.join import method_of
+from dmtl.peer.join import resolve_method
 from tests.support.commands import dmtl
 
 FLAGS = {"screen": "--screen=trimmed-mean:b=1", "compression": "--compress=float32", "lossy links": "--link=drop=0.3"}
@@ -67,7 +67,7 @@ def test_a_method_accepts_an_option_if_a_run_with_it_ends_without_a_further_warn
 def test_the_methods_for_an_own_loop_are_those_that_join_takes(methods):
     def joins(name):
         try:
-            return method_of(name) is not None
+            return resolve_method(name) is not None
         except ConfigError:
             return False
 

@@ -95,7 +95,7 @@ def sites(folder):
         for number, settings in enumerate(cases):
             with dmtl.join(topology="complete", out=f"{folder}/{number}", **settings) as peer:
                 own = np.random.default_rng(peer.rank).standard_normal(
-                    2 * dmtl.peer._exchange.channels.PIECE + 1, np.float32
+                    2 * dmtl.peer._exchange.channels.CHUNK_LENGTH + 1, np.float32
                 )
                 for _ in range(2 if "attack" in settings else 1 + peer.rank % 3):
                     own[::2] += 1

@@ -21,7 +21,7 @@ import pytest
 
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.peer._checkpoints import archive
-from dmtl.peer._checkpoints.parts import load_state, state_of
+from dmtl.peer._checkpoints.parts import extract_state, load_state
 
 
 class Colour(enum.IntEnum):
@@ -81,11 +81,11 @@ def test_what_could_not_come_back_is_refused_and_the_earlier_file_stays(tmp_path
 
 
 def test_no_changed_byte_and_no_cut_gives_other_values(tmp_path):
-    content = archive.packed({"w": np.arange(3.0), "epoch": 7})
+    content = archive.to_bytes({"w": np.arange(3.0), "epoch": 7})
     flipped = (content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :] for at in range(len(content)))
     for damaged in (*flipped, *(content[:at] for at in range(len(content)))):
         try:
-            found = archive.unpacked(damaged, tmp_path)
+            found = archive.from_bytes(damaged, tmp_path)
         except archive.DamagedError:
             continue
         assert (found["w"].tolist(), found["epoch"]) == ([0, 1, 2], 7)
@@ -127,7 +127,7 @@ def test_generators_and_containers_are_loaded_in_place(tmp_path):
 
     saved, other = parts(3), parts(1)
     w, generators = other["w"][0], [*other["generators"]]
-    archive.write(tmp_path / "file", state_of(saved))
+    archive.write(tmp_path / "file", extract_state(saved))
     assert load_state(other, archive.read(tmp_path / "file"), "part")
     assert (w.tolist(), other["history"]) == ([3, 3], [0.5] * 3)
     assert [one.random() for one in generators] == [one.random() for one in saved["generators"]]

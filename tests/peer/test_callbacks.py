@@ -8,6 +8,7 @@ import socket
 import pytest
 
 import dmtl
+from dmtl.peer._frameworks.base import is_same_folder
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
 pytestmark = pytest.mark.filterwarnings(
@@ -24,10 +25,12 @@ def trained(model):
     return torch.cat([one.detach().flatten() for one in model.parameters() if one.requires_grad]).tolist()
 
 
-def with_transformers(folder, method, rows=(6, 6, 6)):
+def with_transformers(folder, method, rows=(6, 6, 6), every=3, before_step=lambda rank, step: None, **settings):
     """Train LoRA adapters of a tiny GPT-2 for 12 steps; return them, and the checkpoint that was resumed."""
     needs("accelerate", "transformers")
     transformers, peft = needs("transformers", "transformers"), needs("peft", "transformers")
+
+    settings.setdefault("per_device_train_batch_size", 1)
 
     def train():
         torch.manual_seed(0)
@@ -37,11 +40,12 @@ def with_transformers(folder, method, rows=(6, 6, 6)):
         with dmtl.join(topology="complete", method=method) as peer:
             data = [{"input_ids": row, "labels": row} for row in torch.randint(8, (rows[peer.rank], 8)) + 4 * peer.rank]
             arguments = transformers.TrainingArguments(
-                str(folder), use_cpu=True, per_device_train_batch_size=1, num_train_epochs=2, learning_rate=0.05,
-                save_steps=4, disable_tqdm=True,
+                str(folder), use_cpu=True, num_train_epochs=2, learning_rate=0.05,
+                save_steps=4, disable_tqdm=True, **settings,
             )  # fmt: skip
-            callback = dmtl.trainer_callback(peer, every=3)
-            trainer = transformers.Trainer(model, arguments, train_dataset=data, callbacks=[callback])
+            callback, observer = dmtl.trainer_callback(peer, every=every), transformers.TrainerCallback()
+            observer.on_step_begin = lambda args, state, *_, **__: before_step(peer.rank, state.global_step)
+            trainer = transformers.Trainer(model, arguments, train_dataset=data, callbacks=[callback, observer])
             trainer.train(resume_from_checkpoint=(last := callback.last_checkpoint()))
         return trained(model), last
 
@@ -61,12 +65,50 @@ def test_a_trainer_resumes_from_the_last_checkpoint_that_all_have_with_equal_bit
     )
 
 
-def test_a_trainer_with_fewer_rows_ends_with_the_common_model(tmp_path):
-    models, _ = with_transformers(tmp_path, "average", rows=(2, 6, 6))
+def crash_at(crash_step):
+    def crash(rank, step):
+        if (rank, step) == (1, crash_step):
+            raise InterruptedError
+
+    return crash
+
+
+@pytest.mark.parametrize(
+    ("strategy", "crashes"), [("epoch", False), pytest.param("steps", True, marks=pytest.mark.slow)]
+)
+def test_the_last_checkpoint_of_a_trainer_with_fewer_rows_has_the_common_final_model(tmp_path, strategy, crashes):
+    load_file = needs("safetensors.torch", "transformers").load_file
+    settings = {"rows": (2, 6, 6), "every": 5, "save_strategy": strategy}
+    if crashes:  # after the small site has taken its last step
+        with pytest.raises(InterruptedError):
+            with_transformers(tmp_path, "average", before_step=crash_at(9), **settings)
+    models, _ = with_transformers(tmp_path, "average", **settings)
+    assert models[0] == pytest.approx(models[1], abs=1e-6)
+    for rank, step in enumerate((4, 12, 12)):
+        saved = load_file(tmp_path / f"rank-{rank:04d}/checkpoint-{step}/adapter_model.safetensors")
+        assert torch.cat([saved[name].flatten() for name in sorted(saved)]).tolist() == models[rank]
+
+
+@pytest.mark.slow
+def test_a_finished_trainer_that_is_resumed_keeps_its_model(tmp_path):
+    models, _ = with_transformers(tmp_path, "local-gossip:lookahead=false", every=5)
+    assert with_transformers(tmp_path, "local-gossip:lookahead=false", every=5)[0] == models
+
+
+def test_one_trainer_may_begin_again_with_smaller_batches(tmp_path):
+    failures = [RuntimeError("CUDA out of memory.")]
+
+    def run_out_of_memory(rank, step):
+        if (rank, step) == (1, 1) and failures:
+            raise failures.pop()
+
+    settings = {"per_device_train_batch_size": 3, "auto_find_batch_size": True}
+    models, _ = with_transformers(tmp_path, "average", before_step=run_out_of_memory, **settings)
+    assert not failures
     assert models[0] == pytest.approx(models[1], abs=1e-6)
 
 
-def with_lightning(folder, method, checkpoint=lambda rank: None, **arguments):
+def with_lightning(folder, method, checkpoint=lambda rank: None, rows=(10, 10, 10), saver=None, **arguments):
     """Train a line for four epochs of five steps; return it."""
     lightning = needs("lightning.pytorch", "lightning")
 
@@ -86,13 +128,14 @@ def with_lightning(folder, method, checkpoint=lambda rank: None, **arguments):
         torch.manual_seed(0)
         model = Line()
         with dmtl.join(topology="complete", method=method) as peer:
-            callbacks = [dmtl.lightning_callback(peer, every=4), lightning.callbacks.ModelCheckpoint(save_top_k=-1)]
+            saving = saver(peer.rank) if saver else {"save_top_k": -1}
+            callbacks = [dmtl.lightning_callback(peer, every=4), lightning.callbacks.ModelCheckpoint(**saving)]
             trainer = lightning.Trainer(
                 accelerator="cpu", max_epochs=4, default_root_dir=folder, callbacks=callbacks,
                 enable_progress_bar=False, enable_model_summary=False, **arguments,
             )  # fmt: skip
-            rows = torch.utils.data.DataLoader(torch.randn(10, 3) + peer.rank, 2)
-            trainer.fit(model, rows, ckpt_path=checkpoint(peer.rank), weights_only=True)
+            loader = torch.utils.data.DataLoader(torch.randn(rows[peer.rank], 3) + peer.rank, 2)
+            trainer.fit(model, loader, ckpt_path=checkpoint(peer.rank), weights_only=True)
         return trained(model)
 
     return dmtl.spawn(train, ranks=3)
@@ -109,6 +152,38 @@ def test_lightning_resumes_with_equal_bits(tmp_path, monkeypatch, method):
     assert with_lightning(tmp_path, method, second) == whole
     with pytest.raises(dmtl.ResultsError, match="rank 1 starts afresh, and rank 0 resumes from step 10"):
         with_lightning(tmp_path, method, lambda rank: None if rank == 1 else second(rank))
+
+
+def test_the_last_checkpoints_of_lightning_have_the_common_final_model(tmp_path):
+    def check(models):
+        assert models[0] == pytest.approx(models[1], abs=1e-6)
+        for rank, model in enumerate(models):
+            for name in ("epoch=3-*", "last.ckpt"):
+                saved = torch.load(max(tmp_path.glob(f"{rank}/{name}")), weights_only=True)["state_dict"]
+                assert torch.cat([tensor.flatten() for tensor in saved.values()]).tolist() == model
+
+    def save_last_two(rank):
+        return {"dirpath": tmp_path / str(rank), "save_top_k": -1, "save_last": True, "enable_version_counter": False}
+
+    def find_checkpoint(rank):
+        """The small site has finished, and the others have not."""
+        return next(tmp_path.glob(f"{rank}/epoch={2 if rank else 3}-*"))
+
+    settings = {"rows": (2, 14, 10), "saver": save_last_two, "logger": False}
+    check(with_lightning(tmp_path, "average", **settings))
+    with pytest.warns(UserWarning, match="resume from steps 4 to 21|exists and is not empty"):
+        check(with_lightning(tmp_path, "average", find_checkpoint, **settings))
+
+
+def test_folders_are_the_same_if_ranks_see_each_others_files_whatever_their_paths_are(tmp_path):
+    def compare(*folders):
+        return dmtl.spawn(lambda: is_same_folder(peer := dmtl.join(), folders[peer.rank]), ranks=len(folders))
+
+    (tmp_path / "link").symlink_to(tmp_path / "a")
+    assert compare(tmp_path / "a", tmp_path / "b", None) == [False] * 3
+    assert compare(tmp_path / "a", tmp_path / "b", tmp_path / "link") == [True] * 3
+    assert compare("s3://bucket/a", "s3://bucket/a") == [True] * 2
+    assert not [*tmp_path.glob("*/.*")]
 
 
 def test_ranks_of_lightning_that_would_overwrite_each_others_checkpoints_are_refused(tmp_path):

@@ -1,4 +1,4 @@
-"""What a loop shares is a named list of tensors, which travels in pieces."""
+"""What a loop shares is a named list of tensors, which travels in chunks."""
 
 import warnings
 from types import SimpleNamespace
@@ -9,7 +9,7 @@ import pytest
 
 import dmtl
 from dmtl.core.errors import ConfigError
-from dmtl.core.spent import spent
+from dmtl.core.spent import donated
 from dmtl.experiment.specs import make_screen, parse_chain
 from dmtl.network.topology import Topology
 from dmtl.results.files import list_ranks, read_events
@@ -144,7 +144,7 @@ def test_a_sharded_model_is_refused_in_one_sentence():
 @pytest.mark.parametrize("screen", ["average", "median", "cs-plus", "nnm:f=1+median"])
 @pytest.mark.parametrize("attack", ["nan", "alie"])
 @pytest.mark.filterwarnings("ignore::UserWarning")
-def test_pieces_give_the_averages_of_whole_models(monkeypatch, screen, attack):
+def test_chunks_give_the_averages_of_whole_models(monkeypatch, screen, attack):
     def train():
         with dmtl.join(topology="complete", screen=screen, byzantine="0,", attack=attack) as peer:
             rng = np.random.default_rng(peer.rank)
@@ -155,7 +155,7 @@ def test_pieces_give_the_averages_of_whole_models(monkeypatch, screen, attack):
             return np.concatenate([np.asarray(part).ravel() for part in model.values()])
 
     whole = dmtl.spawn(train, ranks=5)
-    monkeypatch.setattr("dmtl.peer._exchange.channels.PIECE", 4)
+    monkeypatch.setattr("dmtl.peer._exchange.channels.CHUNK_LENGTH", 4)
     np.testing.assert_allclose(dmtl.spawn(train, ranks=5), whole, rtol=1e-12, atol=1e-14)
 
 
@@ -174,14 +174,14 @@ def test_pieces_give_the_averages_of_whole_models(monkeypatch, screen, attack):
         "nnm:f=1+trimmed-mean:b=1",
     ],
 )
-def test_a_screen_has_the_same_answer_in_spent_rows(text):
+def test_a_screen_has_the_same_answer_in_donated_rows(text):
     rows = np.random.default_rng(0).standard_normal((7, 2**18 + 5)).astype(np.float32)
     rows[3] *= 10
     view = Topology(nx.complete_graph(7), np.full((7, 7), 1 / 7)).view(0)
     view = view._replace(weights=view.weights.astype(np.float32))
     screen, task = make_screen(parse_chain(text, "screen")), type("Long", (), {"dim": rows.shape[1]})
     expected = screen(rows, view.weights, screen.init(task, view), task, view)
-    with spent(rows):
+    with donated(rows):
         found = screen(rows, view.weights, memory := screen.init(task, view), task, view)
     np.testing.assert_allclose(found.value, expected.value, atol=1e-5)
     np.testing.assert_allclose(found.trust, expected.trust, atol=1e-5)

@@ -5,12 +5,13 @@ import random
 import networkx as nx
 import numpy as np
 import pytest
+from scipy.sparse import csr_array
 
 import dmtl
 from dmtl.algorithms import FedAvgGossip
 from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError
 from dmtl.data import Dataset, Samples
-from dmtl.peer._tensors.arrays import model_of
+from dmtl.peer._tensors.arrays import flatten_model
 from dmtl.results.files import list_ranks, read_events
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.least_squares import LeastSquares
@@ -211,8 +212,8 @@ def test_a_module_keeps_private_layers_and_its_running_statistics_if_asked():
 def test_arrays_that_cannot_be_changed_are_returned_anew():
     frozen = np.arange(3.0)
     frozen.flags.writeable = False
-    made = model_of([frozen, frozen])
-    made.write(made.vector() + 1)
+    made = flatten_model([frozen, frozen])
+    made.write(made.to_vector() + 1)
     one, two = made.result()
     assert (one.tolist(), two.tolist(), frozen.tolist()) == ([1, 2, 3], [1, 2, 3], [0, 1, 2])
 
@@ -395,6 +396,23 @@ def test_what_is_logged_is_in_the_files_of_the_run(tmp_path, monkeypatch, named)
         assert known == [(0, None, None), (2, 0, 0), (4, 2, 0.2), (4, 3, 0.3)]
 
 
+def test_logged_names_cannot_overwrite_the_fields_of_an_event(tmp_path):
+    def run(folder, names):
+        def train():
+            with dmtl.join(out=str(folder)) as peer:
+                peer.log(loss=1, **dict.fromkeys(names, 77))
+                peer.average(np.zeros(2))
+
+        dmtl.spawn(train, ranks=2)
+        return [event for event in read_events(list_ranks(folder)[1])[0] if event["event"] == "round"][-1]
+
+    plain = run(tmp_path / "plain", ())
+    fields = plain.keys() - {"loss"}
+    logged = run(tmp_path / "logged", [*fields, "self"])
+    assert {logged[f"logged_{name}"] for name in fields} == {logged["self"]} == {77}
+    assert all(logged[name] == plain[name] for name in fields - {"time", "seconds"})
+
+
 def test_without_a_folder_and_anything_logged_there_are_no_files(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     dmtl.spawn(lambda: dmtl.join().average(np.zeros(2)), ranks=2)
@@ -411,6 +429,28 @@ def test_every_rank_gets_as_many_rows():
             return [int(row) for (batch,) in loader for row in batch], peer.shard(list(range(11)))
 
     assert dmtl.spawn(train, ranks=3) == [([0, 3, 6], [0, 3, 6]), ([1, 4, 7], [1, 4, 7]), ([2, 5, 8], [2, 5, 8])]
+
+
+def shards_of(data):
+    return dmtl.spawn(lambda: dmtl.join().shard(data), ranks=2)
+
+
+def test_a_shard_is_the_same_kind_of_table():
+    pandas = pytest.importorskip("pandas")
+    frame = pandas.DataFrame({"a": range(5)}, index=[0.5, 0.1, 0.4, 0.3, 0.2])
+    assert shards_of(frame)[1]["a"].tolist() == shards_of(frame["a"])[1].tolist() == [1, 3]
+    assert shards_of(csr_array(np.arange(5)[:, None]))[1].toarray().tolist() == [[1], [3]]
+    assert shards_of({"x": [0, 1, 2, 3], "y": (4, 5, 6, 7)})[1] == {"x": [1, 3], "y": (5, 7)}
+
+
+def test_a_shard_of_a_data_set_of_hugging_face_is_one_too():
+    datasets, torch = pytest.importorskip("datasets"), pytest.importorskip("torch")
+    data = datasets.Dataset.from_dict({"label": list(range(5))}).with_format("torch")
+    splits = shards_of(datasets.DatasetDict(train=data))[1]
+    assert (type(splits), type(splits["train"])) == (datasets.DatasetDict, datasets.Dataset)
+    assert splits["train"][:]["label"].tolist() == [1, 3]
+    loader = shards_of(torch.utils.data.DataLoader(data, batch_size=2))[0]
+    assert [batch["label"].tolist() for batch in loader] == [[0, 2]]
 
 
 def test_local_steps_of_adam_are_those_of_pytorch():

@@ -5,7 +5,7 @@ import pytest
 
 import dmtl
 from dmtl.core.errors import ConfigError
-from dmtl.peer._training.starts import _hashed
+from dmtl.peer._training.starts import _hash_chunks
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
 
@@ -65,8 +65,8 @@ def test_ranks_far_from_the_last_one_that_trains_go_on_averaging():
 
 
 def test_a_rank_that_never_ends_keeps_nobody_for_ever(monkeypatch):
-    monkeypatch.setattr("dmtl.peer._exchange.scheduler.STAYS_AT_LEAST", 5)
-    monkeypatch.setattr("dmtl.peer._exchange.scheduler.STAYS", 1)
+    monkeypatch.setattr("dmtl.peer._exchange.scheduler.MIN_SERVED", 5)
+    monkeypatch.setattr("dmtl.peer._exchange.scheduler.SERVED_PER_OWN", 1)
 
     def train():
         with dmtl.join() as peer:
@@ -88,7 +88,7 @@ def started(seeds, change=lambda model, rank: None, topology="complete", **setti
             change(model, peer.rank)
             before = model[0].weight.tolist()
             peer.optimizer(torch.optim.SGD(model.parameters(), lr=0.0), every=2, model=model).step()
-        return before, model[0].weight.tolist()
+            return before, model[0].weight.tolist()
 
     return tuple(zip(*dmtl.spawn(train, ranks=len(seeds)), strict=True))
 
@@ -112,12 +112,12 @@ def test_the_best_offer_replaces_no_common_start_and_brings_no_dead_one(monkeypa
                 np.concatenate([part.detach().numpy().ravel() for _, part in sorted(model.named_parameters())])
             )
 
-    def hashed(pieces, honest=_hashed):
+    def hashed(pieces, honest=_hash_chunks):
         whole = np.concatenate(list(pieces))
         return bytes(16) if marks and np.array_equal(whole, marks[0]) else honest([whole])
 
     marks = []
-    monkeypatch.setattr("dmtl.peer._training.starts._hashed", hashed)
+    monkeypatch.setattr("dmtl.peer._training.starts._hash_chunks", hashed)
     with pytest.warns(UserWarning, match="start"):
         before, after = started(seeds, hostile)
     assert after[:3] == (after[0],) * 3

@@ -88,7 +88,8 @@ class BoundedPull(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, and train once."""
-        return State(x0, self._train(x0, task, view, 0), np.zeros_like(x0), np.ones(len(view.sources)), 0.0)
+        trained = self._train(x0, task, view, 0) if self.steps else x0
+        return State(x0, trained, np.zeros_like(x0), np.ones(len(view.sources)), 0.0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the trained model."""
@@ -119,11 +120,10 @@ class BoundedPull(Algorithm[State]):
             pull += float(view.weights[1 + row] * trust[row]) * (rows[row] - psi)
         share = _choose_share(psi, pull, self.strength, task) if judges and self.adapts else self.strength
         x = psi + share * pull
-        return State(x, self._train(x, task, view, 1), path, trust, share * float(view.weights[1:] @ trust))
+        trained = self._train(x, task, view, 1) if self.steps else psi
+        return State(x, trained, path, trust, share * float(view.weights[1:] @ trust))
 
     def _train(self, x: Vec, task: Task, view: View, round_offset: int) -> Vec:
-        if not self.steps:
-            return x
         mu = step_size(self.step_size, view.round + round_offset, task)
         return descent(task.grad, x, view.batch(round_offset), mu, self.steps)
 

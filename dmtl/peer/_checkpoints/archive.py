@@ -23,7 +23,7 @@ from fractions import Fraction
 from io import BytesIO
 from pathlib import Path, PosixPath, PurePosixPath
 from types import SimpleNamespace
-from typing import IO, Any
+from typing import IO, TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -32,9 +32,10 @@ from dmtl.core.errors import ConfigError, DmtlError, ResultsError
 from dmtl.formats.durable import make_folder
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
+from dmtl.legacy import former_names
 from dmtl.results.folder import replacing, writing
 
-__all__ = ["DamagedError", "packed", "read", "read_head", "unpacked", "write"]
+__all__ = ["DamagedError", "from_bytes", "read", "read_head", "to_bytes", "write"]
 
 ALLOWED = "numbers, texts, arrays, tensors, generators, what has a state_dict, and containers or dataclasses of these"
 
@@ -46,7 +47,7 @@ _TEXTS: dict[type, Callable[[str], Any]] = {
     **{kind: kind for kind in (complex, Decimal, Fraction, PosixPath, PurePosixPath)},
     **{kind: kind.fromisoformat for kind in (datetime.datetime, datetime.date, datetime.time)},
 }
-"""types whose text says all -> the way back"""
+"""types whose text says all -> the function that parses it"""
 
 
 class DamagedError(ResultsError):
@@ -64,7 +65,7 @@ def write(path: Path, values: Mapping[str, Any], head: Mapping[str, Any] | None 
             _pack(file, values, head or {})
 
 
-def packed(values: Mapping[str, Any]) -> bytes:
+def to_bytes(values: Mapping[str, Any]) -> bytes:
     """Return the content of a file with these values."""
     _pack(file := BytesIO(), values, {})
     return file.getvalue()
@@ -73,30 +74,30 @@ def packed(values: Mapping[str, Any]) -> bytes:
 def _pack(file: IO[bytes], values: Mapping[str, Any], head: Mapping[str, Any]) -> None:
     with zipfile.ZipFile(file, "w") as archive:
         writer = _Writer(archive)
-        contents = {name: writer.value(value, name) for name, value in values.items()}
+        contents = {name: writer.encode(value, name) for name, value in values.items()}
         archive.writestr("contents.json", json.dumps(contents))
         archive.writestr("head.json", json.dumps({**head, "format": FORMAT}))
 
 
 def read(path: Path) -> dict[str, Any]:
     """Return the values of a file; raise DamagedError if any byte of them has changed."""
-    return unpacked(None, path)
+    return from_bytes(None, path)
 
 
-def unpacked(content: bytes | None, path: Path) -> dict[str, Any]:
-    """Return the values in what ``packed`` has returned, which the file ``path`` holds; None: it is that file."""
-    with _opened(path, content) as (archive, _):
-        return {name: _value(value, archive) for name, value in json.loads(archive.read("contents.json")).items()}
+def from_bytes(content: bytes | None, path: Path) -> dict[str, Any]:
+    """Return the values in the result of ``to_bytes``; if ``content`` is None, those in the file ``path``."""
+    with _open(path, content) as (archive, _):
+        return {name: _decode(value, archive) for name, value in json.loads(archive.read("contents.json")).items()}
 
 
 def read_head(path: Path) -> dict[str, Any]:
     """Return the head of a file."""
-    with _opened(path) as (_, head):
+    with _open(path) as (_, head):
         return head
 
 
 @contextmanager
-def _opened(path: Path, content: bytes | None = None) -> Iterator[tuple[zipfile.ZipFile, dict[str, Any]]]:
+def _open(path: Path, content: bytes | None = None) -> Iterator[tuple[zipfile.ZipFile, dict[str, Any]]]:
     try:
         with (
             open_regular(path, sys.maxsize) if content is None else BytesIO(content) as file,
@@ -120,7 +121,7 @@ class _Writer:
         self._archive = archive
         self._within: set[int] = set()
 
-    def value(self, value: Any, where: str) -> Any:
+    def encode(self, value: Any, where: str) -> Any:
         """Return what JSON stores of a value; ``where`` names it in an error."""
         kind = type(value)
         if value is None or kind in (bool, int, float, str):
@@ -128,73 +129,86 @@ class _Writer:
         if id(value) in self._within:
             raise ConfigError(f"{where} contains itself, and cannot be saved. Save {ALLOWED}.")
         self._within.add(id(value))
-        found = self._container(value, where) or self._array(value, where) or self._instance(value, where)
+        encoded = (
+            self._encode_container(value, where)
+            or self._encode_array(value, where)
+            or self._encode_instance(value, where)
+        )
         self._within.remove(id(value))
-        if not found:
+        if not encoded:
             raise ConfigError(f"{where} is a {kind.__name__}, which restore could not return. Save {ALLOWED}.")
-        return found
+        return encoded
 
-    def _items(self, values: Any, where: str) -> list[Any]:
-        return [self.value(value, f"{where}[{index}]") for index, value in enumerate(values)]
+    def _encode_items(self, values: Any, where: str) -> list[Any]:
+        return [self.encode(value, f"{where}[{index}]") for index, value in enumerate(values)]
 
-    def _pairs(self, values: Mapping[Any, Any], where: str) -> list[Any]:
-        return [[self.value(key, where), self.value(value, f"{where}[{key!r}]")] for key, value in values.items()]
+    def _encode_pairs(self, values: Mapping[Any, Any], where: str) -> list[Any]:
+        return [[self.encode(key, where), self.encode(value, f"{where}[{key!r}]")] for key, value in values.items()]
 
-    def _container(self, value: Any, where: str) -> list[Any] | None:
+    def _encode_container(self, value: Any, where: str) -> list[Any] | None:
         kind = type(value)
         if kind in _SEQUENCES.values():
-            return [kind.__name__, self._items(value, where)]
+            return [kind.__name__, self._encode_items(value, where)]
         if kind in _MAPPINGS.values():  # the state of a module has the versions of its layers as an attribute
-            return [kind.__name__, self._pairs(value, where), self.value(getattr(value, "_metadata", None), where)]
+            return [
+                kind.__name__,
+                self._encode_pairs(value, where),
+                self.encode(getattr(value, "_metadata", None), where),
+            ]
         if kind is defaultdict:
             factory = next((name for name, known in _FACTORIES.items() if known is value.default_factory), None)
-            return None if factory is None else ["defaultdict", self._pairs(value, where), factory]
+            return None if factory is None else ["defaultdict", self._encode_pairs(value, where), factory]
         if kind is deque:
-            return ["deque", self._items(value, where), value.maxlen]
+            return ["deque", self._encode_items(value, where), value.maxlen]
         if kind is range:
             return ["range", value.start, value.stop, value.step]
         if kind in (bytes, bytearray):
-            return [kind.__name__, self._member(value)]
+            return [kind.__name__, self._add_member(value)]
         return ["text", kind.__name__, str(value)] if kind in _TEXTS else None
 
-    def _array(self, value: Any, where: str) -> list[Any] | None:
-        torch, library = sys.modules.get("torch"), type(value).__module__.partition(".")[0]
+    def _encode_array(self, value: Any, where: str) -> list[Any] | None:
+        torch = sys.modules.get("torch")
+        library = type(value).__module__.partition(".")[0]
         if type(value) is np.ndarray or isinstance(value, np.generic):
             if value.dtype.hasobject:
-                return ["objects", self._items(value.ravel(), where), value.shape] if value.dtype == object else None
+                return (
+                    ["objects", self._encode_items(value.ravel(), where), value.shape]
+                    if value.dtype == object
+                    else None
+                )
             # Types that another package adds to numpy, such as bfloat16, are known by their names only.
             dtype = value.dtype.name if value.dtype.isbuiltin == 2 else np.lib.format.dtype_to_descr(value.dtype)
             content = np.ascontiguousarray(value).reshape(-1).view(np.uint8).data if value.nbytes else b""
             kind = "array" if isinstance(value, np.ndarray) else "scalar"
-            return [kind, self._member(content), self.value(dtype, where), value.shape]
+            return [kind, self._add_member(content), self.encode(dtype, where), value.shape]
         if library in ("jax", "jaxlib") and hasattr(value, "__array__"):
-            return ["jax", self.value(np.asarray(value), where)]
+            return ["jax", self.encode(np.asarray(value), where)]
         if torch and type(value) in (torch.Tensor, torch.nn.Parameter) and _is_dense(value):
             flat = torch.empty(value.shape, dtype=value.dtype).copy_(value.detach()).view(-1)
             content = flat.view(torch.uint8).numpy().data if value.numel() else b""
-            return ["tensor", self._member(content), str(value.dtype).removeprefix("torch."), list(value.shape)]
+            return ["tensor", self._add_member(content), str(value.dtype).removeprefix("torch."), list(value.shape)]
         return None
 
-    def _instance(self, value: Any, where: str) -> list[Any] | None:
+    def _encode_instance(self, value: Any, where: str) -> list[Any] | None:
         kind = type(value)
         name = [kind.__module__, kind.__qualname__]
-        if _class(*name) is kind:
+        if _find_class(*name) is kind:
             if isinstance(value, enum.Enum) and value.name in kind.__members__:
                 return ["enum", *name, value.name]
             if isinstance(value, tuple) and hasattr(kind, "_fields"):
-                return ["record", *name, self._items(value, where)]
+                return ["record", *name, self._encode_items(value, where)]
             if _has_fields(kind) and not isinstance(value, Mapping):
                 fields = dataclasses.fields(kind) if dataclasses.is_dataclass(kind) else ()
                 known = {field.name: getattr(value, field.name) for field in fields} | getattr(value, "__dict__", {})
-                return ["fields", *name, self._pairs(known, where)]
+                return ["fields", *name, self._encode_pairs(known, where)]
         if torch := sys.modules.get("torch"):  # sparse tensors, devices ...: whatever its own safe reader returns
             with suppress(Exception):
                 torch.save(value, file := BytesIO())
-                _of_torch(file.getvalue())
-                return ["torch", self._member(file.getvalue())]
+                _load_with_torch(file.getvalue())
+                return ["torch", self._add_member(file.getvalue())]
         return None
 
-    def _member(self, content: Any) -> str:
+    def _add_member(self, content: Any) -> str:
         name = str(len(self._archive.infolist()))
         with self._archive.open(name, "w", force_zip64=True) as member:
             member.write(content)
@@ -209,28 +223,28 @@ def _has_fields(kind: Any) -> bool:
     return dataclasses.is_dataclass(kind) or kind in (argparse.Namespace, SimpleNamespace)
 
 
-def _class(module: str, name: str) -> Any:
+def _find_class(module: str, name: str) -> Any:
     """Return a class of a module that is loaded, or None; nothing is imported."""
-    found: Any = sys.modules.get(module)
+    member: Any = sys.modules.get(module)
     for part in name.split("."):
-        found = getattr(found, "__dict__", {}).get(part)
-    return found if isinstance(found, type) else None
+        member = getattr(member, "__dict__", {}).get(part)
+    return member if isinstance(member, type) else None
 
 
-def _of_torch(content: bytes) -> Any:
+def _load_with_torch(content: bytes) -> Any:
     import torch
 
     return torch.load(BytesIO(content), map_location="cpu", weights_only=True)
 
 
-def _value(stored: Any, archive: zipfile.ZipFile) -> Any:
-    """Return the value of which ``_Writer.value`` has made ``stored``."""
+def _decode(stored: Any, archive: zipfile.ZipFile) -> Any:
+    """Return the value of which ``_Writer.encode`` has made ``stored``."""
 
     def items(values: list[Any]) -> list[Any]:
-        return [_value(value, archive) for value in values]
+        return [_decode(value, archive) for value in values]
 
     def pairs(values: list[Any]) -> dict[Any, Any]:
-        return {_value(key, archive): _value(value, archive) for key, value in values}
+        return {_decode(key, archive): _decode(value, archive) for key, value in values}
 
     match stored:
         case None | bool() | int() | float() | str():
@@ -240,7 +254,7 @@ def _value(stored: Any, archive: zipfile.ZipFile) -> Any:
         case [str(kind), values, metadata] if kind in _MAPPINGS:
             mapping = _MAPPINGS[kind](pairs(values))
             if metadata is not None:
-                mapping._metadata = _value(metadata, archive)
+                mapping._metadata = _decode(metadata, archive)
             return mapping
         case ["defaultdict", values, factory]:
             return defaultdict(_FACTORIES[factory], pairs(values))
@@ -253,26 +267,28 @@ def _value(stored: Any, archive: zipfile.ZipFile) -> Any:
         case ["bytearray", member]:
             return bytearray(archive.read(member))
         case ["text", name, text]:
-            return next(back for known, back in _TEXTS.items() if known.__name__ == name)(text)
+            return next(parse for known, parse in _TEXTS.items() if known.__name__ == name)(text)
         case ["objects", values, shape]:
             return np.fromiter(items(values), object, len(values)).reshape(shape)
         case ["array" | "scalar" as kind, member, described, shape]:
-            dtype, content = np.lib.format.descr_to_dtype(_value(described, archive)), bytearray(archive.read(member))
+            dtype = np.lib.format.descr_to_dtype(_decode(described, archive))
+            content = bytearray(archive.read(member))
             array = np.frombuffer(content, dtype).reshape(shape) if content else np.zeros(shape, dtype)
             return array if kind == "array" else array[()]
         case ["jax", inner]:
-            array = _value(inner, archive)
+            array = _decode(inner, archive)
             return sys.modules["jax.numpy"].asarray(array) if "jax.numpy" in sys.modules else array
         case ["tensor", member, name, shape]:
             import torch
 
-            dtype, content = vars(torch)[name], bytearray(archive.read(member))
+            dtype = vars(torch)[name]
+            content = bytearray(archive.read(member))
             flat = torch.frombuffer(content, dtype=dtype).clone() if content else torch.empty(0, dtype=dtype)
             return flat.view(shape)
         case ["torch", member]:
-            return _of_torch(archive.read(member))
+            return _load_with_torch(archive.read(member))
         case ["enum" | "record" | "fields" as kind, str(module), str(name), content]:
-            known = _class(module, name)
+            known = _find_class(module, name)
             if known is None:
                 raise ConfigError(f"the checkpoint holds a {module}.{name}. Define or import it before restore.")
             if kind == "enum":
@@ -285,3 +301,7 @@ def _value(stored: Any, archive: zipfile.ZipFile) -> Any:
                     object.__setattr__(instance, field, value)
                 return instance
     raise ValueError(f"it holds {str(stored)[:40]}")
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, packed="to_bytes", unpacked="from_bytes")

@@ -1,4 +1,4 @@
-"""What checkpoints and callbacks use of a ``dmtl.Peer``, and what its ranks tell each other before they train."""
+"""What checkpoints and callbacks need from a ``dmtl.Peer``, and the collectives that they use before training."""
 
 from __future__ import annotations
 
@@ -6,19 +6,22 @@ import json
 import re
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from dmtl.core.errors import TransportError
+from dmtl.legacy import former_names
 
-__all__ = ["Member", "begin_anew", "gather_values"]
+__all__ = ["CheckpointPeer", "allgather_values", "choose_log_folder"]
 
-_NUMBERS, _BYTES = 255, 7
-"""of one gather, beside the count of those to come; and of one number"""
-_LONGEST = 2**16
-"""bytes that one rank may tell"""
+_NUMBERS = 255
+"""numbers of one gather, after the flag that says whether more follow"""
+_BYTES = 7
+"""bytes that one number carries"""
+_MAX_BYTES = 2**16
+"""most bytes of one rank's value"""
 
 
-class Member(Protocol):
+class CheckpointPeer(Protocol):
     """A rank of the network."""
 
     @property
@@ -45,40 +48,47 @@ class Member(Protocol):
         """Return the numbers of each rank; before the first exchange only."""
 
     def state_dict(self) -> dict[str, Any]:
-        """Return all that the network remembers."""
+        """Return the state of the network."""
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
-        """Go on from a state."""
+        """Resume from a state."""
 
     def begin_in(self, folder: str) -> None:
         """Write the log of the run into this folder."""
 
 
-def gather_values(peer: Member, value: Any) -> list[Any]:
+def allgather_values(peer: CheckpointPeer, value: Any) -> list[Any]:
     """Return the plain value of each rank; all ranks call it, before their first exchange."""
     text = json.dumps(value).encode()
-    numbers = [int.from_bytes(text[at : at + _BYTES]) for at in range(0, len(text), _BYTES)]
+    numbers = [int.from_bytes(text[offset : offset + _BYTES]) for offset in range(0, len(text), _BYTES)]
     texts = [b""] * peer.size
     try:
-        for at in range(0, _LONGEST // _BYTES, _NUMBERS):
-            found = peer.gather([len(numbers) > at + _NUMBERS, *numbers[at : at + _NUMBERS]])
-            for rank, (_, *part) in enumerate(found):
+        for offset in range(0, _MAX_BYTES // _BYTES, _NUMBERS):
+            gathered = peer.gather([len(numbers) > offset + _NUMBERS, *numbers[offset : offset + _NUMBERS]])
+            for rank, (_, *part) in enumerate(gathered):
                 texts[rank] += b"".join(number.to_bytes(_BYTES).lstrip(b"\0") for number in part)
-            if not any(more for more, *_ in found):
+            if not any(has_more for has_more, *_ in gathered):
                 break
         return [json.loads(text) for text in texts]
     except (ValueError, OverflowError, RecursionError):
         raise TransportError("the ranks are at different calls of dmtl. Make the same calls on all of them.") from None
 
 
-def begin_anew(peer: Member, averages: int) -> None:
-    """Give the log of a run that goes on a folder that no earlier start has used; all ranks call it."""
+def choose_log_folder(peer: CheckpointPeer, averages: int) -> None:
+    """Give the log of a resumed run a folder that no earlier start has used; all ranks call it."""
     if not peer.folder:
         return
-    names = (
+    matches = (
         re.fullmatch(rf"from-{averages}(?:-(\d+))?", path.name)
         for path in Path(peer.folder).expanduser().glob("from-*")
     )
-    last = max((int(name[1] or 1) for name in names if name), default=0)
-    last = max(numbers[0] for numbers in peer.gather([last]))
-    peer.begin_in(f"{peer.folder}/from-{averages}{f'-{last + 1}' if last else ''}")
+    last_attempt = max((int(match[1] or 1) for match in matches if match), default=0)
+    last_attempt = max(numbers[0] for numbers in peer.gather([last_attempt]))
+    suffix = f"-{last_attempt + 1}" if last_attempt else ""
+    peer.begin_in(f"{peer.folder}/from-{averages}{suffix}")
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(
+        __name__, Member="CheckpointPeer", gather_values="allgather_values", begin_anew="choose_log_folder"
+    )

@@ -5,16 +5,17 @@ from __future__ import annotations
 import random
 import sys
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from dmtl.core.errors import ConfigError
+from dmtl.legacy import former_names
 
-__all__ = ["generators", "load_generators", "load_state", "state_of"]
+__all__ = ["extract_state", "get_generator_states", "load_state", "set_generator_states"]
 
 
-def state_of(part: Any) -> Any:
+def extract_state(part: Any) -> Any:
     """Return what is saved of a part."""
     if hasattr(part, "state_dict"):
         return part.state_dict()
@@ -27,8 +28,8 @@ def state_of(part: Any) -> Any:
     if _is_torch(part, "Generator"):
         return part.get_state()
     if type(part) is dict:
-        return {key: state_of(value) for key, value in part.items()}
-    return type(part)(map(state_of, part)) if type(part) in (list, tuple) else part
+        return {key: extract_state(value) for key, value in part.items()}
+    return type(part)(map(extract_state, part)) if type(part) in (list, tuple) else part
 
 
 def load_state(part: Any, state: Any, where: str) -> bool:
@@ -67,7 +68,7 @@ def _load_array(part: Any, state: Any) -> None:
 
 
 def _load_container(part: Any, state: Any, where: str) -> bool:
-    """Load each member in place, or put the saved one in its stead; the container gets the saved length."""
+    """Load each member in place, or put the saved one in its place; the container gets the saved length."""
     if not isinstance(state, Mapping if isinstance(part, dict) else list | tuple):
         raise ConfigError(f"{where} is a {type(part).__name__}, and the checkpoint has a {type(state).__name__}.")
     own = part if isinstance(part, dict) else dict(enumerate(part))
@@ -80,7 +81,10 @@ def _load_container(part: Any, state: Any, where: str) -> bool:
     if isinstance(part, tuple):
         return len(loaded) == len(saved) == len(own)
     part.clear()
-    part.update(members) if isinstance(part, dict) else part.extend(members.values())
+    if isinstance(part, dict):
+        part.update(members)
+    else:
+        part.extend(members.values())
     return True
 
 
@@ -89,20 +93,20 @@ def _is_torch(part: Any, name: str) -> bool:
     return torch is not None and isinstance(part, getattr(torch, name))
 
 
-def generators() -> dict[str, Any]:
+def get_generator_states() -> dict[str, Any]:
     """Return the states of the random generators of the whole process."""
     version, words, normal = random.getstate()
-    found: dict[str, Any] = {"python": (version, np.array(words, np.uint32), normal)}
-    found["numpy"] = np.random.get_state(legacy=False)  # noqa: NPY002
+    states: dict[str, Any] = {"python": (version, np.array(words, np.uint32), normal)}
+    states["numpy"] = np.random.get_state(legacy=False)  # noqa: NPY002
     if torch := sys.modules.get("torch"):
-        found["torch"] = torch.get_rng_state().numpy()
+        states["torch"] = torch.get_rng_state().numpy()
         if torch.cuda.is_initialized():
-            found["cuda"] = [state.numpy() for state in torch.cuda.get_rng_state_all()]
-    return found
+            states["cuda"] = [state.numpy() for state in torch.cuda.get_rng_state_all()]
+    return states
 
 
-def load_generators(states: Mapping[str, Any]) -> None:
-    """Give the random generators of the whole process the states of ``generators``."""
+def set_generator_states(states: Mapping[str, Any]) -> None:
+    """Give the random generators of the whole process the states of ``get_generator_states``."""
     version, words, normal = states["python"]
     random.setstate((version, tuple(words.tolist()), normal))
     np.random.set_state(states["numpy"])  # noqa: NPY002
@@ -110,3 +114,9 @@ def load_generators(states: Mapping[str, Any]) -> None:
         torch.set_rng_state(torch.from_numpy(states["torch"]))
         for device, state in zip(range(torch.cuda.device_count()), states.get("cuda", ()), strict=False):
             torch.cuda.set_rng_state(torch.from_numpy(state), device)
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(
+        __name__, state_of="extract_state", generators="get_generator_states", load_generators="set_generator_states"
+    )

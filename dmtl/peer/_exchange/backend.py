@@ -1,120 +1,127 @@
-"""What a peer needs of the place where it runs: MPI ranks, the threads of ``dmtl.spawn``, or no network at all."""
+"""What a peer needs from the environment in which it runs: MPI, the threads of ``dmtl.spawn``, or no network."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from numpy.typing import NDArray
 
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange, LostEdge, ProtocolAttack
 from dmtl.experiment.plan import Plan
+from dmtl.legacy import former_names
 
-__all__ = ["Alone", "Opened", "Turns", "Wire"]
+__all__ = ["Connection", "PeerBackend", "SingleRankBackend", "Wire"]
 
 
 class Wire(Protocol):
-    """Messages of any length between neighbours, in the order in which they are sent."""
+    """Point-to-point messages of any length between neighbours, delivered in the order in which they are sent."""
 
     @property
     def lost(self) -> Mapping[int, LostEdge]:
-        """Neighbours whose edges were given up."""
+        """The neighbours whose edges were given up."""
 
     def post(self, targets: Sequence[int], message: NDArray[Any]) -> None:
-        """Begin to send a message, which stays as it is until ``collect`` has flushed."""
+        """Start sending a message. The caller must not change it until ``collect`` has flushed."""
 
-    def collect(self, rooms: Mapping[int, NDArray[Any]], flush: bool = True) -> dict[int, int]:
-        """Wait for one message of each source; return its bytes. A lost source is missing, as one that sends too much.
+    def collect(self, buffers: Mapping[int, NDArray[Any]], /, flush: bool = True) -> dict[int, int]:
+        """Receive one message from each source into its buffer, and return the number of bytes of each.
 
-        ``flush``: wait for all posted messages too.
+        A source is missing from the result if it is lost or sends too much. With ``flush``, also wait until all posted
+        messages are sent.
         """
 
     def violate(self, target: int, message: NDArray[Any], attack: ProtocolAttack) -> None:
-        """Send what an attack on the transport makes of a message."""
+        """Send a message as an attack on the transport distorts it."""
 
     def give_up(self, rank: int, why: str) -> None:
         """Give up the edge to a neighbour."""
 
     def play(self, work: Callable[[], None]) -> None:
-        """Do the work of one exchange."""
+        """Run ``work`` as one round of the transport."""
 
 
-class Opened(NamedTuple):
-    """A network in which the first exchange can begin."""
+class Connection(NamedTuple):
+    """A planned and connected network, ready for the first exchange."""
 
     job: Plan
     node: Node
-    """that of this rank for the first list of tensors"""
+    """this rank's node for the first tensor group"""
     wire: Wire | Exchange
-    """an Exchange where ranks do not wait for each other"""
+    """an ``Exchange`` if the transport is asynchronous"""
     hops: int
-    """most edges between two ranks, whatever their direction"""
+    """upper bound on the diameter of the graph, ignoring the direction of edges"""
 
 
-class Turns(Protocol):
+class PeerBackend(Protocol):
     """The network as a peer sees it."""
 
     rank: int
     size: int
     neighbours: tuple[int, ...]
-    """ranks whose models arrive here"""
+    """the ranks whose models this rank receives"""
     plain_links: bool
     """whether all links go both ways, are active in every round, and have no coarse compressor"""
     folder: str
-    """for the files of the run; empty: there is none"""
-    given: dict[str, Any]
-    """the settings; ``out`` is where the log goes"""
+    """the run folder; empty if there is none"""
+    settings: dict[str, Any]
+    """the settings of the run; ``out`` is where the log is written"""
 
-    def common(self, found: Sequence[int]) -> Sequence[Sequence[int]]:
-        """Return the numbers that each rank has, up to 256 of at least 0; all ranks call it before ``open``."""
+    def allgather(self, numbers: Sequence[int]) -> Sequence[Sequence[int]]:
+        """Return each rank's numbers, up to 256 non-negative ones. Collective, and only before ``connect``."""
 
-    def open(self, dtype: str, check: Callable[[], None]) -> Opened:
-        """Plan the run and connect; all ranks call it. ``check`` raises what they have to know after the plan."""
+    def connect(self, dtype: str, check: Callable[[], None]) -> Connection:
+        """Plan the run and connect to the neighbours. Collective; ``check`` raises errors that all ranks must see."""
 
-    def is_needed(self, able: bool) -> bool:
-        """Return whether other ranks exchange, at the end of a rank that has not; ``able``: it can serve them."""
+    def others_exchange(self, can_serve: bool) -> bool:
+        """Return whether this rank, which ends without having exchanged, must serve other ranks. Collective."""
 
-    def note(self, state: NodeState) -> None:
-        """Take what is known of the last exchange, for the files of the run."""
+    def record(self, state: NodeState) -> None:
+        """Write the statistics of the last exchange to the run's log."""
 
-    def ahead(self, work: Callable[[], None]) -> Future[None] | None:
-        """Do the work of an exchange, in another thread if that helps."""
+    def submit(self, work: Callable[[], object]) -> Future[Any] | None:
+        """Run an exchange in a background thread; where there is none, run it now and return None."""
 
     def leave(self, error: BaseException | None) -> None:
-        """Take leave of the neighbours, after an error in the loop if there is one."""
+        """Disconnect from the neighbours. ``error`` is the exception that has ended the training loop, if any."""
 
 
-class Alone:
+class SingleRankBackend:
     """A network of one rank."""
 
-    rank, size = 0, 1
+    rank = 0
+    size = 1
     neighbours: tuple[int, ...] = ()
     plain_links = True
 
     def __init__(self, folder: str) -> None:
         self.folder = folder
-        self.given: dict[str, Any] = {}
+        self.settings: dict[str, Any] = {}
 
-    def common(self, found: Sequence[int]) -> Sequence[Sequence[int]]:
+    def allgather(self, numbers: Sequence[int]) -> Sequence[Sequence[int]]:
         """Return the numbers of the only rank."""
-        return [found]
+        return [numbers]
 
-    def open(self, dtype: str, check: Callable[[], None]) -> Opened:
+    def connect(self, dtype: str, check: Callable[[], None]) -> Connection:
         """Raise TypeError: there is nobody to connect to."""
-        raise TypeError("a network of one rank is never opened")
+        raise TypeError("a network of one rank is never connected")
 
-    def is_needed(self, able: bool) -> bool:
+    def others_exchange(self, can_serve: bool) -> bool:
         """Return False."""
         return False
 
-    def note(self, state: NodeState) -> None:
-        """Do nothing: there are no files of a run."""
+    def record(self, state: NodeState) -> None:
+        """Do nothing: a single rank writes no log."""
 
-    def ahead(self, work: Callable[[], None]) -> None:
-        """Do the work now."""
+    def submit(self, work: Callable[[], object]) -> None:
+        """Run the work now."""
         work()
 
     def leave(self, error: BaseException | None) -> None:
         """Do nothing."""
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, Alone="SingleRankBackend", Opened="Connection", Turns="PeerBackend")

@@ -1,9 +1,9 @@
-"""What the files of a run get of a user's own loop: the logged numbers and how messages fared, and no model."""
+"""What the log of a run gets from a training loop: its metrics and the statistics of its messages, but no model."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -12,58 +12,64 @@ from dmtl.core.mailbox import inbox_of
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import Task
 from dmtl.core.types import Inbox, Mat, Vec, View
+from dmtl.legacy import former_names
 from dmtl.peer.pieces import Loop, State
 
-__all__ = ["Heard", "Recorded", "squared_distances"]
+__all__ = ["EVENT_FIELDS", "LoggingNode", "MessageStatistics", "squared_distances"]
 
+EVENT_FIELDS = frozenset(
+    """event rank round time seconds clock bytes trust status age rejected distance bound weights verdicts refused
+    resumed format""".split()  # noqa: SIM905
+)
+"""the names that events in the log use themselves, and that a logged metric must not overwrite"""
 _TILE = 2**15
 
 
 def squared_distances(rows: Mat) -> Vec:
     """Return (k,) the squared distances of ``rows[1:]`` from ``rows[0]``, without a copy of a row."""
     total = np.zeros(len(rows) - 1)
-    for first in range(0, rows.shape[1], _TILE):
-        gaps = rows[1:, first : first + _TILE] - rows[0, first : first + _TILE]
-        total += np.vecdot(gaps, gaps)
+    for offset in range(0, rows.shape[1], _TILE):
+        differences = rows[1:, offset : offset + _TILE] - rows[0, offset : offset + _TILE]
+        total += np.vecdot(differences, differences)
     return total
 
 
-class Heard(NamedTuple):
-    """How the messages of one exchange have fared."""
+class MessageStatistics(NamedTuple):
+    """What has become of the k messages of one exchange."""
 
     trust: Vec
-    """(k,)"""
+    """(k,) the fraction of each message that was used"""
     age: NDArray[np.int64]
-    """(k,) -1: there was none"""
+    """(k,) the age of each message; -1 if none has arrived"""
     invalid: NDArray[np.bool_] | None = None
-    """(k,) whether it was rejected before the screen; None: none was"""
+    """(k,) whether it was rejected before the screen; None if none was"""
     status: NDArray[np.int8] | None = None
     squares: Vec | None = None
-    """(k,) squared distances from the own message; None: they were not measured"""
+    """(k,) squared distances from the own message; None if they were not measured"""
 
     @classmethod
-    def nothing(cls, view: View) -> Heard:
-        """Return what is known before the first exchange."""
+    def initial(cls, view: View) -> MessageStatistics:
+        """Return the statistics before the first exchange."""
         return cls(view.trust, np.full(len(view.sources), -1))
 
     @classmethod
-    def of(cls, inbox: Inbox, measures: bool) -> Heard:
-        """Return what an inbox says before any screen has judged it; distances only if it ``measures``."""
-        squares = squared_distances(inbox.rows[0]) if measures else None
+    def from_inbox(cls, inbox: Inbox, with_distances: bool) -> MessageStatistics:
+        """Return the statistics of an inbox that no screen has judged yet."""
+        squares = squared_distances(inbox.rows[0]) if with_distances else None
         return cls(np.ones(len(inbox.age)), inbox.age, ~inbox.valid, squares=squares)
 
     @classmethod
-    def of_pieces(cls, pieces: Sequence[tuple[float, Heard]], squares: Vec | None) -> Heard:
-        """Return the mean over the pieces, given with their shares."""
-        trust, age, invalid, status, _ = pieces[-1][1]
-        if any(piece.trust is not trust for _, piece in pieces):
-            trust = np.average([piece.trust for _, piece in pieces], axis=0, weights=[share for share, _ in pieces])
-            marks = [piece.invalid for _, piece in pieces if piece.invalid is not None]
-            invalid = np.logical_or.reduce(marks) if marks else None
+    def from_chunks(cls, chunks: Sequence[tuple[float, MessageStatistics]], squares: Vec | None) -> MessageStatistics:
+        """Return the mean over chunks, each given with its fraction of the vector."""
+        trust, age, invalid, status, _ = chunks[-1][1]
+        if any(chunk.trust is not trust for _, chunk in chunks):
+            trust = np.average([chunk.trust for _, chunk in chunks], axis=0, weights=[share for share, _ in chunks])
+            invalid_masks = [chunk.invalid for _, chunk in chunks if chunk.invalid is not None]
+            invalid = np.logical_or.reduce(invalid_masks) if invalid_masks else None
         return cls(trust, age, invalid, status, squares)
 
-    def state(self, view: View, round: int) -> NodeState:
-        """Return the state of a ``Recorded`` node after that many exchanges: each message is its distance."""
+    def to_state(self, view: View, round: int) -> NodeState:
+        """Return the state of a ``LoggingNode``, in which each message is one number: its distance from the own one."""
         block = np.zeros((1 + len(self.age), 1, 1))
         if self.squares is not None:
             block[1:, 0, 0] = np.sqrt(self.squares)
@@ -74,11 +80,12 @@ class Heard(NamedTuple):
         return NodeState(view._replace(round=round, trust=self.trust), State(np.zeros(0)), (), (), inbox, self.status)
 
 
-class _Logged(Task):
-    """The task that the files know."""
+class _LoggedTask(Task):
+    """A task whose loss and metrics are those that the loop has logged."""
 
     def __init__(self, loop: Loop) -> None:
-        self.loop, self._dim = loop, loop.subject.dim
+        self.loop = loop
+        self._dim = loop.tensors.dim
 
     @property
     def dim(self) -> int:
@@ -86,7 +93,7 @@ class _Logged(Task):
 
     @property
     def has_news(self) -> bool:
-        return self.loop.has_news
+        return self.loop.has_new_metrics
 
     def loss(self, w: Vec, rng: np.random.Generator | None = None) -> float:
         return self.loop.metrics.get("loss", np.nan)
@@ -95,23 +102,27 @@ class _Logged(Task):
         return np.zeros_like(w)
 
     def evaluate(self, w: Vec) -> Mapping[str, float]:
-        self.loop.has_news = False
+        self.loop.has_new_metrics = False
         return {name: value for name, value in self.loop.metrics.items() if name != "loss"}
 
 
-class Recorded(Node):
-    """Stands for all nodes of a rank's loop before the runner. It plays no round."""
+class LoggingNode(Node):
+    """Represents a rank's training loop to the runner, which writes the log. It runs no rounds."""
 
     __slots__ = ("_loop",)
 
-    def __init__(self, first: Node, loop: Loop) -> None:
-        super().__init__(first.view, _Logged(loop), first.algorithm, first.screen, dtype=first.dtype)
+    def __init__(self, template: Node, loop: Loop) -> None:
+        super().__init__(template.view, _LoggedTask(loop), template.algorithm, template.screen, dtype=template.dtype)
         self._loop = loop
 
     def start(self, x0: Vec | None = None) -> NodeState:
         """Return the state before the first exchange."""
-        return Heard.nothing(self.view).state(self.view, 0)
+        return MessageStatistics.initial(self.view).to_state(self.view, 0)
 
     def bytes_sent(self, rounds: int) -> int:
         """Return the bytes of all models that the rank has sent so far."""
-        return self._loop.bytes if rounds else 0
+        return self._loop.bytes_sent if rounds else 0
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, Heard="MessageStatistics", Recorded="LoggingNode")

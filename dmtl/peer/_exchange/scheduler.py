@@ -1,14 +1,15 @@
-"""The exchanges of one rank, in their order: its own ones, and those that it serves while it waits for the others.
+"""The order of one rank's exchanges: its own, and those that it serves while it waits for the other ranks.
 
 Theory of operation
 -------------------
-A ``Part`` is something that a loop shares: a model, the parameters of an optimiser, some vectors. Its key is a hash of
-the names and shapes of its tensors, so only equal lists ever meet. The first lists of all ranks are compared before the
-first exchange, and a difference is an error on all of them. Later a rank knows of its neighbours only, and must not let
-one of them end its run: it goes on without a neighbour whose list differs, and raises an error where most do.
+A *tensor group* (``SharedTensors``) is something that a loop shares: a model, the parameters of an optimiser, some
+vectors. Its key is a hash of the names and shapes of its tensors, so only matching groups are ever exchanged. The first
+groups of all ranks are compared before the first exchange, and a difference is an error on all ranks. Later a rank
+knows only its neighbours, and must not let one of them end its run: it goes on without a neighbour whose group differs,
+and raises an error only if most of them differ.
 
-A rank whose loop has ended *settles*: it serves the exchanges of the others until all have ended. It settles too before
-it exchanges anything that it could not serve, while others may still be at the steps of an optimiser.
+A rank whose loop has ended serves the exchanges of the others until all have ended. It also waits in this way before it
+exchanges a group that it could not serve on demand, because other ranks may still be taking optimiser steps.
 """
 
 from __future__ import annotations
@@ -18,258 +19,301 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from functools import lru_cache
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Algorithm
-from dmtl.peer._exchange.backend import Opened, Turns, Wire
-from dmtl.peer._exchange.channels import Lane
-from dmtl.peer._exchange.handshake import MOST_KEYS, PAUSE, Edges, Greeter, Greeting
-from dmtl.peer._exchange.records import Heard
+from dmtl.legacy import former_names
+from dmtl.peer._exchange.backend import Connection, PeerBackend, Wire
+from dmtl.peer._exchange.channels import TensorChannel
+from dmtl.peer._exchange.handshake import MAX_KEYS, PAUSE, ActiveEdges, Handshake, Header
+from dmtl.peer._exchange.records import MessageStatistics
 from dmtl.peer._tensors.arrays import Signature
-from dmtl.peer.pieces import Loop, Subject
+from dmtl.peer.pieces import Loop, TensorView
 from dmtl.runtime.observers import warn
 
-__all__ = ["Meetings", "Part", "key_of"]
+__all__ = ["ExchangeScheduler", "SharedTensors", "hash_key"]
 
-STAYS, STAYS_AT_LEAST = 100, 10_000
-"""A rank serves so many times its own exchanges, and at least so many: a Byzantine rank may never end."""
+SERVED_PER_OWN = 100
+"""An idle rank serves at most this many times its own exchanges, because a Byzantine rank may never end."""
+MIN_SERVED = 10_000
+"""The limit is never below this number."""
 
 
 @lru_cache(maxsize=64)
-def key_of(*facts: Any) -> int:
-    """Return a number above 0 that ranks with other facts are unlikely to have."""
-    return zlib.crc32(repr(facts).encode()) or 1
+def hash_key(*values: Any) -> int:
+    """Return a positive hash of some values that is the same in every process. Checkpoints store it."""
+    return zlib.crc32(repr(values).encode()) or 1
 
 
-class Part(ABC):
-    """Something that a loop shares."""
+class SharedTensors(ABC):
+    """A group of tensors that a training loop shares with its neighbours."""
 
     key = 0
-    """of its list; 0: it cannot be exchanged now"""
+    """hash of the names and shapes; 0 while the group cannot be exchanged"""
     signature: Signature = ()
-    subject: Subject
+    view: TensorView
     dtype: np.dtype[Any]
     weight = 0.0
-    standing = False
-    """whether the rank serves it at any time, and not only while it settles"""
-    counts = True
-    """whether its exchange is one of ``Peer.averages``"""
+    always_served = False
+    """whether the rank serves the group at any time, and not only while it is idle"""
+    counted = True
+    """whether an exchange of the group adds to ``Peer.averages``"""
     essential = False
-    """whether the loop cannot go on if most neighbours have ended without it"""
+    """whether it is an error if most neighbours have ended without this group"""
 
-    def refresh(self) -> None:  # noqa: B027  # most lists are known when the loop last used them
-        """Look at the list again, before the rank settles."""
+    def refresh(self) -> None:  # noqa: B027  # most groups cannot change after the loop has last used them
+        """Read the user's tensors again, before the rank becomes idle."""
 
     @abstractmethod
-    def exchange(self, edges: Edges | None) -> Lane | None:
-        """Do the exchange that the loop has asked for; return its lane. ``edges`` None: ranks do not greet."""
+    def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
+        """Do the exchange that the loop has requested, and return the channel that it used.
 
-    def serve(self, edges: Edges) -> Lane | None:
-        """Do an exchange that a neighbour has asked for."""
+        ``edges`` is None where there is no handshake: on a single rank, and with the asynchronous transport.
+        """
+
+    def serve(self, edges: ActiveEdges) -> TensorChannel | None:
+        """Do an exchange that another rank has requested."""
         return self.exchange(edges)
 
 
-class Meetings:
+class ExchangeScheduler:
     """One rank's side of all exchanges."""
 
-    def __init__(self, turns: Turns, loop: Loop, weight_limit: float | None) -> None:
-        self.turns, self.loop, self._limit = turns, loop, weight_limit
-        self.parts: list[Part] = []
-        """those that it serves"""
-        self.averages = 0
-        self.heard: Heard | None = None
-        self.opened: Opened | None = None
-        self.on_open: Callable[[], None] = lambda: None
-        self.left = False
-        self.lanes: dict[int, Lane] = {}
-        self.saved: dict[int, Mapping[str, Any]] = {}
-        """key -> the state of a lane that has not been used since it was loaded"""
-        self._greeter: Greeter | None = None
-        self._under_way: Future[None] | None = None
-        self._noted = self._own = self._resumed = self._behind = 0
-        self._warned: set[int] = set()
-        self._last, self._ahead = 0, False
+    def __init__(self, backend: PeerBackend, loop: Loop, weight_limit: float | None) -> None:
+        self.backend = backend
+        self.loop = loop
+        self.groups: list[SharedTensors] = []
+        """the groups that the rank can serve"""
+        self.exchange_count = 0
+        self.last_statistics: MessageStatistics | None = None
+        self.connection: Connection | None = None
+        self.on_connect: Callable[[], None] = lambda: None
+        self.has_left = False
+        self.channels: dict[int, TensorChannel] = {}
+        self.saved_channels: dict[int, Mapping[str, Any]] = {}
+        """key -> the loaded state of a channel that has not been used since"""
+        self._weight_limit = weight_limit
+        self._handshake: Handshake | None = None
+        self._future: Future[Any] | None = None
+        self._is_in_flight = False
+        self._requested_count = 0
+        self._count_when_recorded = 0
+        self._count_when_connected = 0
+        self._rounds_behind = 0
+        """exchanges by which this rank's checkpoint is older than the newest one of any rank"""
+        self._warned_ranks: set[int] = set()
+        self._last_key = 0
 
     @property
-    def greets(self) -> bool:
-        """Whether ranks take turns together; known once the network is open."""
-        return self._greeter is not None
+    def is_synchronous(self) -> bool:
+        """Whether the network is connected and its ranks take turns in lockstep."""
+        return self._handshake is not None
 
     @property
     def lost(self) -> frozenset[int]:
         """The neighbours whose edges were given up."""
-        return frozenset(self.opened.wire.lost if self.opened else ())
+        return frozenset(self.connection.wire.lost if self.connection else ())
 
-    def lane(self, part: Part, vectors: int = 1, narrow: str = "", algorithm: Algorithm[Any] | None = None) -> Lane:
-        """Return the lane of a part's present list."""
-        if part.key not in self.lanes:
-            assert self.opened is not None
-            if self.lanes and not self.greets:
-                raise CompatibilityError("with transport='async' a loop exchanges one list of tensors. Use 'sync'.")
-            self.loop.subject = part.subject
-            lane = Lane(self.opened, self.loop, vectors, part.dtype, narrow, algorithm, self._limit)
-            saved = self.saved.pop(part.key, {"round": 0})
-            lane.load_state_dict({**saved, "round": saved["round"] + self._behind * (not self.lanes)})
-            self.lanes[part.key] = lane
-        return self.lanes[part.key]
+    def get_channel(
+        self, group: SharedTensors, vectors: int = 1, half_precision: str = "", algorithm: Algorithm[Any] | None = None
+    ) -> TensorChannel:
+        """Return the channel of a group, and create it on first use; the arguments are those of ``TensorChannel``."""
+        if group.key not in self.channels:
+            assert self.connection is not None
+            if self.channels and not self.is_synchronous:
+                raise CompatibilityError("with transport='async' a loop exchanges one group of tensors. Use 'sync'.")
+            self.loop.tensors = group.view
+            channel = TensorChannel(
+                self.connection, self.loop, vectors, group.dtype, half_precision, algorithm, self._weight_limit
+            )
+            saved = self.saved_channels.pop(group.key, {"round": 0})
+            missed_rounds = 0 if self.channels else self._rounds_behind
+            channel.load_state_dict({**saved, "round": saved["round"] + missed_rounds})
+            self.channels[group.key] = channel
+        return self.channels[group.key]
 
-    def forget(self, key: int) -> None:
-        """Free the lane of a list that has changed."""
-        if self.greets and all(part.key != key for part in self.parts):
-            self.lanes.pop(key, None)
+    def release_channel(self, key: int) -> None:
+        """Free the channel of a key that no group has any longer."""
+        if self.is_synchronous and all(group.key != key for group in self.groups):
+            self.channels.pop(key, None)
 
-    def open(self, part: Part) -> None:
-        """Connect, unless that has been done, for a first exchange of this part; all ranks call it."""
-        if self.left:
-            raise ConfigError(f"rank {self.turns.rank} has left the network. Average inside the with block.")
-        if self.opened or self.turns.size == 1:
+    def connect(self, group: SharedTensors) -> None:
+        """Connect for a first exchange of this group, unless the rank is connected. Collective."""
+        if self.has_left:
+            raise ConfigError(f"rank {self.backend.rank} has left the network. Average inside the with block.")
+        if self.connection or self.backend.size == 1:
             return
-        self.on_open()
+        self.on_connect()
         # The plan calls the task once. Zeros that nobody reads take no memory, and a copy of the model would.
-        dim = part.subject.dim
-        self.loop.subject = Subject(dim, lambda: np.zeros(dim, part.dtype), rows=part.subject.rows)
-        self.opened = opened = self.turns.open(part.dtype.name, lambda: self._compare(part))
-        view = opened.node.view
-        if not opened.job.config.asynchronous:
-            self._greeter = Greeter(cast(Wire, opened.wire), view.sources, view.targets, opened.hops)
-        self._noted = self._resumed = self.averages
+        dim = group.view.dim
+        self.loop.tensors = TensorView(dim, lambda: np.zeros(dim, group.dtype), rows=group.view.rows)
+        connection = self.backend.connect(group.dtype.name, lambda: self._check_same_on_all_ranks(group))
+        self.connection = connection
+        view = connection.node.view
+        if not connection.job.config.asynchronous:
+            self._handshake = Handshake(cast(Wire, connection.wire), view.sources, view.targets, connection.hops)
+        self._count_when_recorded = self.exchange_count
+        self._count_when_connected = self.exchange_count
 
-    def meet(self, part: Part, ahead: bool = False) -> None:
-        """Exchange a part; ``ahead``: return while its messages travel, until ``wait``."""
-        self.open(part)
+    def exchange(self, group: SharedTensors, non_blocking: bool = False) -> None:
+        """Exchange a group. If ``non_blocking``, return while its messages are in flight; ``wait`` completes it."""
+        self.connect(group)
         self.wait()
-        if not part.standing and not ahead and any(other.standing for other in self.parts):
-            self.settle()
-        self._own += 1
-        if self.opened and self.opened.job.changing and part.counts:
-            if part.key in self.lanes and part.key != self._last:
+        if not group.always_served and not non_blocking and any(other.always_served for other in self.groups):
+            self.serve_until_idle()
+        self._requested_count += 1
+        if self.connection and self.connection.job.changing and group.counted:
+            if group.key in self.channels and group.key != self._last_key:
                 raise CompatibilityError(
-                    "on a graph that changes a loop exchanges one list of tensors, and this one has several in turn. "
-                    "Put them into one dictionary or one optimiser, or use a fixed graph."
+                    "on a time-varying graph a loop exchanges one group of tensors, and this loop alternates between "
+                    "several. Put them into one dictionary or one optimiser, or use a fixed graph."
                 )
-            self._last = part.key
-        if ahead:
-            self._ahead = True
-            self._under_way = self.turns.ahead(lambda: self._play(lambda: self._turn(part, alone=True)))
+            self._last_key = group.key
+        if non_blocking:
+            self._is_in_flight = True
+            self._future = self.backend.submit(lambda: self._run_turn(group, serves_others=False))
         else:
-            self._play(lambda: self._turn(part))
-            self._note()
+            self._run_turn(group)
+            self._record()
 
     def wait(self) -> None:
-        """Wait for the exchange that is under way, if there is one."""
-        under_way, self._under_way = self._under_way, None
-        if under_way:
-            under_way.result()
-        if self._ahead:
-            self._ahead = False
-            self._note()
+        """Complete the non-blocking exchange, if there is one."""
+        future = self._future
+        self._future = None
+        if future:
+            future.result()
+        if self._is_in_flight:
+            self._is_in_flight = False
+            self._record()
 
-    def settle(self, ends: bool = False) -> None:
-        """Serve the exchanges of the other ranks until all of them settle; if this one ``ends``, until all end."""
+    def serve_until_idle(self, final: bool = False) -> None:
+        """Serve the exchanges of other ranks until all ranks are idle; if ``final``, until all loops have ended."""
         self.wait()
-        self._note(ends)
-        if not self._greeter:
+        self._record(always=final)
+        if not self._handshake:
             return
-        for part in self.parts:
-            part.refresh()
-        going = [True]
-
-        def turn() -> None:
-            going[0] = bool(self._turn(None, pauses=not ends) - {0 if ends else PAUSE})
-
-        for _ in range(most := max(STAYS * self._own, STAYS_AT_LEAST)):
-            self._play(turn)
-            self._note(ends)
-            if not going[0]:
+        for group in self.groups:
+            group.refresh()
+        limit = max(SERVED_PER_OWN * self._requested_count, MIN_SERVED)
+        for _ in range(limit):
+            requested = self._run_turn(None, pausing=not final)
+            self._record(always=final)
+            if not final:
+                requested.discard(PAUSE)
+            if not requested:
                 return
-        warn([f"rank {self.turns.rank} has served {most:,} exchanges of other ranks, and waits for them no longer."])
+        warn([f"rank {self.backend.rank} has served {limit:,} exchanges of other ranks, and waits for them no longer."])
 
-    def _play(self, work: Callable[[], Any]) -> None:
+    def _run_turn(self, group: SharedTensors | None, serves_others: bool = True, pausing: bool = False) -> set[int]:
+        """Run one turn as a round of the transport, and return the keys that ranks are known to have requested."""
+        handshake = self._handshake
+        requested: set[int] = set()
         with np.errstate(over="ignore", invalid="ignore"):  # malicious messages may hold anything
-            self._greeter.wire.play(work) if self._greeter else work()
+            if handshake:
+                handshake.wire.play(lambda: requested.update(self._take_turn(handshake, group, serves_others, pausing)))
+            else:
+                assert group is not None
+                self._count(group, group.exchange(None))
+        return requested
 
-    def _turn(self, part: Part | None, alone: bool = False, pauses: bool = False) -> set[int]:
-        """Take one turn for a part, or as a rank that waits; return the keys that ranks are known to have wanted."""
-        greeter = self._greeter
-        if greeter is None:
-            assert part is not None
-            self._done(part, part.exchange(None))
-            return {part.key}
-        others = () if alone else self.parts[-(MOST_KEYS - 2) :]
-        served = {one.key: one for one in others if one.key and (one.standing or part is None)}
-        if part:
-            served[part.key] = part
-        own = Greeting(part.key if part else 0, tuple(served), part.weight if part else self._weight(served))
-        if part and len(served) == 1:
-            edges = Edges(greeter, own)
-            self._done(part, part.exchange(edges))
-            self._check(part, edges)
-            return {part.key}
-        heard = greeter.greet(own)
-        carried, wanted = greeter.carried(own, heard, pauses)
-        for key in sorted({*carried, own.key} - {0}):
-            edges = Edges(greeter, own).take(heard, carried.get(key, ()))
-            if part and key == part.key:
-                self._check(part, edges)
-            self._done(served[key], served[key].exchange(edges) if key == own.key else served[key].serve(edges))
-        return wanted
+    def _take_turn(
+        self, handshake: Handshake, group: SharedTensors | None, serves_others: bool, pausing: bool
+    ) -> set[int]:
+        """Exchange ``group``, which is None on an idle rank, and serve what the neighbours request."""
+        candidates = self.groups[-(MAX_KEYS - 2) :] if serves_others else []
+        served = {other.key: other for other in candidates if other.key and (other.always_served or group is None)}
+        if group:
+            served[group.key] = group
+            own = Header(group.key, tuple(served), group.weight)
+        else:
+            own = Header(0, tuple(served), max((other.weight for other in served.values()), default=0.0))
+        if group and len(served) == 1:  # the channel does the handshake, so that it can send chunks eagerly
+            edges = ActiveEdges(handshake, own)
+            self._count(group, group.exchange(edges))
+            self._check_neighbours(group, edges)
+            return {group.key}
+        headers = handshake.swap_headers(own)
+        partners, requested = handshake.negotiate(own, headers, pausing)
+        for key in sorted({*partners, own.key} - {0}):
+            edges = ActiveEdges(handshake, own)
+            edges.set_result(headers, partners.get(key, ()))
+            if key == own.key:
+                self._check_neighbours(served[key], edges)
+                channel = served[key].exchange(edges)
+            else:
+                channel = served[key].serve(edges)
+            self._count(served[key], channel)
+        return requested
 
-    @staticmethod
-    def _weight(served: Mapping[int, Part]) -> float:
-        return max((part.weight for part in served.values()), default=0.0)
+    def _count(self, group: SharedTensors, channel: TensorChannel | None) -> None:
+        if group.counted:
+            self.exchange_count += 1
+            self.last_statistics = channel.statistics if channel else None
 
-    def _done(self, part: Part, lane: Lane | None) -> None:
-        if part.counts:
-            self.averages += 1
-            self.heard = lane.heard if lane else None
+    def _record(self, always: bool = False) -> None:
+        """Write the last exchange to the log, once, if the loop has logged new metrics."""
+        is_due = (always or self.loop.has_new_metrics) and self._count_when_recorded < self.exchange_count
+        if is_due and self.connection and self.last_statistics:
+            self._count_when_recorded = self.exchange_count
+            round = self.exchange_count - self._count_when_connected
+            self.backend.record(self.last_statistics.to_state(self.connection.node.view, round))
 
-    def _note(self, always: bool = False) -> None:
-        """Tell the files of the last exchange, if the loop has logged something before it."""
-        if (always or self.loop.has_news) and self.opened and self.heard and self._noted < self.averages:
-            self._noted = self.averages
-            self.turns.note(self.heard.state(self.opened.node.view, self.averages - self._resumed))
-
-    def _check(self, part: Part, edges: Edges) -> None:
-        """Warn of neighbours that have another list; raise ConfigError where most have."""
-        if len(edges.ranks) == len(edges.heard):
+    def _check_neighbours(self, group: SharedTensors, edges: ActiveEdges) -> None:
+        """Warn of neighbours that do not have this group; raise ConfigError if most of them have another one."""
+        if len(edges.ranks) == len(edges.headers):
             return
-        apart = [rank for rank in edges.heard if rank not in edges.ranks]
-        against = [rank for rank in apart if edges.heard[rank].key or part.essential]
-        rank, own = self.turns.rank, f"{len(part.signature)} tensors with {part.subject.dim} numbers"
-        way_out = "Add, unfreeze and average the same layers on all ranks, at the same point of the loop."
-        if 2 * len(against) > len(edges.heard):
+        absent = [rank for rank in edges.headers if rank not in edges.ranks]
+        conflicting = [rank for rank in absent if edges.headers[rank].key or group.essential]
+        rank = self.backend.rank
+        tensors = f"{len(group.signature)} tensors with {group.view.dim} numbers"
+        advice = "Add, unfreeze and average the same layers on all ranks, at the same point of the loop."
+        if 2 * len(conflicting) > len(edges.headers):
             raise ConfigError(
-                f"rank {rank} shares {own} after {self.averages} averages, and rank {against[0]} something else. "
-                f"{way_out}"
+                f"rank {rank} shares {tensors} after {self.exchange_count} averages, and rank {conflicting[0]} "
+                f"something else. {advice}"
             )
-        new = sorted(set(apart) - self._warned)
-        self._warned.update(new)
-        warn(f"rank {rank} averages its {own} without rank {other}, which has no such list. {way_out}" for other in new)
+        for other in sorted(set(absent) - self._warned_ranks):
+            self._warned_ranks.add(other)
+            warn([f"rank {rank} averages its {tensors} without rank {other}, which does not share them. {advice}"])
 
-    def _compare(self, part: Part) -> None:
-        """Raise ConfigError unless all ranks have the list of rank 0; all ranks call it."""
-        found = self.turns.common([part.key, self.averages])
-        self._behind = max(averages for _, averages in found) - self.averages
-        if len({averages for _, averages in found}) > 1:  # the copies on both ends of an edge would differ
-            self.saved = {
+    def _check_same_on_all_ranks(self, group: SharedTensors) -> None:
+        """Raise ConfigError unless all ranks have the group of rank 0. Collective."""
+        keys, counts = zip(*self.backend.allgather([group.key, self.exchange_count]), strict=True)
+        self._rounds_behind = max(counts) - self.exchange_count
+        if len(set(counts)) > 1:  # the compressor's copies at the two ends of an edge would differ
+            self.saved_channels = {
                 key: {name: value for name, value in saved.items() if not name.startswith("channel")}
-                for key, saved in self.saved.items()
+                for key, saved in self.saved_channels.items()
             }
-        other = next((rank for rank, (key, _) in enumerate(found) if key != found[0][0]), 0)
-        if not other:
+        differing = [rank for rank, key in enumerate(keys) if key != keys[0]]
+        if not differing:
             return
-        own, theirs = [key_of(entry) for entry in part.signature], set[int]()
-        longest = max(length for (length,) in self.turns.common([len(own)]))
-        other = other if found[self.turns.rank][0] == found[0][0] else 0
-        for first in range(0, longest, 256):
-            theirs.update(self.turns.common(own[first : first + 256])[other])
-        entry = next((entry for entry, key in zip(part.signature, own, strict=True) if key not in theirs), None)
-        what = "other tensors, another precision or another method"
-        what = f"no tensor {entry[0] and f'{entry[0]!r} '}of shape {entry[1]}" if entry else what
+        other = 0 if self.backend.rank in differing else differing[0]
+        own_hashes = [hash_key(entry) for entry in group.signature]
+        other_hashes: set[int] = set()
+        longest = max(length for (length,) in self.backend.allgather([len(own_hashes)]))
+        for offset in range(0, longest, 256):
+            other_hashes.update(self.backend.allgather(own_hashes[offset : offset + 256])[other])
+        difference = "other tensors, another precision or another method"
+        for name, shape in group.signature:
+            if hash_key((name, shape)) not in other_hashes:
+                difference = f"no tensor {name!r} of shape {shape}" if name else f"no tensor of shape {shape}"
+                break
         raise ConfigError(
-            f"rank {other} shares {what}, unlike rank {self.turns.rank}. Give all ranks the same names and shapes, or "
-            f"name the layers that differ in private=."
+            f"rank {other} shares {difference}, unlike rank {self.backend.rank}. Give all ranks the same names and "
+            f"shapes, or name the layers that differ in private=."
         )
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(
+        __name__,
+        Meetings="ExchangeScheduler",
+        Part="SharedTensors",
+        key_of="hash_key",
+        STAYS="SERVED_PER_OWN",
+        STAYS_AT_LEAST="MIN_SERVED",
+    )

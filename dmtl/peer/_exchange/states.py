@@ -1,42 +1,50 @@
-"""The state of a node as arrays by their names, for checkpoints."""
+"""The state of a node as named arrays, for checkpoints."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from dmtl.core.mailbox import inbox_of
 from dmtl.core.node import NodeState
+from dmtl.legacy import former_names
 from dmtl.results.checkpoints import checkpoint, flatten, unflatten
 
-__all__ = ["node_state", "plain_state", "with_arrays"]
+__all__ = ["copy_to_numpy", "flatten_state", "restore_state"]
 
 
-def plain_state(state: NodeState) -> dict[str, Any]:
-    """Return copies of all that a node remembers."""
+def flatten_state(state: NodeState) -> dict[str, Any]:
+    """Return a copy of a node's state as named arrays."""
     return {name: array.copy() for name, array in flatten(checkpoint(state)).items()}
 
 
-def node_state(start: NodeState, saved: Mapping[str, Any]) -> NodeState:
-    """Return the state at the ``start`` with what was saved of a ``plain_state``; raise ResultsError for a misfit."""
+def restore_state(start: NodeState, saved: Mapping[str, Any]) -> NodeState:
+    """Return the initial state ``start`` with the values of a ``flatten_state``; raise ResultsError for a misfit."""
     if "trust" not in saved:
         return start
-    like = checkpoint(start)
-    _, trust, model, memory, attack, received, channel = unflatten(like, flatten(like) | dict(saved, round=np.array(0)))
+    template = checkpoint(start)
+    arrays = flatten(template) | dict(saved, round=np.array(0))
+    _, trust, model, memory, attack, received, channel = unflatten(template, arrays)
     inbox = start.inbox
     if received:
         inbox = inbox_of(received[0].reshape(-1, *inbox.messages.shape[1:]), received[1])
     return NodeState(start.view._replace(trust=trust), model, memory, attack, inbox, None, channel)
 
 
-def with_arrays(saved: Any) -> Any:
-    """Return lists and dictionaries with copies of their arrays and tensors, all as arrays of numpy."""
+def copy_to_numpy(saved: Any) -> Any:
+    """Return a copy of nested lists and dictionaries in which all arrays and tensors are NumPy arrays."""
     if isinstance(saved, Mapping):
-        return {key: with_arrays(value) for key, value in saved.items()}
+        return {key: copy_to_numpy(value) for key, value in saved.items()}
     if isinstance(saved, list | tuple):
-        return [with_arrays(value) for value in saved]
+        return [copy_to_numpy(value) for value in saved]
     if hasattr(saved, "detach"):
         return saved.detach().cpu().numpy().copy()
     return np.array(saved) if isinstance(saved, np.ndarray | np.generic) else saved
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(
+        __name__, plain_state="flatten_state", node_state="restore_state", with_arrays="copy_to_numpy"
+    )

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import inf
+from typing import TYPE_CHECKING
 
 import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import View
+from dmtl.legacy import former_names
 
-__all__ = ["LIMIT", "checked_weight", "weighted"]
+__all__ = ["LIMIT", "check_weight", "reweight"]
 
 LIMIT = 3.0
 """default limit with the plain average; with a screen it is 1"""
 
 
-def checked_weight(weight: float | None) -> float:
+def check_weight(weight: float | None) -> float:
     """Return a weight as a number, 0 for none; raise ConfigError for one that is not above 0."""
     if weight is None:
         return 0.0
@@ -25,18 +27,22 @@ def checked_weight(weight: float | None) -> float:
     return float(weight)
 
 
-def weighted(view: View, own: float, claims: Sequence[float], limit: float) -> View:
+def reweight(view: View, own: float, claims: Sequence[float], limit: float) -> View:
     """Return a view whose mixing weights are in proportion to what this rank and its sources claim; 0: no claim.
 
     No neighbour counts for more than ``limit`` times the own weight or the median of all claims, whichever is larger.
     So a minority of liars cannot raise that bound above honest claims. A rank without a claim has the median.
     """
     stated = np.array([own, *claims])
-    typical = np.sort(stated[stated > 0])[(np.count_nonzero(stated) - 1) // 2]
-    stated[stated == 0] = typical
-    counted = np.minimum(stated, limit * max(float(stated[0]), float(typical)))
-    if (counted == counted[0]).all():
+    median = np.sort(stated[stated > 0])[(np.count_nonzero(stated) - 1) // 2]
+    stated[stated == 0] = median
+    capped = np.minimum(stated, limit * max(float(stated[0]), float(median)))
+    if (capped == capped[0]).all():
         return view
-    counted /= counted.max()
-    counted /= max(counted @ view.weights, 1e-30)
-    return view._replace(weights=(counted * view.weights).astype(view.weights.dtype))
+    capped /= capped.max()
+    capped /= max(capped @ view.weights, 1e-30)
+    return view._replace(weights=(capped * view.weights).astype(view.weights.dtype))
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, checked_weight="check_weight", weighted="reweight")

@@ -11,7 +11,7 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.peer._tensors.arrays import Model, is_module
+from dmtl.peer._tensors.arrays import FlatTensors, is_module
 
 __all__ = ["Judge"]
 
@@ -20,41 +20,43 @@ class Judge:
     """Gives the user's tensors the values of each model in turn, and calls the closure."""
 
     def __init__(self, closure: Callable[[], Any], module: Any = None) -> None:
-        """``module`` is put into the mode of evaluation meanwhile, if it is one."""
+        """If ``module`` is a PyTorch module, it is in evaluation mode while the closure runs."""
         if not callable(closure):
             raise ConfigError(f"judge is {closure!r}. Give a function that returns the model's loss on held-out rows.")
-        self.closure, self._module = closure, module
+        self.closure = closure
+        self._module = module
         self._rows = 0
 
-    def rows(self) -> int:
+    def count_rows(self) -> int:
         """Return the number of losses that the closure returns."""
         if not self._rows:
-            with self._aside():
-                self._rows = len(self._losses())
+            with self._evaluation_mode():
+                self._rows = len(self._compute_losses())
         return self._rows
 
-    def __call__(self, model: Model, candidates: Mat) -> Mat:
+    def __call__(self, model: FlatTensors, candidates: Mat) -> Mat:
         """Return the losses (m, rows) of ``candidates`` (m, d); ``model`` is afterwards as it was."""
-        before, found = model.vector(), []
+        original = model.to_vector()
+        losses = []
         try:
             for candidate in candidates:
                 model.write(candidate)
-                with self._aside():
-                    found.append(self._losses())
+                with self._evaluation_mode():
+                    losses.append(self._compute_losses())
         finally:
-            model.write(before)
-        return np.array(found)
+            model.write(original)
+        return np.array(losses)
 
-    def _losses(self) -> Vec:
-        found = self.closure()
-        found = found.detach().double().cpu().numpy() if hasattr(found, "detach") else found
-        if not isinstance(found, float | int | np.ndarray | np.generic) or not np.size(found):
-            raise ConfigError(f"judge returns {type(found).__name__}. Return a loss, or one for each row.")
-        return np.asarray(found, np.float64).reshape(-1)
+    def _compute_losses(self) -> Vec:
+        losses = self.closure()
+        losses = losses.detach().double().cpu().numpy() if hasattr(losses, "detach") else losses
+        if not isinstance(losses, float | int | np.ndarray | np.generic) or not np.size(losses):
+            raise ConfigError(f"judge returns {type(losses).__name__}. Return a loss, or one for each row.")
+        return np.asarray(losses, np.float64).reshape(-1)
 
     @contextmanager
-    def _aside(self) -> Iterator[None]:
-        """Leave no gradient, no running statistics and no random numbers drawn."""
+    def _evaluation_mode(self) -> Iterator[None]:
+        """Evaluate without side effects on gradients, running statistics and random generators."""
         with ExitStack() as stack:
             if torch := sys.modules.get("torch"):
                 stack.enter_context(torch.no_grad())

@@ -5,166 +5,205 @@ from __future__ import annotations
 import re
 from fnmatch import fnmatchcase
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dmtl.core.errors import ConfigError
+from dmtl.legacy import former_names
 from dmtl.runtime.observers import warn
 
-__all__ = ["Choice", "Constants", "matching", "of_module", "of_optimizer", "sharded", "statistics"]
+__all__ = [
+    "BufferMonitor",
+    "SharingRules",
+    "make_sharding_error",
+    "match_names",
+    "select_buffers",
+    "select_module_parameters",
+    "select_optimizer_parameters",
+]
 
-_INSIDE = re.compile(r"(?<![^.])(_orig_mod|_forward_module|_checkpoint_wrapped_module|base_layer)\.")
+_WRAPPER_INFIX = re.compile(r"(?<![^.])(_orig_mod|_forward_module|_checkpoint_wrapped_module|base_layer)\.")
 """what wrappers put into names at any depth"""
-_BEFORE = re.compile(r"^(module\.|base_model\.model\.)+")
-"""and what they put before all names"""
+_WRAPPER_PREFIX = re.compile(r"^(module\.|base_model\.model\.)+")
+"""what wrappers put before all names"""
 _RUNNING = re.compile(r"(^|_)(running|moving|ema)(_|$)")
 _SHOWN = 12
 
 
-class Choice(NamedTuple):
-    """What the user has said of the tensors that are shared."""
+class SharingRules(NamedTuple):
+    """The user's choice of the tensors that are shared."""
 
     private: tuple[str, ...] = ()
-    """names or patterns of those that are not"""
+    """names or patterns of tensors that are not shared"""
     buffers: bool | tuple[str, ...] = True
-    """whether running statistics are; or names or patterns of buffers that are shared beside these"""
+    """whether running statistics are shared; or names or patterns of further buffers to share with them"""
     strict: bool = True
-    """whether a pattern of ``private`` that finds none of some arrays is a mistake"""
+    """whether it is an error if a pattern of ``private`` matches none of the arrays"""
 
 
-def matching(names: tuple[str, ...], patterns: tuple[str, ...], setting: str = "private") -> frozenset[str]:
+def match_names(names: tuple[str, ...], patterns: tuple[str, ...], setting: str = "private") -> frozenset[str]:
     """Return the names at or below any pattern; raise ConfigError for a pattern that has none.
 
-    A pattern begins at the top, with the names of wrappers or without. One that finds nothing there begins anywhere.
+    A pattern is matched from the root, with or without the names of wrappers; failing that, at any depth.
     """
-    return _matching(names, patterns, setting) if patterns else frozenset()
+    return _match_names(names, patterns, setting) if patterns else frozenset()
 
 
 @lru_cache(maxsize=16)
-def _matching(names: tuple[str, ...], patterns: tuple[str, ...], setting: str) -> frozenset[str]:
-    bare, found = _unwrapped(names), set[str]()
+def _match_names(names: tuple[str, ...], patterns: tuple[str, ...], setting: str) -> frozenset[str]:
+    bare_names = _strip_wrappers(names)
+    matches = set[str]()
 
-    def below(pattern: str) -> set[str]:
-        forms = ((name, f"{form}.") for name, short in zip(names, bare, strict=True) for form in (name, short))
+    def find_below(pattern: str) -> set[str]:
+        forms = ((name, f"{form}.") for name, short in zip(names, bare_names, strict=True) for form in (name, short))
         return {name for name, form in forms if form.startswith(f"{pattern}.") or fnmatchcase(form, f"{pattern}.*")}
 
     for pattern in patterns:
-        if not (here := below(pattern) or below(f"*.{pattern}")):
-            layers = list(dict.fromkeys(name.rpartition(".")[0] or name for name in bare))
+        if not (pattern_matches := find_below(pattern) or find_below(f"*.{pattern}")):
+            layers = list(dict.fromkeys(name.rpartition(".")[0] or name for name in bare_names))
             shown = layers if len(layers) <= _SHOWN else [*layers[: _SHOWN // 2], "...", *layers[-_SHOWN // 2 :]]
             raise ConfigError(f"{setting}={pattern!r} is no layer of the model. It has: {', '.join(shown)}.")
-        found |= here
-    return frozenset(found)
+        matches |= pattern_matches
+    return frozenset(matches)
 
 
 @lru_cache(maxsize=16)
-def _unwrapped(names: tuple[str, ...]) -> tuple[str, ...]:
+def _strip_wrappers(names: tuple[str, ...]) -> tuple[str, ...]:
     """Return the names that the tensors would have without wrappers."""
-    bare = tuple([_INSIDE.sub("", name) for name in names])
-    return tuple([_BEFORE.sub("", name) for name in bare]) if all(map(_BEFORE.match, bare)) else bare
+    bare = tuple([_WRAPPER_INFIX.sub("", name) for name in names])
+    return tuple([_WRAPPER_PREFIX.sub("", name) for name in bare]) if all(map(_WRAPPER_PREFIX.match, bare)) else bare
 
 
-def _named(module: Any, choice: Choice) -> tuple[dict[int, str], set[int], set[int]]:
-    """Return the name of each tensor of a module by its id, the private ones, and the buffers that are asked for.
+class _ModuleIndex(NamedTuple):
+    """The tensors of a module, by their ids."""
 
-    A tied tensor has the first of its names in the alphabet, and is private if any of them is.
-    """
+    names: dict[int, str]
+    private: set[int]
+    extra_buffers: set[int]
+    """the buffers that the user has named to be shared"""
+
+
+def _index_module(module: Any, rules: SharingRules) -> _ModuleIndex:
+    """Index a module's tensors. A tied tensor has the alphabetically first of its names, and is private if any is."""
     pairs = [*module.named_parameters(remove_duplicate=False), *module.named_buffers(remove_duplicate=False)]
-    raw = tuple([name for name, _ in pairs])
-    asked = () if isinstance(choice.buffers, bool) else choice.buffers
-    private, more = matching(raw, choice.private), matching(raw, asked, "buffers")
-    names = dict(sorted(zip([id(tensor) for _, tensor in pairs], _unwrapped(raw), strict=True), reverse=True))
-    return names, *({id(tensor) for name, tensor in pairs if name in among} for among in (private, more))  # type: ignore[return-value]
+    wrapped_names = tuple([name for name, _ in pairs])
+    private = match_names(wrapped_names, rules.private)
+    extra_buffers = match_names(wrapped_names, () if isinstance(rules.buffers, bool) else rules.buffers, "buffers")
+    ids = [id(tensor) for _, tensor in pairs]
+    return _ModuleIndex(
+        dict(sorted(zip(ids, _strip_wrappers(wrapped_names), strict=True), reverse=True)),
+        {id(tensor) for name, tensor in pairs if name in private},
+        {id(tensor) for name, tensor in pairs if name in extra_buffers},
+    )
 
 
-def _running(module: Any) -> set[int]:
+def _find_running_statistics(module: Any) -> set[int]:
     """Return the ids of the running statistics of a module, without those of frozen layers."""
-    found: set[int] = set()
+    ids: set[int] = set()
     for layer in module.modules():
         if layer._buffers:
-            weights = [one for one in layer._parameters.values() if one is not None]
-            frozen = "weight" in layer._buffers or (weights and not any(one.requires_grad for one in weights))
-            found |= {id(buffer) for name, buffer in layer._buffers.items() if _RUNNING.search(name) and not frozen}
-    return found
+            weights = [parameter for parameter in layer._parameters.values() if parameter is not None]
+            frozen = "weight" in layer._buffers or (
+                weights and not any(parameter.requires_grad for parameter in weights)
+            )
+            ids |= {id(buffer) for name, buffer in layer._buffers.items() if _RUNNING.search(name) and not frozen}
+    return ids
 
 
-def statistics(module: Any, choice: Choice) -> dict[str, Any]:
+def select_buffers(module: Any, rules: SharingRules) -> dict[str, Any]:
     """Return the shared buffers of a module."""
-    buffers = [buffer for buffer in module.buffers() if buffer.is_floating_point()] if choice.buffers else []
+    buffers = [buffer for buffer in module.buffers() if buffer.is_floating_point()] if rules.buffers else []
     if not buffers:
         return {}
-    names, private, more = _named(module, choice)
-    shared = (_running(module) | more) - private
+    names, private, extra_buffers = _index_module(module, rules)
+    shared = (_find_running_statistics(module) | extra_buffers) - private
     return {names[id(buffer)]: buffer for buffer in buffers if id(buffer) in shared}
 
 
-class Constants:
-    """Watches the buffers of a module that are taken for constants, between its first two exchanges."""
+class BufferMonitor:
+    """Checks, between a module's first two exchanges, that the buffers which are not shared are constants."""
 
-    def __init__(self, choice: Choice) -> None:
-        self._choice, self._looks = choice, 0
+    def __init__(self, rules: SharingRules) -> None:
+        self._rules = rules
+        self._check_count = 0
         self._sums: dict[str, float] = {}
 
     def check(self, module: Any) -> None:
-        """Warn of such a buffer that has changed."""
-        self._looks += 1
-        if self._looks > 2 or not self._choice.buffers:
+        """Warn if such a buffer has changed."""
+        self._check_count += 1
+        if self._check_count > 2 or not self._rules.buffers:
             return
-        names, private, more = _named(module, self._choice)
-        known = _running(module) | more | private
-        before, self._sums = (
-            self._sums,
-            {
-                names[id(buffer)]: float(buffer.detach().sum())
-                for layer in module.modules()
-                for name, buffer in layer._buffers.items()
-                if buffer is not None and buffer.is_floating_point() and id(buffer) not in known
-                if name not in layer._non_persistent_buffers_set and not hasattr(layer, "running_mean")
-            },
-        )
-        for name in [name for name, total in self._sums.items() if abs(total - before.get(name, total)) > 0][:1]:
+        names, private, extra_buffers = _index_module(module, self._rules)
+        accounted_for = _find_running_statistics(module) | extra_buffers | private
+        previous = self._sums
+        self._sums = {
+            names[id(buffer)]: float(buffer.detach().sum())
+            for layer in module.modules()
+            for name, buffer in layer._buffers.items()
+            if buffer is not None and buffer.is_floating_point() and id(buffer) not in accounted_for
+            if name not in layer._non_persistent_buffers_set and not hasattr(layer, "running_mean")
+        }
+        changed = [name for name, total in self._sums.items() if abs(total - previous.get(name, total)) > 0]
+        if changed:
+            name = changed[0]
             warn([f"the buffer {name!r} changes, and is not shared. Give join buffers={name!r} or private={name!r}."])
 
 
-def of_module(module: Any, choice: Choice) -> dict[str, Any]:
+def select_module_parameters(module: Any, rules: SharingRules) -> dict[str, Any]:
     """Return the trainable parameters that are not private; all of them where none is trainable, as in a teacher."""
     if type(module).__name__ == "FullyShardedDataParallel":
-        raise sharded()
-    names, private, _ = _named(module, choice)
-    every = list(module.parameters())
-    trained = [tensor for tensor in every if tensor.requires_grad] or every
+        raise make_sharding_error()
+    names, private, _ = _index_module(module, rules)
+    parameters = list(module.parameters())
+    trained = [tensor for tensor in parameters if tensor.requires_grad] or parameters
     return {names[id(tensor)]: tensor for tensor in trained if id(tensor) not in private}
 
 
-def of_optimizer(optimizer: Any, module: Any, choice: Choice, frozen: bool = False) -> dict[str, Any]:
-    """Return the parameters of an optimiser that are neither private nor, unless asked for, ``frozen``, in its order.
+def select_optimizer_parameters(
+    optimizer: Any, module: Any, rules: SharingRules, include_frozen: bool = False
+) -> dict[str, Any]:
+    """Return the parameters of an optimiser that are not private, in its order; frozen ones only on request.
 
-    Those that neither ``module`` nor the optimiser has a name for are named by their places.
+    Those that neither ``module`` nor the optimiser has a name for are named by their index.
     """
     if type(module).__name__ == "FullyShardedDataParallel":
-        raise sharded()
+        raise make_sharding_error()
     groups = optimizer.param_groups
     tensors = [tensor for group in groups for tensor in group["params"]]
     if module is not None:
-        names, private, _ = _named(module, choice)
+        names, private, _ = _index_module(module, rules)
     else:
-        given = tuple([name for group in groups for name in group.get("param_names", ())])
-        if choice.private and not given:
+        param_names = tuple([name for group in groups for name in group.get("param_names", ())])
+        if rules.private and not param_names:
             raise ConfigError(
-                f"private={choice.private[0]!r} names a layer, and an optimiser knows no names. "
+                f"private={rules.private[0]!r} names a layer, and an optimiser knows no names. "
                 f"Give the module too: peer.optimizer(optimizer, model=model)."
             )
-        names, kept = dict(zip(map(id, tensors), _unwrapped(given), strict=False)), matching(given, choice.private)
-        private = {id(tensor) for tensor, name in zip(tensors, given, strict=False) if name in kept}
+        names = dict(zip(map(id, tensors), _strip_wrappers(param_names), strict=False))
+        private_names = match_names(param_names, rules.private)
+        private = {id(tensor) for tensor, name in zip(tensors, param_names, strict=False) if name in private_names}
     return {
-        names.get(id(tensor), f"parameter {place}"): tensor
-        for place, tensor in enumerate(tensors)
-        if id(tensor) not in private and (frozen or tensor.requires_grad)
+        names.get(id(tensor), f"parameter {index}"): tensor
+        for index, tensor in enumerate(tensors)
+        if id(tensor) not in private and (include_frozen or tensor.requires_grad)
     }
 
 
-def sharded() -> ConfigError:
+def make_sharding_error() -> ConfigError:
     """Return the error for a model of which this process has a part only."""
     return ConfigError(
         "the model is sharded over several processes (FSDP, DTensor), and dmtl needs each site's shared tensors whole "
         "in one process: keep these out of the sharding, or give each site one process."
+    )
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(
+        __name__,
+        Choice="SharingRules",
+        Constants="BufferMonitor",
+        matching="match_names",
+        of_module="select_module_parameters",
+        of_optimizer="select_optimizer_parameters",
+        sharded="make_sharding_error",
+        statistics="select_buffers",
     )

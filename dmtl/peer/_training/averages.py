@@ -1,141 +1,169 @@
-"""What a loop gives to ``Peer.average``: each model is looked at anew, and known again by its names and shapes."""
+"""The models that a loop passes to ``Peer.average``: each is read anew, and recognised by its names and shapes."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
-from dmtl.peer._exchange.channels import cuts
-from dmtl.peer._exchange.scheduler import Meetings
-from dmtl.peer._tensors.arrays import Model, Signature, is_module, model_of
+from dmtl.legacy import former_names
+from dmtl.peer._exchange.channels import split_into_chunks
+from dmtl.peer._exchange.scheduler import ExchangeScheduler
+from dmtl.peer._tensors.arrays import FlatTensors, Signature, flatten_model, is_module
 from dmtl.peer._tensors.judging import Judge
-from dmtl.peer._tensors.names import Choice, Constants
-from dmtl.peer._training.sharing import Averaged, Coupled
-from dmtl.peer._training.starts import Start
-from dmtl.peer.pieces import Subject
-from dmtl.runtime.observers import warn
+from dmtl.peer._tensors.names import BufferMonitor, SharingRules
+from dmtl.peer._training.sharing import AveragedTensors, CoupledTensors
+from dmtl.peer._training.starts import InitialWeights
+from dmtl.peer.pieces import TensorView
 
-__all__ = ["Averages"]
+__all__ = ["ModelAverager"]
 
-_KEPT = 8
-"""most lists whose buffers and states a rank keeps"""
+_MAX_GROUPS = 8
+"""most tensor groups whose buffers and states a rank keeps"""
 
 
-class Averages:
-    """The models of one rank's calls of ``average``."""
+class ModelAverager:
+    """Implements ``average``, ``begin``, ``finish`` and ``agree`` of one peer."""
 
-    def __init__(self, meetings: Meetings, choice: Choice, coupling: Coupling | None) -> None:
-        self._meetings, self._choice, self._coupling = meetings, choice, coupling
-        self._parts: dict[Signature, Averaged | Coupled] = {}
-        self._given: dict[Signature, Any] = {}
-        """what holds each list"""
+    def __init__(self, scheduler: ExchangeScheduler, rules: SharingRules, coupling: Coupling | None) -> None:
+        self._scheduler = scheduler
+        self._rules = rules
+        self._coupling = coupling
+        self._groups: dict[Signature, AveragedTensors | CoupledTensors] = {}
+        self._models: dict[Signature, Any] = {}
+        """the user's object that holds the tensors of each group"""
         self._saved: dict[str, Any] = {}
         self._change: Vec | None = None
-        """(d,) what ``finish`` adds, once the messages have arrived"""
-        self._constants = Constants(choice)
+        """(d,) what ``finish`` adds to the model, once the messages have arrived"""
+        self._buffer_monitor = BufferMonitor(rules)
 
     @property
-    def waits(self) -> bool:
-        """Whether ``finish`` has to come next."""
+    def is_in_flight(self) -> bool:
+        """Whether ``begin`` was called and ``finish`` was not."""
         return self._change is not None
 
-    def average(self, given: Any, weight: float, closure: Callable[[], Any] | None) -> Any:
-        """Exchange a model; return it, or the one that replaces it."""
-        part = self._part(given, weight, closure)
-        self._meetings.meet(part)
-        found = self._given[part.signature] = part.model.result()
-        return found
+    def average(self, model: Any, weight: float, judge: Callable[[], Any] | None) -> Any:
+        """Exchange a model; return it, or the object that replaces it."""
+        group = self._get_group(model, weight, judge)
+        self._scheduler.exchange(group)
+        self._models[group.signature] = group.model.result()
+        return self._models[group.signature]
 
-    def begin(self, given: Any, weight: float) -> None:
-        """Begin to exchange a copy of a model."""
-        part = self._part(given, weight, None)
-        if not isinstance(part, Averaged):
+    def begin(self, model: Any, weight: float) -> None:
+        """Start a non-blocking exchange of a snapshot of the model."""
+        group = self._get_group(model, weight, None)
+        if not isinstance(group, AveragedTensors):
             raise ConfigError("a multi-task method cannot train while its messages travel. Call peer.average.")
-        self._meetings.open(part)
-        self._change = part.change = part.model.vector()
-        self._meetings.meet(part, ahead=True)
+        self._scheduler.connect(group)
+        group.snapshot = group.model.to_vector()
+        self._change = group.snapshot
+        self._scheduler.exchange(group, non_blocking=True)
 
-    def finish(self, given: Any) -> Any:
-        """Add to a model what the average has changed of its copy."""
+    def finish(self, model: Any) -> Any:
+        """Add to the model the difference between the average and the snapshot."""
         if self._change is None:
             raise ConfigError("finish is called without begin.")
-        self._meetings.wait()
-        part = self._part(given, None, None)
-        model, change, self._change = part.model, self._change, None
-        if model.size != len(change):
+        self._scheduler.wait()
+        group = self._get_group(model, None, None)
+        tensors = group.model
+        change = self._change
+        self._change = None
+        if tensors.size != len(change):
             raise ConfigError(
-                f"finish is given {model.size} numbers, and begin had {len(change)}. Give both one model."
+                f"finish is given {tensors.size} numbers, and begin had {len(change)}. Give both the same model."
             )
-        for first, length in cuts(model.size):
-            model.write(model.read(np.empty(length, model.dtype), first) + change[first : first + length], first)
-        found = self._given[part.signature] = model.result()
-        return found
+        for offset, length in split_into_chunks(tensors.size):
+            chunk = tensors.read(np.empty(length, tensors.dtype), offset)
+            tensors.write(chunk + change[offset : offset + length], offset)
+        self._models[group.signature] = tensors.result()
+        return self._models[group.signature]
 
-    def agree(self, given: Any) -> Any:
-        """Give a model the common start."""
-        model = model_of(given, self._choice)
-        start = Start(model, Subject(model.size, model.vector), moves=True)
-        self._meetings.open(start)
-        if self._meetings.opened and not self._meetings.greets:
-            raise ConfigError("ranks that do not wait for each other cannot agree. Give all the same seed.")
-        self._meetings.meet(start)
-        warn(start.warning(self._meetings.turns.rank))
-        return model.result()
+    def agree(self, model: Any) -> Any:
+        """Give the model the initial weights on which the ranks agree."""
+        tensors = flatten_model(model, self._rules)
+        agreement = InitialWeights(tensors, TensorView(tensors.size, tensors.to_vector), may_change=True)
+        self._scheduler.connect(agreement)
+        if self._scheduler.connection and not self._scheduler.is_synchronous:
+            raise ConfigError(
+                "peer.agree() needs synchronous ranks. With transport='async', initialise all models from one seed."
+            )
+        self._scheduler.exchange(agreement)
+        agreement.warn_if_different(self._scheduler.backend.rank)
+        return tensors.result()
 
     def state_dict(self) -> dict[str, Any]:
-        """Return what methods remember of the models, and the result of an exchange that has not been finished."""
-        parts = {repr(name): part.state_dict() for name, part in self._parts.items() if isinstance(part, Coupled)}
-        return self._saved | parts | ({} if self._change is None else {"change": self._change.copy()})
+        """Return the states of the coupled groups, and the result of an exchange that has not been finished."""
+        state = dict(self._saved)
+        for signature, group in self._groups.items():
+            if isinstance(group, CoupledTensors):
+                state[repr(signature)] = group.state_dict()
+        if self._change is not None:
+            state["change"] = self._change.copy()
+        return state
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
-        """Go on from a ``state_dict``."""
+        """Resume from a ``state_dict``."""
         self._change = saved.pop("change", None)
         self._saved = saved
 
-    def _part(self, given: Any, weight: float | None, closure: Callable[[], Any] | None) -> Averaged | Coupled:
-        """Return the part for a model, with the tensors that it has now."""
-        # Beside an optimiser or a module, arrays are numbers such as a loss, which no method couples.
-        beside = not is_module(given) and any(map(is_module, self._given.values()))
-        coupling = None if beside or any(part.standing for part in self._meetings.parts) else self._coupling
-        model = self._model(given, coupling)
-        part = self._parts.get(model.signature) or self._new(given, model.signature, coupling)
-        self._given[model.signature] = given
-        part.weight = part.weight if weight is None else weight
-        if closure and part.judge:
-            part.judge.closure = closure
-        elif closure or weight is not None:
-            part.judge = closure and Judge(closure, given)
-        part.take(model)
-        if is_module(given) and not coupling:
-            self._constants.check(given)
-        return part
+    def _get_group(
+        self, model: Any, weight: float | None, judge: Callable[[], Any] | None
+    ) -> AveragedTensors | CoupledTensors:
+        """Return the group of a model, with its current tensors. If ``weight`` is None, weight and judge are kept."""
+        # In a loop that also shares a module or an optimiser, arrays are metrics such as a loss: they are averaged.
+        is_metric = not is_module(model) and any(map(is_module, self._models.values()))
+        has_optimizer = any(group.always_served for group in self._scheduler.groups)
+        coupling = None if is_metric or has_optimizer else self._coupling
+        tensors = self._flatten(model, coupling)
+        group = self._groups.get(tensors.signature) or self._add_group(model, tensors.signature, coupling)
+        self._models[tensors.signature] = model
+        if weight is not None:
+            group.weight = weight
+        if judge and group.judge:
+            group.judge.closure = judge
+        elif judge or weight is not None:
+            group.judge = judge and Judge(judge, model)
+        group.set_tensors(tensors)
+        if is_module(model) and not coupling:
+            self._buffer_monitor.check(model)
+        return group
 
-    def _model(self, given: Any, coupling: Coupling | None) -> Model:
-        choice = self._choice if is_module(given) or not self._meetings.parts else self._choice._replace(strict=False)
-        return model_of(given, choice, buffers=coupling is None)
+    def _flatten(self, model: Any, coupling: Coupling | None) -> FlatTensors:
+        rules = self._rules if is_module(model) or not self._scheduler.groups else self._rules._replace(strict=False)
+        return flatten_model(model, rules, buffers=coupling is None)
 
-    def _new(self, given: Any, signature: Signature, coupling: Coupling | None) -> Averaged | Coupled:
-        meetings = self._meetings
-        stale = [name for name, holder in self._given.items() if holder is given]
-        for name in stale or list(self._parts)[: max(0, len(self._parts) + 1 - _KEPT)]:
-            del self._given[name]
-            meetings.parts.remove(old := self._parts.pop(name))
-            meetings.forget(old.key)
-        look = partial(lambda name: self._model(self._given[name], coupling), signature)
-        part: Averaged | Coupled
+    def _add_group(
+        self, model: Any, signature: Signature, coupling: Coupling | None
+    ) -> AveragedTensors | CoupledTensors:
+        """Add a group, in place of earlier groups of the same object or else, if there are too many, the oldest one."""
+        scheduler = self._scheduler
+        outdated = [other for other, holder in self._models.items() if holder is model]
+        oldest = list(self._groups)[: max(0, len(self._groups) + 1 - _MAX_GROUPS)]
+        for other in outdated or oldest:
+            del self._models[other]
+            removed = self._groups.pop(other)
+            scheduler.groups.remove(removed)
+            scheduler.release_channel(removed.key)
+
+        def get_tensors() -> FlatTensors:
+            return self._flatten(self._models[signature], coupling)
+
+        group: AveragedTensors | CoupledTensors
         if coupling:
-            part = Coupled(meetings, look, coupling)
+            group = CoupledTensors(scheduler, get_tensors, coupling)
             if repr(signature) in self._saved:
-                part.load_state_dict(self._saved.pop(repr(signature)))
+                group.load_state_dict(self._saved.pop(repr(signature)))
         else:
-            part = Averaged(meetings, look)
-            part.checks_start = is_module(given) and not (meetings.averages or meetings.opened)
-        meetings.parts.append(part)
-        self._parts[signature] = part
-        return part
+            group = AveragedTensors(scheduler, get_tensors)
+            group.checks_initialisation = is_module(model) and not (scheduler.exchange_count or scheduler.connection)
+        scheduler.groups.append(group)
+        self._groups[signature] = group
+        return group
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, Averages="ModelAverager")

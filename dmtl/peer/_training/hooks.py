@@ -1,149 +1,178 @@
-"""Exchanges after steps of an optimiser, without a change of the loop."""
+"""Exchanges after the steps of one optimiser, without a change to the training loop."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
-from dmtl.peer._exchange.scheduler import Meetings
-from dmtl.peer._tensors.arrays import Model
+from dmtl.legacy import former_names
+from dmtl.peer._exchange.scheduler import ExchangeScheduler
+from dmtl.peer._tensors.arrays import FlatTensors
 from dmtl.peer._tensors.judging import Judge
-from dmtl.peer._tensors.names import Choice, of_optimizer, statistics
-from dmtl.peer._training.rounds import Rounds
-from dmtl.peer._training.sharing import Averaged, Coupled, Listed
+from dmtl.peer._tensors.names import SharingRules, select_buffers, select_optimizer_parameters
+from dmtl.peer._training.rounds import OuterSteps
+from dmtl.peer._training.sharing import AveragedTensors, CoupledTensors, NamedTensors
+from dmtl.peer._training.torch_steps import StepListener
 
-__all__ = ["Hooks"]
+__all__ = ["OptimizerHooks"]
 
 KEY = "dmtl"
-"""the part of an optimiser's state that a method of local steps has"""
+"""the entry of an optimiser's ``state_dict`` that holds the state of a local-step method"""
 
 
-class Hooks:
-    """Counts the steps of one optimiser, and follows its list of shared tensors."""
+class OptimizerHooks:
+    """Counts the steps of one optimiser, tracks which of its parameters are shared, and starts their exchanges."""
 
     def __init__(
         self,
-        meetings: Meetings,
+        scheduler: ExchangeScheduler,
         optimizer: Any,
         module: Any,
-        choice: Choice,
+        rules: SharingRules,
         every: int,
         method: InnerOuter | Coupling | None,
         tag: str,
     ) -> None:
-        self.meetings, self.optimizer, self.every = meetings, optimizer, every
-        self._module, self._choice = module, choice
+        self.scheduler = scheduler
+        self.optimizer = optimizer
+        self.every = every
         self.steps = 0
-        """in this round"""
-        self.on_new: Callable[[Hooks, dict[str, Any]], None] = lambda *_: None
-        """called before a step with the shared parameters that no step has seen, by their names"""
+        """steps taken since this rank last requested an exchange"""
+        self.on_new_parameters: Callable[[OptimizerHooks, dict[str, Any]], None] = lambda *_: None
+        """called before a step with the shared parameters that no earlier step has trained, by name"""
         self.on_round: Callable[[], None] = lambda: None
-        self._trained: list[int] | None = None
+        self._module = module
+        self._rules = rules
+        self._trainable_ids: list[int] | None = None
         """ids of the parameters that the last step could change"""
-        self._named: dict[str, Any] = {}
-        self._seen: set[int] = set()
-        self._former = False
-        """whether the list is that of a checkpoint without names: all parameters, in the optimiser's order"""
-        self._averages = method is None
-        self.part: Listed
-        self.buffers: Averaged | None = None
-        """running statistics beside a method of local steps, which get no momentum"""
+        self._seen_ids: set[int] = set()
+        self._has_unnamed_layout = False
+        """whether a checkpoint without names was loaded: it has all parameters, in the optimiser's order"""
+        self._includes_buffers = method is None
+        self._parameters = self.select_parameters()
+        self.group: NamedTensors
+        self.buffers: AveragedTensors | None = None
+        """under a local-step method, the running statistics: they are averaged apart, without momentum"""
         if isinstance(method, InnerOuter):
-            self.part = Rounds(meetings, self._look, tag, optimizer, every, method.outer())
-            self.buffers = Averaged(meetings, lambda: Model(self._statistics()), f"{tag} buffers")
-            self.buffers.standing, self.buffers.counts = True, False
-            optimizer.register_state_dict_post_hook(self._save)
-            optimizer.register_load_state_dict_pre_hook(self._load)
+            self.group = OuterSteps(scheduler, self._get_tensors, tag, optimizer, every, method.outer())
+            self.buffers = AveragedTensors(scheduler, lambda: FlatTensors(self._select_buffers()), f"{tag} buffers")
+            self.buffers.always_served = True
+            self.buffers.counted = False
+            optimizer.register_state_dict_post_hook(self._save_method_state)
+            optimizer.register_load_state_dict_pre_hook(self._load_method_state)
+        elif method:
+            self.group = CoupledTensors(scheduler, self._get_tensors, method, tag)
         else:
-            self.part = Coupled(meetings, self._look, method, tag) if method else Averaged(meetings, self._look, tag)
-        self.part.standing = True
-        self._named = self.named()
-        self._look()  # what is wrong with the tensors is said at once
-        meetings.parts += filter(None, (self.part, self.buffers))
-        optimizer.register_step_pre_hook(self._before_step)
-        optimizer.register_step_post_hook(self._after_step)
+            self.group = AveragedTensors(scheduler, self._get_tensors, tag)
+        self.group.always_served = True
+        self._get_tensors()  # raises now for tensors that cannot be shared
+        scheduler.groups.append(self.group)
+        if self.buffers:
+            scheduler.groups.append(self.buffers)
+        StepListener(optimizer, self._before_step, self._after_step)
 
-    def use(self, weight: float, judge: Judge | None) -> None:
-        """Take the weight of the site, and the judge of the neighbours' models."""
-        self.part.weight, self.part.judge = weight, judge
+    @property
+    def has_unshared_steps(self) -> bool:
+        """Whether steps since the last exchange are missing from a model that the ranks are to have in common."""
+        return self.steps > 0 and self.scheduler.backend.size > 1 and not isinstance(self.group, CoupledTensors)
+
+    def configure(self, weight: float, judge: Judge | None) -> None:
+        """Set the weight of the site, and the judge of the neighbours' models."""
+        self.group.weight = weight
+        self.group.judge = judge
         if self.buffers:
             self.buffers.weight = weight
 
-    def named(self, frozen: bool = False) -> dict[str, Any]:
-        """Return the shared parameters by their names."""
-        return of_optimizer(self.optimizer, self._module, self._choice, frozen or self._former)
+    def select_parameters(self, include_frozen: bool = False) -> dict[str, Any]:
+        """Return the shared parameters by name."""
+        include_frozen = include_frozen or self._has_unnamed_layout
+        return select_optimizer_parameters(self.optimizer, self._module, self._rules, include_frozen)
+
+    def flush(self) -> None:
+        """End an incomplete round with an exchange, because no further steps will come."""
+        if self.has_unshared_steps:
+            self.scheduler.wait()
+            self.group.refresh()
+            if self.group.key:
+                self._end_round()
 
     def state_dict(self) -> dict[str, Any]:
-        """Return what the next steps depend on, beside the state of the optimiser."""
-        return {"steps": self.steps} | (self.part.state_dict() if isinstance(self.part, Coupled) else {})
+        """Return what the next steps depend on, apart from the optimiser's own ``state_dict``."""
+        return {"steps": self.steps} | (self.group.state_dict() if isinstance(self.group, CoupledTensors) else {})
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
-        """Go on from a ``state_dict``."""
+        """Resume from a ``state_dict``."""
         self.steps = int(saved["steps"])
-        if isinstance(self.part, Coupled) and "key" in saved:
-            self.part.load_state_dict(saved)
+        if isinstance(self.group, CoupledTensors) and "key" in saved:
+            self.group.load_state_dict(saved)
 
-    def _statistics(self) -> dict[str, Any]:
-        return {} if self._module is None else statistics(self._module, self._choice)
+    def _select_buffers(self) -> dict[str, Any]:
+        return {} if self._module is None else select_buffers(self._module, self._rules)
 
-    def _look(self) -> Model:
-        return Model(self._named | (self._statistics() if self._averages else {}), ordered=self._former)
+    def _get_tensors(self) -> FlatTensors:
+        buffers = self._select_buffers() if self._includes_buffers else {}
+        return FlatTensors(self._parameters | buffers, ordered=self._has_unnamed_layout)
 
-    def _before_step(self, *_: Any) -> None:
-        groups = self.optimizer.param_groups
-        trained = [id(tensor) for group in groups for tensor in group["params"] if tensor.requires_grad]
-        if trained != self._trained:
-            named = self.named()
-            self.on_new(self, {name: tensor for name, tensor in named.items() if id(tensor) not in self._seen})
-            self._trained, self._named = trained, named
-            self._seen.update(map(id, named.values()))
-            self.part.take(self._look())
+    def _before_step(self) -> None:
+        param_groups = self.optimizer.param_groups
+        trainable_ids = [id(tensor) for group in param_groups for tensor in group["params"] if tensor.requires_grad]
+        if trainable_ids != self._trainable_ids:
+            parameters = self.select_parameters()
+            new = {name: tensor for name, tensor in parameters.items() if id(tensor) not in self._seen_ids}
+            self.on_new_parameters(self, new)
+            self._trainable_ids = trainable_ids
+            self._parameters = parameters
+            self._seen_ids.update(map(id, parameters.values()))
+            self.group.set_tensors(self._get_tensors())
             if self.buffers:
                 self.buffers.refresh()
-        if not self.part.key:
+        if not self.group.key:
             return
-        if isinstance(self.part, Rounds):
-            self.part.before_step()
-        elif isinstance(self.part, Coupled):
-            self.part.begin()
-            self.part.step_size += _step_size(self.optimizer)
+        if isinstance(self.group, OuterSteps):
+            self.group.before_step()
+        elif isinstance(self.group, CoupledTensors):
+            self.group.ensure_start()
+            self.group.step_size += _read_step_size(self.optimizer)
 
-    def _after_step(self, *_: Any) -> None:
-        part = self.part
+    def _after_step(self) -> None:
         self.steps += 1
-        if isinstance(part, Rounds):
-            part.after_step()
-        if self.steps < self.every or not part.key:
-            return
+        if isinstance(self.group, OuterSteps):
+            self.group.after_step()
+        if self.steps >= self.every and self.group.key:
+            self._end_round()
+
+    def _end_round(self) -> None:
         self.steps = 0
         self.on_round()
-        self.meetings.wait()
-        part.take(self._look())
+        self.scheduler.wait()
+        self.group.set_tensors(self._get_tensors())
         if self.buffers:
             self.buffers.refresh()
-            if self.buffers.key and self.meetings.greets:
-                self.meetings.meet(self.buffers)
-        part.end_round() if isinstance(part, Rounds) else self.meetings.meet(part)
+            if self.buffers.key and self.scheduler.is_synchronous:
+                self.scheduler.exchange(self.buffers)
+        if isinstance(self.group, OuterSteps):
+            self.group.end_round()
+        else:
+            self.scheduler.exchange(self.group)
 
-    def _save(self, _: Any, state: dict[str, Any]) -> None:
-        """Add to the state of the optimiser what the method remembers."""
-        assert isinstance(self.part, Rounds)
-        if known := self.part.state_dict():
-            state[KEY] = known | {"steps": self.steps, "former": self._former}
+    def _save_method_state(self, _: Any, optimizer_state: dict[str, Any]) -> None:
+        assert isinstance(self.group, OuterSteps)
+        if method_state := self.group.state_dict():
+            optimizer_state[KEY] = method_state | {"steps": self.steps, "former": self._has_unnamed_layout}
 
-    def _load(self, _: Any, state: dict[str, Any]) -> None:
-        """Take what the method remembers from a saved state of the optimiser, if it has that."""
-        assert isinstance(self.part, Rounds)
-        if KEY in state:
-            self.steps, self._former = state[KEY]["steps"], state[KEY].get("former", True)
-            self._named = self.named()
-            self.part.load_state_dict(state[KEY])
+    def _load_method_state(self, _: Any, optimizer_state: dict[str, Any]) -> None:
+        assert isinstance(self.group, OuterSteps)
+        if KEY in optimizer_state:
+            self.steps = optimizer_state[KEY]["steps"]
+            self._has_unnamed_layout = optimizer_state[KEY].get("former", True)
+            self._parameters = self.select_parameters()
+            self.group.load_state_dict(optimizer_state[KEY])
 
 
-def _step_size(optimizer: Any) -> float:
-    """Return the step per gradient of plain gradient descent with one rate; 0 for all other optimisers."""
+def _read_step_size(optimizer: Any) -> float:
+    """Return the effective learning rate of SGD if all parameter groups have the same one; else 0, for unknown."""
     if type(optimizer).__name__ != "SGD":
         return 0.0
     rates = {
@@ -151,3 +180,7 @@ def _step_size(optimizer: Any) -> float:
         for group in optimizer.param_groups
     }
     return rates.pop() if len(rates) == 1 else 0.0
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, Hooks="OptimizerHooks")

@@ -1,58 +1,72 @@
-"""All optimisers of one rank's loop, and the common start of their parameters."""
+"""All optimisers of one rank's training loop, and the common initial weights of their parameters."""
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dmtl.algorithms.coupled.in_a_loop import STEPS, Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import ConfigError
-from dmtl.peer._exchange.scheduler import Meetings
-from dmtl.peer._tensors.arrays import Model
+from dmtl.legacy import former_names
+from dmtl.peer._exchange.scheduler import ExchangeScheduler
+from dmtl.peer._tensors.arrays import FlatTensors
 from dmtl.peer._tensors.judging import Judge
-from dmtl.peer._tensors.names import Choice, Constants
-from dmtl.peer._training.hooks import Hooks
-from dmtl.peer._training.rounds import Rounds
-from dmtl.peer._training.starts import Start
-from dmtl.peer.pieces import Subject
+from dmtl.peer._tensors.names import BufferMonitor, SharingRules
+from dmtl.peer._training.hooks import OptimizerHooks
+from dmtl.peer._training.rounds import OuterSteps
+from dmtl.peer._training.starts import InitialWeights
+from dmtl.peer._training.torch_steps import unwrap_optimizer
+from dmtl.peer.pieces import TensorView
 from dmtl.runtime.observers import warn
 
-__all__ = ["Optimizers"]
+__all__ = ["OptimizerRegistry"]
 
 
-class Optimizers:
-    """The optimisers in the order in which they were given, which is the same on all ranks."""
+class OptimizerRegistry:
+    """The optimisers of a peer, in the order in which they were added, which is the same on all ranks."""
 
-    def __init__(self, meetings: Meetings, choice: Choice, method: InnerOuter | Coupling | None, moves: bool) -> None:
-        """``moves``: whether ranks with different parameters agree on one start."""
-        self._meetings, self._choice, self._method, self._moves = meetings, choice, method, moves
-        self.hooks: list[Hooks] = []
+    def __init__(
+        self,
+        scheduler: ExchangeScheduler,
+        rules: SharingRules,
+        method: InnerOuter | Coupling | None,
+        common_start: bool,
+    ) -> None:
+        """With ``common_start``, ranks that were initialised differently agree on the weights of one of them."""
+        self._scheduler = scheduler
+        self._rules = rules
+        self._method = method
+        self._common_start = common_start
+        self.hooks: list[OptimizerHooks] = []
         self._saved: list[dict[str, Any]] = []
-        self._resumed = self._started = False
-        self._agreed: dict[int, Any] = {}
-        """the parameters that have had their start, by their ids"""
+        self._has_resumed = False
+        self._has_started = False
+        self._compared: dict[int, Any] = {}
+        """id -> parameter, for those that have been compared with the other ranks"""
+
+    @property
+    def _is_asynchronous(self) -> bool:
+        return self._scheduler.backend.settings.get("transport") == "async"
 
     def add(self, optimizer: Any, every: int | None, module: Any, weight: float, judge: Judge | None) -> None:
         """Exchange after each ``every`` steps of an optimiser."""
-        while hasattr(optimizer, "optimizer"):  # as Accelerate and Lightning wrap it
-            optimizer = optimizer.optimizer
-        if not hasattr(optimizer, "register_step_post_hook"):
-            raise ConfigError(f"optimizer is {type(optimizer).__name__}. Give one of torch.optim, or call average.")
+        optimizer = unwrap_optimizer(optimizer)
         if any(hooks.optimizer is optimizer for hooks in self.hooks):
             raise ConfigError("this optimiser exchanges already. Give it to peer.optimizer once.")
         if every is None:
             every = STEPS if isinstance(self._method, Coupling) else getattr(self._method, "steps", None) or 1
         if not every >= 1:
             raise ConfigError(f"every is {every}. Average after a number of steps, at least 1.")
-        place = len(self.hooks)
-        hooks = Hooks(self._meetings, optimizer, module, self._choice, every, self._method, f"optimiser {place}")
-        hooks.use(weight, judge)
-        hooks.on_new = self._agree
+        index = len(self.hooks)
+        tag = f"optimiser {index}"
+        hooks = OptimizerHooks(self._scheduler, optimizer, module, self._rules, every, self._method, tag)
+        hooks.configure(weight, judge)
+        hooks.on_new_parameters = self._agree_on_parameters
         if module is not None and not isinstance(self._method, Coupling):
-            constants = Constants(self._choice)
-            hooks.on_round = lambda: constants.check(module)
-        if place < len(self._saved):
-            hooks.load_state_dict(self._saved[place])
+            monitor = BufferMonitor(self._rules)
+            hooks.on_round = lambda: monitor.check(module)
+        if index < len(self._saved):
+            hooks.load_state_dict(self._saved[index])
         self.hooks.append(hooks)
 
     def state_dict(self) -> list[dict[str, Any]]:
@@ -60,51 +74,70 @@ class Optimizers:
         return [hooks.state_dict() for hooks in self.hooks] + self._saved[len(self.hooks) :]
 
     def load_state_dict(self, saved: list[dict[str, Any]]) -> None:
-        """Go on from a ``state_dict``, with the optimisers that are there and those that come."""
-        self._saved, self._resumed = saved, True
+        """Resume from a ``state_dict``, with the present optimisers and those that are added later."""
+        self._saved = saved
+        self._has_resumed = True
         for hooks, state in zip(self.hooks, saved, strict=False):
             hooks.load_state_dict(state)
 
-    def follow(self) -> None:
-        """At the end of a loop that has taken no step, join the other ranks if they have."""
-        turns = self._meetings.turns
-        if not self._meetings.opened and turns.is_needed(bool(self.hooks) and turns.given.get("transport") != "async"):
-            self._agree(self.hooks[0], {})
-
-    def end(self) -> None:
-        """Leave the user the models of the method."""
-        for hooks in self.hooks:
-            if isinstance(hooks.part, Rounds):
-                hooks.part.end()
-
-    def _agree(self, hooks: Hooks, new: dict[str, Any]) -> None:
-        """Compare new parameters with those of the other ranks, and take one start for those that are untrained."""
-        meetings, first = self._meetings, not self._started
-        if meetings.turns.size == 1 or meetings.turns.given.get("transport") == "async":
+    def connect_if_needed(self) -> None:
+        """Connect a loop that ends without having taken a step, if it or any other rank has something to exchange."""
+        if self._scheduler.connection:
             return
-        self._started = True
-        trained = (self._resumed or bool(meetings.averages)) and first
-        lists = [(one, one.named() or one.named(frozen=True)) for one in self.hooks] if first else [(hooks, new)]
-        named = {
-            f"{name} of optimiser {self.hooks.index(one)}" if len(self.hooks) > 1 else name: tensor
-            for one, tensors in lists
+        can_serve = bool(self.hooks) and not self._is_asynchronous
+        if any(hooks.has_unshared_steps for hooks in self.hooks) or self._scheduler.backend.others_exchange(can_serve):
+            self._agree_on_parameters(self.hooks[0], {})
+
+    def flush(self) -> None:
+        """Exchange the steps of all incomplete rounds, at the end of training."""
+        for hooks in self.hooks:
+            hooks.flush()
+
+    def finalise(self) -> bool:
+        """Give the parameters the final model of a local-step method; return whether that has changed any."""
+        changed = [hooks.group.finalise() for hooks in self.hooks if isinstance(hooks.group, OuterSteps)]
+        return any(changed)
+
+    def _agree_on_parameters(self, hooks: OptimizerHooks, new: dict[str, Any]) -> None:
+        """Compare new parameters with those of the other ranks, and agree on their values if they are untrained."""
+        scheduler = self._scheduler
+        if scheduler.backend.size == 1 or self._is_asynchronous:
+            return
+        is_first = not self._has_started
+        self._has_started = True
+        candidates = {hooks: new}
+        if is_first:
+            candidates = {one: one.select_parameters() or one.select_parameters(True) for one in self.hooks}
+        parameters = {
+            f"{name} of optimiser {self.hooks.index(owner)}" if len(self.hooks) > 1 else name: tensor
+            for owner, tensors in candidates.items()
             for name, tensor in tensors.items()
-            if id(tensor) not in self._agreed
+            if id(tensor) not in self._compared
         }
-        if not named:
-            if first:
+        if not parameters:
+            if is_first:
                 raise ConfigError("there is nothing to average: the optimiser has no shared parameters.")
             return
-        trained |= any(one.optimizer.state.get(tensor) for one, _ in lists for tensor in named.values())
-        self._agreed |= {id(tensor): tensor for tensor in named.values()}
-        model, judge = Model(named), hooks.part.judge
-        subject = Subject(model.size, model.vector, rows=judge.rows() if judge else 0)
-        start = Start(model, subject, self._moves and not trained, repr(self._method))
-        start.standing = first  # no rank is at an exchange of an optimiser yet
-        meetings.meet(start)
-        for one in self.hooks if first else ():
-            one.part.refresh()
-        warn(start.warning(meetings.turns.rank))
-        if start.changed and not start.apart:
-            text = "ranks start from different weights, and all take those of one of them. Seed the shared layers "
-            warn([f"{text}alike on all ranks, or give join start='own'."])
+        is_trained = is_first and (self._has_resumed or scheduler.exchange_count > 0)
+        is_trained |= any(owner.optimizer.state.get(tensor) for owner in candidates for tensor in parameters.values())
+        self._compared |= {id(tensor): tensor for tensor in parameters.values()}
+        model = FlatTensors(parameters)
+        judge = hooks.group.judge
+        view = TensorView(model.size, model.to_vector, rows=judge.count_rows() if judge else 0)
+        agreement = InitialWeights(model, view, self._common_start and not is_trained, repr(self._method))
+        agreement.always_served = is_first  # no rank has reached an exchange of an optimiser yet
+        scheduler.exchange(agreement)
+        if is_first:
+            for owner in self.hooks:
+                owner.group.refresh()
+        agreement.warn_if_different(scheduler.backend.rank)
+        if agreement.changed and not agreement.different_ranks:
+            text = (
+                "ranks start from different weights, and all take those of one of them. Seed the shared layers alike "
+                "on all ranks, or give join start='own'."
+            )
+            warn([text])
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, Optimizers="OptimizerRegistry")

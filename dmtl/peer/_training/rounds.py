@@ -1,66 +1,78 @@
-"""The outer steps of a method of local steps, whose inner ones are those of the user's optimiser."""
+"""The outer steps of a local-step method whose inner steps are those of the user's optimiser."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from dmtl.algorithms.local_steps.outer import Inner, Outer, merged_late
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.peer._exchange.channels import Access, Lane, cuts, of_vectors
-from dmtl.peer._exchange.handshake import Edges
-from dmtl.peer._exchange.scheduler import Meetings
-from dmtl.peer._tensors.arrays import Model
-from dmtl.peer._training.sharing import Listed
+from dmtl.legacy import former_names
+from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, access_vectors, split_into_chunks
+from dmtl.peer._exchange.handshake import ActiveEdges
+from dmtl.peer._exchange.scheduler import ExchangeScheduler
+from dmtl.peer._tensors.arrays import FlatTensors
+from dmtl.peer._training.sharing import NamedTensors
 
-__all__ = ["Rounds"]
+__all__ = ["OuterSteps"]
 
 
-class Rounds(Listed):
-    """The rounds of one optimiser. A method that works coordinate by coordinate takes its step piece by piece."""
+class OuterSteps(NamedTensors):
+    """The parameters of one optimiser under a local-step method. A coordinate-wise method steps chunk by chunk."""
 
     def __init__(
-        self, meetings: Meetings, look: Callable[[], Model], tag: str, optimizer: Any, every: int, outer: Outer[Any]
+        self,
+        scheduler: ExchangeScheduler,
+        get_tensors: Callable[[], FlatTensors],
+        tag: str,
+        optimizer: Any,
+        every: int,
+        outer: Outer[Any],
     ) -> None:
-        super().__init__(meetings, look, f"{tag} {type(outer).__name__} {outer.vectors}")
-        self.optimizer, self.every, self.outer = optimizer, every, outer
+        super().__init__(scheduler, get_tensors, f"{tag} {type(outer).__name__} {outer.vectors}")
+        self.optimizer = optimizer
+        self.every = every
+        self.outer = outer
         self.start: Vec = np.zeros(0)
-        """(d,) the model at the beginning of the round; (0,) before the first one"""
+        """(d,) the model at the beginning of the round; (0,) before the first round"""
         self.memory: Any = ()
         self.corrections: list[Any] = []
-        """what is added to each gradient, on its device; empty: nothing"""
-        self.shares: list[Any] = []
-        """what is added to each parameter after a step, on its device; empty: nothing"""
-        self.sums: list[Any] = []
-        """of the gradients of this round, on their devices; empty: the method does not need them"""
-        self.travelling: Inner | None = None
-        """the steps whose result is on its way, if others go on meanwhile"""
-        self.arrived: tuple[Vec, ...] = ()
-        """their averages; empty while they have not been sent"""
+        """the tensor that is added to each gradient, on its device; empty if the method adds none"""
+        self.offsets: list[Any] = []
+        """the tensor that is added to each parameter after a step, on its device; empty if the method adds none"""
+        self.gradient_sums: list[Any] = []
+        """the sums of this round's gradients, on their devices; empty if the method does not need them"""
+        self.in_flight: Inner | None = None
+        """the inner steps whose result is being exchanged while training goes on"""
+        self.in_flight_averages: tuple[Vec, ...] = ()
+        """the averages of that result; empty until it is sent"""
         self._saved: dict[str, Any] = {}
-        self._known = 0
-        """the key of the list that the memory belongs to"""
+        self._state_key = 0
+        """key of the tensors to which the memory belongs"""
+        self._is_final = False
+        """whether the parameters hold the result of ``finalise``, which must not be applied twice"""
 
-    def take(self, model: Model) -> None:
-        """Make this the list that is exchanged next; a message may have another length."""
-        super().take(model)
-        self.subject.dim = self.outer.length(model.size) if model.size else 0
+    def set_tensors(self, model: FlatTensors) -> None:
+        """Make these the tensors that are exchanged next; a message may be shorter than they are."""
+        super().set_tensors(model)
+        self.view.dim = self.outer.length(model.size) if model.size else 0
 
     def before_step(self) -> None:
-        """Begin the first round of a new list, and correct the gradients."""
+        """Begin the first round if the tensors are new, and correct the gradients."""
         import torch
 
         if self._saved:
             self.load_state_dict(self._saved)
             self._saved = {}
-        if self._known != self.key:
-            self._begin()
-        if self.travelling and not self.arrived:  # after a checkpoint that has no messages
-            self._send(self.travelling)
-        if not (self.corrections or self.sums or self.outer.adapts):
+        self._is_final = False
+        if self._state_key != self.key:
+            self._begin_first_round()
+        if self.in_flight and not self.in_flight_averages:  # after a checkpoint that has no messages
+            self._send(self.in_flight)
+        if not (self.corrections or self.gradient_sums or self.outer.adapts):
             return
         with torch.no_grad():
             for tensor in self.model.tensors:
@@ -69,207 +81,240 @@ class Rounds(Listed):
             gradients = [tensor.grad for tensor in self.model.tensors]
             if self.corrections:
                 torch._foreach_add_(gradients, self.corrections)
-            if self.sums:
-                torch._foreach_add_(self.sums, gradients)
+            if self.gradient_sums:
+                torch._foreach_add_(self.gradient_sums, gradients)
 
     def after_step(self) -> None:
-        """Add a share of the method's offset."""
+        """Add one step's share of the method's offset to the parameters."""
         import torch
 
-        if self.shares:
+        if self.offsets:
             with torch.no_grad():
-                torch._foreach_add_(list(self.model.tensors), self.shares)
+                torch._foreach_add_(list(self.model.tensors), self.offsets)
 
     def end_round(self) -> None:
         """Take the outer step."""
         if self.outer.overlaps:
-            self._send(self._merged())
+            self._send(self._merge_in_flight())
         else:
-            self.meetings.meet(self)
+            self.scheduler.exchange(self)
 
     def refresh(self) -> None:
-        """Look at the tensors again; a rank that has taken no step has nothing to send."""
+        """Read the tensors again. A rank that has taken no step with them has nothing to send."""
         super().refresh()
-        if self._known != self.key:
+        if self._state_key != self.key:
             self.key = 0
 
-    def exchange(self, edges: Edges | None) -> Lane | None:
-        """Average the message that is on its way, or take the outer step."""
-        if self.travelling:
-            return self._averaged(self.arrived, edges)
-        if not self.outer.by_coordinate:
-            inner = self._inner()
-            mean = tuple([vector.copy() for vector in self.outer.message(self.memory, inner)])
-            lane = self._averaged(mean, edges)
-            self.start, memory = self.outer.step(self.memory, inner, mean)
-            self._write(self.start, self.outer.squares(memory) if self.outer.adapts else inner.squares)
-            self._remember(memory)
-            return lane
-        lane = self._by_pieces(edges)
-        self._remember(self.memory)
-        return lane
+    def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
+        """Average the message that is in flight, or take the outer step."""
+        if self.in_flight:
+            return self._average(self.in_flight_averages, edges)
+        self._is_final = False
+        if self.outer.by_coordinate:
+            channel = self._step_by_chunks(edges)
+            self._set_memory(self.memory)
+            return channel
+        inner = self._read_inner()
+        means = tuple([vector.copy() for vector in self.outer.message(self.memory, inner)])
+        channel = self._average(means, edges)
+        self.start, memory = self.outer.step(self.memory, inner, means)
+        self._write(self.start, self.outer.squares(memory) if self.outer.adapts else inner.squares)
+        self._set_memory(memory)
+        return channel
 
-    def serve(self, edges: Edges) -> Lane | None:
-        """End the round with the steps that it has."""
+    def serve(self, edges: ActiveEdges) -> TensorChannel | None:
+        """End the round early, with the inner steps taken so far."""
         if self.outer.overlaps:
-            self._prepare(self._merged())
+            self._prepare_message(self._merge_in_flight())
         return self.exchange(edges)
 
-    def end(self) -> None:
-        """Merge what is on its way, with the steps since then on top, and leave the user the method's model."""
-        if not self._known:
-            return
-        self.take(self.look())
-        if self.travelling and self.arrived:
-            x, self.memory = self.outer.step(self.memory, self.travelling, self.arrived)
-            self.model.write(x + (self.model.vector() - self.travelling.end))
+    def finalise(self) -> bool:
+        """Give the parameters the method's final model, and return whether that has changed them.
+
+        A message that is still in flight is merged, with the steps taken since then on top.
+        """
+        if not self._state_key or self._is_final:
+            return False
+        self.set_tensors(self.get_tensors())
+        if self.in_flight and self.in_flight_averages:
+            x, self.memory = self.outer.step(self.memory, self.in_flight, self.in_flight_averages)
+            self.model.write(x + (self.model.to_vector() - self.in_flight.end))
+            self.in_flight = None
+            self.in_flight_averages = ()
+            self._is_final = True
         if self.outer.model(self.memory, self.start) is not self.start:
-            self.model.write(self.outer.model(self.memory, self.model.vector()))
+            self.model.write(self.outer.model(self.memory, self.model.to_vector()))
+            self._is_final = True
+        return self._is_final
 
     def state_dict(self) -> dict[str, Any]:
-        """Return what the method remembers, as tensors; nothing before the first step."""
+        """Return the method's state as tensors; before the first step it is empty."""
         import torch
 
-        if not self._known:
+        if not self._state_key:
             return {}
-        self.meetings.wait()
-        state = {"start": torch.tensor(self.start), "sums": torch.tensor(self._like(self.sums).vector())}
-        lists = {"memory": self.memory, "travelling": self.travelling or (), "arrived": self.arrived}
-        kept = {
-            name: [torch.tensor(part) for part in parts] for name, parts in lists.items() if parts or name == "memory"
+        self.scheduler.wait()
+        state: dict[str, Any] = {
+            "start": torch.tensor(self.start),
+            "sums": torch.tensor(_flatten(self.gradient_sums).to_vector()),
+            "memory": [torch.tensor(value) for value in self.memory],
         }
-        return {**state, **kept, "key": self._known}
+        if self.in_flight:
+            state["travelling"] = [torch.tensor(value) for value in self.in_flight]
+        if self.in_flight_averages:
+            state["arrived"] = [torch.tensor(value) for value in self.in_flight_averages]
+        if self._is_final:
+            state["final"] = True
+        return {**state, "key": self._state_key}
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
-        """Go on from a ``state_dict``; if that is of another list, once the loop has made the list that one."""
-        self.take(self.look())
+        """Resume from a ``state_dict``. One of other tensors is kept until the next step, when they may match."""
+        self.set_tensors(self.get_tensors())
         self._saved = {} if saved.get("key", self.key) == self.key else saved
         if self._saved or "start" not in saved:
             return
-        self.start, self._known = _plain([saved["start"]])[0], self.key
-        self._remember(type(self.outer.start(self.start[:0], self.every))(*_plain(saved["memory"])))
-        self.travelling = Inner(*_plain(saved["travelling"])) if "travelling" in saved else None
-        self.arrived = tuple(_plain(saved.get("arrived", ())))
-        self._like(self.sums).write(_plain([saved["sums"]])[0])
+        self.start = _to_numpy(saved["start"])
+        self._state_key = self.key
+        self._is_final = saved.get("final", False)
+        memory_type = type(self.outer.start(self.start[:0], self.every))
+        self._set_memory(memory_type(*map(_to_numpy, saved["memory"])))
+        self.in_flight = Inner(*map(_to_numpy, saved["travelling"])) if "travelling" in saved else None
+        self.in_flight_averages = tuple(map(_to_numpy, saved.get("arrived", ())))
+        _flatten(self.gradient_sums).write(_to_numpy(saved["sums"]))
 
-    def _begin(self) -> None:
-        """Begin the first round of this list."""
-        self.meetings.wait()
-        self.start, self._known, self.travelling, self.arrived = self.model.vector(), self.key, None, ()
-        self.sums = []
-        self._remember(self.outer.start(self.start, self.every))
+    def _begin_first_round(self) -> None:
+        self.scheduler.wait()
+        self.start = self.model.to_vector()
+        self._state_key = self.key
+        self.in_flight = None
+        self.in_flight_averages = ()
+        self.gradient_sums = []
+        self._set_memory(self.outer.start(self.start, self.every))
         if self.outer.opens:
-            self.meetings.meet(self)
+            self.scheduler.exchange(self)
 
-    def _like(self, tensors: Sequence[Any]) -> Model:
-        """Return tensors beside those of the model as one vector; it is empty for none."""
-        return Model({str(place): tensor for place, tensor in enumerate(tensors)}, ordered=True)
+    def _get_inner_tensors(self) -> tuple[FlatTensors, FlatTensors, FlatTensors]:
+        """Return the parameters, the gradient sums and Adam's mean squares; the last two may be empty."""
+        return self.model, _flatten(self.gradient_sums), self._get_mean_squares()
 
-    def _inner(self, first: int = 0, length: int = -1, lists: Sequence[Model] = ()) -> Inner:
-        """Return what the steps since the last exchange have made, of all numbers or of some."""
-        length = self.model.size if length < 0 else length
-        lists = lists or (self.model, self._like(self.sums), self._squares())
-        end, gradient, squares = (one.read(np.empty(length * bool(one.size), self.dtype), first) for one in lists)
-        start = self.start[first : first + length]
-        return Inner(start, end, gradient / self.every, self.every, self.meetings.averages, squares)
+    def _read_inner(self) -> Inner:
+        """Return the result of the inner steps since the last exchange."""
+        return self._read_inner_chunk(self._get_inner_tensors(), 0, self.model.size)
 
-    def _access(self) -> Access:
-        """Return the access that takes the outer step for each piece, in the memory that the method has."""
-        lists = model, _, squares = self.model, self._like(self.sums), self._squares()
-        last: dict[int, Inner] = {}
+    def _read_inner_chunk(self, tensors: Sequence[FlatTensors], offset: int, length: int) -> Inner:
+        end, gradient_sum, squares = (
+            flat.read(np.empty(length if flat.size else 0, self.dtype), offset) for flat in tensors
+        )
+        start = self.start[offset : offset + length]
+        return Inner(start, end, gradient_sum / self.every, self.every, self.scheduler.exchange_count, squares)
 
-        def of(first: int, length: int) -> Any:
-            return type(self.memory)(*[vector[first : first + length] for vector in self.memory])
+    def _access_chunks(self) -> ChunkAccess:
+        """Return an access that takes the outer step for each chunk, and updates the method's memory in place."""
+        tensors = self._get_inner_tensors()
+        model, _, squares = tensors
+        last_read: dict[int, Inner] = {}
 
-        def read(rows: Mat, first: int) -> None:
-            last.clear()
-            last[first] = self._inner(first, rows.shape[1], lists)
-            for row, vector in zip(rows, self.outer.message(of(first, rows.shape[1]), last[first]), strict=True):
+        def slice_memory(offset: int, length: int) -> Any:
+            return type(self.memory)(*[vector[offset : offset + length] for vector in self.memory])
+
+        def read(rows: Mat, offset: int) -> None:
+            last_read.clear()
+            last_read[offset] = self._read_inner_chunk(tensors, offset, rows.shape[1])
+            message = self.outer.message(slice_memory(offset, rows.shape[1]), last_read[offset])
+            for row, vector in zip(rows, message, strict=True):
                 row[...] = vector
 
-        def write(means: Sequence[Vec], first: int) -> None:
-            inner, before = last.pop(first, None) or self._inner(first, len(means[0]), lists), of(first, len(means[0]))
-            x, memory = self.outer.step(before, inner, tuple(means))
-            model.write(x, first)
+        def write(means: Sequence[Vec], offset: int) -> None:
+            inner = last_read.pop(offset, None) or self._read_inner_chunk(tensors, offset, len(means[0]))
+            old_memory = slice_memory(offset, len(means[0]))
+            x, new_memory = self.outer.step(old_memory, inner, tuple(means))
+            model.write(x, offset)
             if squares.size:
-                squares.write(self.outer.squares(memory), first)
-            for old, new in zip((inner.start, *before), (x, *memory), strict=True):
+                squares.write(self.outer.squares(new_memory), offset)
+            for old, new in zip((inner.start, *old_memory), (x, *new_memory), strict=True):
                 old[...] = new
 
-        return Access(read, write)
+        return ChunkAccess(read, write)
 
-    def _by_pieces(self, edges: Edges | None) -> Lane | None:
-        access = self._access()
-        if self.meetings.opened:
-            (lane := self._lane()).average(self.subject, access, edges)
-            return lane
-        for first, length in cuts(self.model.size):  # without a network the averages are the messages
-            access.read(rows := np.empty((self.outer.vectors, length), self.dtype), first)
-            access.write(list(rows), first)
+    def _step_by_chunks(self, edges: ActiveEdges | None) -> TensorChannel | None:
+        access = self._access_chunks()
+        if self.scheduler.connection:
+            channel = self._get_channel()
+            channel.average(self.view, access, edges)
+            return channel
+        for offset, length in split_into_chunks(self.model.size):  # on a single rank the averages are the messages
+            rows = np.empty((self.outer.vectors, length), self.dtype)
+            access.read(rows, offset)
+            access.write(list(rows), offset)
         return None
 
-    def _lane(self) -> Lane:
+    def _get_channel(self) -> TensorChannel:
         if self.weight and not self.outer.renormalises:
             raise ConfigError(
                 "the method keeps a sum over all ranks, which weights would break. Leave out weight, or use "
                 "'local-gossip' or the average."
             )
-        lane = self.meetings.lane(self, self.outer.vectors)
-        lane.weighs = self.outer.renormalises
-        return lane
+        channel = self.scheduler.get_channel(self, self.outer.vectors)
+        channel.uses_site_weights = self.outer.renormalises
+        return channel
 
-    def _averaged(self, vectors: tuple[Vec, ...], edges: Edges | None) -> Lane | None:
+    def _average(self, vectors: tuple[Vec, ...], edges: ActiveEdges | None) -> TensorChannel | None:
         """Replace vectors by their averages."""
-        if not self.meetings.opened:
+        if not self.scheduler.connection:
             return None
-        lane = self._lane()
-        lane.average(self.subject, of_vectors(vectors, vectors), edges)
-        return lane
+        channel = self._get_channel()
+        channel.average(self.view, access_vectors(vectors, vectors), edges)
+        return channel
 
-    def _prepare(self, inner: Inner) -> None:
-        self.travelling = inner
-        self.arrived = tuple([vector.copy() for vector in self.outer.message(self.memory, inner)])
+    def _prepare_message(self, inner: Inner) -> None:
+        self._is_final = False
+        self.in_flight = inner
+        self.in_flight_averages = tuple([vector.copy() for vector in self.outer.message(self.memory, inner)])
 
     def _send(self, inner: Inner) -> None:
-        """Send, and let the next steps go on meanwhile."""
-        self._prepare(inner)
-        self.subject.judge = None  # the tensors belong to the loop meanwhile
-        self.meetings.meet(self, ahead=True)
+        """Start a non-blocking exchange, during which the next inner steps are taken."""
+        self._prepare_message(inner)
+        self.view.judge = None  # it would overwrite tensors that the loop is training
+        self.scheduler.exchange(self, non_blocking=True)
 
-    def _merged(self) -> Inner:
-        """Take the outer step for what was on its way, if anything was, and go on from the steps since then."""
-        self.meetings.wait()
-        if not (self.travelling and self.arrived):
-            return self._inner()
-        _, inner, self.memory = merged_late(self.outer, self.memory, self.travelling, self._inner(), self.arrived)
+    def _merge_in_flight(self) -> Inner:
+        """Take the outer step for the message in flight, if any, and return the inner steps since it was sent."""
+        self.scheduler.wait()
+        if not (self.in_flight and self.in_flight_averages):
+            return self._read_inner()
+        _, inner, self.memory = merged_late(
+            self.outer, self.memory, self.in_flight, self._read_inner(), self.in_flight_averages
+        )
         self._write(inner.end, inner.squares)
-        return inner._replace(round=self.meetings.averages)
+        return inner._replace(round=self.scheduler.exchange_count)
 
     def _write(self, x: Vec, squares: Vec) -> None:
-        """Give the optimiser's parameters these values, and Adam these mean squares."""
+        """Set the parameters and Adam's mean squares."""
         self.model.write(x)
-        self._squares().write(squares)
+        self._get_mean_squares().write(squares)
 
-    def _remember(self, memory: Any) -> None:
-        """Keep the method's memory, and what it says of the next steps."""
+    def _set_memory(self, memory: Any) -> None:
+        """Store the method's memory, and derive from it what the next inner steps need."""
         import torch
 
         self.memory = memory
         if (correction := self.outer.correction(memory)) is not None:
-            self.corrections = self.model.parts(correction)
+            self.corrections = self.model.unflatten(correction)
         if (offset := self.outer.offset(memory)) is not None:
-            self.shares = self.model.parts(offset / self.every)
-        if self.sums:
-            torch._foreach_zero_(self.sums)
+            self.offsets = self.model.unflatten(offset / self.every)
+        if self.gradient_sums:
+            torch._foreach_zero_(self.gradient_sums)
         elif self.outer.tracks:
-            kind = getattr(torch, self.dtype.name)
-            self.sums = [torch.zeros_like(tensor, dtype=kind, requires_grad=False) for tensor in self.model.tensors]
+            dtype = getattr(torch, self.dtype.name)
+            self.gradient_sums = [
+                torch.zeros_like(tensor, dtype=dtype, requires_grad=False) for tensor in self.model.tensors
+            ]
 
-    def _squares(self) -> Model:
-        """Return the mean squares of Adam, if ranks have them in common; raise ConfigError for another optimiser."""
+    def _get_mean_squares(self) -> FlatTensors:
+        """Return Adam's mean squares if the method averages them; raise ConfigError for an optimiser without any."""
+        tensors = self.model.tensors if self.outer.adapts else ()
         try:
-            tensors = self.model.tensors if self.outer.adapts else ()
-            return self._like([self.optimizer.state[tensor]["exp_avg_sq"] for tensor in tensors])
+            return _flatten([self.optimizer.state[tensor]["exp_avg_sq"] for tensor in tensors])
         except KeyError:
             raise ConfigError(
                 f"the method averages the mean squares of Adam, and {type(self.optimizer).__name__} has none. Write "
@@ -277,6 +322,15 @@ class Rounds(Listed):
             ) from None
 
 
-def _plain(saved: Sequence[Any]) -> list[Any]:
-    """Return arrays and numbers of what was saved as tensors."""
-    return [part.cpu().numpy().copy() if part.ndim else part.item() for part in saved]
+def _flatten(tensors: Sequence[Any]) -> FlatTensors:
+    """Return unnamed tensors as one vector, in their order."""
+    return FlatTensors({str(index): tensor for index, tensor in enumerate(tensors)}, ordered=True)
+
+
+def _to_numpy(tensor: Any) -> Any:
+    """Return a saved tensor as an array, or as a number if it has no axes."""
+    return tensor.cpu().numpy().copy() if tensor.ndim else tensor.item()
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, Rounds="OuterSteps")

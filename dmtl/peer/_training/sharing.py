@@ -1,197 +1,248 @@
-"""The parts of a loop that are averaged, and those that a multi-task method couples."""
+"""Tensor groups that are averaged, and those that a multi-task method couples."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling, Pace
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
-from dmtl.peer._exchange.channels import Access, Lane, of_vectors
-from dmtl.peer._exchange.handshake import Edges
-from dmtl.peer._exchange.scheduler import Meetings, Part, key_of
-from dmtl.peer._tensors.arrays import Model
+from dmtl.legacy import former_names
+from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, access_vectors
+from dmtl.peer._exchange.handshake import ActiveEdges
+from dmtl.peer._exchange.scheduler import ExchangeScheduler, SharedTensors, hash_key
+from dmtl.peer._tensors.arrays import FlatTensors
 from dmtl.peer._tensors.judging import Judge
-from dmtl.peer.pieces import Subject
+from dmtl.peer.pieces import TensorView
 from dmtl.runtime.observers import warn
 
-__all__ = ["Averaged", "Coupled", "Listed", "Vectors"]
+__all__ = ["AveragedTensors", "CoupledTensors", "NamedTensors", "SharedVectors"]
 
-_IDLE = 10
-_LEFT, _MANY = 0.8, 256
-"""share of its norm below which a first average has shrunk a model of so many numbers: starts were drawn apart"""
+_ISOLATED_EXCHANGES = 10
+"""exchanges in a row without a trusted neighbour after which the user is warned"""
+_MIN_NORM_RATIO = 0.8
+"""If the first average shrinks the norm of a model below this ratio, the ranks were initialised differently."""
+_MIN_SIZE_FOR_NORM = 256
 
 
-class Listed(Part):
-    """A part that is a named list of the user's tensors."""
+class NamedTensors(SharedTensors):
+    """A group of the user's tensors, matched between ranks by name and shape."""
 
-    def __init__(self, meetings: Meetings, look: Callable[[], Model], tag: str = "") -> None:
-        """``look`` returns the list as it is now. Parts with equal lists need different ``tag``s."""
-        self.meetings, self.look, self.tag = meetings, look, tag
+    def __init__(self, scheduler: ExchangeScheduler, get_tensors: Callable[[], FlatTensors], tag: str = "") -> None:
+        """``get_tensors`` returns the current tensors. Groups with equal names and shapes need different tags."""
+        self.scheduler = scheduler
+        self.get_tensors = get_tensors
+        self.tag = tag
         self.judge: Judge | None = None
 
-    def take(self, model: Model) -> None:
-        """Make this the list that is exchanged next."""
-        before, self.model, self.signature, self.dtype = self.key, model, model.signature, model.dtype
-        self.key = key_of(self.tag, model.signature, model.dtype.char, model.narrow) if model.size else 0
-        self.subject = Subject(model.size, model.vector)
+    def set_tensors(self, model: FlatTensors) -> None:
+        """Make these the tensors that are exchanged next."""
+        previous_key = self.key
+        self.model = model
+        self.signature = model.signature
+        self.dtype = model.dtype
+        self.key = hash_key(self.tag, model.signature, model.dtype.char, model.half_precision) if model.size else 0
+        self.view = TensorView(model.size, model.to_vector)
         if self.judge:
-            self.subject.judge, self.subject.rows = partial(self.judge, model), self.judge.rows()
-        if before and before != self.key:
-            self.meetings.forget(before)
+            self.view.judge = partial(self.judge, model)
+            self.view.rows = self.judge.count_rows()
+        if previous_key and previous_key != self.key:
+            self.scheduler.release_channel(previous_key)
 
     def refresh(self) -> None:
-        """Look at the user's tensors again."""
-        self.take(self.look())
+        """Read the user's tensors again."""
+        self.set_tensors(self.get_tensors())
 
 
-class Averaged(Listed):
-    """A list that is replaced by its screened average."""
+class AveragedTensors(NamedTensors):
+    """A group that is replaced by its screened average."""
 
-    change: Vec | None = None
-    """(d,) a copy of the list that the next exchange averages in its place, and replaces by what the average adds"""
-    checks_start = False
-    """whether the next exchange tells of models that were drawn apart"""
+    snapshot: Vec | None = None
+    """(d,) a copy that the next exchange averages in place of the tensors, and overwrites with average minus copy"""
+    checks_initialisation = False
+    """whether the next exchange warns if the ranks seem to be initialised differently"""
 
-    def exchange(self, edges: Edges | None) -> Lane | None:
-        """Average the list, or the copy that ``begin`` has made."""
-        change, self.change = self.change, None
-        if change is None:
+    def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
+        """Average the tensors, or the snapshot that ``Peer.begin`` has taken."""
+        snapshot = self.snapshot
+        self.snapshot = None
+        if snapshot is None:
             return self.serve(edges)
-        if not self.meetings.opened:
-            change[...] = 0
+        if not self.scheduler.connection:
+            snapshot[...] = 0
             return None
 
-        def write(means: Sequence[Vec], first: int) -> None:
-            np.subtract(means[0], change[first : first + len(means[0])], out=change[first : first + len(means[0])])
+        def write_difference(means: Sequence[Vec], offset: int) -> None:
+            chunk = snapshot[offset : offset + len(means[0])]
+            np.subtract(means[0], chunk, out=chunk)
 
-        return self._average(of_vectors([change], [change])._replace(write=write), edges)
+        return self._average(access_vectors([snapshot], [snapshot])._replace(write=write_difference), edges)
 
-    def serve(self, edges: Edges | None) -> Lane | None:
-        """Average the list."""
-        if not self.meetings.opened:
+    def serve(self, edges: ActiveEdges | None) -> TensorChannel | None:
+        """Average the tensors."""
+        connection = self.scheduler.connection
+        if not connection:
             return None
-        model, checks, self.checks_start = self.model, self.checks_start and self.model.size >= _MANY, False
-        before = model.norm() if checks else 0.0
-        read, write = (lambda rows, at: model.read(rows[0], at)), (lambda means, at: model.write(means[0], at))
-        lane = self._average(Access(read, write, model.room), edges)
-        if before and not self.meetings.opened.job.byzantine and (left := model.norm() / before) < _LEFT:
-            text = f"the first average leaves {left:.0%} of the norm of rank {lane.view.rank}'s model: ranks seem to "
-            warn([f"{text}start from different weights. Call peer.agree(model) before you train."])
-        return lane
+        model = self.model
+        norm_before = model.norm() if self.checks_initialisation and model.size >= _MIN_SIZE_FOR_NORM else 0.0
+        self.checks_initialisation = False
+        access = ChunkAccess(
+            read=lambda rows, offset: model.read(rows[0], offset),
+            write=lambda means, offset: model.write(means[0], offset),
+            output_buffer=model.get_buffer,
+        )
+        channel = self._average(access, edges)
+        if norm_before and not connection.job.byzantine and (ratio := model.norm() / norm_before) < _MIN_NORM_RATIO:
+            text = (
+                f"the first average leaves {ratio:.0%} of the norm of rank {channel.view.rank}'s model: ranks seem to "
+                f"start from different weights. Call peer.agree(model) before you train."
+            )
+            warn([text])
+        return channel
 
-    def _average(self, access: Access, edges: Edges | None) -> Lane:
-        lane = self.meetings.lane(self, narrow=self.model.narrow)
-        lane.average(self.subject, access, edges)
-        return lane
+    def _average(self, access: ChunkAccess, edges: ActiveEdges | None) -> TensorChannel:
+        channel = self.scheduler.get_channel(self, half_precision=self.model.half_precision)
+        channel.average(self.view, access, edges)
+        return channel
 
 
-class Vectors(Part):
-    """Some vectors of one length, whose averages are returned."""
+class SharedVectors(SharedTensors):
+    """Copies of some vectors of one length, which an exchange replaces by their averages."""
 
-    def __init__(self, meetings: Meetings, vectors: Sequence[Vec]) -> None:
-        self.meetings, self._vectors = meetings, [np.array(vector) for vector in vectors]
-        self.dtype, self.signature = vectors[0].dtype, (("vectors", (len(vectors), len(vectors[0]))),)
-        self.key, self.subject = key_of(self.signature, self.dtype.char), Subject(len(vectors[0]), vectors[0].copy)
+    def __init__(self, scheduler: ExchangeScheduler, vectors: Sequence[Vec]) -> None:
+        self.scheduler = scheduler
+        self._vectors = [np.array(vector) for vector in vectors]
+        self.dtype = vectors[0].dtype
+        self.signature = (("vectors", (len(vectors), len(vectors[0]))),)
+        self.key = hash_key(self.signature, self.dtype.char)
+        self.view = TensorView(len(vectors[0]), vectors[0].copy)
 
     @property
     def averages(self) -> tuple[Vec, ...]:
         """The result of the exchange."""
         return tuple(self._vectors)
 
-    def exchange(self, edges: Edges | None) -> Lane | None:
+    def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
         """Average the vectors."""
-        if not self.meetings.opened:
+        if not self.scheduler.connection:
             return None
-        lane = self.meetings.lane(self, len(self._vectors))
-        lane.average(self.subject, of_vectors(self._vectors, self._vectors), edges)
-        return lane
+        channel = self.scheduler.get_channel(self, len(self._vectors))
+        channel.average(self.view, access_vectors(self._vectors, self._vectors), edges)
+        return channel
 
 
-class Coupled(Listed):
-    """A list that stays the rank's own, and that a multi-task method ties to those of the neighbours.
+class CoupledTensors(NamedTensors):
+    """A group that stays the rank's own, and that a multi-task method pulls towards those of the neighbours.
 
     What the loop has changed since the last exchange is the method's gradient step; see ``in_a_loop``.
     """
 
-    def __init__(self, meetings: Meetings, look: Callable[[], Model], coupling: Coupling, tag: str = "") -> None:
-        super().__init__(meetings, look, f"{tag} {coupling!r}")
+    def __init__(
+        self, scheduler: ExchangeScheduler, get_tensors: Callable[[], FlatTensors], coupling: Coupling, tag: str = ""
+    ) -> None:
+        super().__init__(scheduler, get_tensors, f"{tag} {coupling!r}")
         self._coupling = coupling
         self.start: Vec | None = None
-        """(d,) the list after the last exchange; None before the first one"""
+        """(d,) the tensors after the last exchange; None before the first one"""
         self.step_size = 0.0
-        """sum of the step sizes of plain gradient descent since the last exchange; 0: unknown"""
-        self._length = 0.0
-        self._unused = 0
-        """exchanges in a row in which no neighbour was used; -1: the user has been told"""
-        self._known = 0
-        """the key of the list that ``start`` and ``_length`` belong to"""
+        """sum of the step sizes of plain gradient descent since the last exchange; 0 if unknown"""
+        self._update_norm = 0.0
+        """moving average of the norms of the loop's updates"""
+        self._isolated_exchanges = 0
+        self._has_warned_of_isolation = False
+        self._state_key = 0
+        """key of the tensors to which ``start`` and ``_update_norm`` belong"""
 
     def state_dict(self) -> dict[str, Any]:
-        """Return what the part remembers beside its lane."""
+        """Return the state of the group, without that of its channel."""
         start = None if self.start is None else self.start.copy()
-        return {"key": self._known, "start": start, "step_size": self.step_size, "length": self._length}
+        return {"key": self._state_key, "start": start, "step_size": self.step_size, "length": self._update_norm}
 
     def load_state_dict(self, saved: dict[str, Any]) -> None:
-        """Go on from a ``state_dict``."""
-        self._known, self.start = int(saved["key"]), saved["start"]
-        self.step_size, self._length = float(saved["step_size"]), float(saved["length"])
+        """Resume from a ``state_dict``."""
+        self._state_key = int(saved["key"])
+        self.start = saved["start"]
+        self.step_size = float(saved["step_size"])
+        self._update_norm = float(saved["length"])
 
-    def begin(self) -> Vec:
-        """Return where the loop's training has begun: here, if the list is new."""
-        if self.start is None or self._known != self.key:
-            self.start, self._known, self._length, self.step_size = self.model.vector(), self.key, 0.0, 0.0
+    def ensure_start(self) -> Vec:
+        """Return the point from which the loop has been training; for new tensors that is their current value."""
+        if self.start is None or self._state_key != self.key:
+            self.start = self.model.to_vector()
+            self._state_key = self.key
+            self._update_norm = 0.0
+            self.step_size = 0.0
         return self.start
 
-    def exchange(self, edges: Edges | None) -> Lane | None:
+    def exchange(self, edges: ActiveEdges | None) -> TensorChannel | None:
         """Take the method's step, with the loop's training as its gradient."""
-        if not self.meetings.opened:
+        if not self.scheduler.connection:
             return None
-        start, trained = self.begin(), self.model.vector()
-        moved = start - trained
-        length = float(np.linalg.norm(moved))
-        self._length = length if not self._length else (self._length + length) / 2
-        lane, state, step = self._prepared(start)
-        self.subject.trained, self.subject.gradient = trained, self._coupling.gradient(moved, step)
-        self.model.write(self._coupling.model(lane.play(self._coupling.before(state, trained), edges)))
-        self.subject.trained = self.subject.gradient = None
-        self.start, self.step_size = self.model.vector(), 0.0  # as the tensors have rounded it
-        self._unused = (
-            self._unused + 1 if length and not lane.heard.trust.any() and self._unused >= 0 else min(self._unused, 0)
-        )
-        if self._unused == _IDLE and not self._coupling.judges:
-            self._unused = -1
-            text = f"rank {lane.view.rank} has used no neighbour in {_IDLE} exchanges, and learns alone. "
-            warn([f"{text}Sites need one start and a similar learning rate, and a screen needs enough neighbours."])
-        return lane
+        start = self.ensure_start()
+        trained = self.model.to_vector()
+        update = start - trained
+        norm = float(np.linalg.norm(update))
+        self._update_norm = (self._update_norm + norm) / 2 if self._update_norm else norm
+        channel, state, step_size = self._prepare_round(start)
+        self.view.trained = trained
+        self.view.gradient = self._coupling.gradient(update, step_size)
+        state = channel.run_round(self._coupling.before(state, trained), edges)
+        self.model.write(self._coupling.model(state))
+        self.view.trained = None
+        self.view.gradient = None
+        self.start = self.model.to_vector()  # as the tensors have rounded it
+        self.step_size = 0.0
+        self._warn_if_isolated(channel, has_trained=bool(norm))
+        return channel
 
-    def serve(self, edges: Edges) -> Lane:
-        """Send the last message again, and keep the model: without training a pull would have no counterweight."""
-        lane, state, _ = self._prepared(self.begin())
-        self.subject.judge, self.subject.trained = None, self.start
-        if self.subject.rows:
-            self.subject.judge = lambda models: np.ones((len(models), self.subject.rows))
-        lane.play(self._coupling.before(state, self.begin()), edges)
-        lane.keep(state)
+    def serve(self, edges: ActiveEdges) -> TensorChannel:
+        """Send the last message again, and keep the model: without training, nothing would balance the pull."""
+        channel, state, _ = self._prepare_round(self.ensure_start())
+        self.view.trained = self.start
+        self.view.judge = (lambda models: np.ones((len(models), self.view.rows))) if self.view.rows else None
+        channel.run_round(self._coupling.before(state, self.ensure_start()), edges)
+        channel.set_method_state(state)
         self.refresh()
-        return lane
+        return channel
 
-    def _prepared(self, start: Vec) -> tuple[Lane, Any, float]:
-        """Return the lane with the method of this round, the method's state, and the step that the training is."""
-        assert self.meetings.opened is not None
-        lane, job = self.meetings.lane(self, algorithm=self._coupling.algorithm), self.meetings.opened.job
-        lane.weighs = self._coupling.form.weighs
-        if self.weight and not lane.weighs:
-            raise ConfigError(f"{self._coupling.name!r} has weights of its own for its neighbours. Leave out weight.")
-        if self._coupling.judges and not self.judge and lane.state is None and not lane.view.rank:
-            text = f"{self._coupling.name!r} uses neighbours whose models lower the local loss, and will use few "
-            warn([f"{text}without a way to compute it. Give judge=, a function that returns the loss on a batch."])
-        view = lane.node.view
-        degree = int(np.diff(job.topology.mixing.links.start).max())
-        pace = Pace(lane.view.round, self.step_size, self._length, degree, float(view.couplings.max()))
-        lane.node.algorithm, step = self._coupling.in_round(pace)
-        return lane, lane.begun(self.subject, start).model, step
+    def _warn_if_isolated(self, channel: TensorChannel, has_trained: bool) -> None:
+        is_isolated = has_trained and not channel.statistics.trust.any()
+        self._isolated_exchanges = self._isolated_exchanges + 1 if is_isolated else 0
+        if self._isolated_exchanges < _ISOLATED_EXCHANGES or self._has_warned_of_isolation or self._coupling.judges:
+            return
+        self._has_warned_of_isolation = True
+        text = (
+            f"rank {channel.view.rank} has used no neighbour in {_ISOLATED_EXCHANGES} exchanges, and learns alone. "
+            f"Sites need the same initial weights and a similar learning rate, and a screen needs enough neighbours."
+        )
+        warn([text])
+
+    def _prepare_round(self, start: Vec) -> tuple[TensorChannel, Any, float]:
+        """Configure the method for this round; return its channel, its state, and the step size of the training."""
+        assert self.scheduler.connection is not None
+        coupling = self._coupling
+        channel = self.scheduler.get_channel(self, algorithm=coupling.algorithm)
+        channel.uses_site_weights = coupling.form.weighs
+        if self.weight and not channel.uses_site_weights:
+            raise ConfigError(f"{coupling.name!r} has weights of its own for its neighbours. Leave out weight.")
+        if coupling.judges and not self.judge and channel.state is None and channel.view.rank == 0:
+            text = (
+                f"{coupling.name!r} uses neighbours whose models lower the local loss, and will use few without a way "
+                f"to compute it. Give judge=, a function that returns the loss on a batch."
+            )
+            warn([text])
+        max_degree = int(np.diff(self.scheduler.connection.job.topology.mixing.links.start).max())
+        max_coupling = float(channel.node.view.couplings.max())
+        pace = Pace(channel.view.round, self.step_size, self._update_norm, max_degree, max_coupling)
+        channel.node.algorithm, step_size = coupling.in_round(pace)
+        return channel, channel.ensure_state(self.view, start).model, step_size
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(
+        __name__, Averaged="AveragedTensors", Coupled="CoupledTensors", Listed="NamedTensors", Vectors="SharedVectors"
+    )

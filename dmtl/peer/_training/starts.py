@@ -1,15 +1,15 @@
-"""One common start for ranks that have drawn different ones, without a master.
+"""Agreement on common initial weights, without a master.
 
 Theory of operation
 -------------------
-Neighbours tell each other the hash of their start. A rank that has the start of at least half of its neighbours is
-*firm*: it keeps that start whatever is offered, so no minority replaces a pretrained model. Every other rank takes the
-best offer nearby and passes it on: a firm start before a lone one, and then the smaller hash. After as many rounds as
-the longest path has edges all have the same. Equal starts cost those few bytes and nothing else.
+Neighbours send each other an *offer*: the hash of their weights. A rank that has the same weights as at least half of
+its neighbours is *firm*: it keeps them whatever is offered, so no minority can replace a pretrained model. Every other
+rank takes the best offer nearby and passes it on: a firm one before a lone one, and then the smaller hash. After as
+many rounds as the graph's diameter all ranks have the same weights. Equal initialisations cost only the offers.
 
-An offer is taken only if it has the hash that was announced, and if each tensor could have been drawn as the own one
-was: equal where that is constant, else with about its mean and deviation. Within these bounds a Byzantine rank can
-choose the start of ranks that are not firm. Ranks that must exclude this seed alike.
+Weights are accepted only if they have the announced hash, and if each tensor could come from the same initialiser as
+the local one: equal where that is constant, else with a similar mean and standard deviation. Within these bounds a
+Byzantine rank can choose the initial weights of ranks that are not firm. To rule that out, use one seed on all ranks.
 """
 
 from __future__ import annotations
@@ -17,118 +17,148 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Sequence
 from math import prod, sqrt
+from typing import TYPE_CHECKING
 
 import numpy as np
 
 from dmtl.core.types import Vec
+from dmtl.legacy import former_names
 from dmtl.peer._exchange.backend import Wire
-from dmtl.peer._exchange.channels import cuts
-from dmtl.peer._exchange.handshake import Edges
-from dmtl.peer._exchange.scheduler import Part, key_of
-from dmtl.peer._tensors.arrays import Model
-from dmtl.peer.pieces import Subject
+from dmtl.peer._exchange.channels import split_into_chunks
+from dmtl.peer._exchange.handshake import ActiveEdges
+from dmtl.peer._exchange.scheduler import SharedTensors, hash_key
+from dmtl.peer._tensors.arrays import FlatTensors
+from dmtl.peer.pieces import TensorView
+from dmtl.runtime.observers import warn
 
-__all__ = ["Start"]
+__all__ = ["InitialWeights"]
 
-_FIRM, _LONE, _KEPT = b"\0", b"\1", b"\2"
-"""first byte of an offer; the last for a rank whose model is trained"""
-_HASH = 16
-_FACTOR, _FEW = 2.0, 32
-"""by which the deviation of a tensor may differ from the own one, where it has at least so many numbers"""
+# An offer is one of these bytes, followed by the hash. Smaller offers are better.
+_FIRM = b"\0"
+_LONE = b"\1"
+_ABSTAINS = b"\2"
+_HASH_BYTES = 16
+
+_MAX_FACTOR = 2.0
+"""factor by which the standard deviation of an offered tensor may differ from that of the local one"""
+_MIN_SIZE = 32
+"""Smaller tensors have no reliable standard deviation, and only their magnitude is checked."""
 
 
-class Start(Part):
-    """The agreement on the values of some tensors."""
+class InitialWeights(SharedTensors):
+    """A group whose exchange makes the ranks agree on the values of its tensors."""
 
-    counts, essential = False, True
+    counted = False
+    essential = True
 
-    def __init__(self, model: Model, subject: Subject, moves: bool, tag: str = "") -> None:
-        """``moves``: whether this rank takes part; it compares its list in any case."""
-        self._model, self._moves, self.subject = model, moves, subject
-        self.signature, self.dtype = model.signature, model.dtype
-        self.key = key_of("start", tag, model.signature, model.dtype.char, model.narrow)
+    def __init__(self, model: FlatTensors, view: TensorView, may_change: bool, tag: str = "") -> None:
+        """Unless it ``may_change``, the rank keeps its weights and offers none; names and shapes are still compared."""
+        self._model = model
+        self._may_change = may_change
+        self.view = view
+        self.signature = model.signature
+        self.dtype = model.dtype
+        self.key = hash_key("start", tag, model.signature, model.dtype.char, model.half_precision)
         self.changed = False
-        """whether the rank has taken another start"""
-        self.apart: list[int] = []
-        """the neighbours that have another one in the end"""
+        """whether the rank has taken the weights of another one"""
+        self.different_ranks: list[int] = []
+        """the neighbours that have other weights in the end"""
 
-    def exchange(self, edges: Edges | None) -> None:
-        """Take the best start, unless this rank is firm."""
+    def exchange(self, edges: ActiveEdges | None) -> None:
+        """Take the best weights on offer, unless this rank is firm."""
         if edges is None:
             return
-        edges.open()
-        wire, ranks, refused = edges.greeter.wire, edges.ranks, set[int]()
-        own = _LONE + _hashed(self._pieces()) if self._moves else _KEPT + bytes(_HASH)
-        offers = _offers(wire, ranks, own)
-        firm = self._moves and 2 * sum(offer[1:] == own[1:] for offer in offers.values()) >= max(len(offers), 1)
-        own = _FIRM + own[1:] if firm else own
-        for _ in range(edges.greeter.hops + 1):  # one more, for a rank that has refused an offer
-            offers = _offers(wire, ranks, own)
+        edges.resolve()
+        wire = edges.handshake.wire
+        ranks = edges.ranks
+        refused: set[int] = set()
+        own = _LONE + _hash_chunks(self._read_chunks()) if self._may_change else _ABSTAINS + bytes(_HASH_BYTES)
+        offers = _swap_offers(wire, ranks, own)
+        equal_count = sum(offer[1:] == own[1:] for offer in offers.values())
+        is_firm = self._may_change and 2 * equal_count >= max(len(offers), 1)
+        if is_firm:
+            own = _FIRM + own[1:]
+        for _ in range(edges.handshake.hops + 1):  # one more, for a rank that has refused an offer
+            offers = _swap_offers(wire, ranks, own)
             own = min([own, *(offer for offer in offers.values() if offer[1:] == own[1:])])
             better = [rank for rank in offers if offers[rank] < own and rank not in refused]
-            # A rank asks one neighbour, or it would need room for the tensors of all.
-            best = min(better, key=offers.__getitem__, default=None) if self._moves and not firm else None
-            for rank in ranks:
-                wire.post([rank], np.array([rank == best], np.uint8))
-            rooms = {rank: np.zeros(1, np.uint8) for rank in ranks}
-            asking = [rank for rank in sorted(wire.collect(rooms)) if rooms[rank][0]]
-            found = self._swapped(wire, asking, best) if asking or best is not None else None
-            if found is None or best is None:
+            # A rank asks only one neighbour, or it would need memory for the tensors of all.
+            best = min(better, key=offers.__getitem__, default=None) if self._may_change and not is_firm else None
+            weights = self._transfer(wire, ranks, best)
+            if best is None:
                 continue
-            if _hashed([found]) == offers[best][1:] and self._plausible(found):
-                own, self.changed = offers[best], True
-                self._model.write(found)
+            if _hash_chunks([weights]) == offers[best][1:] and self._is_plausible(weights):
+                own = offers[best]
+                self.changed = True
+                self._model.write(weights)
             else:
                 refused.update(rank for rank in offers if offers[rank] == offers[best])
-        others = _offers(wire, ranks, own).items()
-        self.apart = [rank for rank, offer in others if self._moves and offer[1:] != own[1:]]
+        offers = _swap_offers(wire, ranks, own)
+        self.different_ranks = [rank for rank, offer in offers.items() if self._may_change and offer[1:] != own[1:]]
 
-    def warning(self, rank: int) -> list[str]:
-        """Return what the user has to know of the starts that still differ."""
-        text = f"rank {rank} keeps its start, which is not that of rank {min(self.apart, default=0)}."
-        return [f"{text} Seed or load the shared layers alike on all ranks."] * bool(self.apart)
+    def warn_if_different(self, rank: int) -> None:
+        """Warn if the agreement has failed with a neighbour."""
+        if self.different_ranks:
+            text = (
+                f"rank {rank} keeps its starting weights, which differ from those of rank {min(self.different_ranks)}. "
+                f"Seed or load the shared layers alike on all ranks."
+            )
+            warn([text])
 
-    def _pieces(self) -> Iterable[Vec]:
-        return (self._model.read(np.empty(length, self.dtype), first) for first, length in cuts(self._model.size))
+    def _read_chunks(self) -> Iterable[Vec]:
+        for offset, length in split_into_chunks(self._model.size):
+            yield self._model.read(np.empty(length, self.dtype), offset)
 
-    def _swapped(self, wire: Wire, asking: list[int], best: int | None) -> Vec | None:
-        """Send the tensors to those that ask, and return those of the ``best`` neighbour."""
-        found = np.zeros(0 if best is None else self._model.size, self.dtype)
-        for (first, length), piece in zip(cuts(self._model.size), self._pieces(), strict=True):
-            wire.post(asking, piece if self._moves else piece[:0])
-            wire.collect({} if best is None else {best: found[first : first + length]})
-        return None if best is None else found
+    def _transfer(self, wire: Wire, ranks: Sequence[int], source: int | None) -> Vec:
+        """Send the weights to the neighbours that ask for them, and return those of ``source``; empty for None."""
+        for rank in ranks:
+            wire.post([rank], np.array([rank == source], np.uint8))
+        requests = {rank: np.zeros(1, np.uint8) for rank in ranks}
+        requesters = [rank for rank in sorted(wire.collect(requests)) if requests[rank][0]]
+        weights = np.zeros(0 if source is None else self._model.size, self.dtype)
+        if requesters or source is not None:
+            for (offset, length), chunk in zip(split_into_chunks(self._model.size), self._read_chunks(), strict=True):
+                wire.post(requesters, chunk if self._may_change else chunk[:0])
+                wire.collect({} if source is None else {source: weights[offset : offset + length]})
+        return weights
 
-    def _plausible(self, found: Vec) -> bool:
-        """Return whether each tensor of an offer could have been drawn as this rank's own was."""
-        first, largest = 0, max(float(abs(piece).max()) for piece in self._pieces())
+    def _is_plausible(self, weights: Vec) -> bool:
+        """Return whether each offered tensor could come from the same initialiser as the local one."""
+        offset = 0
+        largest = max(float(abs(chunk).max()) for chunk in self._read_chunks())
         for _, shape in self.signature:
-            other = found[first : first + prod(shape)]
-            own, first = self._model.read(np.empty_like(other), first), first + len(other)
+            offered = weights[offset : offset + prod(shape)]
+            own = self._model.read(np.empty_like(offered), offset)
+            offset += len(offered)
             if len(own) > 1 and (own == own[0]).all():
-                fits = (other == own[0]).all()
-            elif len(own) < _FEW:
-                fits = (abs(other) <= 2 * _FACTOR * largest).all()
+                fits = (offered == own[0]).all()
+            elif len(own) < _MIN_SIZE:
+                fits = (abs(offered) <= 2 * _MAX_FACTOR * largest).all()
             else:
                 deviation = own.std()
-                fits = abs(other.mean() - own.mean()) <= deviation * 6 / sqrt(len(own))
-                fits &= deviation / _FACTOR <= other.std() <= deviation * _FACTOR
-                fits &= abs(other).max() <= 2 * _FACTOR * abs(own).max()
+                fits = abs(offered.mean() - own.mean()) <= deviation * 6 / sqrt(len(own))
+                fits &= deviation / _MAX_FACTOR <= offered.std() <= deviation * _MAX_FACTOR
+                fits &= abs(offered).max() <= 2 * _MAX_FACTOR * abs(own).max()
             if not fits:
                 return False
         return True
 
 
-def _offers(wire: Wire, ranks: Sequence[int], own: bytes) -> dict[int, bytes]:
-    """Tell the neighbours of the own start, and return what those say whose models are not trained."""
-    rooms = {rank: np.empty(len(own), np.uint8) for rank in ranks}
+def _swap_offers(wire: Wire, ranks: Sequence[int], own: bytes) -> dict[int, bytes]:
+    """Send this rank's offer, and return those of the neighbours that do not abstain."""
+    buffers = {rank: np.empty(len(own), np.uint8) for rank in ranks}
     wire.post(ranks, np.frombuffer(own, np.uint8))
-    said = {rank: rooms[rank].tobytes() for rank, size in sorted(wire.collect(rooms).items()) if size == len(own)}
-    return {rank: offer for rank, offer in said.items() if offer[:1] < _KEPT}
+    lengths = wire.collect(buffers)
+    offers = {rank: buffers[rank].tobytes() for rank in sorted(lengths) if lengths[rank] == len(own)}
+    return {rank: offer for rank, offer in offers.items() if offer[:1] < _ABSTAINS}
 
 
-def _hashed(pieces: Iterable[Vec]) -> bytes:
-    found = hashlib.sha256()
-    for piece in pieces:
-        found.update(piece.data)
-    return found.digest()[:_HASH]
+def _hash_chunks(chunks: Iterable[Vec]) -> bytes:
+    digest = hashlib.sha256()
+    for chunk in chunks:
+        digest.update(chunk.data)
+    return digest.digest()[:_HASH_BYTES]
+
+
+if not TYPE_CHECKING:
+    __getattr__ = former_names(__name__, Start="InitialWeights")

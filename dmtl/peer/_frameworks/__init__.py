@@ -1,0 +1,1 @@
+"""The callbacks for the trainers of transformers and Lightning."""

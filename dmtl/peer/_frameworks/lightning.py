@@ -1,0 +1,99 @@
+"""The events of Lightning's ``Callback``."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from dmtl.core.errors import ConfigError
+from dmtl.peer._checkpoints import archive
+from dmtl.peer._frameworks.base import SiteCallback, is_same_folder, is_same_path
+from dmtl.peer._training.hooks import KEY
+from dmtl.peer.process_groups import refuse_ddp
+
+__all__ = ["LightningEvents"]
+
+
+class LightningEvents(SiteCallback):
+    """Makes a Lightning ``Trainer`` one site of the network."""
+
+    _saved: Mapping[str, Any] | None = None
+    _resumed_step = 0
+
+    def setup(self, trainer: Any, module: Any, stage: str) -> None:
+        """Give each rank its own folder for the default logger, and so for checkpoints."""
+        if stage != "fit":
+            return
+        self._check_unused()
+        refuse_ddp(self._peer.size)
+        # The default logger takes the next free version number, and several ranks may take the same one.
+        logger = trainer.logger
+        is_default = type(logger).__name__ in ("CSVLogger", "TensorBoardLogger") and logger.name == "lightning_logs"
+        if is_same_path(self._peer, logger.save_dir if is_default else None) and is_default:
+            own_logger = type(logger)(os.path.join(logger.save_dir, f"rank-{self._peer.rank:04d}"))
+            trainer.loggers = [own_logger, *trainer.loggers[1:]]
+
+    def on_train_start(self, trainer: Any, module: Any) -> None:
+        """Attach the optimisers, and load the state of the network if the Trainer resumes."""
+        if is_same_folder(self._peer, getattr(trainer.checkpoint_callback, "dirpath", None)):
+            raise ConfigError(
+                "several ranks would write their checkpoints into one folder. Give each its own: default_root_dir or "
+                "dirpath=f'site{peer.rank}'."
+            )
+        self._attach(module, trainer.optimizers, trainer.global_step, self._saved)
+        self._resumed_step = trainer.global_step
+
+    def on_train_batch_end(self, trainer: Any, module: Any, *_: Any, **__: Any) -> None:
+        """Exchange the last steps before the last validation and checkpoint."""
+        is_last_epoch = trainer.current_epoch + 1 == trainer.max_epochs
+        if (is_last_epoch and trainer.is_last_batch) or trainer.global_step == trainer.max_steps:
+            self._peer._flush()
+
+    def on_train_epoch_end(self, trainer: Any, module: Any) -> None:
+        """Pass the logged numbers to the peer."""
+        self._peer.log(**{name: float(value) for name, value in trainer.callback_metrics.items() if value.numel() == 1})
+
+    def on_train_end(self, trainer: Any, module: Any) -> None:
+        """Leave the network, and bring the last checkpoints up to date."""
+        if self._peer._end_training():
+            for checkpointer in trainer.checkpoint_callbacks:
+                for path in self._find_outdated_files(trainer, checkpointer):
+                    trainer.save_checkpoint(path, weights_only=checkpointer.save_weights_only)
+        self._peer.close()
+
+    def on_fit_end(self, trainer: Any, module: Any) -> None:
+        """Serve the other ranks if this one has resumed after its last epoch: Lightning then skips the events above."""
+        if not self._optimizers:
+            self.on_train_start(trainer, module)
+            self.on_train_end(trainer, module)
+
+    def on_save_checkpoint(self, trainer: Any, module: Any, checkpoint: dict[str, Any]) -> None:
+        """Add the state of the network to the checkpoint."""
+        if self._optimizers:
+            import torch
+
+            # As bytes in a tensor, because Lightning may read its checkpoints with weights_only.
+            checkpoint[KEY] = torch.frombuffer(bytearray(archive.to_bytes(self._collect_state())), dtype=torch.uint8)
+
+    def on_load_checkpoint(self, trainer: Any, module: Any, checkpoint: dict[str, Any]) -> None:
+        """Keep the state of the network until the optimisers exist."""
+        if KEY in checkpoint and not self._optimizers:
+            self._saved = archive.from_bytes(checkpoint[KEY].cpu().numpy().tobytes(), trainer.ckpt_path)
+
+    def _find_outdated_files(self, trainer: Any, checkpointer: Any) -> set[str]:
+        """Return the files that a ``ModelCheckpoint`` has written at the last step, before the final exchanges.
+
+        A checkpoint that a monitored metric has selected is left out: it must keep the weights that were scored.
+        """
+        if not hasattr(checkpointer, "last_model_path"):
+            return set()
+        paths = {checkpointer.last_model_path}
+        if checkpointer.monitor is None:
+            paths.add(checkpointer.best_model_path)  # without a metric, Lightning calls the newest file the best
+        paths = {path for path in paths if path and not os.path.islink(path)}
+        if checkpointer._last_global_step_saved == trainer.global_step:
+            return paths
+        if trainer.ckpt_path and trainer.global_step == self._resumed_step:
+            return paths if os.path.realpath(trainer.ckpt_path) in map(os.path.realpath, paths) else set()
+        return set()

@@ -1,0 +1,101 @@
+"""Hooks that run exactly once for each step of a PyTorch optimiser, however it is wrapped, subclassed or compiled."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from types import FrameType
+from typing import Any
+
+from dmtl.core.errors import ConfigError
+
+__all__ = ["StepListener", "unwrap_optimizer"]
+
+
+def unwrap_optimizer(optimizer: Any) -> Any:
+    """Return the optimiser that takes the steps, inside the wrappers of Accelerate, Lightning, Opacus and the like.
+
+    Raises ConfigError if there is none.
+    """
+    given_type = type(optimizer).__name__
+    while True:
+        if hasattr(optimizer, "optimizer"):
+            optimizer = optimizer.optimizer
+        elif _accepts_hooks(optimizer):
+            return optimizer
+        elif len(inner := _find_inner_optimizers(optimizer)) == 1:
+            optimizer = inner[0]
+        else:
+            raise ConfigError(
+                f"optimizer is {given_type}, which neither is nor wraps one optimiser of torch.optim. Give such an "
+                f"optimiser, or call peer.average(model) in your loop."
+            )
+
+
+def _accepts_hooks(optimizer: Any) -> bool:
+    """Return whether ``Optimizer.__init__`` has run. Wrappers often inherit from that class without calling it."""
+    return "_optimizer_step_post_hooks" in getattr(optimizer, "__dict__", {})
+
+
+def _find_inner_optimizers(wrapper: Any) -> list[Any]:
+    attributes = getattr(wrapper, "__dict__", {}).values()
+    return [value for value in attributes if hasattr(type(value), "register_step_post_hook")]
+
+
+class StepListener:
+    """Calls two functions before and after each step of an optimiser.
+
+    PyTorch runs an optimiser's hooks in the ``step`` of every class that has been instantiated, so they run twice for a
+    subclass that calls ``super().step()``. Only the outermost call counts here. An optimiser that delegates to another
+    one on the same parameters, as SAM does, may step through either of them.
+    """
+
+    def __init__(self, optimizer: Any, before_step: Callable[[], None], after_step: Callable[[], None]) -> None:
+        import torch
+
+        self._before_step = before_step
+        self._after_step = after_step
+        self._depth = 0
+        self._outermost_step: FrameType | None = None
+        delegates = [inner for inner in _find_inner_optimizers(optimizer) if _has_same_parameters(inner, optimizer)]
+        untraced: Callable[..., Any] = torch.compiler.disable  # the hooks use NumPy and the network
+        for stepping in (optimizer, *delegates):
+            stepping.register_step_pre_hook(untraced(self._enter))
+            stepping.register_step_post_hook(untraced(self._exit))
+
+    def _enter(self, *_: Any) -> None:
+        # A step that raises an exception runs no post-hook, so the depth alone cannot be trusted.
+        if self._depth and _is_running(self._outermost_step):
+            self._depth += 1
+            return
+        self._depth = 1
+        self._outermost_step = _find_calling_step()
+        self._before_step()
+
+    def _exit(self, *_: Any) -> None:
+        self._depth -= 1
+        if self._depth == 0:
+            self._outermost_step = None
+            self._after_step()
+
+
+def _has_same_parameters(inner: Any, outer: Any) -> bool:
+    def collect_ids(optimizer: Any) -> set[int]:
+        return {id(tensor) for group in optimizer.param_groups for tensor in group["params"]}
+
+    return _accepts_hooks(inner) and collect_ids(inner) == collect_ids(outer)
+
+
+def _find_calling_step() -> FrameType | None:
+    """Return the frame of the ``step`` that has called the running hook."""
+    frame: FrameType | None = sys._getframe()
+    while frame and str(frame.f_globals.get("__name__")).startswith((__name__, "torch._dynamo", "torch._compile")):
+        frame = frame.f_back
+    return frame
+
+
+def _is_running(step: FrameType | None) -> bool:
+    frame: FrameType | None = sys._getframe()
+    while frame and frame is not step:
+        frame = frame.f_back
+    return frame is not None

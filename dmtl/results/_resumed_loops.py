@@ -1,0 +1,76 @@
+"""The log of a user's training loop that was resumed, as one run.
+
+A loop that resumes after N exchanges logs into the subfolder ``from-N`` of its run folder (``from-N-2`` and so on for
+further attempts), and counts rounds, bytes and seconds from 0 again.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from dmtl.results.files import Log, list_ranks, read_events
+
+__all__ = ["append_continuations", "mark_finished"]
+
+_END_FILE = "finished-rank-{:04d}"
+
+
+def mark_finished(run_folder: str, log_folder: str, rank: int) -> None:
+    """Record the end of a resumed loop that had nothing left to exchange, and so has no log of its own."""
+    root = Path(run_folder).expanduser()
+    folder = Path(log_folder).expanduser()
+    if run_folder and folder.parent == root and (root / "config.toml").exists():
+        with suppress(OSError):  # the training is complete without it
+            folder.mkdir(exist_ok=True)
+            (folder / _END_FILE.format(rank)).touch()
+
+
+def append_continuations(folder: Path, logs: Mapping[int, Log]) -> dict[int, Log]:
+    """Return the log of each rank in a run folder, continued by those of all later starts of its loop."""
+    continuations = []
+    for path in folder.glob("from-*"):
+        if (match := re.fullmatch(r"from-(\d{1,15})(?:-\d+)?", path.name)) and path.is_dir():
+            continuations.append((path, int(match[1]), list_ranks(path)))
+    if not continuations:
+        return dict(logs)
+    joined = {}
+    for rank, log in logs.items():
+        starts = []
+        for path, first_round, later_logs in continuations:
+            events = read_events(later_logs[rank])[0] if rank in later_logs else _read_end(path, rank)
+            if events:
+                starts.append((_number(events[0], "time"), first_round, events))
+        events = read_events(log)[0]
+        for _, first_round, later in sorted(starts, key=lambda start: start[:2]):
+            events = _continue(events, later, first_round)
+        joined[rank] = Log(log.source, [json.dumps(event).encode() for event in events])
+    return joined
+
+
+def _read_end(folder: Path, rank: int) -> list[dict[str, Any]]:
+    """Return the event that ``mark_finished`` stands for, if it was called."""
+    path = folder / _END_FILE.format(rank)
+    return [{"event": "end", "time": path.stat().st_mtime}] if path.is_file() else []
+
+
+def _continue(earlier: list[dict[str, Any]], later: list[dict[str, Any]], first_round: int) -> list[dict[str, Any]]:
+    """Return the earlier events up to the checkpoint, and then the later ones with their counters carried on."""
+    events = [event for event in earlier if event["event"] == "start"]
+    evaluations = [event for event in earlier if event["event"] == "round" and event["round"] <= first_round]
+    events += evaluations
+    last = evaluations[-1] if evaluations else {}
+    offsets = {"round": first_round, "bytes": _number(last, "bytes"), "seconds": _number(last, "seconds")}
+    for event in later:
+        if event["event"] != "start" and not (event["event"] == "round" and event["round"] == 0):
+            events.append(event | {key: _number(event, key) + offset for key, offset in offsets.items()})
+    return events
+
+
+def _number(event: Mapping[str, Any], key: str) -> float:
+    value = event.get(key)
+    return value if isinstance(value, int | float) else 0
