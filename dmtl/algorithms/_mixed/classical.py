@@ -52,7 +52,6 @@ def estimate_classical(tasks: Tasks, design: Design, scales: Scales) -> Estimate
         noise=noise,
         noise_freedom=criterion.freedom,
         noises=noises,
-        own_noises=noises,
         residual_freedom=tasks.rows * criterion.freedom / tasks.rows.sum(),
         collusion=np.ones(count),
     )

@@ -14,7 +14,7 @@ import numpy as np
 
 from dmtl.algorithms._mixed import screen
 from dmtl.algorithms._mixed.classical import estimate_classical
-from dmtl.algorithms._mixed.marginal import estimate_mean
+from dmtl.algorithms._mixed.marginal import estimate_mean, whiten
 from dmtl.algorithms._mixed.population import FLAT, Estimate, Scales, estimate_population
 from dmtl.algorithms._mixed.summary import Design, PseudoRows, Tasks, stack_tasks
 from dmtl.algorithms._mixed.units import find_other_units
@@ -45,6 +45,8 @@ class Prior(NamedTuple):
     """The probability of each of ``WIDTHS``."""
     noise: float
     noise_freedom: float
+    coupling: float = 0.0
+    """The power of a task's relative noise, where that is above 1, by which its deviation is wider."""
 
 
 class Effects(NamedTuple):
@@ -65,7 +67,7 @@ class Fit:
     def __init__(self, summaries: Sequence[PseudoRows], design: Design) -> None:
         self.design = design
         given = stack_tasks(summaries)
-        self.to_model = _standardise(screen.describe_columns(given, design), design)
+        self.to_model = _standardise(screen.describe_columns(given, design, unit=0.0), design)
         x = given.x @ self.to_model
         self.origin = _find_level(given._replace(x=x), design)
         self.tasks = given._replace(x=x, y=given.y - x @ self.origin)
@@ -101,7 +103,13 @@ class Fit:
         between = self.convert(estimate.covariance(index))
         model = self.origin + self.to_model @ mean
         return Prior(
-            model, between, self.convert(uncertainty), self._width_shares, estimate.noise, estimate.noise_freedom
+            model,
+            between,
+            self.convert(uncertainty),
+            self._width_shares,
+            estimate.noise,
+            estimate.noise_freedom,
+            estimate.coupling,
         )
 
     def spread_over_all(self, values: Vec, otherwise: float) -> Vec:
@@ -173,13 +181,17 @@ class Fit:
         """The mean without shrinkage, with Satterthwaite's degrees of freedom for two strata."""
         estimate = self.estimate
         flat = np.full(self.design.parameters, UNDETERMINED * self.scales.target_variance)
-        mean = estimate_mean(estimate.rows, estimate.weights, flat)
+        # The screen shortens honest tails too, which makes the covariance between tasks look smaller than it is.
+        widening = (np.minimum(10 * estimate.weights, 1.0).sum() / np.square(estimate.weights).sum()) ** 1.5
+        x = self.screened.x
+        rows = whiten(self.screened, estimate.noises, widening * x @ estimate.covariance() @ x.mT)
+        mean = estimate_mean(rows, estimate.weights, flat)
         covariance = self.convert(mean.covariance)
         # Where columns add up to the constant, only the part that the rows determine says how a variance comes about.
-        bounded = estimate_mean(estimate.rows, estimate.weights, flat * FLAT / UNDETERMINED).covariance
-        influences = estimate.rows.x @ bounded @ self.to_model.T * np.sqrt(estimate.weights)[:, None, None]
+        bounded = estimate_mean(rows, estimate.weights, flat * FLAT / UNDETERMINED).covariance
+        influences = rows.x @ bounded @ self.to_model.T * np.sqrt(estimate.weights)[:, None, None]
         values, vectors = np.linalg.eigh(estimate.covariance())
-        loadings = estimate.rows.x @ (vectors * np.sqrt(np.maximum(values, 0.0)))
+        loadings = rows.x @ (vectors * np.sqrt(widening * np.maximum(values, 0.0)))
         between_part = np.square(loadings.mT @ influences).sum(axis=(0, 1))
         between_shares = np.clip(between_part / (np.square(influences).sum(axis=(0, 1)) + screen.TINY), 0.0, 1.0)
         columns = screen.describe_columns(self.screened, self.design)

@@ -16,8 +16,10 @@ from dmtl.core.arrays import Mat, Vec
 
 __all__ = ["flag_tasks"]
 
-FALSE_ALARMS = 0.004
+FALSE_ALARMS = 0.01
 """The probability with which one of the z-scores of a task that fits is called outlying."""
+MISFIT = 2.8
+"""The normal quantile beyond which the sum of all squared residuals of a task is called outlying."""
 SWAP_CANDIDATES = 6
 COLLUDING = 0.3
 """The weight of the screen of collusion below which a task is named."""
@@ -31,10 +33,10 @@ def flag_tasks(fit: Fit) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     if fit.used.sum() < screen.FEWEST_TASKS - 1:
         return flags, columns
     residuals = _Residuals(fit)
-    collusion = fit.spread_over_all(fit.estimate.collusion, 1.0)
+    colludes = (fit.spread_over_all(fit.estimate.collusion, 1.0) < COLLUDING) & (residuals.mean_squares > 2.5)
     for task in range(count):
         flag, features = _find_reason(fit, residuals, task)
-        if flag is Flag.NONE and collusion[task] < COLLUDING and residuals.mean_squares[task] > 1.5:
+        if flag is Flag.NONE and colludes[task] and colludes.sum() > 1:
             flag = Flag.COLLUDING
         flags[task] = flag
         columns[task, : len(features)] = features
@@ -53,15 +55,19 @@ class _Residuals:
         x = self._rows.x
         # A task that is part of the mean lies nearer to it, and one that is not lies farther.
         signs = 1 - 2 * fit.spread_over_all(estimate.weights, 0.0)
-        uncertain = (x @ estimate.mean.covariance @ x.mT) @ x
-        variances = np.einsum("nrd,nrd->nd", x, x + signs[:, None, None] * uncertain)
+        hats = x @ estimate.mean.covariance @ x.mT
+        variances = np.einsum("nrd,nrd->nd", x, x + signs[:, None, None] * hats @ x)
         informative = variances > 1e-6 * np.einsum("nrd,nrd->nd", x, x) + 1e-12 * variances.max(axis=1, keepdims=True)
         self._scales = np.where(informative, 1 / np.sqrt(np.maximum(variances, screen.TINY)), 0.0)
         self.z_scores = np.array([self.standardise(task, estimate.mean.value) for task in range(len(x))])
         tests = np.maximum(np.minimum(informative.sum(axis=1), 2 * tasks.ranks), 1)
-        self.limits = -stdtrit(max(1.5 * fit.used.sum(), 4.0), FALSE_ALARMS / 2 / tests)
-        self.mean_squares = np.square(self.z_scores).sum(axis=1) / np.maximum(informative.sum(axis=1), 1)
-        chance = screen.chi_squared_quantile(np.maximum(tests / 3, 1.0), 4.0)
+        self.limits = -stdtrit(20.0 * fit.used.sum(), FALSE_ALARMS / 2 / tests)
+        residuals = self._rows.y - x @ estimate.mean.value
+        covariances = (1 + 1e-9) * np.eye(x.shape[1]) + signs[:, None, None] * hats
+        squares = np.vecdot(residuals, np.linalg.solve(covariances, residuals[:, :, None])[:, :, 0])
+        self.mean_squares = squares / tasks.ranks
+        # Real tasks differ a little more than their model says, which many parameters would expose.
+        chance = np.maximum(screen.chi_squared_quantile(tasks.ranks.astype(np.float64), MISFIT), 2.0)
         self.is_outlying = (np.abs(self.z_scores).max(axis=1) > self.limits) | (self.mean_squares > chance)
 
     def standardise(self, task: int, model: Vec) -> Vec:
@@ -86,10 +92,11 @@ def _find_reason(fit: Fit, residuals: _Residuals, task: int) -> tuple[Flag, list
     # Each of two swapped columns has the size of the other.
     if has_two and np.count_nonzero(factors) == 2 and spreads[suspects].prod() <= 0 and factors.max() > np.log(3):
         return Flag.SWAPPED_COLUMNS, sorted(suspects)
-    if factors.any() and (
-        is_outlying or factors.max() > np.log(5) or spreads[suspects[0]] * units.feature_sizes[task, suspects[0]] > 0
-    ):
-        return Flag.FEATURE_UNITS, suspects[:1]
+    if factors.any():
+        # A column that is nearly constant at one site is common, so a small spread alone says little.
+        is_displaced = units.feature_sizes[task, suspects[0]] > 0 and spreads[suspects[0]] != 0
+        if is_outlying or is_displaced or not fit.used[task] or units.feature_sizes[task].max() > np.log(5):
+            return Flag.FEATURE_UNITS, suspects[:1]
     target_factor = abs(units.target_spreads[task, 0])
     if target_factor > np.log(2 if is_outlying else 5):
         return Flag.TARGET_UNITS, []

@@ -92,7 +92,8 @@ class Gossip(Algorithm[State]):
     def send(self, state: State, view: View) -> Block:
         """Send the same records to all neighbours."""
         message = self.pack(state.store.choose(state.sent, self.session.schedule.slots, view.round), len(state.x))
-        return np.broadcast_to(message, (len(view.targets), *message.shape))
+        # ``np.broadcast_to`` would take as long as the rest of this method.
+        return np.ndarray((len(view.targets), *message.shape), message.dtype, message, strides=(0, *message.strides))
 
     def pack(self, records: list[Record], width: int) -> Block:
         """Return a message (f, ``width``) that holds these records."""

@@ -86,14 +86,15 @@ def _cooperate_exactly(own: PseudoRows, prior: Prior, design: Design) -> _Candid
     residuals = (own.y - own.x @ prior.mean) @ vectors
     noises, log_priors = _list_noises(prior, design)
     possible = prior.width_shares > 0
-    variances = WIDTHS[possible, None, None] * np.maximum(values, 0.0) + noises[:, None]
+    widths = WIDTHS[possible, None] * np.maximum(noises / prior.noise, 1.0) ** prior.coupling
+    variances = widths[:, :, None] * np.maximum(values, 0.0) + noises[:, None]
     log_evidence = _score_rows(own, residuals, variances, noises) + log_priors
     log_evidence += np.log(prior.width_shares[possible])[:, None]
     total = float(np.logaddexp.reduce(log_evidence.ravel()))
     shares = np.exp(log_evidence - total)
-    gains = np.einsum("wn,w,wnr->r", shares, WIDTHS[possible], 1 / variances)
+    gains = np.einsum("wn,wn,wnr->r", shares, widths, 1 / variances)
     model = prior.mean + covariance @ ((vectors @ (gains * residuals)) @ own.x)
-    width = np.exp(shares.sum(axis=1) @ np.log(WIDTHS[possible]))
+    width = np.exp(np.sum(shares * np.log(widths)))
     return _Candidate(total, model, width * covariance, float(np.exp(shares.sum(axis=0) @ np.log(noises))))
 
 

@@ -35,6 +35,11 @@ AXIS_TAILS = (0.1, 1.0)
 FREE_AXES = 4
 """Leading axes with a variance of their own; the others share one."""
 MOST_NOISE_FREEDOM = 200.0
+COUPLING_PRIOR = 2.0
+LEAST_SCALE = 0.1
+"""The least that the screen takes the variance of a standardised pull to be."""
+POOLED_FREEDOM = 5.0
+"""Further degrees of freedom of the typical noise in a task's own, so that quiet tasks do not decide the mean."""
 FLAT = 1e3
 """Prior variance of the mean intercept, in variances of the targets."""
 
@@ -68,12 +73,12 @@ class Estimate(NamedTuple):
     noise_freedom: float
     noises: Vec
     """(n,) Shrunk towards the typical one."""
-    own_noises: Vec
-    """(n,) By each task's own residuals."""
     residual_freedom: Vec
-    """(n,) The degrees of freedom of these."""
+    """(n,) The degrees of freedom of each task's own residuals."""
     collusion: Vec
     """(n,) The part of the weights that is due to pulls in a common direction."""
+    coupling: float = 0.0
+    """A task with r > 1 times the typical noise has r to this power times the covariance between tasks."""
 
     def covariance(self, task: int | None = None) -> Mat:
         """Return the covariance (d, d) between tasks, with axes that were found without ``task``."""
@@ -108,8 +113,8 @@ class _Fit:
         self.means = Variances(terms, kinds, kind_scales, start=1.0, tails=(0.5, 0.5))
         self.noise = scales.target_variance / 2 if design.has_noise else 1.0
         self.noises = np.full(len(tasks.x), self.noise)
-        self.own_noises = self.noises
         self.noise_freedom = MOST_NOISE_FREEDOM
+        self.coupling = 0.0
         self.residual_freedom = tasks.rows
         self.directions = np.zeros((1, design.parameters, 0))
         self.row_directions = np.zeros((*tasks.y.shape, 0))
@@ -152,10 +157,16 @@ class _Fit:
         kinds = np.minimum(np.arange(1 + axis_count), 1 + FREE_AXES)
         self.axis_variances = Variances(kinds, np.arange(kinds[-1] + 1), np.ones(kinds[-1] + 1), 0.3, tails=AXIS_TAILS)
 
+    @property
+    def _log_noise_excess(self) -> Vec:
+        excess: Vec = np.log(np.maximum(self.noises / self.noise, 1.0))
+        return excess
+
     def _estimate(self) -> Estimate:
         diagonal = self.deviations.values * self.scales.varying
         axis_roots = np.sqrt(self.axis_variances.values) if self.axis_variances else np.zeros(0)
         loadings = np.concatenate((self.tasks.x * np.sqrt(diagonal), self.row_directions * axis_roots), axis=2)
+        loadings *= np.exp(self.coupling * self._log_noise_excess / 2)[:, None, None]
         rows = whiten(self.tasks, self.noises, loadings @ loadings.mT)
         mean_variances = np.where(self.design.is_slope, self.means.values, FLAT * self.scales.target_variance)
         return Estimate(
@@ -168,9 +179,9 @@ class _Fit:
             noise=self.noise,
             noise_freedom=self.noise_freedom,
             noises=self.noises,
-            own_noises=self.own_noises,
             residual_freedom=self.residual_freedom,
             collusion=self.collusion,
+            coupling=self.coupling,
         )
 
     def _update_variances(self, estimate: Estimate, hats: Block) -> float:
@@ -179,6 +190,7 @@ class _Fit:
         weights = self.weights
         task_axes = estimate.axes[np.arange(len(weights)) % max(len(estimate.axes) - 1, 1)]
         loadings = np.concatenate((estimate.rows.x * np.sqrt(estimate.diagonal), estimate.rows.x @ task_axes), axis=2)
+        loadings *= np.exp(self.coupling * self._log_noise_excess / 2)[:, None, None]
         deviations = (mean.residuals[:, None, :] @ loadings)[:, 0]
         freedom = np.einsum("nrd,nrd->nd", loadings, loadings - weights[:, None, None] * (hats @ loadings))
         observed = weights @ deviations**2
@@ -192,6 +204,7 @@ class _Fit:
             sizes = self.design.is_slope * mean.value**2 / estimate.mean_variances
             change = max(change, self.means.update(sizes, determined))
         if self.design.has_noise:
+            self._update_coupling(np.vecdot(deviations, deviations), freedom.sum(axis=1))
             # What the whitened residuals have beyond the deviations is noise.
             squares = np.maximum(np.vecdot(mean.residuals, mean.residuals) - np.vecdot(deviations, deviations), 0.0)
             used = freedom.sum(axis=1) + weights * np.trace(hats, axis1=1, axis2=2)
@@ -199,6 +212,15 @@ class _Fit:
                 change, self._update_noises(self.noises * squares + self.tasks.residuals, self.tasks.rows - used)
             )
         return change
+
+    def _update_coupling(self, observed: Vec, expected: Vec) -> None:
+        """Take a damped step on the power with which noisy tasks also deviate more, as they do with skewed targets."""
+        excess = self._log_noise_excess
+        slope = (self.weights * excess) @ (
+            np.minimum(observed, 10 * expected) - expected
+        ) - COUPLING_PRIOR * self.coupling
+        curvature = (self.weights * excess**2) @ expected + COUPLING_PRIOR
+        self.coupling = float(np.clip(self.coupling + 0.5 * slope / curvature, 0.0, 1.0))
 
     def _update_noises(self, squares: Vec, freedom: Vec) -> float:
         """Shrink each task's residual variance towards the typical one, as far as they differ by chance alone."""
@@ -218,8 +240,8 @@ class _Fit:
         centred = roots - counts @ roots / counts.sum()
         excess = float(counts**2 @ (4.5 * centred**2 - 1 / np.maximum(freedom, 1.0)) / (counts @ counts))
         self.noise_freedom = 1 / min(max(excess, 1 / MOST_NOISE_FREEDOM), 1.0)
-        self.noises = (self.noise_freedom * self.noise + squares) / (self.noise_freedom + freedom)
-        self.own_noises = own_noises
+        prior_freedom = POOLED_FREEDOM + self.noise_freedom
+        self.noises = (prior_freedom * self.noise + squares) / (prior_freedom + freedom)
         self.residual_freedom = freedom
         return abs(np.log(ratio)) * float(np.sqrt(counts.sum()))
 
@@ -236,8 +258,13 @@ class _Fit:
         score_variances = np.einsum("nrd,nrd->nd", x, x - own_share @ x)
         z_scores = mean.scores / np.sqrt(np.maximum(score_variances, 1e-9 * score_variances.max() + screen.TINY))
         self.collusion = screen.weigh_collusion(pulls, float(np.median(freedom)))
+        # Outliers inflate the variance between tasks and hide in it, so tasks are compared with each other. But the
+        # part of a pull that is due to the noise of rows is real, even if most tasks happen to be equal.
+        between_shares = estimate.diagonal * np.einsum("nrd,nrd->nd", x, x)
+        noise_shares = np.clip(1 - np.median(between_shares, axis=0), LEAST_SCALE, 1.0)
         distance = np.minimum(
-            screen.weigh_pulls(np.vecdot(pulls, pulls) / expected, freedom), screen.weigh_coordinates(z_scores)
+            screen.weigh_pulls(np.vecdot(pulls, pulls) / expected, freedom, float(noise_shares.mean())),
+            screen.weigh_coordinates(z_scores, noise_shares),
         )
         weights = screen.weigh_leverage(np.trace(hats, axis1=1, axis2=2)) * distance * self.collusion
         change = float(np.abs(weights - self.weights).max())

@@ -23,7 +23,7 @@ import hmac
 import struct
 from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -41,6 +41,11 @@ __all__ = ["Author", "Codec", "Record", "Seal"]
 HASH_BYTES = 32
 SIGNATURE_BYTES = 64
 _TRAILER = struct.Struct("<qq32s")
+
+
+@cache
+def _index_upper_triangle(size: int) -> tuple[Any, ...]:
+    return np.triu_indices(size)
 
 
 class Seal(NamedTuple):
@@ -89,7 +94,7 @@ class Author:
 
     def write(self, summary: Summary, pass_number: int) -> bytes:
         """Return the content of a record. Its nonce keeps the announced hash from giving the summary away."""
-        upper = summary.curvature[np.triu_indices(len(summary.linear))]
+        upper = summary.curvature[_index_upper_triangle(len(summary.linear))]
         numbers = np.concatenate((upper, summary.linear, [summary.squares, summary.rows])).astype("<f8")
         return numbers.tobytes() + _TRAILER.pack(self.rank, pass_number, hmac.digest(self._seed, b"nonce", "sha256"))
 
@@ -162,7 +167,7 @@ class Codec:
         parameters = self.design.parameters
         numbers = np.frombuffer(content[: -_TRAILER.size], "<f8")
         curvature = np.zeros((parameters, parameters))
-        upper = np.triu_indices(parameters)
+        upper = _index_upper_triangle(parameters)
         curvature[upper] = numbers[: len(upper[0])]
         curvature.T[upper] = numbers[: len(upper[0])]
         rows = int(numbers[-1]) if np.isfinite(numbers[-1]) else 0

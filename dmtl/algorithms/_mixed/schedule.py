@@ -87,7 +87,10 @@ def plan_schedule(
     wanted_slots = ceil(nearest / (2 if loss else 6))
     slots = max(min(wanted_slots, INBOX_BYTES // (record_bytes * max(int(np.median(links.degree)), 1))), 1)
     turns = ceil(nearest / slots)
-    if depth <= 1 and not loss:  # every summary comes straight from its author, and is relayed only to expose lies
+    if links.degree.max(initial=0) <= 2 and not loss and not conditions.unreliable:
+        slots = min(slots, 3)  # on a ring two new summaries arrive in a round, so none has to wait
+        turns = ceil(2 * depth / slots) if slots < 2 else 2
+    elif depth <= 1 and not loss:  # every summary comes straight from its author, and is relayed only to expose lies
         turns = min(turns, 8)
     hops = depth + min(depth, 10)  # with detours around dead ranks and relays that drop summaries
     passes = 1 if design.has_noise else CLASSICAL_PASSES if design.is_classical else PASSES

@@ -37,6 +37,10 @@ LEVERAGE_CAP = 1.3
 FULL_TRUST = 1.0
 NO_TRUST = 3.3
 """Normal quantiles of the length of a pull: beyond the first it is cut, and beyond the second it fades."""
+APART = 1.6
+"""Normal quantile of the distance from the central tasks beyond which a task's weight falls."""
+FEW = 4.0
+"""With n tasks the limits are 1 + FEW / n times as wide, since the scale itself is uncertain."""
 LEAST_FADE = 2.5
 """Times the median squared length below which no pull fades, since real tasks differ more than their model says."""
 
@@ -67,8 +71,11 @@ def chi_squared_quantile(freedom: Vec, normal_quantile: float) -> Vec:
     return quantile
 
 
-def describe_columns(tasks: Tasks, design: Design) -> Columns:
-    """Return the mean and variance of each feature at each task; rows of classes count by their curvature."""
+def describe_columns(tasks: Tasks, design: Design, unit: float = 1.0) -> Columns:
+    """Return the mean and variance of each feature at each task; rows of classes count by their curvature.
+
+    A variance counts as zero if it is rounding noise beside the feature's mean, or beside the ``unit``.
+    """
     x = tasks.x.reshape(*tasks.x.shape[:2], design.features, design.scores)
     squares = np.einsum("nrqc,nrqc->nq", x, x)
     if not design.has_intercept:
@@ -77,7 +84,9 @@ def describe_columns(tasks: Tasks, design: Design) -> Columns:
     means = np.einsum("nrqc,nrc->nq", x[:, :, :-1], x[:, :, -1]) / information[:, None]
     second_moments = squares[:, :-1] / information[:, None]
     variances = second_moments - means**2
-    return Columns(means, np.where(variances > 1e-9 * second_moments, variances, 0.0), information)
+    return Columns(
+        means, np.where(variances > 1e-9 * np.maximum(second_moments, 1e-3 * unit), variances, 0.0), information
+    )
 
 
 def cap_directions(tasks: Tasks, prior_precisions: Vec) -> Tasks:
@@ -112,26 +121,45 @@ def weigh_leverage(leverages: Vec) -> Vec:
     return weights
 
 
-def weigh_pulls(relative_squares: Vec, freedom: Vec) -> Vec:
+def weigh_pulls(relative_squares: Vec, freedom: Vec, least_scale: float) -> Vec:
     """Return weights (n,) by how hard each task pulls on the population: Huber's, and falling for remote tasks.
 
-    ``relative_squares`` are squared lengths over their expectation, each with its degrees of ``freedom``.
+    ``relative_squares`` are squared lengths over their expectation, each with its degrees of ``freedom``. They are
+    compared with their median, but with no less than ``least_scale``.
     """
-    scale = max(float(np.median(relative_squares / chi_squared_quantile(freedom, 0.0))), 0.25)
+    scale = max(float(np.median(relative_squares / chi_squared_quantile(freedom, 0.0))), least_scale)
     cut = scale * chi_squared_quantile(freedom, FULL_TRUST)
     fade = scale * np.maximum(chi_squared_quantile(freedom, NO_TRUST), LEAST_FADE)
     weights: Vec = np.sqrt(cut / np.maximum(relative_squares, cut)) * (fade / np.maximum(relative_squares, fade)) ** 2
     return weights
 
 
-def weigh_coordinates(z_scores: Mat) -> Vec:
-    """Return weights (n,) that fall where one of a task's ``z_scores`` (n, d) stands out among those of all tasks."""
-    distances = np.abs(z_scores - np.median(z_scores, axis=0))
-    scales = np.maximum(1.48 * np.median(distances, axis=0), np.sqrt(np.mean(np.minimum(distances, 1.0) ** 2, axis=0)))
-    usual_largest = np.sqrt(2 * np.log(2 * z_scores.shape[1]))
-    largest = (distances / np.maximum(scales, 0.25)).max(axis=1)
-    limit = max(usual_largest + 1.2, 1.5 * float(np.median(largest)))
-    weights: Vec = (limit / np.maximum(largest, limit)) ** 4
+def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
+    """Return weights (n,) that fall for tasks whose ``z_scores`` (n, d) lie apart from those of the central tasks.
+
+    A group of outliers inflates the variance between tasks and hides in it. So centre and scale are taken from the four
+    fifths of the tasks that lie closest together, as for the minimum covariance determinant. ``noise_shares`` (d,) are
+    the parts of the variances that are due to the noise of rows, which is real even if most tasks happen to be equal.
+    """
+    count, parameters = z_scores.shape
+    importance = (1.05 - noise_shares) ** 2
+    importance /= importance.sum()
+    freedom = 1 / (importance @ importance)
+    # The central four fifths of a normal sample have a smaller variance than the whole.
+    correction = 1 + 1.3 * np.sqrt(importance / importance.max() * importance)
+    centres = np.median(z_scores, axis=0)
+    variances = (1.48 * np.median(np.abs(z_scores - centres), axis=0)) ** 2
+    for _ in range(3):
+        distances = (z_scores - centres) ** 2 / np.maximum(variances, noise_shares) @ importance
+        central = z_scores[np.argsort(distances, kind="stable")[: count - count // 5]]
+        centres = central.mean(axis=0)
+        variances = correction * central.var(axis=0, ddof=1)
+    squares = (z_scores - centres) ** 2 / np.maximum(variances, noise_shares)
+    joint_limit = chi_squared_quantile(freedom, APART)
+    single_limit = max((np.sqrt(2 * np.log(2 * parameters)) + 1.2) ** 2, 2 * float(np.median(squares.max(axis=1))))
+    joint_limit = max(joint_limit, LEAST_FADE * float(np.median(squares @ importance)))
+    excess = np.maximum(squares @ importance / joint_limit, squares.max(axis=1) / single_limit) / (1 + FEW / count)
+    weights: Vec = np.maximum(excess, 1.0) ** -3.0
     return weights
 
 

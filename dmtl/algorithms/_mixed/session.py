@@ -82,9 +82,7 @@ class Session:
             return []
         self.prepare(rank, task)
         record = self.codec.issue(self._authors[rank], summary, pass_number, self._run)
-        if pass_number or self._authors[rank].announce(summary)[:32] == self._seals[rank].first_hash:
-            record = self._records.setdefault(record.header, record)
-        return [record]
+        return [self._records.get(record.header, record)]
 
     def receive(self, rank: int, inbox: Inbox, known: Collection[bytes]) -> list[Record]:
         """Return the authentic records in a rank's messages that it wants and whose headers are not ``known``."""

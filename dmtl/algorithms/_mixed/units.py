@@ -8,14 +8,14 @@ import numpy as np
 
 from dmtl.algorithms._mixed import screen
 from dmtl.algorithms._mixed.summary import Design, Tasks
-from dmtl.core.arrays import Mask, Mat
+from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["Units", "find_other_units"]
 
 UNUSUAL = 4.5
 """Robust z-score of a logarithmic size from which on a task differs from the others."""
 LEAST_FACTOR = 1.7
-REJECTED_FACTOR = 12.0
+REJECTED_FACTOR = 25.0
 """A size that is unusual and so many times the typical one keeps a task out of the fit."""
 
 
@@ -53,15 +53,17 @@ def find_other_units(tasks: Tasks, design: Design) -> Units:
         within = squares - np.vecdot(tasks.x[:, :, -1], tasks.y) ** 2 / columns.information
         target_variances = np.where(within > 1e-12 * squares, within, 0.0) / tasks.rows
     target_sizes = squares / (tasks.rows if design.has_noise else tasks.ranks)
+    # Rows of classes and counts enter by their curvature, which a few of them may dominate.
+    weighted_rows = tasks.rows if design.has_noise else tasks.rows / 5
     return Units(
-        _compare(variances, tasks),
-        np.maximum(_compare(sizes, tasks), 0.0),
-        _compare(target_variances[:, None], tasks),
-        np.maximum(_compare(target_sizes[:, None], tasks), 0.0),
+        _compare(variances, weighted_rows),
+        np.maximum(_compare(sizes, weighted_rows), 0.0),
+        _compare(target_variances[:, None], tasks.rows),
+        np.maximum(_compare(target_sizes[:, None], weighted_rows), 0.0),
     )
 
 
-def _compare(variances: Mat, tasks: Tasks) -> Mat:
+def _compare(variances: Mat, rows: Vec) -> Mat:
     """Return the logarithm of each deviation (n, p) over the median one, where it is unusual. Zeros do not count."""
     factors = np.zeros_like(variances)
     for column in np.flatnonzero((variances > 0).sum(axis=0) >= max(screen.FEWEST_TASKS, 0.6 * len(variances))):
@@ -70,7 +72,7 @@ def _compare(variances: Mat, tasks: Tasks) -> Mat:
         centred = logarithms - np.median(logarithms)
         spread = max(1.48 * np.median(np.abs(centred)), 0.8 * screen.upper_quartile(np.abs(centred)))
         # The deviation of a few rows can be far too small by chance, and hardly far too large.
-        freedom = np.maximum(tasks.rows[present] - 1, 1.0)
+        freedom = np.maximum(rows[present] - 1, 1.0)
         chance = np.sqrt(0.5 / freedom) + np.where(centred < 0, 2 / freedom, 0.0)
         unusual = np.abs(centred) > np.maximum(UNUSUAL * np.maximum(spread, chance), np.log(LEAST_FACTOR))
         factors[present, column] = centred * unusual
