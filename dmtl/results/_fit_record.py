@@ -89,7 +89,9 @@ def read_fit_record(folder: Path, models: Mapping[str, Model]) -> FitRecord:
             tasks |= current
             notes += record.notes
             folds = record.folds
-    return FitRecord(FORMAT, folds, tuple(dict.fromkeys(notes)), tasks)
+    return FitRecord(
+        FORMAT, folds, tuple(dict.fromkeys(notes)), {name: tasks[name] for name in models if name in tasks}
+    )
 
 
 def pool_class_scores(tasks: Sequence[TaskRecord]) -> ClassScores | None:
@@ -108,9 +110,7 @@ def pool_scores(tasks: Sequence[TaskRecord]) -> tuple[Score, ...]:
     """Return the errors over all rows of these tasks, which have the same metrics and some weight."""
     weights = [task.weight for task in tasks]
 
-    def pool(metric: str, values: Sequence[float | None]) -> float | None:
-        if None in values:
-            return None
+    def pool(metric: str, values: Sequence[float | None]) -> float:
         numbers = np.array(values, np.float64)
         if metric == "RMSE":
             return sqrt(np.average(numbers**2, weights=weights))
@@ -119,6 +119,7 @@ def pool_scores(tasks: Sequence[TaskRecord]) -> tuple[Score, ...]:
     pooled = []
     for scores in zip(*(task.scores for task in tasks), strict=False):
         metric = scores[0].metric
-        ways = ([getattr(score, way) for score in scores] for way in ("model", "alone", "pooled"))
-        pooled.append(Score(metric, *(pool(metric, values) for values in ways)))
+        baselines = [score.alone for score in scores], [score.pooled for score in scores]
+        alone, together = (None if None in values else pool(metric, values) for values in baselines)
+        pooled.append(Score(metric, pool(metric, [score.model for score in scores]), alone, together))
     return tuple(pooled)

@@ -29,7 +29,7 @@ def population_model(model: Model, population: Population) -> Model:
     """
     # Satterthwaite's degrees of freedom at a typical row, where only the intercept varies.
     between = float(population.between[-1, -1])
-    between_freedom = max(np.count_nonzero(population.rows) - 1, 1)
+    between_freedom = max(int(np.count_nonzero(population.rows)) - 1, 1)
     noise_freedom = min(population.noise_freedom, _MOST_FREEDOM)
     spread = between**2 / between_freedom + population.noise**2 / noise_freedom
     freedom = (between + population.noise) ** 2 / spread if spread > 0 else between_freedom

@@ -41,7 +41,7 @@ class Score(msgspec.Struct, frozen=True):
 
     metric: str
     """RMSE, log loss, error rate or deviance; the first of a list is the one to compare by."""
-    model: float | None
+    model: float
     alone: float | None
     pooled: float | None
 

@@ -239,12 +239,12 @@ def test_mistakes_get_advice_in_the_options_of_fit(arguments, advice):
 
 
 @pytest.mark.mpi
-def test_mpi_ranks_with_a_file_each_get_the_summary_of_one_process(mpirun, tmp_path):  # noqa: F811
+def test_mpi_processes_that_read_only_their_own_sites_get_the_summary_of_one_process(mpirun, tmp_path):  # noqa: F811
     (tmp_path / "sites").mkdir()
-    for site, rows in draw_sites(3, 30).groupby("site"):
+    for site, rows in draw_sites(16, 12).groupby("site"):
         rows.drop(columns="site").to_csv(tmp_path / "sites" / f"{site}.csv", index=False)
     arguments = ("fit", str(tmp_path / "sites"), "--target", "dose", "--folds", "2", "--out", str(tmp_path / "model"))
-    done = mpirun(3, "-m", "dmtl", *arguments)
+    done = mpirun(2, "-m", "dmtl", *arguments)
     assert done.returncode == 0, done.stderr
     assert done.stdout.count("Population effects") == 1
     summary = dmtl.load(tmp_path / "model").summary()

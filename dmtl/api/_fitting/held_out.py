@@ -150,18 +150,18 @@ def with_scores(record: TaskRecord, folds: Sequence[HeldOut], counts: bool) -> T
     if not rows.weights.any():
         return record
     ways = rows.model, rows.alone, rows.pooled
-    errors = [{} if way is None else _errors(rows.targets, way, rows.weights, counts) for way in ways]
+    model, alone, pooled = ({} if way is None else _errors(rows.targets, way, rows.weights, counts) for way in ways)
     return msgspec.structs.replace(
         record,
         rows=len(rows.targets),
         weight=float(rows.weights.sum()),
-        scores=tuple(Score(metric, *(way.get(metric) for way in errors)) for metric in errors[0]),
+        scores=tuple(Score(metric, error, alone.get(metric), pooled.get(metric)) for metric, error in model.items()),
         classes=score_classes(rows.model, rows.targets, rows.weights) if rows.model.ndim == 2 else None,
     )
 
 
 def _errors(targets: Vec, predictions: Mat, weights: Vec, counts: bool) -> dict[str, float]:
-    def mean(values: NDArray[np.generic]) -> float:
+    def mean(values: NDArray[Any]) -> float:
         return float(np.average(values, weights=weights))
 
     if predictions.ndim == 2:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from numbers import Integral, Real
 from typing import Any
 
 from dmtl._inputs.text import name_list
@@ -71,6 +70,8 @@ class Request:
         keys = "data", "partition", "tasks", "ranks", "topology", "transport"
         shared = {key: settings[key] for key in keys if key in settings}
         probe = plan(self.configure({**shared, "algorithm": "local", "test": 0.0, "rounds": 1}), 0, seat)
+        if seat:  # the process of each rank follows from the graph, which was another one here
+            seat._known.clear()
         if probe.pool.undivided:
             raise ConfigError(probe.pool.undivided.replace(_OTHER_ADVICE, ""))
         tasks = probe.topology.size
@@ -96,9 +97,9 @@ class Request:
                 f"the data are of type {type(self.data).__name__}. Give a frame of pandas or polars, or a path; "
                 f"dmtl.MultiTaskRegressor takes arrays."
             )
-        if not isinstance(self.folds, Integral) or not (self.folds == 0 or 2 <= self.folds <= 100):
+        if self.folds not in (0, *range(2, 101)):
             raise ConfigError(f"folds is {self.folds!r}. Give a number from 2 to 100, or 0 for no cross-validation.")
-        if not (isinstance(self.calibration, Real) and 0 <= self.calibration < 1):
+        if not 0 <= self.calibration < 1:
             raise ConfigError(f"calibration is {self.calibration!r}. Give a share of the rows below 1, such as 0.3.")
         if name := next((name for name in _NOT_FOR_FIT if self.options.get(name)), ""):
             raise ConfigError(f"fit learns each task from all its rows, and has no setting {name!r}. Use 'dmtl run'.")

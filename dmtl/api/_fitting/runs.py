@@ -149,7 +149,7 @@ class Fitter:
 
     def _validate(self, job: Plan, record: FitRecord) -> FitRecord:
         """Return the record with the cross-validated errors of this process's tasks, or with a note why it has none."""
-        count = self._request.folds
+        count = int(self._request.folds)
         folds = assign_folds(job, count)
         held_out = defaultdict[int, list[HeldOut]](list)
         used = {fold for own in self.backend.gather(np.unique(folds[folds >= 0]).tolist()) for fold in own}
