@@ -37,6 +37,7 @@ from dmtl.data.sparse import is_sparse
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.saved_models import Model
+from dmtl.experiment.settings import piece
 from dmtl.experiment.specs import Given
 from dmtl.results._fit_record import FitRecord, TaskRecord, digest_model, write_fit_record
 from dmtl.results._intervals import conformity_scores
@@ -177,6 +178,8 @@ class Fitter:
         config = replace(
             self._config,
             data=Given(dict(whole.config.data), rows),
+            # Only the effects need the summaries of all tasks; those of the nearest predict as well.
+            algorithm=piece("algorithm", self._settings["algorithm"], "algorithm"),
             tasks="",
             test=1 / self._request.folds,  # only says that there are test rows: the pool fixes which
             ranks=whole.topology.size,
