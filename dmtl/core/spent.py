@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.arrays import Mask, Mat, Vec
 
-__all__ = ["donated", "multiply_rows", "output_buffer", "overwritable", "select_rows", "spent", "take_row", "writable"]
+__all__ = ["donated", "multiply_rows", "output_buffer", "overwritable", "select_rows", "take_row", "writable"]
 
 _CHUNK = 2**16
 _donated_rows: ContextVar[Mat | None] = ContextVar("donated", default=None)
@@ -30,9 +30,6 @@ def donated(rows: Mat) -> Iterator[None]:
         yield
     finally:
         _donated_rows.reset(token)
-
-
-spent = donated
 
 
 def overwritable(rows: Mat) -> Mat | None:

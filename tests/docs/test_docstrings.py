@@ -16,18 +16,6 @@ import dmtl
 from dmtl.core import task, types
 
 API = {name: getattr(dmtl, name) for name in dmtl.__all__}
-UNDOCUMENTED = {
-    "MultiTaskClassifier",
-    "MultiTaskRegressor",
-    "Peer",
-    "Trained",
-    "join",
-    "launch",
-    "load",
-    "spawn",
-    "lightning_callback",
-    "trainer_callback",
-}
 BASE_CLASSES = {
     **{name: getattr(types, name) for name in ("Compressor", "Mix", "ProtocolAttack", "TimeVarying")},
     **{name: getattr(task, name) for name in task.__all__ if name not in ("Layer", "PlainTask", "Task", "as_task")},
@@ -59,16 +47,12 @@ def test_docstrings_pass_numpydoc_validation(name):
         ignored = OPTIONAL | {"PR01"} if isinstance(documented, enum.EnumMeta) else OPTIONAL
         errors = validate(get_doc_object(documented))["errors"]
         problems += [f"{path}: {code} {text}" for code, text in errors if code not in ignored]
-    if problems and name in UNDOCUMENTED:
-        pytest.skip("\n".join(problems))
     assert not problems, "\n".join(problems)
 
 
 @pytest.mark.parametrize("name", API)
 def test_examples_run_and_print_what_they_show(name, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    if name in UNDOCUMENTED and ">>>" not in API[name].__doc__:
-        pytest.skip("no example")
     runner = doctest.DocTestRunner(optionflags=doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE)
     report: list[str] = []
     for path, documented in documented_objects(name, API[name]):

@@ -97,3 +97,13 @@ def test_a_script_is_warned_at_its_own_lines_and_only_of_what_is_former():
         ("3", "dmtl.core.task.Smooth."),
         ("4", "dmtl.core.random."),
     ]
+
+
+def test_methods_keep_the_members_that_only_tests_read_with_their_released_values():
+    code = (
+        "from dmtl.algorithms import DROM, MOCHA, Collaborative\n"
+        "print(MOCHA().unpenalised, DROM.sublinear, MOCHA.sublinear, Collaborative(gossip=True).uses_rank_numbers)"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
+    assert done.stdout == "{'strength': 0.0} True False True\n"
+    assert "Method.unpenalised is deprecated" in done.stderr
