@@ -12,7 +12,7 @@ from dmtl.core.errors import ResultsError
 from dmtl.experiment.termination import describe_unsettled
 from dmtl.formats.host_files import last_run, members
 from dmtl.formats.numbers import NewerFormatError
-from dmtl.results._sites import site_warnings
+from dmtl.results._sites import has_ended, site_warnings
 from dmtl.results.baseline import better_baseline
 from dmtl.results.checkpoints import loss_marker
 from dmtl.results.files import LARGEST_EVENTS, list_events, owner, parse_event, read_settings
@@ -128,8 +128,9 @@ def _describe_error(
     for other in (
         () if alone else sorted(_baselines(folder, config), key=lambda path: better_baseline(read_settings(path)))
     ):
-        theirs = _errors(_honest(other, ranks, {*byzantine, *dead}, final=True))
-        if (theirs.metric, len(theirs.values)) == (ours.metric, len(ours.values)):
+        last = _honest(other, ranks, {*byzantine, *dead}, final=True)
+        theirs = _errors(last)
+        if (theirs.metric, len(theirs.values)) == (ours.metric, len(ours.values)) and has_ended(other, last):
             better = better_baseline(read_settings(other))
             return f"{text}; each alone: {theirs} ({other})" + f"; a fairer baseline is {better}" * bool(better)
     return text

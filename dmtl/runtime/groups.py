@@ -219,8 +219,9 @@ class _Border:
         for row, slots in enumerate(self._in):
             if inbox.age[row] < 0:  # that process has died
                 continue
-            contents = inbox.messages[row, 0, :-1].reshape(-1, *self._group.slot)
-            for (source, targets), content in zip(slots, contents, strict=False):
+            shape = (len(slots), *self._group.slot)  # a method without messages has slots of size 0
+            contents = inbox.messages[row, 0, : prod(shape)].reshape(shape)
+            for (source, targets), content in zip(slots, contents, strict=True):
                 rushing = source in self.rushing
                 if late and not rushing:
                     continue

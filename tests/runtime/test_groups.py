@@ -21,6 +21,7 @@ RANKS, ROUNDS = 9, 6
 KINDS = {
     "one message for all": {"topology": "torus:3x3"},
     "a message for each neighbour": {"algorithm": "pdmm"},
+    "no message": {"algorithm": "local"},
     "attackers that send first": {"byzantine": [{"ranks": [1, 4], "attack": "two-faced"}]},
     "rushing attackers": {"topology": "torus:3x3", "byzantine": [{"ranks": [0, 1, 4, 7], "attack": "alie"}]},
     "compressed": {"compressor": "top-k", "dtype": "float32"},

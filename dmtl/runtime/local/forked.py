@@ -159,10 +159,10 @@ class Fork:
         self.parts = [places.ranks(process) for process in range(processes)]
         slots = places.slots()
         pairs, counts = np.unique(slots[:, :2], axis=0, return_counts=True)
-        size = int(counts.max(initial=0)) * prod(shape) + 1
+        size = int(counts.max(initial=0)) * prod(shape) + 1 if prod(shape) else 0  # as ``Group.message_shape``
+        length = max(1, 2 * size * dtype.itemsize)
         self.rooms: dict[tuple[int, int], Block] = {
-            (int(of), int(to)): np.frombuffer(mmap(-1, 2 * size * dtype.itemsize), dtype).reshape(2, 1, size)
-            for of, to in pairs
+            (int(of), int(to)): np.frombuffer(mmap(-1, length), dtype, 2 * size).reshape(2, 1, size) for of, to in pairs
         }
         """(from, to) -> (2, 1, numbers), one message in each"""
         near = {(min(of, to), max(of, to)) for of, to in self.rooms}

@@ -35,6 +35,8 @@ class TcpExchange(Exchange):
         self._rushing = node.channel.rushing if node.channel and node.rushing else ()
         self._age = np.array([source in self._rushing for source in node.view.sources], dtype=np.int64)
         self._per_edge = False
+        self._has_messages = bool(node.message_shape[0])
+        """without any, each rank terminates in a round of its own"""
 
     @property
     def lost(self) -> dict[int, LostEdge]:
@@ -53,7 +55,7 @@ class TcpExchange(Exchange):
         self.mailbox.clear()
         sources = self._active(self.round)[0]
         self.edges.receive({*sources, *self._always(self._view.sources)}, self.round, self._rushing)
-        if not self.edges.links and LEFT in {loss.why for loss in self.edges.lost.values()}:
+        if self._has_messages and not self.edges.links and LEFT in {loss.why for loss in self.edges.lost.values()}:
             raise AllLeftError("all neighbours have left.")
         self.round += 1
         self._on_round()
