@@ -44,6 +44,7 @@ from dmtl.experiment.config import read_file
 from dmtl.experiment.recovery import Handling, handling
 from dmtl.formats.host_files import members
 from dmtl.results.files import list_ranks, read_arrays, read_events
+from dmtl.runtime.links.failures import is_silence
 from dmtl.runtime.simulated import run_nodes
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
@@ -56,6 +57,7 @@ METHODS = (
     *("auto", "auto", "laplacian", "diffusion", "network-lasso", "local-gossip", "fedem", "trace-norm", "relationship"),
     *("joint-sparse", "mean-regularised", "nids", "gt-adam", "gradient-tracking", "pdmm", "famo"),
 )
+NO_MODEL = "ended on the way without a model"
 FAULTS = ("hang", "traceback", "exit code", "file", "models")
 LIMIT = 180.0
 """Seconds that a job may take; one takes 5 on a calm machine."""
@@ -243,7 +245,7 @@ def resumed(case: Case, place: Path, files: Sequence[Events]) -> tuple[str, str]
         again = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False)
     else:
         again = dmtl("run", "--resume", str(place), *transport)
-    if again.returncode == 4 and STOPPED in again.stderr:
+    if (again.returncode == 4 and STOPPED in again.stderr) or (again.returncode == 5 and NO_MODEL in again.stderr):
         return "", "stopped and said why"
     if again.returncode:
         return "file", f"it does not resume: {again.stderr}"
@@ -292,7 +294,9 @@ def judged(case: Case, code: int | None, printed: str, place: Path, hit: bool) -
     if STOPPED in printed:
         return ("", "stopped and said why") if code == 4 or not has_ulfm() else ("exit code", f"{code} after a stop")
     # Other launchers report a rank that was killed after its work, and any may report one that a signal has ended.
-    if code and not (hit and (case.act.startswith("SIG") or not has_ulfm())):
+    silent = [one for own in files for one in own if one["event"] == "lost" and is_silence(one["why"])]
+    cut_off = code == 4 and silent and "goes on without rank" in printed
+    if code and not cut_off and not (hit and (case.act.startswith("SIG") or not has_ulfm())):
         return "exit code", f"{code}, although all survivors have finished"
     alive = finished if case.act == "return" or not others else others
     if (bad := worse(place, files, alive)) and "may be too few" not in printed:

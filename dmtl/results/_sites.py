@@ -56,7 +56,7 @@ def find_gaps(events: Iterable[Mapping[str, Any]], rounds: float = inf) -> list[
 
     A neighbour that has left in an orderly way, as after a signal, makes no gap.
     """
-    gaps = []
+    gaps: list[Gap] = []
     open_gaps = dict[int, Gap]()
     for event in events:
         neighbour = event.get("neighbour")

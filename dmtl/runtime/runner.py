@@ -347,9 +347,10 @@ class Runner:
     def note(self, event: str, about: Collection[int] | None = None, **values: Any) -> None:
         """Write an event, if there is a folder; see ``Run.note``."""
         if event in ("lost", "returned"):
-            self._edge_events += [{"event": event, "neighbour": rank, **values} for rank in about or [None]]
-        if event == "lost":
-            self._deaths.lose(about or [values["neighbour"]], values["round"])
+            neighbours = about or [values["neighbour"]]
+            self._edge_events += [{**values, "event": event, "neighbour": rank} for rank in neighbours]
+            if event == "lost":
+                self._deaths.lose(neighbours, values["round"])
         if self.files:
             self.files.note(event, about, **values)
 

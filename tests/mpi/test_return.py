@@ -80,3 +80,29 @@ def test_a_network_without_mpi_is_stopped_by_a_signal_and_resumed(tmp_path):
     _, printed = again.communicate(timeout=60)
     assert again.returncode == 0, printed
     check_as_if_never_stopped(place)
+
+
+@pytest.mark.slow
+def test_a_rank_of_an_mpi_job_that_was_cut_off_still_writes_its_model_and_the_exit_code_is_4(mpirun, ulfm, tmp_path):
+    """It ends long after the others, whose exit code would make mpirun kill it."""
+    place = tmp_path / "out"
+    flags = ("--algorithm", "laplacian", "--topology", "complete", "--patience", "3", "--out", str(place))
+    process = mpirun(3, *DATA, *RUN, *flags, launcher=ulfm, wait=False)
+    wait_for_round(process, place, range(3), 10)
+    send(place, signal.SIGSTOP, 2)
+    try:
+        wait_for_round(process, place, range(2), 1500)
+    finally:
+        send(place, signal.SIGCONT, 2)
+    _, printed = process.communicate(timeout=100)
+    assert process.returncode == 4, printed
+    assert [events(place, rank)[-1]["event"] for rank in range(3)] == ["end"] * 3
+
+
+def test_ranks_without_messages_that_terminate_in_different_rounds_all_write_their_models(tmp_path):
+    process = dmtl("launch", "-n", "2", "--", "--data", "synthetic", "--algorithm", "local", "--out", str(tmp_path))
+    _, printed = process.communicate(timeout=100)
+    assert process.returncode == 0, printed
+    first, second = (events(tmp_path, rank)[-1] for rank in range(2))
+    assert (first["event"], second["event"]) == ("end", "end")
+    assert first["round"] != second["round"]

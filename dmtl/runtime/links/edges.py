@@ -191,9 +191,10 @@ class Edges:
             self.heartbeat(chain)
 
     def _message(self, rank: int) -> bytes:
-        if self._per_edge and rank in self._places:
-            return self._mailbox.edges[self._places[rank]].tobytes()
-        return self._mailbox.sent.tobytes()
+        mailbox = self._mailbox
+        is_own = self._per_edge and rank in self._places
+        message: bytes = (mailbox.edges[self._places[rank]] if is_own else mailbox.sent).tobytes()
+        return message
 
     def _fault(self, link: Link, began: float, now: float, awaited: bool) -> str:
         """Return why a link is given up, empty if it is not; ``awaited``: its message of this round is missing."""

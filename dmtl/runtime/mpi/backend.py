@@ -37,7 +37,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
-from dmtl.core.errors import DmtlError
+from dmtl.core.errors import DmtlError, TransportError
 from dmtl.core.node import Node
 from dmtl.core.types import Exchange, LostEdge
 from dmtl.experiment.plan import Plan
@@ -228,7 +228,20 @@ class MpiBackend(Connected):
         # For ``run_mpi.sh``: a fault-tolerant mpirun returns 0 if all ranks were killed, too.
         if (file := os.environ.get("DMTL_ALL_KILLED")) and (not code or hasattr(self, "notices")):
             Path(file).unlink(missing_ok=True)
+        if code == TransportError.exit_code and self._would_end_others():
+            code = 0
         finalize(code) if self._finalises else leave_at_once(code)
+
+    def _would_end_others(self) -> bool:
+        """Wait for all other ranks after a finished run with a lost edge; return whether some may still be running.
+
+        A fault-tolerant mpirun kills them at the first exit code above 0. So that code is left to those that end later.
+        """
+        from dmtl.runtime.mpi.shutdown import farewell
+
+        if not (fault_tolerant() and hasattr(self, "exchange")) or self.run.halted:
+            return False
+        return not farewell(self.notices, self.notices.others, self.job.config.patience, self.exchange, with_lost=True)
 
     def leave(self, states: States) -> None:
         """Wait for the ranks that still need this one and free what can be freed."""
