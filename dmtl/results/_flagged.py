@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -14,7 +14,8 @@ if TYPE_CHECKING:
 
 __all__ = ["describe_flagged", "read_model_summary"]
 
-_MOST_NAMED = 10
+_MOST_SENTENCES = 8
+_MOST_NAMES = 6
 
 
 def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("mixed-model",)) -> Summary | None:
@@ -33,10 +34,19 @@ def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("m
 
 
 def describe_flagged(summary: Summary | None) -> list[str]:
-    """Return a sentence on each flagged task, and one on all beyond the first ten."""
-    flagged = summary.flagged if summary else ()
-    sentences = [visible(f"task {task.name!r} does not fit the others: {task.reason}.") for task in flagged]
-    if len(sentences) <= _MOST_NAMED:
-        return sentences
-    more = len(sentences) - _MOST_NAMED + 1
-    return [*sentences[: _MOST_NAMED - 1], f"{more} more tasks do not fit the others; 'dmtl summary' names them."]
+    """Return a sentence for each reason with the tasks that it concerns, the rarest reason first."""
+    names_by_reason: dict[str, list[str]] = {}
+    for task in summary.flagged if summary else ():
+        names_by_reason.setdefault(task.reason, []).append(repr(task.name))
+    groups = sorted(names_by_reason.items(), key=lambda group: len(group[1]))
+    sentences = [_describe_group(reason, names) for reason, names in groups[:_MOST_SENTENCES]]
+    if others := [name for _, names in groups[_MOST_SENTENCES:] for name in names]:
+        sentences.append(_describe_group("'dmtl summary' gives the reason", others))
+    return sentences
+
+
+def _describe_group(reason: str, names: Sequence[str]) -> str:
+    if len(names) == 1:
+        return visible(f"task {names[0]} does not fit the others: {reason}.")
+    more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
+    return visible(f"tasks {', '.join(names[:_MOST_NAMES])}{more} do not fit the others. For each, {reason}.")

@@ -64,13 +64,13 @@ def test_text_and_gaps_give_the_models_of_a_run_on_the_same_table(tmp_path):
         model.predict(frame.rename(columns={"dose": "dosage"}))
 
 
-@pytest.mark.filterwarnings("ignore:the column 'noise' has no value")
 def test_gaps_pass_in_new_rows_and_in_a_column_that_one_site_never_measured():
     frame, y = clinics()
     model = dmtl.MultiTaskRegressor("auto", task="site").fit(frame, y)
     assert model.predict(frame.assign(noise=np.nan)) == pytest.approx(model.predict(frame), abs=0.5)
     frame.loc[frame["site"] == "c1", "noise"] = np.nan
-    assert model.fit(frame, y).score(frame, y) > 0.99
+    with pytest.warns(UserWarning, match="the column 'noise' has no value in the training rows of 'c1'"):
+        assert model.fit(frame, y).score(frame, y) > 0.99
 
 
 def test_a_new_task_is_predicted_from_the_population_with_a_warning():

@@ -82,11 +82,18 @@ def test_a_method_without_effects_has_no_forest_plot():
         forest_plot(changed(model_summary(4), effects=(), notes=("Use another.",)))
 
 
-def test_many_flagged_tasks_take_ten_lines():
-    summary = model_summary(30)
-    lines = describe_flagged(changed(summary, tasks=tuple(changed(task, flagged=True) for task in summary.tasks)))
-    assert lines[0] == "task 'site 0' does not fit the others: of its units."
-    assert (len(lines), lines[-1].split()[0]) == (10, "21")
+def test_flagged_tasks_are_grouped_by_reason_and_many_do_not_hide_a_rare_one():
+    def describe(reasons):
+        tasks = [TaskSummary(f"s{index}", flagged=True, reason=reason) for index, reason in enumerate(reasons)]
+        return describe_flagged(changed(model_summary(2), tasks=tuple(tasks)))
+
+    assert describe(["it is high"] * 20 + ["it has other units"]) == [
+        "task 's20' does not fit the others: it has other units.",
+        "tasks 's0', 's1', 's2', 's3', 's4', 's5' and 14 more do not fit the others. For each, it is high.",
+    ]
+    assert describe("abcdefghij")[8:] == [
+        "tasks 's8', 's9' do not fit the others. For each, 'dmtl summary' gives the reason."
+    ]
 
 
 def test_gains_are_sorted_and_those_of_diverged_tasks_left_out():

@@ -30,8 +30,6 @@ LARGEST_MODEL = 2**30
 """bytes of a final state above which a report leaves the model out"""
 MOST_VALUES = 2**26
 """evaluations times neighbours of one rank; with so many its file is larger than any that is read"""
-_EQUAL_TRUST = 0.01
-"""difference in trust that no figure would show"""
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -119,14 +117,6 @@ class Run:
     def honest(self) -> tuple[RankRun, ...]:
         """The ranks that means are taken over: honest, not dead, and with readable files."""
         return tuple(rank for rank in self.ranks if rank.rank not in self.byzantine and rank.rank not in self.dead)
-
-    @property
-    def trust_varies(self) -> bool:
-        """Whether honest ranks have used some messages less than others."""
-        tables = [rank.table for rank in self.honest if rank.communicates and "trust" in rank.table]
-        trust = np.concatenate([np.zeros(0), *(table["trust"][table["round"] > 0].ravel() for table in tables)])
-        trust = trust[np.isfinite(trust)]
-        return bool(len(trust) and np.ptp(trust) > _EQUAL_TRUST)
 
     @property
     def algorithm(self) -> str:
