@@ -13,6 +13,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError
 from dmtl.data import Dataset, Samples
 from dmtl.peer._tensors.arrays import flatten_model
 from dmtl.results.files import list_ranks, read_events
+from dmtl.results.report.reader import read_run
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks.least_squares import LeastSquares
 from tests.support.networks import network, quadratics
@@ -411,6 +412,34 @@ def test_logged_names_cannot_overwrite_the_fields_of_an_event(tmp_path):
     logged = run(tmp_path / "logged", [*fields, "self"])
     assert {logged[f"logged_{name}"] for name in fields} == {logged["self"]} == {77}
     assert all(logged[name] == plain[name] for name in fields - {"time", "seconds"})
+
+
+@pytest.mark.parametrize("crash_step", [3, 5], ids=["midway", "after the last checkpoint"])
+def test_a_resumed_loop_is_reported_as_one_finished_run(tmp_path, crash_step):
+    def train(folder, crash_step=None):
+        with dmtl.join(out=str(folder)) as peer:
+            model = np.zeros(2)
+            for step in range(peer.restore(model=model).get("step", 0), 5):
+                peer.log(loss=1 / (1 + step))
+                peer.average(model)
+                peer.save(model=model, step=step + 1)
+                if step + 1 == crash_step:
+                    peer.settle()  # so that all ranks have saved
+                    raise InterruptedError
+
+    dmtl.spawn(lambda: train(tmp_path / "whole"), ranks=2)
+    with pytest.raises(InterruptedError):
+        dmtl.spawn(lambda: train(tmp_path / "resumed", crash_step), ranks=2)
+    assert read_run(tmp_path / "resumed").warnings
+    dmtl.spawn(lambda: train(tmp_path / "resumed"), ranks=2)
+    whole, resumed = read_run(tmp_path / "whole"), read_run(tmp_path / "resumed")
+    assert resumed.warnings == ()
+    for expected, rank in zip(whole.ranks, resumed.ranks, strict=True):
+        assert rank.ended
+        assert {0, 2, 3, 5} <= set(rank.table["round"])  # the first exchange of a start is not evaluated
+        evaluated = np.isin(expected.table["round"], rank.table["round"])
+        for column in ("round", "loss", "bytes"):
+            np.testing.assert_array_equal(rank.table[column], expected.table[column][evaluated])
 
 
 def test_without_a_folder_and_anything_logged_there_are_no_files(tmp_path, monkeypatch):

@@ -16,6 +16,7 @@ from dmtl.core.errors import ResultsError
 from dmtl.core.types import Vec
 from dmtl.formats.host_files import Place, members
 from dmtl.results._class_scores import ClassScores
+from dmtl.results._resumed_loops import append_continuations
 from dmtl.results.files import Log, list_ranks, read_arrays, read_events, read_settings, run_size
 
 __all__ = ["Column", "RankRun", "Run", "read_run", "spec_text"]
@@ -137,7 +138,7 @@ def spec_text(spec: Mapping[str, Any] | None) -> str:
 def read_run(path: str | Path) -> Run:
     """Read a run folder; raise ResultsError if there is none, or no rank in it that can be read."""
     folder = Path(path)
-    files = list_ranks(folder)
+    files = append_continuations(folder, list_ranks(folder))
     if not files:
         raise ResultsError(f"{folder} has no events of any rank. Give the folder of a run that has begun.")
     config, warnings = read_settings(folder), list[str]()
@@ -178,7 +179,7 @@ def _incomplete(
         found.append(f"{folder}: {_name(sorted(dead))}{tasks} did not finish; the means are over the other ranks.")
     elif running:
         found.append(f"{folder}: {_name(running)} did not finish; the results are those of the last evaluation.")
-    if without_model:
+    if without_model and not any(folder.glob("from-*")):  # a resumed training loop, whose log has no model
         found.append(f"{folder}: the final model of {_name(without_model)} is missing or incomplete.")
     return found
 
