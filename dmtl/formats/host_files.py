@@ -103,8 +103,9 @@ def host() -> str:
 class HostFiles:
     """The files of this host for one run, as one process writes them."""
 
-    def __init__(self, folder: Path, run: int) -> None:
-        """``run`` is the number of the run's first start."""
+    def __init__(self, folder: Path, run: int, mode: int = 0o666) -> None:
+        """``run`` is the number of the run's first start; new files have the permissions of ``mode`` at most."""
+        self._mode = mode
         self.folder, self.run = folder, run
         self._open: dict[str, int] = {}
         self._unsynced: set[str] = set()
@@ -200,7 +201,7 @@ class HostFiles:
                     self._close(old)
             # A pipe without a reader would block.
             flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
-            self._open[name] = os.open(self.folder / name, flags, 0o666)
+            self._open[name] = os.open(self.folder / name, flags, self._mode)
         if name.endswith(".tar"):
             self._unsynced.add(name)
         written = os.writev(self._open[name], parts)

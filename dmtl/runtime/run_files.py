@@ -23,7 +23,7 @@ from dmtl.results.checkpoints import (
     resume_round,
 )
 from dmtl.results.claim import check_claim, claim, last_start
-from dmtl.results.folder import check_free, is_first, prepare, run_folder
+from dmtl.results.folder import PRIVATE, check_free, is_first, prepare, run_folder
 from dmtl.results.recorder import Recorder, begin_all, finish_all, record_all
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.evaluation import Evaluation
@@ -166,7 +166,9 @@ class RunFiles(Observer):
 
     def open(self, backend: Backend, stack: ExitStack) -> None:
         """Write the first event of each node; an error that closes the ``stack`` becomes their last one."""
-        files = self._files = HostFiles(self.folder, self._run)
+        # States and models hold statistics of the other sites, which these keep from everybody else.
+        mode = PRIVATE if self._job.pool.min_count > 1 else 0o666
+        files = self._files = HostFiles(self.folder, self._run, mode)
         stack.callback(files.close)
         self._checkpoints = Checkpointer(files, backend.reached_by_all, self._job.run_identity)
         made = backend.together(lambda: begin_all(files, self._job, backend.nodes, self._number, self._resumed))

@@ -187,6 +187,10 @@ def test_a_site_with_a_full_disk_is_named_with_exit_code_5_and_a_resume_writes_i
     keys = [set(AddressBook.read(folder, rank, range(3)).keys.values()) for rank, folder in enumerate(sites)]
     assert [len(keys[rank] & keys[rank - 1]) for rank in range(3)] == [1, 1, 1]
     assert len(set.union(*keys)) == 3
+    private = [path for pattern in ("*.tar", "*.jsonl", ".answers", ".*.contacts") for path in sites[0].glob(pattern)]
+    assert {(path.suffix or path.name, path.stat().st_mode & 0o777) for path in private} == {
+        (kind, 0o600) for kind in (".tar", ".jsonl", ".answers", ".contacts")
+    }
     again = run(*launch(HERE, "--resume", "run"))
     assert (again.returncode, "finished already" in again.stderr) == (0, False), again.stderr
     assert (events(sites[2], 2)[-1]["event"], site_warnings(sites[2])) == ("end", [])
