@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.core.types import Mat, Vec
+from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.scale import Statistics, common_scale
 from dmtl.data.sparse import filled_with, known_means, moments
 
@@ -27,9 +27,9 @@ class KnownValues(NamedTuple):
 
     mean: Vec
     variance: Vec
-    count: Vec
+    count: Vec  # type: ignore[assignment]  # hides the method of tuples
 
-    def where(self, known: np.ndarray) -> KnownValues:
+    def where(self, known: Mask) -> KnownValues:
         """Return the same for some features, and no value for the others."""
         return KnownValues(*(np.where(known, part, 0.0) for part in (self.mean, self.variance, self.count)))
 

@@ -65,6 +65,6 @@ def _by_column(pool: Pool, tasks: Sequence[str], concerned: Mask) -> dict[str, s
     for feature in np.flatnonzero(concerned.any(axis=0)).tolist():
         if len(names) == _MOST:
             break
-        marked = [tasks[rank] for rank in np.flatnonzero(concerned[:, feature])]
+        marked = [tasks[rank] for rank in np.flatnonzero(concerned[:, feature]).tolist()]
         names.setdefault(column_name(pool, feature), list_names(marked))
     return names

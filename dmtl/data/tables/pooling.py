@@ -116,7 +116,7 @@ def _read_marked_columns(tables: Sequence[Table], schema: Schema, how: Reading, 
         columns["test"] = np.concatenate([_test(table, schema.test) for table in tables])
     for field, name, read in (("weights", how.row_weights, read_weights), ("exposure", how.exposure, read_exposure)):
         if name:
-            has_target = [~np.isnan(parts).all(axis=0) for parts in y.y]
+            has_target = [np.logical_or.reduce(~np.isnan(parts)) for parts in y.y]
             pairs = zip(tables, has_target, strict=True)
             columns[field] = np.concatenate([read(table, name, how, needed) for table, needed in pairs])
     return columns
