@@ -36,7 +36,7 @@ main()
 """
 
 
-@pytest.fixture(params=["mpi", "tcp"])
+@pytest.fixture(params=["mpi", pytest.param("tcp", marks=pytest.mark.slow)])
 def run(request, mpirun, tmp_path, monkeypatch):  # noqa: F811
     """Run the four sites; return the finished command, and all that it printed, exchanged before round 0 or wrote."""
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[2]), prepend=":")
