@@ -137,7 +137,8 @@ def test_ranks_beside_a_two_faced_one_choose_settings_and_end_as_in_one_process(
     ],
     ids=["other columns", "no file"],
 )
-def test_a_rank_whose_file_does_not_fit_leaves_no_other_waiting(mpirun, tmp_path, fault, message):
+def test_a_rank_whose_file_does_not_fit_leaves_no_other_waiting(mpirun, tmp_path, monkeypatch, fault, message):
+    monkeypatch.chdir(tmp_path)  # the site writes its log there
     for rank in range(3):
         (tmp_path / f"{rank}").mkdir()
         (tmp_path / f"{rank}/site.csv").write_text("size,kind,y\n1,2,0.5\n3,4,1.5\n5,7,2.5\n")
