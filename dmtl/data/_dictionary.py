@@ -32,7 +32,8 @@ GRID: Vec = 0.25 * np.sinh(np.linspace(-3.5, 3.5, 64))
 LINE, SMOOTH, ROUGH, PRODUCT, RAMPS = range(5)
 """The kinds of terms."""
 LARGEST_VALUE = 4.0
-"""A line is constant beyond this many standard deviations."""
+MARGIN = 0.3
+"""Both in standard deviations."""
 MOST_DISTINCT = 64
 PARAMETERS = 240
 """The size of a model that the dictionary aims at."""
@@ -86,6 +87,7 @@ class Dictionary:
         self.marginals = marginals
         distinct = marginals[-1].astype(np.int64)
         self.columns = len(distinct)
+        self.limits = _find_limits(marginals)
         budget = max(PARAMETERS // scores - self.columns, LEAST_NONLINEAR)
         waves = _count_waves(distinct, int(budget * (CURVE_SHARE if self.columns > 1 else 1)))
         self.wave_columns = np.repeat(np.arange(self.columns), waves)
@@ -101,7 +103,7 @@ class Dictionary:
         products = np.ones((len(x), len(self.ramps.columns)))
         for columns, thresholds, steepness in zip(*(part.T for part in self.ramps), strict=True):
             products *= np.clip(steepness * (padded[:, columns] - thresholds), -1.0, 1.0)
-        return np.hstack((np.clip(x, -LARGEST_VALUE, LARGEST_VALUE), waves, products))
+        return np.hstack((np.clip(x, *self.limits), waves, products))
 
     def locate(self, x: Mat) -> Mat:
         """Return the positions (m, p) in [0, 1] of standardised rows."""
@@ -121,6 +123,17 @@ class Dictionary:
         numbers = np.where(is_triple, np.arange(len(pairs)), pairs)
         products = list(zip(np.where(is_triple, RAMPS, PRODUCT).tolist(), numbers.tolist(), strict=True))
         return (*lines, *curves, *products)
+
+
+def _find_limits(marginals: Mat) -> Mat:
+    """Return the values (2, p) beyond which the line of each column is constant: a little outside its range.
+
+    Within the range a line and the cosines may cancel each other, so a line says nothing of what lies outside.
+    """
+    lowest = GRID[np.argmax(marginals[:-1] > 0, axis=0)] - MARGIN
+    highest = GRID[np.minimum((marginals[:-1] < 1).sum(axis=0), len(GRID) - 1)] + MARGIN
+    limits = np.clip([np.minimum(lowest, -1.5), np.maximum(highest, 1.5)], -LARGEST_VALUE, LARGEST_VALUE)
+    return np.where(marginals[-1] > 2, limits, [[-LARGEST_VALUE], [LARGEST_VALUE]])
 
 
 def _count_waves(distinct: NDArray[np.int64], budget: int) -> NDArray[np.int64]:

@@ -21,6 +21,8 @@ FALSE_ALARMS = 0.01
 MISFIT = 2.8
 """The normal quantile beyond which the sum of all squared residuals of a task is called outlying."""
 SWAP_CANDIDATES = 6
+LEAST_COLLUDING_RANK = 10
+"""In fewer dimensions honest tasks often point the same way by chance."""
 COLLUDING = 0.3
 """The weight of the screen of collusion below which a task is named."""
 
@@ -34,6 +36,7 @@ def flag_tasks(fit: Fit) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
         return flags, columns
     residuals = _Residuals(fit)
     colludes = (fit.spread_over_all(fit.estimate.collusion, 1.0) < COLLUDING) & (residuals.mean_squares > 2.5)
+    colludes &= fit.tasks.ranks >= LEAST_COLLUDING_RANK
     for task in range(count):
         flag, features = _find_reason(fit, residuals, task)
         if flag is Flag.NONE and colludes[task] and colludes.sum() > 1:
@@ -58,14 +61,15 @@ class _Residuals:
         hats = x @ estimate.mean.covariance @ x.mT
         variances = np.einsum("nrd,nrd->nd", x, x + signs[:, None, None] * hats @ x)
         informative = variances > 1e-6 * np.einsum("nrd,nrd->nd", x, x) + 1e-12 * variances.max(axis=1, keepdims=True)
-        self._scales = np.where(informative, 1 / np.sqrt(np.maximum(variances, screen.TINY)), 0.0)
+        tolerances = screen.find_tolerances(tasks, fit.design)
+        self._scales = informative / np.sqrt(np.maximum(variances * tolerances[:, None], screen.TINY))
         self.z_scores = np.array([self.standardise(task, estimate.mean.value) for task in range(len(x))])
         tests = np.maximum(np.minimum(informative.sum(axis=1), 2 * tasks.ranks), 1)
         self.limits = -stdtrit(20.0 * fit.used.sum(), FALSE_ALARMS / 2 / tests)
         residuals = self._rows.y - x @ estimate.mean.value
         covariances = (1 + 1e-9) * np.eye(x.shape[1]) + signs[:, None, None] * hats
         squares = np.vecdot(residuals, np.linalg.solve(covariances, residuals[:, :, None])[:, :, 0])
-        self.mean_squares = squares / tasks.ranks
+        self.mean_squares = squares / (tasks.ranks * tolerances)
         # Real tasks differ a little more than their model says, which many parameters would expose.
         chance = np.maximum(screen.chi_squared_quantile(tasks.ranks.astype(np.float64), MISFIT), 2.0)
         self.is_outlying = (np.abs(self.z_scores).max(axis=1) > self.limits) | (self.mean_squares > chance)

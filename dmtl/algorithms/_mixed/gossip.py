@@ -111,11 +111,10 @@ class Gossip(Algorithm[State]):
         sent = min(state.sent + schedule.slots, len(state.store.records))
         arrived = self.session.receive(view.rank, inbox, state.store.headers)
         state = state._replace(store=state.store.add(arrived) if arrived else state.store, sent=sent)
-        # A rank that returns after its death catches up, but not before it has heard the others for a while.
-        pass_has_ended = (view.round + 1 - schedule.delay) % max(schedule.period, 1) == 0
-        if view.round >= schedule.delay and pass_has_ended:
-            ended = min((view.round + 1 - schedule.delay) // max(schedule.period, 1), schedule.passes)
-            return self._end_pass(state._replace(passes=ended), task, view)
+        # A rank that returns after its death skips the passes that it has missed.
+        ended, rest = divmod(view.round + 1 - schedule.delay, schedule.period)
+        if ended > state.passes and not rest:
+            return self._end_pass(state._replace(passes=min(ended, schedule.passes)), task, view)
         return state
 
     def _end_pass(self, state: State, task: Task, view: View) -> State:

@@ -15,6 +15,9 @@ from dmtl.core.arrays import Block, Mat, Vec
 
 __all__ = ["Mean", "Whitened", "estimate_mean", "invert", "whiten"]
 
+LARGE = 48
+"""Rows from which on a call for each triangular matrix beats one general inversion of all."""
+
 
 class Whitened(NamedTuple):
     """Pseudo-rows with independent errors of variance 1."""
@@ -44,7 +47,12 @@ def whiten(tasks: Tasks, noises: Vec, row_covariances: Block) -> Whitened:
     floors = 1e-12 * np.trace(row_covariances, axis1=1, axis2=2)
     identity = np.eye(tasks.x.shape[1])
     factors = np.linalg.cholesky(row_covariances + np.maximum(noises, floors)[:, None, None] * identity)
-    inverses = np.linalg.inv(factors)
+    if len(identity) < LARGE:
+        inverses = np.linalg.inv(factors)
+    else:
+        from scipy.linalg.lapack import dtrtri
+
+        inverses = np.array([dtrtri(factor.T)[0].T for factor in factors])
     return Whitened(inverses @ tasks.x, np.vecdot(inverses, tasks.y[:, None, :]))
 
 

@@ -26,6 +26,9 @@ from dmtl.core.arrays import Block, Mask, Mat, Vec
 __all__ = ["Estimate", "Scales", "estimate_population"]
 
 MOST_ITERATIONS = 20
+MANY_PARAMETERS = 100
+FEW_ITERATIONS = 8
+"""With many parameters an iteration is dear, and the later ones only refine variances that hardly matter."""
 CONVERGED = 0.1
 FOLDS = 20
 """Most groups of tasks that are each left out in turn when the axes are found."""
@@ -35,6 +38,8 @@ AXIS_TAILS = (0.1, 1.0)
 FREE_AXES = 4
 """Leading axes with a variance of their own; the others share one."""
 MOST_NOISE_FREEDOM = 200.0
+SLOPE_DEVIATION = 0.07
+"""The share of the targets' variance that differences between slopes explain, before the data say otherwise."""
 COUPLING_PRIOR = 2.0
 LEAST_SCALE = 0.1
 """The least that the screen takes the variance of a standardised pull to be."""
@@ -106,10 +111,13 @@ class _Fit:
         self.scales = scales
         self.weights = scales.weights
         self.collusion = np.ones(len(tasks.x))
+        self.tolerances = screen.find_tolerances(tasks, design)
         terms, kinds = _assign_terms(design)
         kind_scales = np.full(kinds.max() + 1, scales.slope_variance)
         kind_scales[-1] = scales.target_variance if design.has_intercept else scales.slope_variance
-        self.deviations = Variances(terms, kinds, kind_scales, start=0.1, tails=(0.25, 0.5))
+        deviation_scales = SLOPE_DEVIATION * kind_scales
+        deviation_scales[-1] = kind_scales[-1] if design.has_intercept else deviation_scales[-1]
+        self.deviations = Variances(terms, kinds, deviation_scales, start=0.5, tails=(0.25, 0.3))
         self.means = Variances(terms, kinds, kind_scales, start=1.0, tails=(0.5, 0.5))
         self.noise = scales.target_variance / 2 if design.has_noise else 1.0
         self.noises = np.full(len(tasks.x), self.noise)
@@ -122,7 +130,7 @@ class _Fit:
 
     def iterate(self, screening: bool) -> Estimate:
         """Update all variances, and with ``screening`` the weights, until they have converged."""
-        for _ in range(MOST_ITERATIONS):
+        for _ in range(MOST_ITERATIONS if self.design.parameters <= MANY_PARAMETERS else FEW_ITERATIONS):
             estimate = self._estimate()
             projected = estimate.rows.x @ estimate.mean.covariance
             hats = projected @ estimate.rows.x.mT
@@ -257,6 +265,8 @@ class _Fit:
         pulls = mean.scores @ (vectors * np.sqrt(np.maximum(values, 0.0)))
         score_variances = np.einsum("nrd,nrd->nd", x, x - own_share @ x)
         z_scores = mean.scores / np.sqrt(np.maximum(score_variances, 1e-9 * score_variances.max() + screen.TINY))
+        z_scores /= np.sqrt(self.tolerances)[:, None]
+        expected *= self.tolerances
         self.collusion = screen.weigh_collusion(pulls, float(np.median(freedom)))
         # Outliers inflate the variance between tasks and hide in it, so tasks are compared with each other. But the
         # part of a pull that is due to the noise of rows is real, even if most tasks happen to be equal.

@@ -143,7 +143,7 @@ class Codec:
                 Ed25519PublicKey.from_public_bytes(seals[origin].public_key).verify(signature, run + digest)
             except (InvalidSignature, ValueError):
                 return None
-        elif digest != seals[origin].first_hash:
+        elif digest != seals[origin].first_hash or any(signature):
             return None
         record = self._assemble(content, signature)
         return record if np.array_equal(record.words, words) else None

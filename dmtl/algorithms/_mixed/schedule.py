@@ -46,6 +46,11 @@ class Schedule(NamedTuple):
         """The length of the run."""
         return self.delay + self.passes * self.period
 
+    def stretch(self, rounds: int) -> Schedule:
+        """Return the schedule that fills so many rounds, in which ranks that die or are cut off have time to return."""
+        spare = max(rounds - self.rounds, 0)
+        return self._replace(period=self.period + spare // self.passes, delay=self.delay + spare % self.passes)
+
 
 def count_nearest(given: int, ranks: int, design: Design) -> int:
     """Return how many tasks a rank keeps; ``given`` is the setting, in which 0 asks for the default."""

@@ -19,6 +19,7 @@ __all__ = [
     "cap_directions",
     "chi_squared_quantile",
     "describe_columns",
+    "find_tolerances",
     "upper_quartile",
     "weigh_collusion",
     "weigh_coordinates",
@@ -31,6 +32,7 @@ FEWEST_TASKS = 4
 TINY = 1e-300
 REFERENCE_TASKS = 24
 """Most tasks with whose curvature that of each task is compared."""
+ORDINARY_EVENTS = 2.0
 DIRECTION_CAP = 3.0
 LEVERAGE_CAP = 1.3
 """Times the upper quartile up to which a task's share of the information counts."""
@@ -87,6 +89,18 @@ def describe_columns(tasks: Tasks, design: Design, unit: float = 1.0) -> Columns
     return Columns(
         means, np.where(variances > 1e-9 * np.maximum(second_moments, 1e-3 * unit), variances, 0.0), information
     )
+
+
+def find_tolerances(tasks: Tasks, design: Design) -> Vec:
+    """Return the factors (n,) by which squared pulls may exceed their expectation, because outcomes are discrete.
+
+    At a site that expects a tenth of an event, one event is three standard deviations, and yet nothing unusual.
+    """
+    if design.has_noise:
+        return np.ones(len(tasks.x))
+    expected_events = describe_columns(tasks, design).information / design.scores
+    tolerances: Vec = 1 + ORDINARY_EVENTS / np.maximum(expected_events, 1e-3)
+    return tolerances
 
 
 def cap_directions(tasks: Tasks, prior_precisions: Vec) -> Tasks:
