@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from dmtl.algorithms._mixed.population import MANY_PARAMETERS
 from dmtl.algorithms._mixed.summary import Design
 from dmtl.network.conditions import Conditions
 from dmtl.network.weights import Links
@@ -99,6 +100,8 @@ def plan_schedule(
         turns = min(turns, 8)
     hops = depth + min(depth, 10)  # with detours around dead ranks and relays that drop summaries
     passes = 1 if design.has_noise else CLASSICAL_PASSES if design.is_classical else PASSES
+    if passes == PASSES and design.parameters > MANY_PARAMETERS:
+        passes -= 1  # the last pass gains least
     period = hops + turns
     if loss:
         loss = min(loss, 0.95)
