@@ -23,6 +23,8 @@ PIECES = {
         "watch": "watch:Watch",
     },
     "features": {
+        "auto": "_auto_features:AutoFeatures",
+        "dictionary": "_auto_features:AutoFeatures",
         "polynomial": "features:Polynomial",
         "rbf": "features:RBF",
         "stumps": "stumps:Stumps",
@@ -50,6 +52,7 @@ PIECES = {
 """kind -> command-line name -> module:class"""
 
 if TYPE_CHECKING:
+    from dmtl.data._auto_features import AutoFeatures as AutoFeatures
     from dmtl.data.digits import Digits as Digits
     from dmtl.data.digits import DigitsOneVsRest as DigitsOneVsRest
     from dmtl.data.features import RBF as RBF

@@ -8,7 +8,8 @@ from pathlib import Path
 
 import numpy as np
 
-from dmtl.core.types import Vec
+from dmtl.core.errors import ConfigError
+from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Pool
 from dmtl.experiment.saved_models import Model, read_models
 
@@ -25,6 +26,15 @@ class EarlierRun:
         self._facts = self._honest[0].facts
         self.schema = self._facts.schema
         self.classes = self._facts.kinds
+        self.seed = self._facts.seed
+        self.marginals = self._honest[0].marginals
+        self._folder = folder
+
+    def find_marginals(self) -> Mat:
+        """Return the marginals of the run's dictionary; raise ConfigError if it had none."""
+        if self.marginals is None:
+            raise ConfigError(f"--start-from {self._folder}: that run did not have --features auto. Use its features.")
+        return self.marginals
 
     def order_features(self, pool: Pool) -> Pool:
         """Return the pool with its features in the stored order, if it has the same ones."""

@@ -20,6 +20,7 @@ from dmtl.core._summary import Conduct, Summary
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Attack
+from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.experiment._rank_tasks import RankTasks
 from dmtl.experiment.config import Config
 from dmtl.network.conditions import Conditions
@@ -65,17 +66,24 @@ class MixedSetup:
         """Return a clause that says why the tasks call for another method; empty if they do not."""
         task = self._task
         most = AUTO_PARAMETERS if is_chosen_by_auto else MOST_PARAMETERS
-        if task.dim > most:
+        if task.dim > 2 * most:  # Even without the scores of the first class, at least half of them are free.
             return f"a summary of {task.dim:,} parameters is too large (at most {most:,})"
         if not isinstance(task, Likelihood) or task._observations() is None:
             return "the loss is none of least-squares, logistic, softmax and poisson"
+        design = self._describe_design()
+        parameters = design.parameters
+        if parameters > most:
+            return f"a summary of {parameters:,} parameters is too large (at most {most:,})"
         ranks = self._topology.size
         withholding = ranks - sum(self._gather("shares a summary", self._may_share, bool))
         if withholding > ranks / 2 if is_chosen_by_auto else withholding == ranks:
-            return f"{withholding} of {ranks} sites have too few rows to share a summary of {task.dim} parameters"
-        nearest = count_nearest(self._method.nearest, ranks, self._describe_design())
-        if is_chosen_by_auto and nearest < ranks and ranks * nearest * task.dim**3 > AUTO_WORK:
-            return f"{ranks:,} ranks would each need a fit of their own with {task.dim} parameters"
+            return (
+                f"{withholding} of {ranks} sites have too few rows to share a summary of {parameters} parameters (each "
+                f"needs {ROWS_PER_PARAMETER * design.features}; min_count=1 in --data lifts this protection)"
+            )
+        nearest = count_nearest(self._method.nearest, ranks, design)
+        if is_chosen_by_auto and nearest < ranks and ranks * nearest * parameters**3 > AUTO_WORK:
+            return f"{ranks:,} ranks would each need a fit of their own with {parameters} parameters"
         return ""
 
     def make_algorithm(self, conditions: Conditions, changing: bool) -> Gossip:
@@ -151,7 +159,10 @@ class MixedSetup:
         scores = task.dim // features - (rows.family == "categorical")
         random = self._find_random_features(features - bool(task.intercepts))
         has_levels = self._method.random.strip() != "0"
-        return Design(rows.family, features, scores, bool(task.intercepts), random, self._method.robust, has_levels)
+        dictionary = self._tasks.data.dictionary
+        groups = dictionary.groups if dictionary else ()
+        has_intercept = bool(task.intercepts)
+        return Design(rows.family, features, scores, has_intercept, random, self._method.robust, has_levels, groups)
 
     def _find_random_features(self, count: int) -> tuple[int, ...] | None:
         """Return the features that the setting ``random`` names; a categorical column stands for all its levels."""

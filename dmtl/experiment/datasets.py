@@ -21,6 +21,8 @@ from dmtl.core._batched.stacked_task import FEWEST
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Mask, Mat, Vec
+from dmtl.data._auto_features import coarsen_report, is_dictionary, make_dictionary, make_empty_report
+from dmtl.data._dictionary import Dictionary, agree_on_marginals, describe_marginals
 from dmtl.data._disclosure import ROWS_PER_PARAMETER, Gate
 from dmtl.data._gaps import KnownValues, Population, describe_known, estimate_population
 from dmtl.data.collective import ROWS, OwnRanks
@@ -128,6 +130,33 @@ class Datasets:
         _ = self._population
         if not self.config.start_from:
             _ = self._scale, self._target_scale
+        _ = self.dictionary
+
+    @cached_property
+    def dictionary(self) -> Dictionary | None:
+        """The map of ``--features auto``, on which all ranks agree; None for other features."""
+        if not is_dictionary(self.config.features):
+            return None
+        if self.config.start_from:
+            marginals = self._earlier.find_marginals()
+        else:
+            answers = self.told("marginals", lambda rank: [self._report_marginals(rank).ravel()])
+            marginals = agree_on_marginals([report.reshape(-1, self.pool.x.shape[1]) for (report,) in answers])
+        return make_dictionary(marginals, self.feature_seed, self.pool.classes)
+
+    @property
+    def feature_seed(self) -> int:
+        """The seed of the feature map. A run that continues the models of a dictionary keeps its draws."""
+        keeps_draws = self.config.start_from and self._earlier.marginals is not None
+        return self._earlier.seed if keeps_draws else self.config.seed
+
+    def _report_marginals(self, rank: int) -> Mat:
+        data = self._true_data(rank)  # An attacker, too, must take part in the questions about the scale.
+        if self.attacks(rank) or not self.may_disclose(rank):
+            return make_empty_report(data.x.shape[1])
+        # With the held-out rows, the trials of --tune and the final run get dictionaries of the same size.
+        rows = np.vstack((data.x, data.held_x))
+        return coarsen_report(describe_marginals(rows), len(rows), self.pool.min_count)
 
     @cached_property
     def _gate(self) -> Gate:
@@ -190,14 +219,15 @@ class Datasets:
             if (source := poison.source(rank, len(self.rows))) != rank:
                 data = with_training_rows(data, self._true_data(source))
             data = poison(data, stream(self.config.seed, Purpose.POISON, rank))
-        return in_precision(mapped(data, self.features) if self.features else data, self.config.dtype)
+        features = self.dictionary or self.features
+        return in_precision(mapped(data, features) if features else data, self.config.dtype)
 
     def stacks(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
         """Yield groups of these ranks with their ``dataset`` as ``Stacked``, without names, truth and origin.
 
         A rank is in none if its rows are changed in a way of its own, or if few others have as many.
         """
-        if not (self.features or self.config.start_from):
+        if not (self.config.features or self.features or self.config.start_from):
             for group, data in self._raw_stacks([rank for rank in ranks if not self._poisons(rank)]):
                 yield group, in_precision(self._scaled(data, group[0]), self.config.dtype)
 

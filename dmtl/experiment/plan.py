@@ -31,6 +31,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.node import Node
 from dmtl.core.task import Task, TaskSettings, as_task
 from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
+from dmtl.data._auto_features import AutoFeatures
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.partition import MoreTasksError
 from dmtl.data.pool import Dataset, Pool, Shift
@@ -102,7 +103,7 @@ class Plan:
     changing : ChangingGraph or None
         The active links of each round. With None, all links are always active.
     features : callable or None
-        A feature map that all ranks apply to their rows.
+        A feature map that all ranks apply to their rows. It is None for ``auto``, whose map depends on the data.
     shift : Shift or None
         An artificial covariate shift between ranks.
     compressor : Compressor or None
@@ -566,6 +567,9 @@ def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequ
     data = given_rows(config, tasks) if tasks else read_rows(config, method, ranks, make_graph, has_named_nodes, seat)
     network = network_on(make_graph(len(data.rows)), generator, config)
     features = optional("features", config.features)
+    has_dictionary = isinstance(features, AutoFeatures)
+    if has_dictionary and config.standardise == "none":
+        raise CompatibilityError("--features auto needs standardised columns. Leave out --standardise none.")
     shift = optional("shift", config.shift)
     changes = {"features": explicit("features", features), "shift": explicit("shift", shift), **data.settings}
     several_tasks = changes["partition"] == NATURAL and data.pool.task_count > 1
@@ -590,7 +594,7 @@ def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequ
             warnings=(*learner.warnings, *data.warnings, *network.warnings),
             conditions=network.conditions,
             changing=network.changing,
-            features=features and features.drawn(data.pool.x.shape[1], config.seed),
+            features=features.drawn(data.pool.x.shape[1], config.seed) if features and not has_dictionary else None,
             shift=shift,
             compressor=network.compressor,
             seat=seat,

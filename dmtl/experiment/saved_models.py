@@ -6,6 +6,7 @@ model.0, model.1 ..   (d,) the local model; a mixture has several. Named layers 
 shares                (k,) the weight of each model in a prediction
 mean, deviation       (p,) the scale of the features: a feature is (x - mean) / deviation
 filling               (p,) replaces missing features, where the data had gaps
+marginals             (g + 1, p) of --features auto: the agreed distribution of each feature; see ``_dictionary``
 statistics.0 ..       (s,) means and variances of the batch norms of a network, where it has any
 own.*, population.*   of a mixed model; see ``_stored_inference``
 
@@ -25,6 +26,8 @@ import numpy as np
 
 from dmtl.core.errors import ResultsError
 from dmtl.core.types import Mat, Vec
+from dmtl.data._auto_features import is_dictionary, make_dictionary
+from dmtl.data._dictionary import GRID, Dictionary
 from dmtl.data.tables.schema import Schema
 from dmtl.experiment._stored_inference import OwnPosterior, Population, read_own, read_population
 from dmtl.formats.host_files import Place, members
@@ -97,6 +100,15 @@ class Model(NamedTuple):
     """the uncertainty of the model, where the method gives one"""
     population: Population | None = None
     """what the rank knows about all tasks; in a large run only a few ranks of each process store it"""
+    marginals: Mat | None = None
+    """(g + 1, p) from which the map of ``--features auto`` is made"""
+
+    @property
+    def dictionary(self) -> Dictionary | None:
+        """The map of ``--features auto``; None for other features."""
+        if self.marginals is None:
+            return None
+        return make_dictionary(self.marginals, self.facts.seed, self.facts.classes)
 
 
 def read_models(folder: Path, rank: int | None = None) -> dict[str, Model]:
@@ -169,4 +181,15 @@ def _model(facts: Facts, arrays: Mapping[str, Any], tasks: Sequence[str]) -> Mod
     if len(sizes) > 1 or not np.isfinite(models).all() or not ((found.deviation > 0).all() and facts.unit > 0):
         raise ValueError("its arrays do not fit together")
     size = models.shape[1]
-    return found._replace(own=read_own(arrays, size), population=read_population(arrays, size, tasks))
+    own = read_own(arrays, size)
+    population = read_population(arrays, size, tasks)
+    return found._replace(own=own, population=population, marginals=_read_marginals(facts, arrays))
+
+
+def _read_marginals(facts: Facts, arrays: Mapping[str, Any]) -> Mat | None:
+    if not is_dictionary(facts.mapping):
+        return None
+    marginals: Mat = arrays["marginals"]
+    if marginals.shape != (len(GRID) + 1, facts.columns) or not np.isfinite(marginals).all():
+        raise ValueError("its marginals do not fit its features")
+    return marginals

@@ -146,6 +146,8 @@ def _contents(model: Model, with_population: bool) -> tuple[dict[str, Any], dict
     arrays = {"model.0": model.models[0], "shares": model.shares, "mean": model.mean, "deviation": model.deviation}
     if model.filling is not None:
         arrays["filling"] = model.filling
+    if model.marginals is not None:
+        arrays["marginals"] = model.marginals
     arrays |= own_arrays(model.own)
     if with_population:
         arrays |= population_arrays(model.population)

@@ -38,7 +38,8 @@ def model_inputs(model: Model, rows: Mat, describe_row: Callable[[int], str]) ->
     if facts.mapping or not make("task", facts.task).takes_sparse:
         rows = dense(rows, f"the run's {'features' if facts.mapping else 'task'}")
     if facts.mapping:
-        rows = make("features", facts.mapping).drawn(rows.shape[1], facts.seed)(rows)
+        feature_map = model.dictionary or make("features", facts.mapping).drawn(rows.shape[1], facts.seed)
+        rows = feature_map(rows)
     return rows
 
 

@@ -50,6 +50,9 @@ def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inferenc
     arrays = {"shares": np.asarray(shares, np.float64), "mean": scale.mean, "deviation": scale.deviation}
     if filling is not None:
         arrays["filling"] = filling
+    data = plan._final._data
+    if data.dictionary:
+        arrays["marginals"] = data.dictionary.marginals
     for number, model in enumerate(models):
         parts = {f".{name}": model[layer.where] for name, layer in layers.items()} or {"": model}
         arrays |= {f"model.{number}{name}": part for name, part in parts.items()}
@@ -64,7 +67,7 @@ def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inferenc
         classes=plan.pool.classes,
         task=config.task or {},
         mapping=config.features,
-        seed=config.seed,
+        seed=data.feature_seed,
         layers=tuple(layers),
         target=str(config.data.get("target", "")),
         by=str(config.data.get("task", "task")),
