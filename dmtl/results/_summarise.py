@@ -21,9 +21,10 @@ from dmtl.results._contrasts import (
     layout,
     variances,
 )
+from dmtl.results._curves import compute_curves, name_features
 from dmtl.results._fit_record import FitRecord, pool_class_scores, pool_scores
-from dmtl.results._new_tasks import best_informed
-from dmtl.results._summary import Between, Effect, Summary, TaskSummary, Validation
+from dmtl.results._new_tasks import best_informed, typical_model
+from dmtl.results._summary import Between, Curve, Effect, Summary, TaskSummary, Validation
 from dmtl.results._summary_display import DisplayedSummary
 
 __all__ = ["summarise"]
@@ -97,7 +98,19 @@ def _without_population(summary: Summary, models: Mapping[str, Model]) -> Summar
             f"{method} gave no population effects, standard errors or deviation between tasks, and cannot tell which "
             f"tasks do not fit. The method mixed-model does, which 'dmtl fit' chooses where it can."
         )
-    return replace(summary, tasks=tuple(tasks), notes=(note,))
+    notes = [note]
+    first = next(iter(models.values()))
+    typical = typical_model(models) if first.dictionary else None
+    shown = typical or (first if len(models) == 1 else None)
+    curves = _list_curves(shown, None) if shown else ()
+    if curves:
+        source = "the median of the tasks' models" if typical else f"the model of {first.facts.label!r}"
+        notes.append(f"The curves are those of {source}, and have no band.")
+    return replace(summary, curves=curves, tasks=tuple(tasks), notes=tuple(notes))
+
+
+def _list_curves(model: Model, population: Population | None) -> tuple[Curve, ...]:
+    return compute_curves(model, population) if model.facts.task.get("name") in _LINEAR else ()
 
 
 def _with_population(summary: Summary, models: Mapping[str, Model], model: Model, population: Population) -> Summary:
@@ -107,7 +120,9 @@ def _with_population(summary: Summary, models: Mapping[str, Model], model: Model
             f"The population figures rest on the {len(population.names):,} tasks nearest to {model.facts.label!r}, of "
             f"{model.facts.ranks:,}. The setting 'nearest' of the method raises that number."
         )
-    tasks = _judge_tasks(model.facts, population, models)
+    tasks = _judge_tasks(model, population, models)
+    if curves := _list_curves(model, population):
+        return replace(summary, curves=curves, tasks=tuple(tasks), notes=tuple(notes))
     if not _has_effects(model):
         notes.append("The model is linear in mapped features, so a column has no single effect.")
         return replace(summary, tasks=tuple(tasks), notes=tuple(notes))
@@ -214,15 +229,18 @@ def _between(facts: Facts, contrasts: Contrasts, centre: Contrasts, population: 
     return Between(sd, correlation, sqrt(level_variance), residual_sd, icc)
 
 
-def _judge_tasks(facts: Facts, population: Population, models: Mapping[str, Model]) -> list[TaskSummary]:
+def _judge_tasks(informed: Model, population: Population, models: Mapping[str, Model]) -> list[TaskSummary]:
     """Return the tasks of the population, and then the others that have a model here, with their rows and flags.
 
     The others are new, or too far from the rank that holds the population; then their own ranks have judged them.
     """
     verdicts: dict[str, Verdict | None] = {name: verdict_at(population, at) for at, name in enumerate(population.names)}
     verdicts |= {name: model.own.verdict for name, model in models.items() if model.own and name not in verdicts}
+    facts = informed.facts
     columns = {} if facts.mapping else columns_of_features(facts)
     column_of = {feature: repr(column) for column, features in columns.items() for feature in features}
+    if informed.dictionary:
+        column_of = {feature: repr(column) for feature, column in name_features(informed).items()}
     tasks = []
     for name, verdict in verdicts.items():
         if verdict is None:

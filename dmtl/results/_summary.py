@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections.abc import Sequence
+from itertools import accumulate
 from typing import Any
 
 import msgspec
 
 from dmtl.results._class_scores import ClassScores
 
-__all__ = ["Between", "Effect", "Score", "Summary", "TaskSummary", "Validation"]
+__all__ = ["Between", "Curve", "CurvePoint", "Effect", "Score", "Summary", "TaskSummary", "Validation"]
 
 
 class Effect(msgspec.Struct, frozen=True):
@@ -34,6 +37,62 @@ class Between(msgspec.Struct, frozen=True):
     """Standard deviation of the rows within a typical task; None for classes and counts."""
     icc: float | None
     """Intraclass correlation at a typical row; of classes on the latent logistic scale; None for counts."""
+
+
+class CurvePoint(msgspec.Struct, frozen=True):
+    """The mean score at one value of a column, less its mean over all values."""
+
+    value: float | str
+    """A number in the units of the column, or a level."""
+    share: float
+    """The share of the rows of a typical task that this value stands for."""
+    estimate: float
+    low: float | None = None
+    high: float | None = None
+    """With ``low``, the 95 % interval of the population's curve at this value; None if the method gives none."""
+    between_sd: float | None = None
+    """Standard deviation of the tasks' own curves at this value."""
+
+    @property
+    def text(self) -> str:
+        """The value as a label."""
+        return self.value if isinstance(self.value, str) else f"{self.value:.12g}"
+
+
+class Curve(msgspec.Struct, frozen=True):
+    """How the score of a model of ``--features auto`` depends on one column, if the columns are independent."""
+
+    column: str
+    label: str
+    """The class that is compared with the first; empty unless there are more than two."""
+    importance: float
+    """Standard deviation of the score when this column alone varies, with its interactions."""
+    curve_sd: float
+    """Standard deviation of the curve, which is the importance without interactions."""
+    between_sd: float | None
+    """Root mean square of the points' deviations between tasks."""
+    points: tuple[CurvePoint, ...]
+    """The partial dependence, by ascending value or in the order of the levels."""
+
+    @property
+    def name(self) -> str:
+        """The column, with the class if there is one."""
+        return f"{self.column} ({self.label})" if self.label else self.column
+
+    @property
+    def is_categorical(self) -> bool:
+        """Whether the values are levels."""
+        return isinstance(self.points[0].value, str)
+
+    def at_quantiles(self, levels: Sequence[float]) -> tuple[CurvePoint, ...]:
+        """Return the points at these ascending quantiles of the column, each once."""
+        cumulative = list(accumulate(point.share for point in self.points))[:-1]
+        return tuple(dict.fromkeys(self.points[bisect_left(cumulative, level)] for level in levels))
+
+    def commonest(self, count: int) -> tuple[CurvePoint, ...]:
+        """Return at most so many points, those with the largest shares, in their order."""
+        chosen = set(sorted(self.points, key=lambda point: -point.share)[:count])
+        return tuple(point for point in self.points if point in chosen)
 
 
 class Score(msgspec.Struct, frozen=True):
@@ -94,6 +153,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     references: dict[str, str] = {}
     """The first level of each categorical column, against which its other levels are measured."""
     between: Between | None = None
+    curves: tuple[Curve, ...] = ()
+    """With ``--features auto``, in place of effects: each column's curve, the most important first."""
     tasks: tuple[TaskSummary, ...] = ()
     validation: Validation | None = None
     notes: tuple[str, ...] = ()

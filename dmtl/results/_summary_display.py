@@ -10,7 +10,7 @@ from typing import Any
 from dmtl._inputs.text import visible
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
-from dmtl.results._summary import Between, Summary, Validation
+from dmtl.results._summary import Between, Curve, Summary, Validation
 
 __all__ = ["DisplayedSummary", "format_summary"]
 
@@ -18,19 +18,23 @@ _WIDTH = 100
 _TASKS = 20
 _COLUMNS = 5
 """The table of tasks has at most so many rows and effects, unless all are asked for."""
+_QUANTILES = (0.05, 0.25, 0.5, 0.75, 0.95)
+"""Where the table of a curve has its rows."""
+_LEVELS = 8
 
 
 class DisplayedSummary(Summary, frozen=True, kw_only=True):
     """A summary that ``print`` and a notebook show as tables."""
 
     def plot(self) -> Any:
-        """Return a forest plot of the effects and the tasks, as a figure of matplotlib; it needs ``dmtl[report]``."""
-        if not self.effects:
+        """Return a forest plot of the effects, or the curves, as a figure of matplotlib; it needs ``dmtl[report]``."""
+        if not (self.effects or self.curves):
             raise ConfigError(f"this run has no population effects to plot. {' '.join(self.notes[:1])}")
         optional_module("plot", "matplotlib", "matplotlib", "report")
+        from dmtl.results.report._curve_figure import curve_plot
         from dmtl.results.report._forest import forest_plot
 
-        return forest_plot(self)
+        return curve_plot(self) if self.curves else forest_plot(self)
 
     def __repr__(self) -> str:
         return format_summary(self)
@@ -41,6 +45,8 @@ def format_summary(summary: Summary, all_tasks: bool = False, task_table: bool =
     sections = [
         _heading(summary),
         _effects(summary),
+        _importance(summary, all_tasks),
+        _curves(summary, all_tasks),
         _between(summary.between) if summary.between else [],
         _flagged(summary),
         _tasks(summary, all_tasks) if task_table else [],
@@ -73,6 +79,47 @@ def _effects(summary: Summary) -> Iterator[str]:
     if summary.references:
         levels = ", ".join(f"{column}={level}" for column, level in summary.references.items())
         yield fill(visible(f"Reference levels: {levels}"), _WIDTH, initial_indent="  ", subsequent_indent="    ")
+
+
+def _importance(summary: Summary, all_columns: bool) -> Iterator[str]:
+    if not summary.curves:
+        return
+    curves = summary.curves if all_columns else summary.curves[:_TASKS]
+    unit = _find_unit(summary.curves)
+    rows = [["", "importance", "curve alone", "SD between tasks"]]
+    for curve in curves:
+        figures = curve.importance, curve.curve_sd, curve.between_sd
+        rows.append([curve.name, *(_number(figure, unit) for figure in figures)])
+    yield visible(f"Standard deviation that each column causes, with and without interactions, in {summary.scale}")
+    yield from _table(rows)
+
+
+def _curves(summary: Summary, all_columns: bool) -> Iterator[str]:
+    if not summary.curves:
+        return
+    curves = summary.curves if all_columns else summary.curves[:_COLUMNS]
+    unit = _find_unit(summary.curves)
+    rows = [["", "at", "estimate", "95 % low", "95 % high", "SD between tasks"]]
+    is_cut = len(curves) < len(summary.curves)
+    for curve in curves:
+        points = curve.points
+        if curve.is_categorical and not all_columns:
+            points = curve.commonest(_LEVELS)
+            is_cut |= len(points) < len(curve.points)
+        elif not curve.is_categorical and len(points) > len(_QUANTILES):
+            points = curve.at_quantiles(_QUANTILES)
+        for index, point in enumerate(points):
+            figures = point.estimate, point.low, point.high, point.between_sd
+            rows.append(["" if index else curve.name, point.text, *(_number(figure, unit) for figure in figures)])
+    yield "Curves: the mean change from the average when one column has a value"
+    yield from _table(rows)
+    if is_cut:
+        yield "  'dmtl summary RUN --all' has all columns and levels."
+
+
+def _find_unit(curves: Sequence[Curve]) -> float:
+    """Return the size whose third digit is the last that the tables of curves show."""
+    return max(curve.importance for curve in curves)
 
 
 def _between(between: Between) -> Iterator[str]:

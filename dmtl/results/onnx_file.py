@@ -13,6 +13,7 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data.optional import optional_module
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.specs import make
+from dmtl.results._onnx_dictionary import add_dictionary
 from dmtl.results.folder import replacing, writing
 
 __all__ = ["write_onnx"]
@@ -67,17 +68,25 @@ def write_onnx(model: Model, path: Path) -> None:
 
     facts, graph = model.facts, _Graph()
     name = str(facts.task.get("name", ""))
-    if facts.mapping or name not in LINKS:
-        what = f"features {facts.mapping['name']!r}" if facts.mapping else f"task {name!r}"
-        raise ConfigError(f"ONNX files are written for {', '.join(LINKS)} on plain features, not for {what}.")
+    dictionary = model.dictionary
+    other_map = None if dictionary else facts.mapping
+    if other_map or name not in LINKS:
+        what = f"features {other_map['name']!r}" if other_map else f"task {name!r}"
+        raise ConfigError(
+            f"ONNX files are written for {', '.join(LINKS)} on plain features or those of 'auto', not for {what}."
+        )
     settings = make("task", facts.task)
     rows = "x"
     if model.filling is not None:
         rows = graph.node("Where", graph.node("IsNaN", rows), graph.constant(model.filling), rows)
     rows = graph.node("Div", graph.node("Sub", rows, graph.constant(model.mean)), graph.constant(model.deviation))
+    inputs = facts.columns
+    if dictionary:
+        rows = add_dictionary(graph, rows, dictionary)
+        inputs = len(dictionary.groups)
     terms = []
     for w, share in zip(model.models, model.shares, strict=True):
-        found, layers = rows, _layers(settings, w, facts.columns, facts.classes)
+        found, layers = rows, _layers(settings, w, inputs, facts.classes)
         layers[-1] = facts.unit * layers[-1][0], facts.level + facts.unit * layers[-1][1]
         for number, (matrix, bias) in enumerate(layers):
             if number:

@@ -187,7 +187,8 @@ class Trained:
             The population ``effects`` with standard errors and 95 % intervals, the deviation ``between`` tasks, the
             effects of all ``tasks``, those that are ``flagged`` with the reason, and the cross-validated errors.
             ``print`` shows it as tables, ``plot()`` draws a forest plot, and ``to_dict()`` returns plain values. Its
-            ``notes`` say which figures the method cannot give.
+            ``notes`` say which figures the method cannot give. With ``features="auto"`` it has ``curves`` in place of
+            effects: each column's importance and partial dependence, which ``plot()`` then draws.
         """
         from dmtl.results._summarise import summarise
 
@@ -199,7 +200,8 @@ class Trained:
         pandas = optional_module("effects", "pandas", "pandas")
         summary = self.summary()
         if not summary.effects:
-            raise ConfigError(f"this run has no population effects. {' '.join(summary.notes[:1])}")
+            reason = "Its summary has a curve for each column." if summary.curves else " ".join(summary.notes[:1])
+            raise ConfigError(f"this run has no population effects. {reason}")
         return pandas.DataFrame(map(msgspec.structs.asdict, summary.effects)).set_index("name").astype(float)
 
     @property

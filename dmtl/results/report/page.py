@@ -185,7 +185,8 @@ def _file_name(kind: str, index: int, run: str) -> str:
 
 
 def _pictures_of_models(fitted: Sequence[Fitted]) -> Iterator[Picture]:
-    """Yield the forest plot of each run, and its cross-validated gains and calibration."""
+    """Yield the forest plot or the curves of each run, and its cross-validated gains and calibration."""
+    from dmtl.results.report._curve_figure import curve_plot
     from dmtl.results.report._forest import can_draw_forest, forest_plot
     from dmtl.results.report._score_figures import calibration_plot, gain_plot
     from dmtl.results.report.figures import png
@@ -194,6 +195,8 @@ def _pictures_of_models(fitted: Sequence[Fitted]) -> Iterator[Picture]:
         figures = []
         if can_draw_forest(fit.model):
             figures.append(("forest", "forest", forest_plot(fit.model), _FOREST_ALT, _FOREST))
+        if fit.model.curves:
+            figures.append(("forest", "columns", curve_plot(fit.model), _COLUMNS_ALT, _COLUMNS))
         if fit.gains:
             figures.append(("validation", "validated-gain", gain_plot(fit.gains, fit.metric), _GAIN_ALT, _GAIN))
         if fit.class_scores:
@@ -297,6 +300,12 @@ _FOREST = (
     "the edge is a task that lies far outside."
 )
 _FOREST_ALT = "Forest plot of the population effects and of the tasks. The numbers are in the tables below."
+_COLUMNS = (
+    "Above: how much the score varies with each column. The light part of a bar comes from interactions with other "
+    "columns. Below: the mean change of the score when one column is set to a value and the others are drawn "
+    "independently. Ticks mark the deciles. Columns that are strongly correlated share their effect."
+)
+_COLUMNS_ALT = "The importance and the curve of each column. The importances are in the table below."
 _GAIN = "Each task's error when it learns alone, less its error when it cooperates. Green is a gain, red a loss."
 _GAIN_ALT = "The gain of each task over learning alone, sorted. The numbers are in the table of tasks."
 _CALIBRATION = (
