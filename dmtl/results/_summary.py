@@ -56,7 +56,7 @@ class CurvePoint(msgspec.Struct, frozen=True):
     @property
     def text(self) -> str:
         """The value as a label."""
-        return self.value if isinstance(self.value, str) else f"{self.value:.12g}"
+        return self.value if isinstance(self.value, str) else f"{self.value:.15g}"
 
 
 class Curve(msgspec.Struct, frozen=True):

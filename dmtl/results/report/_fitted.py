@@ -51,8 +51,6 @@ class Fitted(NamedTuple):
         if not (self.model.validation and self.model.validation.scores):
             return ""
         score = self.model.validation.scores[0]
-        if score.model is None:
-            return ""
         baselines = {"for each task alone": score.alone, "for one pooled model": score.pooled}
         others = " and ".join(f"{number(error)} {way}" for way, error in baselines.items() if error is not None)
         sentence = f"the cross-validated {score.metric} is {number(score.model)}"
