@@ -42,6 +42,7 @@ PIECES = {
         "noise-features": "poison:NoiseFeatures",
         "random-labels": "poison:RandomLabels",
         "rotate-labels": "poison:RotateLabels",
+        "wrong-rows": "_wrong_rows:WrongRows",
         "wrong-task": "poison:WrongTask",
     },
     "shift": {
@@ -53,6 +54,7 @@ PIECES = {
 
 if TYPE_CHECKING:
     from dmtl.data._auto_features import AutoFeatures as AutoFeatures
+    from dmtl.data._wrong_rows import WrongRows as WrongRows
     from dmtl.data.digits import Digits as Digits
     from dmtl.data.digits import DigitsOneVsRest as DigitsOneVsRest
     from dmtl.data.features import RBF as RBF
