@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import ArrayLike
 
-from dmtl.data._dictionary import GRID, LARGEST_VALUE, Dictionary
+from dmtl.data._dictionary import GRID, Dictionary
 
 if TYPE_CHECKING:
     from dmtl.results.onnx_file import _Graph
@@ -17,7 +17,8 @@ __all__ = ["add_dictionary"]
 
 def add_dictionary(graph: _Graph, rows: str, dictionary: Dictionary) -> str:
     """Add the map of the standardised ``rows`` to a graph, and return the name of the features."""
-    blocks = [_clip(graph, rows, -LARGEST_VALUE, LARGEST_VALUE)]
+    lowest, highest = dictionary.limits
+    blocks = [_apply(graph, "Min", _apply(graph, "Max", rows, lowest), highest)]
     shares = _interpolate(graph, rows, dictionary)
     sizes = graph.node("Tanh", _apply(graph, "Mul", rows, 0.75))
     positions = _apply(graph, "Div", graph.node("Sum", sizes, shares, shares, graph.constant(1.0)), 4.0)

@@ -95,7 +95,7 @@ def test_rows_far_outside_the_training_range_get_bounded_predictions(trained):
         for sign in (-1, 1):
             far, farther = (trained.predict(new.assign(**{column: sign * size})) for size in (1e9, 1e300))
             np.testing.assert_allclose(far, farther)
-            assert np.abs(far - targets.mean()).max() < 2 * np.ptp(targets)
+            assert np.abs(far - targets.mean()).max() < np.ptp(targets)
 
 
 @pytest.mark.slow
