@@ -86,8 +86,11 @@ class MixedSetup:
             return f"{ranks:,} ranks would each need a fit of their own with {parameters} parameters"
         return ""
 
-    def make_algorithm(self, conditions: Conditions, changing: bool) -> Gossip:
-        """Return the algorithm of honest ranks, which cannot run before ``seal`` has been called."""
+    def make_algorithm(self, conditions: Conditions, changing: bool, rounds: int) -> Gossip:
+        """Return the algorithm of honest ranks, which cannot run before ``seal`` has been called.
+
+        It takes as many ``rounds`` as it needs, and more if more are given.
+        """
         design = self._describe_design()
         codec = Codec(design, self._tasks.config.dtype)
         links = self._topology.mixing.links
@@ -95,7 +98,7 @@ class MixedSetup:
         schedule = plan_schedule(
             links, nearest, design, codec.record_words * codec.dtype.itemsize, conditions, changing
         )
-        return Gossip(Session(codec, schedule, links, os.environb.get(SITE_SECRET.encode(), b"")))
+        return Gossip(Session(codec, schedule.stretch(rounds), links, os.environb.get(SITE_SECRET.encode(), b"")))
 
     def seal(self, honest: Gossip, attacks: Mapping[int, Attack | None]) -> dict[int, Gossip]:
         """Announce the seals of all ranks; return the algorithms of the Byzantine ranks that forge summaries."""

@@ -64,6 +64,8 @@ from dmtl.tasks.rows import Rescalable
 
 __all__ = ["Byzantine", "Plan", "plan"]
 
+PACED_ROUNDS = 60
+"""The least rounds of the mixed model with ``--pace``, which is given so that ranks have time to return."""
 CROWD = 1000
 """From this many ranks on, a run evaluates a fifth as often, because one evaluation costs several rounds."""
 
@@ -634,7 +636,8 @@ def _choose_method(auto: Auto, config: Config, assemble: Callable[[Method], Plan
 
 def _schedule_gossip(job: Plan, setup: MixedSetup, given_rounds: int) -> Plan:
     """Return the plan of the mixed model with its algorithm, and with the rounds that this needs on the graph."""
-    algorithm = setup.make_algorithm(job.conditions, job.changing is not None)
+    least_rounds = given_rounds or (PACED_ROUNDS if job.config.pace else 0)
+    algorithm = setup.make_algorithm(job.conditions, job.changing is not None, least_rounds)
     needed = algorithm.session.schedule.rounds
     config = msgspec.structs.replace(job.config, rounds=given_rounds or needed)
     warnings = (*job.warnings, *filter(None, [describe_unfinished(job.method, config, needed)]))

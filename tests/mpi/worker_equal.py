@@ -63,6 +63,10 @@ def experiments(n: int) -> Iterator[dict[str, Any]]:
     for links in ({}, LONG, *LINKS, *COMPRESSORS):
         yield {**links, **rushing}
     yield {"algorithm": "empirical-bayes", "link": "drop=0.1", "byzantine": [{"count": 1, "attack": "forge"}]}
+    for data in ("synthetic:rows=20,features=2", "synthetic:rows=20,features=2,classes=2"):  # sealed, and signed
+        summaries = {"algorithm": "mixed-model", "data": data, "rounds": 0}
+        yield {**summaries, "topology": "ring", "link": "drop=0.1", "dtype": "float32"}
+        yield {**summaries, "byzantine": [{"count": 1, "attack": "forge:relay=equivocate"}]}
     for attack in ("two-faced", "silent"):  # a message per edge, and none
         for links in ({}, LONG, COMPRESSORS[0]):
             yield {**links, "byzantine": [{"count": 1, "attack": attack}]}
@@ -77,7 +81,9 @@ def digest(state: Any) -> str:
 
 
 def simulated(job: Plan) -> list[str]:
-    return [digest(state) for state in run_nodes([job.node(rank) for rank in range(job.topology.size)], ROUNDS)]
+    return [
+        digest(state) for state in run_nodes([job.node(rank) for rank in range(job.topology.size)], job.config.rounds)
+    ]
 
 
 def compare(comm: Any) -> tuple[int, int]:
@@ -91,7 +97,7 @@ def compare(comm: Any) -> tuple[int, int]:
         node = job.node(comm.rank)
         exchange = connect(comm, node)
         jobs.append((settings, job))
-        ours.append(digest(run(node, exchange, ROUNDS)))
+        ours.append(digest(run(node, exchange, job.config.rounds)))
         exchange.close()
     share = {at: simulated(jobs[at][1]) for at in range(comm.rank, len(jobs), comm.size)}
     theirs = {at: found[comm.rank] for part in comm.allgather(share) for at, found in part.items()}

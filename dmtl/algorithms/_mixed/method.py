@@ -70,6 +70,10 @@ class Auto(EmpiricalBayes):
     Ours. docs/auto.md has the rules.
     """
 
+    directions: int = 4
+    """as for 'empirical-bayes'"""
+    folds: int = 7
+    """as for 'empirical-bayes'"""
     random: str = ""
     """as for 'mixed-model'"""
     robust: bool = True

@@ -75,8 +75,21 @@ def fit_own_model(rows: Observations, own: PseudoRows | None, prior: Prior, alon
     likelier = together if cooperation >= 0.5 else apart
     curvature = expand(rows, model).curvature / likelier.noise
     covariance = np.linalg.solve(np.eye(len(model)) + likelier.prior_covariance @ curvature, likelier.prior_covariance)
-    noise = float(likelier.noise)
-    return OwnModel(model, (covariance + covariance.T) / 2, noise, cooperation)
+    if rows.family == "bernoulli" and not design.is_classical:
+        model = _moderate(rows, model, covariance)
+    return OwnModel(model, (covariance + covariance.T) / 2, float(likelier.noise), cooperation)
+
+
+def _moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
+    """Return a model whose probabilities are near the posterior's expected ones; the mode's are too confident.
+
+    The skew of the likelihood takes the mode to the mean, and MacKay's factor then shrinks the scores by their
+    variance.
+    """
+    skew = expand(rows, mode, covariance).linear - expand(rows, mode).linear
+    score_variance = float(np.median(np.vecdot(rows.x @ covariance, rows.x)))
+    moderated: Vec = (mode + covariance @ skew) / np.sqrt(1 + np.pi / 8 * score_variance)
+    return moderated
 
 
 def _cooperate_exactly(own: PseudoRows, prior: Prior, design: Design) -> _Candidate:

@@ -1,0 +1,106 @@
+"""The test error of `dmtl run --algorithm auto` on its default ring, over that of lme4 on the pooled rows.
+
+    python benchmarks/accuracy/against_lme4.py [--seeds 11 12 13] [--sets sleepstudy ...]
+
+The error is the RMSE, or the log loss for two classes, over 30 % of the rows of each site. lme4 fits a random intercept,
+and random slopes as well; the better of the two on the test rows counts. Its errors are kept in lme4_errors.csv. For
+other sets or seeds Rscript with lme4 must be on the PATH.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import tempfile
+import warnings
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+
+import dmtl
+from benchmarks.accuracy.grouped_sets import SETS, build
+from benchmarks.harness import parser
+from dmtl.study.tables import markdown
+
+STORED = Path(__file__).with_name("lme4_errors.csv")
+R_PROGRAM = """
+arguments <- commandArgs(trailingOnly = TRUE)
+rows <- read.csv(arguments[1], stringsAsFactors = TRUE)
+predictions <- lapply(tail(arguments, -1), function(text) {
+  training <- subset(rows, !test)
+  if (all(rows$y %in% 0:1)) {
+    model <- lme4::glmer(as.formula(text), training, family = binomial,
+                         control = lme4::glmerControl(check.nobs.vs.nRE = "ignore", calc.derivs = FALSE))
+  } else {
+    model <- lme4::lmer(as.formula(text), training, control = lme4::lmerControl(check.nobs.vs.nRE = "ignore"))
+  }
+  predict(model, subset(rows, test), type = "response")
+})
+write.csv(do.call(cbind, predictions), stdout(), row.names = FALSE)
+"""
+
+
+def measure_error(targets: pd.Series, predictions: np.ndarray) -> float:
+    if targets.isin([0, 1]).all():
+        return float(-np.log(np.clip(np.where(targets, predictions, 1 - predictions), 1e-6, 1)).mean())
+    return float(np.sqrt(np.mean((targets - predictions) ** 2)))
+
+
+def fit_lme4(name: str, seed: int) -> list[float]:
+    """Return the errors with a random intercept, and with random slopes too."""
+    table, is_test, slopes = build(name, seed)
+    x = pd.get_dummies(table.drop(columns=["site", "y"]), prefix_sep="=", drop_first=True, dtype=float)
+    random = [f"x{index}" for index, column in enumerate(x) if column.partition("=")[0] in slopes]
+    x = ((x - x.mean()) / x.std()).set_axis([f"x{index}" for index in range(x.shape[1])], axis=1)
+    formulas = [f"y ~ {' + '.join(x)} + ({terms} | site)" for terms in ("1", " + ".join(random))]
+    with tempfile.NamedTemporaryFile(suffix=".csv") as file:
+        x.assign(site=table["site"], y=table["y"], test=np.where(is_test, "TRUE", "FALSE")).to_csv(file.name)
+        command = ["Rscript", "-e", R_PROGRAM, file.name, *formulas]
+        lines = subprocess.run(command, check=True, capture_output=True, text=True, timeout=600).stdout.splitlines()
+    return [measure_error(table["y"][is_test], column) for column in np.loadtxt(lines[1:], delimiter=",").T]
+
+
+def load_lme4_errors(name: str, seed: int) -> np.ndarray:
+    """Return the result of ``fit_lme4`` from the file, to which it is added if need be."""
+    if not STORED.exists():
+        STORED.write_text("set,seed,intercept,slopes\n")
+    stored = pd.read_csv(STORED, index_col=["set", "seed"])
+    if (name, seed) in stored.index:
+        return stored.loc[(name, seed)].to_numpy()
+    errors = fit_lme4(name, seed)
+    with STORED.open("a") as file:
+        print(f"{name},{seed},{errors[0]:.6g},{errors[1]:.6g}", file=file)
+    return np.array(errors)
+
+
+def fit_dmtl(name: str, seed: int) -> float:
+    table, is_test, _ = build(name, seed)
+    x = table.drop(columns="y")
+    if table["y"].nunique() == 2:
+        model = dmtl.MultiTaskClassifier("auto", task="site").fit(x[~is_test], table["y"][~is_test])
+        return measure_error(table["y"][is_test], model.predict_proba(x[is_test])[:, 1])
+    model = dmtl.MultiTaskRegressor("auto", task="site").fit(x[~is_test], table["y"][~is_test])
+    return measure_error(table["y"][is_test], model.predict(x[is_test]))
+
+
+def main() -> None:
+    flags = parser(__doc__)
+    flags.add_argument("--seeds", type=int, nargs="+", default=[11, 12, 13])
+    flags.add_argument("--sets", nargs="+", default=list(SETS), choices=list(SETS))
+    given = flags.parse_args()
+    warnings.simplefilter("ignore")
+    lines = [["set", "lme4", "`auto` above it, %"]]
+    excesses = []
+    for name in given.sets:
+        reference = np.mean([load_lme4_errors(name, seed) for seed in given.seeds], axis=0).min()
+        excesses.append(100 * (np.mean([fit_dmtl(name, seed) for seed in given.seeds]) / reference - 1))
+        lines.append([name, f"{reference:.4g}", f"{excesses[-1]:+.1f}"])
+    lines += [["median", "", f"{np.median(excesses):+.1f}"], ["worst", "", f"{max(excesses):+.1f}"]]
+    print(markdown(lines))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,181 @@
+"""Summaries reach every rank that wants them, unchanged, or not at all."""
+
+from __future__ import annotations
+
+import networkx as nx
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.algorithms._mixed import conclusions
+from dmtl.algorithms._mixed.records import Author, Codec, Seal
+from dmtl.algorithms._mixed.schedule import find_nearest
+from dmtl.algorithms._mixed.summary import Design, factorise
+from dmtl.core._inference import Flag
+from dmtl.core._observations import Observations
+from dmtl.core._summary import Summary
+from dmtl.network.weights import links_of
+from dmtl.results.checkpoints import checkpoint, flatten, unflatten
+from dmtl.runtime.simulated import run_nodes
+from tests.support.commands import dmtl as command
+from tests.support.mixed import build, draw_rows, inference_of, measure_error, measure_error_alone, run
+from tests.support.runs import check_equal
+
+DESIGN = Design("gaussian", 2, 1, True)
+SUMMARY = Summary(np.array([[5.0, 1.0], [1.0, 4.0]]), np.array([2.0, 1.0]), 9.0, 4)
+BYZANTINE = (2, 7, 12, 17)
+HONEST = [rank for rank in range(20) if rank not in BYZANTINE]
+
+
+def make_author(rank, secret=b""):
+    return Author(rank, Observations("gaussian", np.eye(2), np.ones(2), np.ones(2), np.zeros(2)), secret)
+
+
+@pytest.mark.parametrize("dtype", [np.float32, np.float64])
+@pytest.mark.parametrize("pass_number", [0, 1])
+def test_a_record_arrives_with_its_bits_and_no_word_of_it_can_be_changed(dtype, pass_number):
+    codec = Codec(DESIGN, dtype)
+    seals = {3: Seal.parse(make_author(3).announce(SUMMARY))}
+    words = codec.issue(make_author(3), SUMMARY, pass_number, b"run").words
+    arrived = codec.read(words, seals, b"run").summary
+    assert all(np.array_equal(ours, theirs) for ours, theirs in zip(arrived, SUMMARY, strict=True))
+    for index in range(len(words)):
+        for value in (words[index] + 1, -1.0, np.nan, 1e30):
+            altered = words.copy()
+            altered[index] = value
+            assert codec.read(altered, seals, b"run") is None
+
+
+def test_a_record_cannot_be_invented_replayed_or_written_after_its_seal():
+    codec = Codec(DESIGN, np.float64)
+    author = make_author(3, b"secret of the site")
+    seals = {3: Seal.parse(author.announce(SUMMARY))}
+    other = SUMMARY._replace(squares=10.0)
+    assert codec.read(codec.issue(author, other, 1, b"run").words, seals, b"run") is not None
+    assert codec.read(codec.issue(author, other, 0, b"run").words, seals, b"run") is None
+    assert codec.read(codec.issue(author, other, 1, b"another run").words, seals, b"run") is None
+    assert codec.read(codec.issue(make_author(3), other, 1, b"run").words, seals, b"run") is None
+    assert codec.read(codec.issue(make_author(4), other, 1, b"run").words, seals, b"run") is None
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"curvature": np.array([[1.0, 3.0], [3.0, 1.0]])},
+        {"curvature": np.zeros((2, 2))},
+        {"linear": np.array([np.nan, 0.0])},
+        {"linear": np.array([1e200, 0.0])},
+        {"squares": 0.1},
+        {"rows": 1},
+        {"rows": -5},
+    ],
+)
+def test_a_summary_that_no_rows_can_have_is_impossible(change):
+    assert factorise(SUMMARY, DESIGN) is not None
+    assert factorise(SUMMARY._replace(**change), DESIGN) is None
+
+
+@pytest.mark.parametrize("loss", ["least-squares", "logistic"])
+def test_neither_the_graph_nor_its_faults_change_a_bit(loss):
+    tasks = build(draw_rows(9, loss=loss), loss)
+    expected = run(tasks, "complete").models
+    for graph in ("ring", "star", "path", nx.lollipop_graph(5, 4)):
+        assert np.array_equal(run(tasks, graph).models, expected), graph
+    for faults in ({"link": "drop=0.3"}, {"link": "age=3"}, {"join": "4@25"}, {"splits": ("0-3|4-8@0-40",)}):
+        job = dmtl.plan(dmtl.Config(algorithm={"name": "auto"}, **faults), tasks=tasks)
+        states = run_nodes(job.nodes(range(9)), job.config.rounds)
+        assert np.array_equal([state.x for state in states], expected), faults
+
+
+def test_ranks_with_the_same_summaries_share_one_fit(monkeypatch):
+    fits = []
+    original = conclusions.Fit
+    monkeypatch.setattr(conclusions, "Fit", lambda *arguments: fits.append(1) or original(*arguments))
+    run(build(draw_rows(12)))
+    assert len(fits) == 1
+
+
+def test_a_rank_gets_exactly_its_nearest_tasks_in_a_number_of_rounds_that_the_size_of_the_network_does_not_change():
+    graph = nx.random_regular_graph(3, 30, seed=1)
+    result = run(build(draw_rows(30, features=1)), graph, "mixed-model:nearest=8")
+    for rank in range(30):
+        distances = nx.single_source_shortest_path_length(graph, rank)
+        nearest = sorted(graph, key=lambda other: (distances[other], other))[:8]
+        assert find_nearest(links_of(graph), rank, 8)[0] == nearest
+        assert inference_of(result, rank).ranks.tolist() == sorted(nearest)
+        assert inference_of(result, rank).rows.all()
+    settings = {"algorithm": "mixed-model:nearest=8", "data": "synthetic:rows=10,features=2"}
+    assert len({dmtl.plan(dmtl.load(settings), ranks).config.rounds for ranks in (20, 200)}) == 1
+
+
+def test_a_silent_rank_is_reported_as_missing_and_the_others_reach_each_other_around_it():
+    tasks = build(draw_rows(8))
+    result = run(tasks, byzantine={3: "silent"})
+    assert inference_of(result, 2).flags[3] == Flag.MISSING
+    assert np.array_equal(np.delete(result.models, 3, axis=0), run(tasks[:3] + tasks[4:]).models)
+
+
+@pytest.mark.parametrize("attack", ["sign-flip", "nan", "gaussian", "alie"])
+def test_corrupted_messages_are_as_good_as_silence(attack):
+    tasks = build(draw_rows(8))
+    silent = run(tasks, byzantine={3: "silent"}).models
+    assert np.array_equal(np.delete(run(tasks, byzantine={3: attack}).models, 3, axis=0), np.delete(silent, 3, axis=0))
+
+
+def test_a_rank_that_signs_two_summaries_is_excluded_by_all():
+    tasks = build(draw_rows(8, loss="logistic"), "logistic")
+    result = run(tasks, "random-regular:d=3", byzantine={3: "forge:relay=equivocate"})
+    for rank in (0, 1, 2, 4, 5, 6, 7):
+        assert inference_of(result, rank).flags[3] == Flag.EQUIVOCATING
+        assert inference_of(result, rank).task_weights[3] == 0
+
+
+def test_of_two_first_summaries_only_the_sealed_one_counts():
+    tasks = build(draw_rows(8))
+    honest_relay = run(tasks, "complete", byzantine={3: "forge:relay=honest"}).models
+    assert np.array_equal(run(tasks, "complete", byzantine={3: "forge:relay=equivocate"}).models[:3], honest_relay[:3])
+
+
+@pytest.mark.parametrize("aim", ["erase", "mislead", "pull", "flatten", "echo"])
+def test_most_of_the_gain_is_kept_under_signed_forgeries(aim):
+    tasks = build(draw_rows(20, features=10, spread=0.1))
+    alone = measure_error_alone(tasks, HONEST)
+    clean = measure_error(tasks, run(tasks, "random-regular:d=6").models, HONEST)
+    attacked = run(tasks, "random-regular:d=6", byzantine=dict.fromkeys(BYZANTINE, f"forge:aim={aim}"))
+    assert inference_of(attacked).rows.all(), "the forgeries are possible summaries, and all have arrived"
+    assert measure_error(tasks, attacked.models, HONEST) < alone - 0.75 * (alone - clean)
+
+
+def test_the_same_forgeries_ruin_a_fit_without_the_screen_more():
+    tasks = build(draw_rows(20, features=10, spread=0.1))
+    attacks = dict.fromkeys(BYZANTINE, "forge:aim=flatten")
+    screened = measure_error(tasks, run(tasks, "complete", byzantine=attacks).models, HONEST)
+    with pytest.warns(UserWarning, match="believes every summary"):
+        credulous = run(tasks, "complete", "mixed-model:robust=false", byzantine=attacks)
+    assert screened < measure_error(tasks, credulous.models, HONEST)
+
+
+def test_ranks_that_hear_only_liars_are_no_worse_off_than_alone():
+    tasks = build(draw_rows(16, features=6, spread=0.1))
+    honest = list(range(0, 16, 2))
+    result = run(tasks, "ring", byzantine=dict.fromkeys(range(1, 16, 2), "forge:aim=mislead"))
+    assert measure_error(tasks, result.models, honest) < 1.03 * measure_error_alone(tasks, honest)
+
+
+def test_a_run_that_is_cut_within_a_pass_resumes_with_the_same_bits(tmp_path):
+    common = ("run", "--data", "synthetic:rows=20,features=3,classes=2", "--ranks", "6")
+    assert command(*common, "--algorithm", "auto", "--out", str(tmp_path / "whole")).code == 0
+    rounds = dmtl.load(tmp_path / "whole").history["round"].max()
+    cut = ("--algorithm", "mixed-model", "--rounds", str(rounds // 2), "--out", str(tmp_path / "cut"))
+    assert "is finished after" in command(*common, *cut).stderr
+    assert command("run", "-q", "--resume", str(tmp_path / "cut"), "--rounds", str(rounds)).code == 0
+    check_equal(tmp_path / "whole", tmp_path / "cut", 6)
+
+
+def test_a_checkpoint_with_a_damaged_summary_is_refused():
+    node = dmtl.plan(dmtl.load({"algorithm": "auto", "data": "synthetic"}), 4).node(0)
+    saved = checkpoint(node.start())
+    arrays = flatten(saved)
+    arrays["model.store"][0, 20] += 1
+    with pytest.raises(dmtl.ResultsError, match="summaries in the checkpoint are damaged"):
+        unflatten(saved, arrays)
