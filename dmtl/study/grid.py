@@ -39,6 +39,8 @@ def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[
             file = tomllib.loads(read_input(path))
         except OSError as error:
             raise ConfigError(f"study {path!r}: {error.strerror or error}. Give the path of a TOML file.") from None
+        except ConfigError:
+            raise
         except ValueError as error:
             raise ConfigError(f"study {path!r} is not TOML: {error}.") from None
     varied, count = file.pop("over", {}), file.pop("seeds", 5)
