@@ -2,9 +2,9 @@
 
     python benchmarks/accuracy/against_lme4.py [--seeds 11 12 13] [--sets sleepstudy ...]
 
-The error is the RMSE, or the log loss for two classes, over 30 % of the rows of each site. lme4 fits a random intercept,
-and random slopes as well; the better of the two on the test rows counts. Its errors are kept in lme4_errors.csv. For
-other sets or seeds Rscript with lme4 must be on the PATH.
+The error is the RMSE, or the log loss for two classes, over 30 % of the rows of each site. lme4 fits a random
+intercept, and random slopes as well; the better of the two on the test rows counts. Its errors are kept in
+lme4_errors.csv. For other sets or seeds Rscript with lme4 must be on the PATH.
 """
 
 from __future__ import annotations
