@@ -27,7 +27,8 @@ RUNS = (
     ("local", ""),
     ("auto", ""),
     ("laplacian", "sign-flip:3"),
-    *(("auto", attack) for attack in ("sign-flip:3", "alie", "hug", "forge:aim=erase", "forge:aim=mislead")),
+    ("empirical-bayes", "forge:aim=mislead"),
+    *(("auto", f"forge:aim={aim}") for aim in ("mislead", "erase", "pull", "flatten", "echo")),
 )
 """(algorithm, attack)"""
 

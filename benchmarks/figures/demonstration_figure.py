@@ -1,4 +1,4 @@
-"""The final test errors of the demonstration's four runs, as a picture for the README.
+"""The final test errors of the demonstration's five runs, as a picture.
 
     ./run_mpi.sh
     python benchmarks/figures/demonstration_figure.py [--runs runs/demonstration] [--out docs/images/demonstration.png]
@@ -20,6 +20,7 @@ RUNS = {
     "together": ("together", "#1e8449"),
     "attacked": ("2 of 10 ranks Byzantine,\nno defence", "#c0392b"),
     "defended": ("2 of 10 ranks Byzantine,\n--algorithm auto", "#2471a3"),
+    "primal-dual": ("2 of 10 ranks Byzantine,\nempirical-bayes", "#7d3c98"),
 }
 """run folder -> label and colour"""
 
@@ -39,7 +40,7 @@ def main() -> None:
     parser.add_argument("--runs", type=Path, default=Path("runs/demonstration"))
     parser.add_argument("--out", type=Path, default=Path("docs/images/demonstration.png"))
     asked = parser.parse_args()
-    figure, axes = plt.subplots(figsize=(6.5, 2.6), layout="constrained")
+    figure, axes = plt.subplots(figsize=(6.5, 3.1), layout="constrained")
     for row, (name, (_, colour)) in enumerate(RUNS.items()):
         errors = final_errors(asked.runs / name)
         mean = sum(errors) / len(errors)
