@@ -1,9 +1,9 @@
 """How far dmtl is from central tools, from hand-written numpy, from an earlier release and from the speed of memory.
 
     python benchmarks/speed/ratios.py --school school.npz
-        all parts, in about five minutes
+        all parts, in about fifteen minutes
     python benchmarks/speed/ratios.py --parts nodes screens
-        some of: school, tune, nodes, command, growth, screens
+        some of: school, tune, nodes, command, growth, summaries, screens
     python benchmarks/speed/ratios.py --why network-lasso
         whether a method runs in stacks, and if not, at which line it leaves them
 
@@ -16,6 +16,7 @@ tune      a fit of School with tune="auto" over one with default settings
 nodes     a round of diffusion on 1,000 nodes over the same arithmetic, stacked by hand; both must have the same bits
 command   dmtl run on 10,000 nodes for 100 rounds, beside the source of an earlier commit, which git supplies
 growth    dmtl run for 10 rounds on 100,000 nodes over that on 10,000
+summaries dmtl run with mixed-model at ten times the tasks, and at ten times the rows
 screens   a screen on 9 rows of ten million float32 over one product that reads them; install dmtl[fast]
 """
 
@@ -52,6 +53,8 @@ EARLIER = "71b63e5"
 METHODS = ("laplacian", "auto", "mean-regularised", "joint-sparse", "trace-norm", "relationship")
 SCREENS = ("median", "trimmed-mean:b=1", "cs-plus", "krum", "geometric-median")
 STEP = 0.1
+DIFFUSION = "--data synthetic:rows=20,features=29 --topology ring --algorithm diffusion"
+SUMMARIES = "--data synthetic:rows={},features=3 --topology random-regular:d=6 --algorithm mixed-model"
 WITH_FILE = ("school", "tune")
 
 Row = tuple[str, str, str, float]
@@ -158,9 +161,9 @@ def nodes(options: argparse.Namespace, n: int = 1000, rounds: int = 200) -> Iter
         yield f"a node's round, `{screen}`, over stacks by hand", f"{ours:.2f} us", f"{theirs:.2f} us", ours / theirs
 
 
-def spent(source: Path, ranks: int, rounds: int) -> tuple[float, float]:
+def spent(source: Path, ranks: int, rounds: int, method: str = DIFFUSION) -> tuple[float, float]:
     """Return the processor seconds of dmtl run with the package in ``source``, and the MB of its largest process."""
-    given = f"run --data synthetic:rows=20,features=29 --topology ring --algorithm diffusion --ranks {ranks} -q"
+    given = f"run {method} --ranks {ranks} -q"
     with tempfile.TemporaryDirectory() as folder:
         command = [sys.executable, "-m", "dmtl", *given.split(), "--rounds", str(rounds), "--out", "run"]
         job = subprocess.Popen(command, cwd=folder, env={**os.environ, "PYTHONPATH": str(source)})
@@ -190,6 +193,18 @@ def growth(options: argparse.Namespace) -> Iterator[Row]:
     first, many, last = (spent(ROOT, ranks, 10) for ranks in (10_000, 100_000, 10_000))
     for what, unit, large, small in zip(("time", "memory"), ("s", "MB"), many, np.minimum(first, last), strict=True):
         yield f"{what}, 100,000 nodes over 10,000", f"{large:.1f} {unit}", f"{small:.1f} {unit}", large / small
+
+
+def summaries(options: argparse.Namespace) -> Iterator[Row]:
+    """Yield time and memory of mixed-model at ten times the tasks, and at ten times the rows."""
+    pairs = {
+        "10,000 tasks over 1,000": ((10_000, 20), (1000, 20)),
+        "20,000 rows a task over 2,000": ((100, 20_000), (100, 2000)),
+    }
+    for label, sizes in pairs.items():
+        costs = [spent(ROOT, tasks, 0, SUMMARIES.format(rows)) for tasks, rows in sizes]
+        for what, unit, large, small in zip(("time", "memory"), ("s", "MB"), *costs, strict=True):
+            yield f"`mixed-model`, {what}, {label}", f"{large:.1f} {unit}", f"{small:.1f} {unit}", large / small
 
 
 def screens(options: argparse.Namespace) -> Iterator[Row]:
@@ -224,7 +239,7 @@ def why(method: str, screen: str) -> None:
             traceback.print_exception(stack.failure, limit=-6, chain=False)
 
 
-PARTS = {part.__name__: part for part in (school, tune, nodes, command, growth, screens)}
+PARTS = {part.__name__: part for part in (school, tune, nodes, command, growth, summaries, screens)}
 
 
 def main() -> None:
