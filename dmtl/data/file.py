@@ -71,7 +71,8 @@ class File(Data):
     """onehot: a column of text becomes one of 0 and 1 for each different text"""
     missing: Literal["refuse", "mean", "shrunk"] = "refuse"
     """mean: a task's mean replaces missing features, or that of all tasks if it has none; shrunk: the fewer values it
-    has, the nearer to that of all tasks. With both, rows without a target are left out"""
+    has, the nearer to that of all tasks. With both, rows without a target are left out; with shrunk, also
+    those without a task"""
     least: int = 1
     """tasks with fewer rows are left out"""
     encoding: str = "utf-8"

@@ -209,6 +209,15 @@ def test_a_column_that_names_the_rows_gets_a_warning(values):
         dmtl.fit(draw_sites(4).assign(record=values), "dose", "site", folds=0, robust=False)
 
 
+def test_a_few_rows_without_a_task_are_left_out_but_merged_cells_are_refused():
+    table = draw_sites(4)
+    summary = dmtl.fit(table.assign(site=table.site.mask(table.index == 5)), "dose", "site", folds=0).summary()
+    assert [task.rows for task in summary.tasks] == [19, 20, 20, 20]
+    assert "rows without a task, which are left out: 1." in summary.notes
+    with pytest.raises(dmtl.ConfigError, match="row 2 is empty"):
+        dmtl.fit(table.assign(site=table.site.mask(table.site.duplicated())), "dose", "site")
+
+
 def test_a_later_run_in_the_folder_does_not_inherit_the_errors_of_a_fit():
     draw_sites(4).to_csv("table.csv", index=False)
     dmtl.fit("table.csv", "dose", "site", folds=2, out="model")

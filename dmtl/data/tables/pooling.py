@@ -87,6 +87,8 @@ def _read_tables(sources: Sources, how: Reading) -> tuple[Agreed, Reading]:
     def read(settings: Reading) -> list[Table]:
         as_given = settings._replace(targets=given_targets)
         tables = [_checked(table, as_given) for table in sources.read(as_given)]
+        if settings.missing == "shrunk":
+            tables = [_without_unnamed_rows(table, settings.task) for table in tables]
         return with_guessed_types(tables, settings) if settings.former else tables
 
     tables = read(how)
@@ -94,6 +96,17 @@ def _read_tables(sources: Sources, how: Reading) -> tuple[Agreed, Reading]:
     if how.stored and (tables[0].unit == "array") != bool(how.stored.width):
         how = how._replace(stored=None)  # the features of an array have no names to match
     return agreed(sources, tables, how, read), how
+
+
+def _without_unnamed_rows(table: Table, task: str) -> Table:
+    """Return the table without rows that name no task, unless most name none, as below merged cells."""
+    if task not in table.columns:
+        return table
+    named = table.text(task).where(bool)
+    count = int(np.count_nonzero(~named))
+    if not 0 < count < len(named) / 2:
+        return table
+    return table.only(named)._replace(notes=(*table.notes, f"rows without a task, which are left out: {count}"))
 
 
 def _read_rows(
