@@ -8,18 +8,19 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import ClassVar, Literal
 
-from dmtl._inputs.text import name_list, name_order, tidy
+from dmtl._inputs.text import name_list, name_order
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
 from dmtl.data.tables.formats import files_of, read, read_task
+from dmtl.data.tables.former import FormerRules
 from dmtl.data.tables.own import own_pool
 from dmtl.data.tables.pooling import pooled
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.streams import suffix
 from dmtl.data.tables.survey import Sources
-from dmtl.data.tables.table import NONE, Reading, Table
+from dmtl.data.tables.table import NONE, Reading, Rules, Table
 from dmtl.data.tables.targets import Asked
 
 __all__ = ["File"]
@@ -159,11 +160,11 @@ class File(Data):
     @property
     def splits(self) -> bool:
         """False also where a row belongs to several tasks."""
-        place = self.place(0)
-        if self.guessed and suffix(place) in (".svm", ".libsvm"):
+        path = self.place(0)
+        if self.guessed and suffix(path) in (".svm", ".libsvm"):
             return False
-        if suffix(place) in (".npz", ".mat") and place.is_file():
-            target = read(place, self.reading._replace(only=(self.target,)))[0].columns.get(self.target)
+        if suffix(path) in (".npz", ".mat") and path.is_file():
+            target = read(path, self.reading._replace(only=(self.target,)))[0].columns.get(self.target)
             if getattr(target, "shape", ())[1:] not in ((), (1,)):
                 return False
         return len(name_list(self.target)) == 1 and self.least <= 1 and not self.by_type
@@ -171,8 +172,8 @@ class File(Data):
     @property
     def reading(self) -> Reading:
         """The settings as the readers take them."""
-        former = self.guessed or self.by_type
-        clean = str if former else tidy
+        rules = FormerRules() if self.guessed or self.by_type else Rules()
+        clean = rules.clean
 
         def names(joined: str) -> tuple[str, ...]:
             return tuple(map(clean, name_list(joined)))
@@ -191,7 +192,7 @@ class File(Data):
             sheet=self.sheet,
             onehot=self.categories == "onehot",
             fill=self.missing != "refuse",
-            former=former,
+            rules=rules,
             row_weights=clean(self.row_weights),
             exposure=clean(self.exposure),
             min_groups=self.min_groups,

@@ -9,19 +9,18 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.data._frame import _to_pandas
 from dmtl.data.sparse import compressed
 from dmtl.data.tables._row_values import read_exposure
 from dmtl.data.tables.features import features
-from dmtl.data.tables.former import with_guessed_types
+from dmtl.data.tables.former import FormerRules, with_guessed_types
 from dmtl.data.tables.frames import frame_table
 from dmtl.data.tables.pooling import names_in
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.survey import with_marks
-from dmtl.data.tables.table import Reading, Table, Text, task_key
+from dmtl.data.tables.table import Reading, Rules, Table, Text, task_key
 from dmtl.experiment.saved_models import Facts
 from dmtl.experiment.specs import Spec, parse
 
@@ -72,7 +71,7 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
         x, names, notes = frame_rows(facts, frame)
         how = reading_for(facts, Reading())
         if known_tasks and not task and names is not None:
-            exact = how.former or how.task in how.text
+            exact = how.is_exact(how.task)
             tasks = rows_by_task(names if exact else respell_tasks(known_tasks, names))
         elif known_tasks and not task and how.task in frame.columns:
             names_in(frame_table("the frame", frame[[how.task]], how), how.task)  # names the row without a task
@@ -111,10 +110,11 @@ def respell_tasks(known: Sequence[str], tasks: Text) -> Text:
 def reading_for(facts: Facts, given: Reading) -> Reading:
     """Return how new rows are read: as the run read its own, with the ``given`` settings of their file."""
     schema = facts.schema or Schema()
-    former = facts.schema is None and bool(facts.target)  # a run on files that has stored no schema
+    # A run on files that has stored no schema is of format 1 or 2.
+    rules = FormerRules() if facts.schema is None and facts.target else Rules()
     columns = schema.columns or tuple(dict.fromkeys(name.partition("=")[0] for name in facts.features))
     return given._replace(
-        task=given.task if given.task != Reading().task else facts.by if former else tidy(facts.by),
+        task=given.task if given.task != Reading().task else rules.clean(facts.by),
         targets=schema.targets,
         group="",
         test="",
@@ -126,7 +126,7 @@ def reading_for(facts: Facts, given: Reading) -> Reading:
         header="none" if schema.numbered and given.header == "auto" else given.header,
         onehot=True,
         fill=True,
-        former=former,
+        rules=rules,
         features=("x",) if schema.width or not columns else columns,
         names=(*schema.categories, *given.names),
     )

@@ -34,7 +34,7 @@ class _Levels(msgspec.Struct, frozen=True):
 
 def may_be_text(count: Seen, how: Reading) -> bool:
     """Return whether a column is more likely one of names or codes than one of numbers with mistakes."""
-    if how.former or count.texts >= 4 * count.numbers:
+    if count.texts >= how.rules.texts_per_number * count.numbers:
         return count.texts > 0
     many = count.texts >= max(2, FEW * (count.texts + count.numbers))
     return count.texts > 0 and not count.fractions and (count.padded or many)

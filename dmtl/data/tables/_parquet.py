@@ -97,7 +97,7 @@ def _read_file(path: Path, how: Reading) -> Table | None:
             _check_size(path, file.metadata)
             names = file.schema_arrow.names
             dropped = tuple(name for name in names if name in how.drop)
-            categorical = [] if how.former else _list_categorical(file.schema_arrow)
+            categorical = _list_categorical(file.schema_arrow) if how.rules.reads_frame_metadata else []
             for batch in file.iter_batches(_BATCH_ROWS, columns=[name for name in names if name not in dropped]):
                 # Parquet stores categories that are numbers as plain numbers.
                 frame = batch.to_pandas()
@@ -110,7 +110,7 @@ def _read_file(path: Path, how: Reading) -> Table | None:
     if not first_row:
         return None
     table = concatenate_tables(batches)._replace(dropped=dropped)
-    if how.former:
+    if not how.rules.reads_frame_metadata:
         return table
     table = table._replace(categorical=_find_codes(table, frame, how))
     return table._replace(notes=(*table.notes, *_describe_columns(table, frame, names, how)))

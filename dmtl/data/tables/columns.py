@@ -14,7 +14,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
 from dmtl.data._disclosure import TableError
 from dmtl.data.optional import optional_module
-from dmtl.data.tables.table import Reading, Table, Text, shown
+from dmtl.data.tables.table import Reading, Rules, Table, Text, shown
 
 __all__ = ["MARKS", "Seen", "as_names", "as_numbers", "check_distinct", "likeness", "seen", "setting", "without_gaps"]
 
@@ -199,7 +199,7 @@ def _advise_on_text(table: Table, name: str, how: Reading, cell: str, gap_advice
         return f", and the run had numbers there. Correct it.{gap_advice}"
     if name in how.targets:
         return f", which is no number. Correct it.{gap_advice} If the targets are classes, give {as_text}."
-    if seen(table, name, how._replace(former=False, text=())).numbers or kind_of(cell) == Kind.ERROR:
+    if seen(table, name, how._replace(rules=Rules(), text=())).numbers or kind_of(cell) == Kind.ERROR:
         return f", among numbers. Correct it.{gap_advice} If all are categories, give {as_text}. Or {drop}."
     if is_quantity(cell) or how.onehot:
         return f", no plain number. Convert the column, read it as categories: {as_text}, or {drop}."

@@ -14,7 +14,6 @@ from dmtl.core.types import Mat
 from dmtl.data._disclosure import TableError
 from dmtl.data.sparse import compressed, entries, is_sparse, with_entries
 from dmtl.data.tables.columns import as_names, as_numbers, check_distinct, likeness, without_gaps
-from dmtl.data.tables.former import guessed_text
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import Reading, Table, Text, shown
 
@@ -142,8 +141,7 @@ class _Block(NamedTuple):
 
 
 def _coded(table: Table, name: str, categories: Sequence[str], how: Reading, notes: list[str]) -> _Block:
-    if how.former:
-        table = table._replace(columns={name: guessed_text(table.columns[name])})
+    table = how.rules.prepare_categories(table, name)
     column = as_names(table, name, how)
     index = {"": GAP} | {category: number for number, category in enumerate(categories)}
     unknown = [value for value in column.values if value not in index]

@@ -9,9 +9,7 @@ from types import MappingProxyType
 
 import numpy as np
 
-from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
-from dmtl.data.tables import former
 from dmtl.data.tables._hdf5 import read_hdf5
 from dmtl.data.tables._parquet import concatenate_tables, is_partitioned, read_parquet, read_partitioned
 from dmtl.data.tables.arrays import is_libsvm, leaf_files, read_leaf, read_libsvm, read_matlab, read_npz
@@ -41,8 +39,6 @@ READERS: Mapping[str, Callable[[Path, Reading], list[Table]]] = MappingProxyType
         **dict.fromkeys((".data", ".dat", ".tab", ".txt"), _read_by_content),
     }
 )
-_TIERS = ((*former.SUFFIXES, ".xlsx", ".xlsm"), (".mat", ".h5", ".hdf5", ".data", ".dat", ".tab"), (".txt",))
-"""the files of a folder are those of the first tier that it has: notes and results often lie next to them"""
 _ALLOWED = f"{', '.join(READERS)}; text also with .gz, .bz2 or .xz"
 
 
@@ -67,12 +63,12 @@ def read(path: Path, how: Reading) -> list[Table]:
     else:
         check_file(path)
         reader = READERS.get(suffix(path), _read_by_content)
-    reader = former.read_guessed if how.former and reader is read_delimited else reader
+    reader = how.rules.choose_reader(reader)
     tables = []
     for number, table in enumerate(reader(path, how)):
         columns = {name: _convert_strings(column, how) for name, column in table.columns.items()}
         table = table._replace(columns=columns, number=table.number or number)
-        table = table if how.former else table.renamed(how.known)
+        table = table.renamed(how.known, how.rules)
         if how.task in table.columns or not (how.keep and table.name) or how.keep(table.name):
             tables.append(table.kept(how))
     if not tables and not how.keep:
@@ -84,7 +80,7 @@ def _convert_strings(column: object, how: Reading) -> object:
     """Return an array of strings as text, and anything else as it is."""
     if not (isinstance(column, np.ndarray) and column.ndim == 1 and column.dtype.kind in "SU"):
         return column
-    return Text.of(column) if how.former else Text.of(column).mapped(tidy)
+    return Text.of(column).mapped(how.rules.clean)
 
 
 def read_task(name: str, number: int, path: Path, how: Reading) -> Table:
@@ -121,7 +117,7 @@ def files_of(place: Path, how: Reading) -> tuple[dict[str, Path], list[str]]:
         raise ConfigError(f"{str(place)!r} cannot be read: there is no file of that name. Give one of {_ALLOWED}.")
     if not named:
         raise ConfigError(f"{str(place)!r} has no files of {_ALLOWED}.")
-    files = {name if how.former else tidy(name): file for name, file in named}
+    files = {how.rules.clean(name): file for name, file in named}
     if len(files) < len(named):
         raise ConfigError(f"folder {str(place)!r} has two files that differ only in the suffix. Remove one.")
     listed = ", ".join(repr(file.name) for file in ignored[:5])
@@ -140,8 +136,8 @@ def _match_pattern(pattern: str) -> list[tuple[str, Path]]:
 def _list_folder(folder: Path, how: Reading) -> tuple[list[tuple[str, Path]], list[Path]]:
     """Return the data files of a folder with the names of their tasks, and its other files."""
     visible = [file for file in sorted(folder.iterdir()) if _is_visible(file)]
-    visible = [file for file in visible if how.former or stem(file).upper() not in ("README", "LICENSE")]
-    tiers = [former.SUFFIXES] if how.former else _TIERS
+    visible = [file for file in visible if stem(file).upper() not in how.rules.ignored_stems]
+    tiers = how.rules.suffix_tiers
     files = next(filter(None, ([file for file in visible if suffix(file) in tier] for tier in tiers)), [])
     # A workbook gives way to a file of the same name that was exported from it.
     workbooks = {file for file in files if READERS[suffix(file)] is read_workbook}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import csv
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -12,11 +12,12 @@ import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
+from dmtl.data.tables.delimited import read_delimited
 from dmtl.data.tables.frames import frame_table
 from dmtl.data.tables.streams import open_text
-from dmtl.data.tables.table import Reading, Table, Text, unreadable
+from dmtl.data.tables.table import Reading, Rules, Table, Text, unreadable
 
-__all__ = ["NO_NUMBER", "SUFFIXES", "guessed_text", "read_guessed", "with_guessed_types"]
+__all__ = ["NO_NUMBER", "SUFFIXES", "FormerRules", "guessed_text", "read_guessed", "with_guessed_types"]
 
 SUFFIXES = (".npz", ".csv", ".tsv", ".parquet", ".svm", ".libsvm")
 NO_VALUE = (
@@ -26,6 +27,36 @@ NO_VALUE = (
 NO_NUMBER = ("", "?", ".", "-")
 _COMMA = re.compile(r"[+-]?\d*,\d+([eE][+-]?\d+)?|\d+")
 _THOUSANDS = re.compile(r"[+-]?\d{1,3}(,\d{3})+(\.\d+)?|[^,]*")
+
+
+class FormerRules(Rules):
+    """The rules of formats 1 and 2: names and cells are taken as they are spelt, and nothing doubtful is refused."""
+
+    has_schema = False
+    doubts_cells = False
+    aligns_tables = False
+    drops_empty_columns = False
+    reads_frame_metadata = False
+    reads_unchosen_tasks = False
+    texts_per_number = 0
+    texts_without_class = NO_NUMBER
+    ignored_stems = ()
+    suffix_tiers = (SUFFIXES,)
+
+    def clean(self, text: str) -> str:
+        return str(text)
+
+    def match_names(self, names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
+        return {}
+
+    def choose_reader(self, usual: Callable[[Path, Reading], list[Table]]) -> Callable[[Path, Reading], list[Table]]:
+        return read_guessed if usual is read_delimited else usual
+
+    def convert_types(self, tables: list[Table], how: Reading) -> list[Table]:
+        return with_guessed_types(tables, how)
+
+    def prepare_categories(self, table: Table, name: str) -> Table:
+        return table._replace(columns={name: guessed_text(table.columns[name])})
 
 
 def read_guessed(path: Path, how: Reading) -> list[Table]:

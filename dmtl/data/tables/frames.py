@@ -7,7 +7,6 @@ from typing import Any
 import numpy as np
 
 from dmtl._inputs.files import CELL
-from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables.table import Reading, Table, Text, shown
 
@@ -17,8 +16,8 @@ __all__ = ["frame_table"]
 def frame_table(place: str, frame: Any, how: Reading) -> Table:
     """Return the columns of a frame of pandas; its index is one only if a setting or the run names it."""
     levels = [name for name in frame.index.names if name in how.known and name not in frame.columns]
-    frame = frame.reset_index(levels) if levels and not how.former else frame
-    clean = str if how.former else tidy
+    frame = frame.reset_index(levels) if levels and how.rules.reads_frame_metadata else frame
+    clean = how.rules.clean
     names = [clean(str(name).strip()) for name in frame.columns]
     new, columns, notes = how.match_names(names, how.known), dict[str, Any](), list[str]()
     for name, (_, series) in zip(names, frame.items(), strict=True):

@@ -75,7 +75,7 @@ def own_pool(
         gate = Gate(max(min_count, 1) if first.files else 1)
         labels = arranged(first.tasks)
         # One process takes its categories and classes from all tasks, also from those that are not chosen.
-        spare = sorted({*first.tasks} - {*labels}) if 0 in own.ranks and not how.former else []
+        spare = sorted({*first.tasks} - {*labels}) if 0 in own.ranks and how.rules.reads_unchosen_tasks else []
         ranks = {labels[rank]: rank for rank in own.ranks} | dict.fromkeys(spare, 0)
 
         def read_tables(settings: Reading) -> list[Table]:

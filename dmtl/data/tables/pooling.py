@@ -20,7 +20,6 @@ from dmtl.data.tables._row_values import read_exposure, read_weights
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables.columns import check_distinct
 from dmtl.data.tables.features import feature_array, feature_names, features
-from dmtl.data.tables.former import with_guessed_types
 from dmtl.data.tables.layout import TOTALS
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.survey import Agreed, agreed
@@ -57,7 +56,7 @@ def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: 
         features=feature_names(tables[0], schema, how),
         kinds=y.classes,
         notes=(*notes, *public_notes, *y.notes),
-        schema=None if how.former else schema,
+        schema=schema if how.rules.has_schema else None,
         missing=how.missing,
         min_count=sources.gate.min_count,
         private_notes=tuple(private_notes),
@@ -89,7 +88,7 @@ def _read_tables(sources: Sources, how: Reading) -> tuple[Agreed, Reading]:
         tables = [_checked(table, as_given) for table in sources.read(as_given)]
         if settings.missing == "shrunk":
             tables = [_without_unnamed_rows(table, settings.task) for table in tables]
-        return with_guessed_types(tables, settings) if settings.former else tables
+        return settings.rules.convert_types(tables, settings)
 
     tables = read(how)
     how = how._replace(targets=tuple(part for name in given_targets for part in _target_names(tables[0], name)))
@@ -115,7 +114,7 @@ def _read_rows(
     """Return the features of all tables, one below the other, and their targets."""
     blocks = [features(table, agreement.schema, how, notes) for table in agreement.tables]
     y = targets(sources, agreement, how, asked)
-    if agreement.schema.columns and not (how.former or y.classes or agreement.schema.categories):
+    if how.rules.doubts_cells and agreement.schema.columns and not (y.classes or agreement.schema.categories):
         for table, block, columns in zip(agreement.tables, blocks, y.y, strict=True):
             if how.task not in table.columns:
                 _check_sums(table, block, columns[0])

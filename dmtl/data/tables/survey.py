@@ -140,7 +140,7 @@ def _choose_columns(surveys: Sequence[_Survey], counts: Mapping[str, Seen], how:
     test = _column_of_role("test", how.test, counts)
     no_features = {*how.targets, *how.row_values, group, test}
     empty = [name for name, count in counts.items() if count.is_empty and name not in no_features]
-    if how.former or how.stored:
+    if how.stored or not how.rules.drops_empty_columns:
         empty = []
     no_features.update(empty)
     if surveys[0].width == 0:
@@ -189,7 +189,7 @@ def _align_tables(
     read_again: Callable[[Reading], list[Table]],
 ) -> list[Table]:
     """Return the tables with these spellings of their names, and with the ``textual`` columns as text."""
-    if how.former:
+    if not how.rules.aligns_tables:
         return tables
     tables = [table.renamed(names) for table in tables]
     if all(isinstance(table.columns[name], Text) for table in tables for name in textual):

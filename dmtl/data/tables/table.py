@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from difflib import get_close_matches
 from functools import cached_property
+from pathlib import Path
 from types import MappingProxyType
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -23,6 +25,7 @@ __all__ = [
     "IDENTIFIER",
     "NONE",
     "Reading",
+    "Rules",
     "Table",
     "Text",
     "joined",
@@ -128,6 +131,58 @@ def _as_text(value: Any) -> str:
     return value.decode("utf-8", "backslashreplace") if isinstance(value, bytes) else str(value)
 
 
+_Reader = Callable[[Path, "Reading"], list["Table"]]
+
+
+@dataclass(frozen=True)
+class Rules:
+    """The rules of reading that are no settings. Runs of formats 1 and 2 have others: ``former.FormerRules``."""
+
+    has_schema: ClassVar[bool] = True
+    """Whether a run stores its schema, and follows that of a run which it continues."""
+    doubts_cells: ClassVar[bool] = True
+    """Whether cells that look like mistakes are refused: other spellings, errors of a spreadsheet, a row of totals."""
+    aligns_tables: ClassVar[bool] = True
+    """Whether a column that is text in one table is read again as text in the others."""
+    drops_empty_columns: ClassVar[bool] = True
+    reads_frame_metadata: ClassVar[bool] = True
+    """Whether the index of a frame can be a column, and its declared categories count."""
+    reads_unchosen_tasks: ClassVar[bool] = True
+    """Whether tasks that ``--tasks`` leaves out add their categories and classes also under mpirun."""
+    texts_per_number: ClassVar[int] = 4
+    """A column with at least so many texts for each number holds text."""
+    texts_without_class: ClassVar[tuple[str, ...]] = ()
+    """Targets that count as classes, although their rows are left out."""
+    ignored_stems: ClassVar[tuple[str, ...]] = ("README", "LICENSE")
+    """Files of a folder that are never data."""
+    suffix_tiers: ClassVar[tuple[tuple[str, ...], ...]] = (
+        (".npz", ".csv", ".tsv", ".parquet", ".svm", ".libsvm", ".xlsx", ".xlsm"),
+        (".mat", ".h5", ".hdf5", ".data", ".dat", ".tab"),
+        (".txt",),
+    )
+    """The files of a folder are those of the first tier that it has, as notes and results often lie next to them."""
+
+    def clean(self, text: str) -> str:
+        """Return a name or a cell as it is compared with others."""
+        return tidy(text)
+
+    def match_names(self, names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
+        """Return the ``wanted`` spelling of each name that has another."""
+        return matched(names, wanted)
+
+    def choose_reader(self, usual: _Reader) -> _Reader:
+        """Return the reader of a file, given the usual one for its suffix."""
+        return usual
+
+    def convert_types(self, tables: list[Table], how: Reading) -> list[Table]:
+        """Return the tables of a process with the types from which their schema is made."""
+        return tables
+
+    def prepare_categories(self, table: Table, name: str) -> Table:
+        """Return a table from which the column ``name`` is read as categories."""
+        return table
+
+
 class Reading(NamedTuple):
     """How files are read; ``data.File`` describes the settings."""
 
@@ -146,8 +201,7 @@ class Reading(NamedTuple):
     onehot: bool = True
     fill: bool = True
     """whether features may be missing"""
-    former: bool = False
-    """whether pandas guesses the types of each file; see ``former``"""
+    rules: Rules = Rules()
     features: tuple[str, ...] = ()
     """columns that must be there in place of the targets"""
     names: tuple[str, ...] = ()
@@ -165,17 +219,22 @@ class Reading(NamedTuple):
     """the schema of the run that this one continues"""
 
     @property
+    def former(self) -> bool:
+        """Whether these are the rules of formats 1 and 2, whose runs have no schema."""
+        return not self.rules.has_schema
+
+    @property
     def row_values(self) -> tuple[str, ...]:
         """The columns of weights and exposure that are named."""
         return tuple(name for name in (self.row_weights, self.exposure) if name)
 
     def is_exact(self, column: str) -> bool:
         """Return whether the cells of a column are taken as they are spelt, however doubtful."""
-        return self.former or column in self.text
+        return not self.rules.doubts_cells or column in self.text
 
     def match_names(self, names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
         """Return the ``wanted`` spelling of each name that has another."""
-        return {} if self.former else matched(names, wanted)
+        return self.rules.match_names(names, wanted)
 
     @property
     def wanted(self) -> tuple[str, ...]:
@@ -291,9 +350,9 @@ class Table(NamedTuple):
         """Return the rows of the tasks that ``how.keep`` chooses; all, if no column names them."""
         return self.only(self.text(how.task).where(how.keep)) if how.keep and how.task in self.columns else self
 
-    def renamed(self, wanted: Iterable[str]) -> Table:
+    def renamed(self, wanted: Iterable[str], rules: Rules = Rules()) -> Table:
         """Return the table with the ``wanted`` spellings of its names."""
-        new = matched(self.columns, wanted)
+        new = rules.match_names(self.columns, wanted)
         return self._replace(columns={new.get(name, name): one for name, one in self.columns.items()}) if new else self
 
 

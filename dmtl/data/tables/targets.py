@@ -14,7 +14,6 @@ from dmtl.data._disclosure import SharedError, TableError
 from dmtl.data.tables._categories import are_quantities, may_be_text
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables.columns import Seen, as_names, as_numbers, check_distinct, likeness, setting
-from dmtl.data.tables.former import NO_NUMBER
 from dmtl.data.tables.survey import Agreed
 from dmtl.data.tables.table import Reading, Table, Text, shown
 
@@ -124,7 +123,7 @@ class _TargetReader:
         if unnamed := self._ask_unnamed(answers, names):
             raise self._rare_class_error(unnamed[0], "Code the classes as 0, 1 .. and give classes=N")
         classes = _name_classes(names, self._asked, self._limit)
-        without_rows = NO_NUMBER if how.former else ()
+        without_rows = how.rules.texts_without_class
         index = {name: float(number) for number, name in enumerate(names) if name not in without_rows}
         y = [self._number_texts(table, index) for table in self._tables]
         gap_words = [word for word in ("NA", "None") if word in names][:1]

@@ -135,7 +135,7 @@ def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
     # A subclass that loads rows in a way of its own keeps that way.
     if not (isinstance(data, File) and (type(data).load, type(data).load_ranks) == (File.load, File.load_ranks)):
         return data
-    if earlier and earlier.schema and not data.reading.former:
+    if earlier and earlier.schema and data.reading.rules.has_schema:
         return data._continuing(earlier.schema, earlier.classes)
     return data._counting() if config.task and config.task["name"] == "poisson" else data
 
