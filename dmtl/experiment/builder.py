@@ -1,7 +1,7 @@
 """Build the tasks of a process: in stacks where ranks have equally many rows, and once for all tuned ridges.
 
 A stack of tasks comes from the ordinary ``build``, called with ``Stacked`` rows. Its first task is also built alone,
-and if any bit differs, all of them are.
+and if any bit differs, every task of the stack is built alone.
 """
 
 from __future__ import annotations

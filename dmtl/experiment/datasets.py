@@ -1,7 +1,7 @@
-"""From the rows of a rank to the data of its task: divided, filled, shifted, scaled, poisoned and mapped.
+"""Preprocessing: the rows of each rank are split, imputed, shifted, standardised, poisoned and mapped to features.
 
-What all ranks have in common, such as the scale of the features, comes from a few numbers that each rank tells.
-They all pass through ``Datasets.told``, and so through the gate of ``data._disclosure``.
+What all ranks have in common, such as the scale of the features, comes from a few statistics that each rank sends.
+These all pass through ``Datasets.told``, and so through the gate of ``data._disclosure``.
 """
 
 from __future__ import annotations
@@ -52,8 +52,10 @@ from dmtl.experiment.stages.network import Byzantine
 
 __all__ = ["Datasets"]
 
-_BLOCK, _MOST = 2**18, 512
-"""numbers and ranks whose rows are handled at once: they should stay in the processor's cache"""
+_BLOCK_NUMBERS = 2**18
+"""The most numbers in a block of ranks, so that the block stays in the processor's cache."""
+_BLOCK_RANKS = 512
+"""The most ranks in a block."""
 
 
 @dataclass(frozen=True)
@@ -69,18 +71,18 @@ class Datasets:
     own: OwnRanks | None
     apart: bool
     centred: bool
-    """whether the task may have the mean of its targets subtracted"""
+    """Whether the loss allows the mean of the targets to be subtracted."""
     _withheld: dict[int, int] = field(default_factory=dict)
-    """rank -> the parameters of a summary for which it had too few rows"""
+    """For each rank with too few rows to send a summary, the number of parameters of that summary."""
 
-    def told(self, topic: str, fact: Callable[[int], Sequence[Vec]]) -> Sequence[Sequence[Vec]]:
-        """Return what each rank says of its data: computed here, or told by its process.
+    def told(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> Sequence[Sequence[Vec]]:
+        """Gather a statistic of every rank. It is computed here, or received from the process of that rank.
 
         The answer of a rank with too few rows is blanked; see ``Gate.blank``.
         """
 
         def answer(rank: int) -> Sequence[Vec]:
-            arrays = fact(rank)  # on every rank, because it may ask the others for the scale
+            arrays = statistic(rank)  # Every rank computes it, because that may be a collective call.
             return arrays if self.may_disclose(rank) else [*map(Gate.blank, arrays)]
 
         if self.own is None:
@@ -88,9 +90,9 @@ class Datasets:
         return self.own.ask_numbers(f"{topic}, {self.config.held_out:g}", answer)
 
     def may_disclose(self, rank: int, parameters: int = 0) -> bool:
-        """Return whether an own rank has enough rows to send a statistic, or the summary of so many parameters.
+        """Return whether a local rank has enough rows to send a statistic, or the summary of so many parameters.
 
-        If it has not, ``private_notes`` tells its site so.
+        If it has not, ``private_notes`` reports that to its site.
         """
         if not self._gate.active or self._gate.allows(self._training_rows(rank), parameters):
             return True
@@ -98,7 +100,7 @@ class Datasets:
         return False
 
     def private_notes(self, ranks: Sequence[int]) -> list[str]:
-        """Return what only the sites of these own ranks are told."""
+        """Return the notes that are shown only at the sites of these local ranks."""
         notes = []
         for rank in ranks:
             if not self.may_disclose(rank):
@@ -126,7 +128,7 @@ class Datasets:
         return warnings
 
     def agree(self) -> None:
-        """Work out the common scales, and the means that fill gaps."""
+        """Compute the common scales, the means for imputation and the feature map. All processes must call it."""
         _ = self._population
         if not self.config.start_from:
             _ = self._scale, self._target_scale
@@ -151,7 +153,7 @@ class Datasets:
         return self._earlier.seed if keeps_draws else self.config.seed
 
     def _report_marginals(self, rank: int) -> Mat:
-        data = self._true_data(rank)  # An attacker, too, must take part in the questions about the scale.
+        data = self._true_data(rank)  # An attacker, too, must join the collective calls for the scale.
         if self.attacks(rank) or not self.may_disclose(rank):
             return make_empty_report(data.x.shape[1])
         # With the held-out rows, the trials of --tune and the final run get dictionaries of the same size.
@@ -177,7 +179,7 @@ class Datasets:
         return self.pool.labels[rank] if self.config.partition == NATURAL and self.pool.labels else f"rank {rank}"
 
     def digests(self) -> list[str]:
-        """Return a hash of the rows of each rank; processes that share data do not ask, and must have the same."""
+        """Return a hash of the rows of each rank. Processes that read the same data compute all hashes locally."""
         if self.own and self.apart:
             return self.own.ask(ROWS, lambda rank: self._digests([rank])[0], str)
         ranks = range(len(self.rows))
@@ -185,17 +187,20 @@ class Datasets:
         return [digest for block in blocks for digest in self._digests(block)]
 
     def _digests(self, ranks: Sequence[int]) -> list[str]:
-        pool, sizes = self.pool, np.array([len(self.rows[rank]) for rank in ranks])
-        rows, owner = np.concatenate([self.rows[rank] for rank in ranks]), np.arange(len(ranks)).repeat(sizes)
+        pool = self.pool
+        sizes = np.array([len(self.rows[rank]) for rank in ranks])
+        rows = np.concatenate([self.rows[rank] for rank in ranks])
+        owner = np.arange(len(ranks)).repeat(sizes)
         first, groups = groups_of(pool.group[rows], owner)
-        groups -= np.searchsorted(owner[first], owner)  # each rank counts its own from 0
-        marks = [column[rows] for column in (pool.test, pool.weights, pool.exposure) if column is not None]
+        groups -= np.searchsorted(owner[first], owner)  # Each rank numbers its groups from 0.
+        optional_columns = [column[rows] for column in (pool.test, pool.weights, pool.exposure) if column is not None]
         x = pool.x[rows]
-        columns = (pool.y[rows], pool.task[rows], groups, *marks)
+        columns = (pool.y[rows], pool.task[rows], groups, *optional_columns)
         digests = []
         for start, end in pairwise([0, *sizes.cumsum().tolist()]):
             digest = hashlib.sha256()
-            for array in (*arrays(x if len(ranks) == 1 else x[start:end]), *[own[start:end] for own in columns]):
+            features = x if len(ranks) == 1 else x[start:end]
+            for array in (*arrays(features), *[column[start:end] for column in columns]):
                 digest.update(np.ascontiguousarray(array).data)
             # A few rows could be guessed from their hash.
             digests.append(digest.hexdigest() if self._gate.allows(end - start) else f"{end - start} rows")
@@ -203,14 +208,14 @@ class Datasets:
 
     @cached_property
     def ranks(self) -> Sequence[int]:
-        """The ranks for which this process answers, ascending."""
+        """The ranks of this process, in ascending order."""
         return self.own.ranks if self.own else range(len(self.rows))
 
     @cached_property
     def block(self) -> int:
         """The number of ranks whose rows are handled at once."""
         numbers = max(map(len, self.rows)) * (1 + self.pool.x.shape[1])
-        return 1 if is_sparse(self.pool.x) else min(max(_BLOCK // max(numbers, 1), 1), _MOST)
+        return 1 if is_sparse(self.pool.x) else min(max(_BLOCK_NUMBERS // max(numbers, 1), 1), _BLOCK_RANKS)
 
     def dataset(self, rank: int) -> Dataset:
         """Return a rank's local data as its task sees them."""
@@ -225,37 +230,38 @@ class Datasets:
     def stacks(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
         """Yield groups of these ranks with their ``dataset`` as ``Stacked``, without names, truth and origin.
 
-        A rank is in none if its rows are changed in a way of its own, or if few others have as many.
+        A rank is in no group if its rows need special treatment, or if few other ranks have as many rows.
         """
         if not (self.config.features or self.features or self.config.start_from):
             for group, data in self._raw_stacks([rank for rank in ranks if not self._poisons(rank)]):
-                yield group, in_precision(self._scaled(data, group[0]), self.config.dtype)
+                yield group, in_precision(self._standardise(data, group[0]), self.config.dtype)
 
     def _raw_stacks(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
         weighted = self.pool.weights is not None or self.pool.exposure is not None
         if self.shift or weighted or not self._complete or is_sparse(self.pool.x):
             return
-        for equal in _groups(ranks, [len(self.rows[rank]) for rank in ranks]):
-            rows, parts = np.array([self.rows[rank] for rank in equal]), np.array([*map(self._division, equal)])
+        for group in _group_by_key(ranks, [len(self.rows[rank]) for rank in ranks]):
+            rows = np.array([self.rows[rank] for rank in group])
+            parts = np.array([self._division(rank) for rank in group])
             counts = zip(*[(parts == part).sum(axis=1).tolist() for part in (1, 2)], strict=True)
-            for indices in _groups(range(len(equal)), counts):
-                yield [equal[index] for index in indices], divided_together(self.pool, rows[indices], parts[indices])
+            for indices in _group_by_key(range(len(group)), counts):
+                yield [group[index] for index in indices], divided_together(self.pool, rows[indices], parts[indices])
 
     def _poisons(self, rank: int) -> bool:
         return rank in self.byzantine and bool(self.byzantine[rank].poison)
 
     def _true_data(self, rank: int) -> Dataset:
-        return self._scaled(self._raw_data(rank), rank)
+        return self._standardise(self._raw_data(rank), rank)
 
-    def _scaled(self, data: Dataset, rank: int) -> Dataset:
+    def _standardise(self, data: Dataset, rank: int) -> Dataset:
         data = with_targets(data, *self.units(rank, data.y))
-        if self.config.start_from:  # models mean something on their own scale only
+        if self.config.start_from:  # The earlier models are valid only on the earlier scale.
             return standardise(data, self._earlier_scale(rank))
         return data if self.config.standardise == "none" else standardise(data, self._scale)
 
     def _raw_data(self, rank: int) -> Dataset:
         data = self.unscaled(rank)
-        _ = self._population  # A process without gaps must take part in the question too.
+        _ = self._population  # A process without gaps must join the collective call too.
         if not self._complete and _has_gaps(data):
             data = filled(data, self._filling(data))
         return self.shift.shifted(data, rank, len(self.rows), self.config.seed) if self.shift else data
@@ -271,23 +277,23 @@ class Datasets:
 
     @cached_property
     def _division(self) -> Callable[[int], NDArray[np.int64]]:
-        """From a rank to the part of each of its rows, drawn once: the common scale and the task both need it."""
+        """A function from a rank to the split of its rows. It is cached, as the scale and the task both need it."""
         settings = self.config.test, self.config.held_out, self.config.seed
 
-        def many(ranks: Sequence[int]) -> Iterable[tuple[int, NDArray[np.int64]]]:
+        def split_many(ranks: Sequence[int]) -> Iterable[tuple[int, NDArray[np.int64]]]:
             return zip(ranks, divisions(self.pool, [self.rows[rank] for rank in ranks], *settings, ranks), strict=True)
 
-        def one(rank: int) -> NDArray[np.int64]:
+        def split_one(rank: int) -> NDArray[np.int64]:
             return division(self.pool, self.rows[rank], *settings, rank)
 
-        return cache(BatchedCache(one, many, *self._blocks))
+        return cache(BatchedCache(split_one, split_many, *self._blocks))
 
     @property
     def _blocks(self) -> tuple[Sequence[int], int]:
         return self.ranks, self.block
 
     def _filling(self, data: Dataset) -> Vec:
-        """Return (p,) what replaces the missing features of a rank; raise ConfigError if one has no known value."""
+        """Return the (p,) values that replace a rank's missing features. Raises ConfigError if a column has none."""
         known = describe_known(data.x)
         if self._population:
             # The mean of too few values would put them into the file of the model.
@@ -306,7 +312,7 @@ class Datasets:
 
     @property
     def _has_population(self) -> bool:
-        """Whether ranks tell the means of their known values. No process may decide that by rows that it alone has."""
+        """Whether ranks exchange the means of their known values. It never depends on rows that others cannot see."""
         return bool(self.pool.missing) or not (self.apart or self._complete)
 
     @cached_property
@@ -315,13 +321,13 @@ class Datasets:
 
     @cached_property
     def _known_values(self) -> list[KnownValues]:
-        def fact(rank: int) -> KnownValues:
+        def describe(rank: int) -> KnownValues:
             if self.attacks(rank):
                 return KnownValues(*np.full((3, self.pool.x.shape[1]), np.inf))
             known = describe_known(self.unscaled(rank).x)
             return known.where((known.count >= self.pool.min_count) & self.may_disclose(rank))
 
-        return [KnownValues(*answer) for answer in self.told("known values", fact)]
+        return [KnownValues(*answer) for answer in self.told("known values", describe)]
 
     @cached_property
     def _complete(self) -> bool:
@@ -329,7 +335,7 @@ class Datasets:
         return not np.isnan(entries(self.pool.x)).any()
 
     def scaling(self, rank: int) -> tuple[Scale, Vec | None]:
-        """Return what ``Plan.scaling`` does."""
+        """Return the scale of a rank's features, and the values that replace missing ones; see ``Plan.scaling``."""
         if self._complete and not (self.pool.missing or self.config.start_from) and self._scale:
             return self._scale, None
         data = self.unscaled(rank)
@@ -343,23 +349,27 @@ class Datasets:
         return scale or own_scale((filled(data, row) if row is not None and _has_gaps(data) else data).x), row
 
     def units(self, rank: int, y: Vec | None = None) -> tuple[float, float]:
-        """Return what ``Plan.units`` does; ``y`` (m,) are the rank's training targets, where they are at hand."""
+        """Return the offset and the unit of a rank's targets; see ``Plan.units``.
+
+        ``y`` (m,) are the rank's training targets, if the caller has them already.
+        """
         if model := self._earlier_model(rank):
             return model.facts.level, model.facts.unit
         if self.config.targets not in ("common", "own"):
             return 0.0, 1.0
         common = None if self.config.start_from else self._target_scale
         scale = common or own_scale((self.unscaled(rank).y if y is None else y)[:, None])
-        level, unit = number(scale.mean[0]), number(scale.deviation[0])
+        level = number(scale.mean[0])
+        unit = number(scale.deviation[0])
         return (level, unit) if self.centred else (0.0, each(hypot, level, unit))
 
     @cached_property
     def _scale(self) -> Scale | None:
-        """The scale of the features on which all ranks agree; None: each rank has its own."""
+        """The scale of the features on which all ranks agree, or None if each rank has its own."""
         if self.config.standardise != "common":
             return None
         scale = common_scale(self._feature_statistics, self.config.preprocessing == "robust")
-        # A shift would fill sparse rows, and the intercept makes up for it.
+        # Centring would make sparse rows dense, and the intercept makes up for it.
         return scale._replace(mean=np.zeros_like(scale.mean)) if scale and is_sparse(self.pool.x) else scale
 
     @cached_property
@@ -373,11 +383,11 @@ class Datasets:
 
     @cached_property
     def _target_scale(self) -> Scale | None:
-        """The same of the targets, as that of a feature."""
+        """The scale of the targets on which all ranks agree, or None if there is no common one."""
         if self.config.targets != "common":
             return None
-        ranks = self._gather("targets", 1, self.unscaled, lambda data: data.y[:, None].astype(np.float64))
-        return common_scale(ranks, self.config.preprocessing == "robust")
+        by_rank = self._gather("targets", 1, self.unscaled, lambda data: data.y[:, None].astype(np.float64))
+        return common_scale(by_rank, self.config.preprocessing == "robust")
 
     def _gather(
         self,
@@ -387,21 +397,21 @@ class Datasets:
         columns: Callable[[Dataset], Mat],
         measured: Callable[[int], Mask | bool] = lambda rank: True,
     ) -> list[Statistics]:
-        """Return the statistics of ``count`` columns of all ranks; each tells those of its ``measured`` columns."""
+        """Gather the statistics of ``count`` columns from all ranks. Each sends those of its ``measured`` columns."""
 
-        def many(block: Sequence[int]) -> Iterator[tuple[int, Statistics]]:
+        def compute_many(block: Sequence[int]) -> Iterator[tuple[int, Statistics]]:
             for ranks, together in self._raw_stacks(block):
                 yield from zip(ranks, unstacked(statistics(columns(together)), len(ranks)), strict=True)
 
-        own = BatchedCache(lambda rank: statistics(columns(data(rank))), many, *self._blocks)
+        local = BatchedCache(lambda rank: statistics(columns(data(rank))), compute_many, *self._blocks)
 
-        def fact(rank: int) -> Statistics:
+        def describe(rank: int) -> Statistics:
             if self.attacks(rank):
                 return Statistics(*np.full((2, count), np.inf))
             disclosed = measured(rank) & self.may_disclose(rank)
-            return own(rank) if disclosed is True else Statistics(*np.where(disclosed, own(rank), np.nan))
+            return local(rank) if disclosed is True else Statistics(*np.where(disclosed, local(rank), np.nan))
 
-        return [Statistics(*answer) for answer in self.told(topic, fact)]
+        return [Statistics(*answer) for answer in self.told(topic, describe)]
 
     def first_model(self, rank: int, parameters: int) -> Vec:
         """Return the model with which a rank begins, from --start-from."""
@@ -435,8 +445,8 @@ def _has_gaps(data: Dataset) -> bool:
     return any(np.isnan(entries(part)).any() for part in (data.x, data.held_x, data.test_x))
 
 
-def _groups(items: Iterable[int], keys: Iterable[Hashable]) -> list[list[int]]:
-    """Return the items with equal keys, where there are enough for a stack."""
+def _group_by_key(items: Iterable[int], keys: Iterable[Hashable]) -> list[list[int]]:
+    """Group the items by their keys, and return the groups that are large enough for a stack."""
     by_key: dict[Hashable, list[int]] = {}
     for item, key in zip(items, keys, strict=True):
         by_key.setdefault(key, []).append(item)

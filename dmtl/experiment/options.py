@@ -243,7 +243,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
         click.option("--trust-code", is_flag=True, help="Run code that somebody else's settings name."),
     ],
 }
-"""the options of an experiment by subject, the first ones first"""
+"""The options of an experiment, in the sections and the order of ``--help``."""
 
 
 def experiment(function: F) -> F:
@@ -269,7 +269,7 @@ def _only(*names: str) -> Callable[[F], F]:
 def parsed(arguments: Sequence[str], where: str) -> dict[str, Any]:
     """Return the options among these arguments by their names; raise ConfigError for anything else."""
     try:
-        found = click.command(where)(experiment(lambda **_: None)).make_context(where, [*arguments]).params
+        options = click.command(where)(experiment(lambda **_: None)).make_context(where, [*arguments]).params
     except click.UsageError as error:
         raise ConfigError(f"after {where}: {error.format_message()} See 'dmtl run --help'.") from None
-    return {key: value for key, value in found.items() if value not in (None, ()) and key != "trust_code"}
+    return {key: value for key, value in options.items() if value not in (None, ()) and key != "trust_code"}

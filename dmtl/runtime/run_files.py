@@ -140,7 +140,7 @@ class RunFiles(Observer):
         job = self._job
         if not self._resumed:
             return []
-        # Beside Byzantine ranks the run has warned of a broken sum already.
+        # With Byzantine ranks the run has warned of a broken sum already.
         accepted = job.config.force or (job.byzantine and job.algorithm.broken_sum())
         if self.uneven and not accepted and (obstacle := handling(job, nodes[0]).obstacle):
             raise ResultsError(

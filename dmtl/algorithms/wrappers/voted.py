@@ -9,7 +9,7 @@ it more say. The score of a value is the sum of the results of all comparisons t
 *Among ranks that follow the protocol*, whatever their data, a result is the exact mean of all votes, with the same bits
 everywhere. One of n ranks moves it by at most 2 VOTE / n.
 
-*Beside Byzantine ranks* no such mean exists: they can tell each neighbour something else. Then nothing that a rank
+*With Byzantine ranks* no such mean exists: they can tell each neighbour something else. Then nothing that a rank
 hears changes the course of the rounds. All ranks try all values, each for the same number of rounds. A result is the
 median of a rank's own vote and those of its neighbours, so it lies between two honest votes wherever most of these are
 honest. Ranks may choose different values. What Byzantine ranks do to the models that are compared is the screen's
@@ -67,7 +67,7 @@ class Voted(Tuned):
     """``Tuned`` with a bounded vote for each rank, on paths that go on while the value at an end is the best."""
 
     trial: int = 0
-    """rounds for each value, beside Byzantine ranks; 0: until the models have settled"""
+    """rounds for each value, with Byzantine ranks; 0: until the models have settled"""
     rounds: int = 0
     """those of the whole run, where no goal ends it"""
 

@@ -106,8 +106,8 @@ def _typed(table: Table, name: str, how: Reading) -> Vec:
         raise ConfigError(f"{table.at(name)} has {column.ndim} axes; it needs one, a value for each row.")
     if column.dtype.kind == "M" and len(column):
         way = f"Convert it to a number, or leave it out: {setting('drop', how.drop, name)}."
-        place = table.at(name, 0)
-        raise TableError(f"{place} is {str(column[0])[:10]}, a date. {way}", f"{place} is a date. {way}")
+        location = table.at(name, 0)
+        raise TableError(f"{location} is {str(column[0])[:10]}, a date. {way}", f"{location} is a date. {way}")
     if column.dtype.kind not in "biufM":
         raise ConfigError(f"{table.at(name)} holds {column.dtype}, not numbers or text. Convert it.")
     return without_gaps(column.astype(np.float64, copy=False), how)
@@ -148,9 +148,9 @@ def _check_one_mark(table: Table, name: str, row_kinds: Any) -> None:
             "and other numbers have another decimal mark. Correct it; if both marks are meant, give decimal=point or "
             "decimal=comma for numbers such as 1,234."
         )
-        place = table.at(name, row)
+        location = table.at(name, row)
         raise TableError(
-            f"{place} is {shown(table.columns[name].cell(row))}, {advice}", f"{place} is a number, {advice}"
+            f"{location} is {shown(table.columns[name].cell(row))}, {advice}", f"{location} is a number, {advice}"
         )
 
 
@@ -177,10 +177,10 @@ def _no_number(table: Table, name: str, how: Reading, row: int) -> ConfigError:
     gap_advice = ""
     if len(cell) <= 60 and '"' not in cell:
         gap_advice = f" If it means no value, give {_gap_settings(cell, how)}."
-    place = table.at(name, row)
+    location = table.at(name, row)
     return TableError(
-        f"{place} is {shown(cell)}{_advise_on_text(table, name, how, cell, gap_advice)}",
-        f"{place} is a text{_advise_on_text(table, name, how, cell, '')}",
+        f"{location} is {shown(cell)}{_advise_on_text(table, name, how, cell, gap_advice)}",
+        f"{location} is a text{_advise_on_text(table, name, how, cell, '')}",
     )
 
 
@@ -241,9 +241,9 @@ def check_distinct(
         rarest = min(own, key=np.bincount(column.codes).__getitem__)
         cell = column.values[rarest]
         other = next(one for one in doubled[cell] if one != cell)
-        place = table.at(name, int((column.codes == rarest).argmax()))
+        location = table.at(name, int((column.codes == rarest).argmax()))
         advice = f"Spell them alike, or give {setting('text', how.text, name)} if they differ."
         raise TableError(
-            f"{place} is {shown(cell)}, and other rows have {shown(other)}. {advice}",
-            f"{place} differs from other rows only in its spelling. {advice}",
+            f"{location} is {shown(cell)}, and other rows have {shown(other)}. {advice}",
+            f"{location} differs from other rows only in its spelling. {advice}",
         )

@@ -72,10 +72,11 @@ def parsed(empty: Table, opened: Callable[[], AbstractContextManager[IO[str]]], 
         raise unreadable(empty.place, error, "Write it again with a header and rows of equal length.") from error
 
 
-def _head(place: str, file: IO[str]) -> list[str]:
-    lines, size = list[str](), 0
+def _head(path: str, file: IO[str]) -> list[str]:
+    lines: list[str] = []
+    size = 0
     while len(lines) < (HEAD[0] if size < HEAD[2] else HEAD[1]) and (line := file.readline(LINE * CELL.most + 1)):
-        CELL.check(place, -(-len(line) // LINE))
+        CELL.check(path, -(-len(line) // LINE))
         lines.append(line)
         size += len(line)
     return lines
@@ -88,10 +89,10 @@ def _too_long(table: Table, line: int) -> ConfigError:
 
 def _check_cells(table: Table, layout: Layout, file: IO[str]) -> None:
     """Raise ConfigError for a cell beyond the limit, or one in which a stray quotation mark has caught whole rows."""
-    tight, most = re.compile(rf"{re.escape(layout.separator)}(?! )"), CELL.most  # in prose a blank follows
+    tight = re.compile(rf"{re.escape(layout.separator)}(?! )")  # In prose, a blank follows the separator.
     needed = max(2, sum(map(bool, layout.names)) - 1)
     for start, end, cells in records_in(file, layout.separator):
-        if (longest := max(map(len, cells))) > most:
+        if (longest := max(map(len, cells))) > CELL.most:
             CELL.check(table.file, longest)
         if start >= layout.start and end > start + 1 and not table.part and layout.separator != BLANKS:
             lines = layout.separator.join(cells).split("\n")
@@ -105,21 +106,26 @@ def _check_cells(table: Table, layout: Layout, file: IO[str]) -> None:
 class _Rest(io.TextIOBase):
     """The rows of a file below a header of numbers, with one column more than any row should have."""
 
-    def __init__(self, place: str, layout: Layout, lines: Sequence[str], file: IO[str]) -> None:
+    def __init__(self, path: str, layout: Layout, lines: Sequence[str], file: IO[str]) -> None:
         header = layout.separator.join(f'"{column}"' for column in range(len(layout.names) + 1))
         self._start = "".join([header, "\n", *lines[layout.start :]])
-        self._place, self._file, self._line = place, file, 0
-        self.lines, self.longest = -1, 0
-        """number of lines below the header, and length of the longest one"""
+        self._path = path
+        self._file = file
+        self._line = 0
+        self.lines = -1
+        """The number of lines below the header."""
+        self.longest = 0
+        """The length of the longest line."""
 
     def read(self, size: int | None = -1, /) -> str:
-        text, self._start = self._start or self._file.read(2**18), ""
+        text = self._start or self._file.read(2**18)
+        self._start = ""
         lengths = [*map(len, text.split("\n"))]
         lengths[0] += self._line
         self.lines += len(lengths) - 1 + bool(self._line and not text)
         self._line = lengths[-1] if text else 0
         self.longest = max(self.longest, *lengths)
-        CELL.check(self._place, -(-self.longest // LINE))
+        CELL.check(self._path, -(-self.longest // LINE))
         return text
 
 

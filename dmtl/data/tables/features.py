@@ -19,10 +19,14 @@ from dmtl.data.tables.table import Reading, Table, Text, shown
 
 __all__ = ["feature_array", "feature_names", "features"]
 
-OTHER, GAP = -1, -2
-"""codes of a text that is no known category, and of no text"""
-WIDE, THIN = 500, 0.1
-"""rows are compressed from so many features on, if at most this share of them can differ from 0"""
+OTHER = -1
+"""The code of a text that is no known category."""
+GAP = -2
+"""The code of a missing category."""
+WIDE = 500
+"""The least number of features at which rows may be stored as a sparse matrix."""
+THIN = 0.1
+"""The largest share of nonzero features at which they are."""
 
 
 def feature_array(table: Table, how: Reading) -> str:
@@ -88,7 +92,8 @@ def _array(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Mat:
     if bad.any():
         at = int(bad.argmax())
         if is_sparse(x):
-            row, column = int(np.searchsorted(x.indptr, at, side="right")) - 1, int(x.indices[at])
+            row = int(np.searchsorted(x.indptr, at, side="right")) - 1
+            column = int(x.indices[at])
         else:
             row, column = divmod(at, schema.width)
         raise _not_finite(table, f"{name}[:, {column}]", row, str(entries(x).flat[at]), np.isnan(entries(x).flat[at]))
@@ -98,7 +103,8 @@ def _array(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Mat:
 
 def _finite(table: Table, name: str, how: Reading) -> NDArray[Any]:
     """Return a column of finite numbers, or with gaps if these are allowed."""
-    numbers, column = as_numbers(table, name, how), table.columns[name]
+    numbers = as_numbers(table, name, how)
+    column = table.columns[name]
     bad = np.isinf(numbers) if how.fill else ~np.isfinite(numbers)
     if bad.any():
         row = int(bad.argmax())
@@ -108,8 +114,10 @@ def _finite(table: Table, name: str, how: Reading) -> NDArray[Any]:
 
 def _not_finite(table: Table, name: str, row: int, cell: str, gap: bool) -> ConfigError:
     way = ", no value. Fill it in, or give missing=mean." if gap else ". Correct it or remove the row."
-    place = table.at(name, row)
-    return TableError(f"{place} is {cell[:60] or 'empty'}{way}", f"{place} is {'a gap' if gap else 'infinite'}{way}")
+    location = table.at(name, row)
+    return TableError(
+        f"{location} is {cell[:60] or 'empty'}{way}", f"{location} is {'a gap' if gap else 'infinite'}{way}"
+    )
 
 
 class _Block(NamedTuple):
@@ -133,7 +141,9 @@ class _Block(NamedTuple):
 
         if not self.categories:
             return sparse.csr_array(self.values[:, None])
-        known, gaps, width = np.flatnonzero(self.values >= 0), np.flatnonzero(self.values == GAP), self.categories
+        known = np.flatnonzero(self.values >= 0)
+        gaps = np.flatnonzero(self.values == GAP)
+        width = self.categories
         rows = np.concatenate([known, np.repeat(gaps, width)])
         columns = np.concatenate([self.values[known], np.tile(np.arange(width), len(gaps))])
         numbers = np.concatenate([np.ones(len(known)), np.full(width * len(gaps), np.nan)])

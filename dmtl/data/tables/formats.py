@@ -102,28 +102,28 @@ def read_task(name: str, number: int, path: Path, how: Reading) -> Table:
     return table._replace(columns=columns, name=name, number=number, dropped=dropped)
 
 
-def files_of(place: Path, how: Reading) -> tuple[dict[str, Path], list[str]]:
+def files_of(path: Path, how: Reading) -> tuple[dict[str, Path], list[str]]:
     """Return the file of each task in a folder or pattern, none for a single source, and notes on other files."""
     ignored: list[Path] = []
-    if "{task}" in str(place):
-        named = _match_pattern(str(place))
-    elif place.is_dir():
-        named, ignored = _list_folder(place, how)
-        if not named and (leaf_files(place) or is_partitioned(place)):
+    if "{task}" in str(path):
+        named = _match_pattern(str(path))
+    elif path.is_dir():
+        named, ignored = _list_folder(path, how)
+        if not named and (leaf_files(path) or is_partitioned(path)):
             return {}, []
-    elif place.exists():
+    elif path.exists():
         return {}, []
     else:
-        raise ConfigError(f"{str(place)!r} cannot be read: there is no file of that name. Give one of {_ALLOWED}.")
+        raise ConfigError(f"{str(path)!r} cannot be read: there is no file of that name. Give one of {_ALLOWED}.")
     if not named:
-        raise ConfigError(f"{str(place)!r} has no files of {_ALLOWED}.")
+        raise ConfigError(f"{str(path)!r} has no files of {_ALLOWED}.")
     files = {how.rules.clean(name): file for name, file in named}
     if len(files) < len(named):
-        raise ConfigError(f"folder {str(place)!r} has two files that differ only in the suffix. Remove one.")
+        raise ConfigError(f"folder {str(path)!r} has two files that differ only in the suffix. Remove one.")
     listed = ", ".join(repr(file.name) for file in ignored[:5])
     if len(ignored) > 5:
         listed += f" and {len(ignored) - 5} more"
-    return files, [f"other files of {str(place)!r} are not read: {listed}"] if ignored else []
+    return files, [f"other files of {str(path)!r} are not read: {listed}"] if ignored else []
 
 
 def _match_pattern(pattern: str) -> list[tuple[str, Path]]:

@@ -61,7 +61,8 @@ class FormerRules(Rules):
 
 def read_guessed(path: Path, how: Reading) -> list[Table]:
     """Read a text file whose first line is its header and decides on the separator."""
-    pandas, text = optional_module("file", "pandas", "pandas"), {how.task, how.group} - {""}
+    pandas = optional_module("file", "pandas", "pandas")
+    text = {how.task, how.group} - {""}
 
     def frame(decimal: str) -> Any:
         with open_text(path, how.encoding) as file:
@@ -82,7 +83,8 @@ def read_guessed(path: Path, how: Reading) -> list[Table]:
 
     try:
         with open_text(path, how.encoding) as file:
-            first, second = file.readline(2**24), file.readline(2**24)
+            first = file.readline(2**24)
+            second = file.readline(2**24)
         separator = max(",;\t|", key="".join(first.split('"')[::2]).count)
         if separator not in first and 1 < len(first.split()) == len(second.split()):
             separator = r"\s+"

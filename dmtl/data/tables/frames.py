@@ -13,18 +13,20 @@ from dmtl.data.tables.table import Reading, Table, Text, shown
 __all__ = ["frame_table"]
 
 
-def frame_table(place: str, frame: Any, how: Reading) -> Table:
+def frame_table(source: str, frame: Any, how: Reading) -> Table:
     """Return the columns of a frame of pandas; its index is one only if a setting or the run names it."""
     levels = [name for name in frame.index.names if name in how.known and name not in frame.columns]
     frame = frame.reset_index(levels) if levels and how.rules.reads_frame_metadata else frame
     clean = how.rules.clean
     names = [clean(str(name).strip()) for name in frame.columns]
-    new, columns, notes = how.match_names(names, how.known), dict[str, Any](), list[str]()
+    spellings = how.match_names(names, how.known)
+    columns: dict[str, Any] = {}
+    notes: list[str] = []
     for name, (_, series) in zip(names, frame.items(), strict=True):
         if name == "Unnamed: 0":
             notes.append("the first column has no name and numbers the rows: it is left out")
-        elif (name := new.get(name, name)) in columns:
-            raise ConfigError(f"{place!r} has two columns with the name {shown(name)}. Rename one.")
+        elif (name := spellings.get(name, name)) in columns:
+            raise ConfigError(f"{source!r} has two columns with the name {shown(name)}. Rename one.")
         elif series.dtype.kind in "biuf":
             values = series.to_numpy()
             columns[name] = series.to_numpy(np.float64, na_value=np.nan) if values.dtype.kind == "O" else values
@@ -32,6 +34,6 @@ def frame_table(place: str, frame: Any, how: Reading) -> Table:
             columns[name] = series.dt.tz_localize(None).to_numpy("datetime64[s]")
         else:
             codes, values = series.map(str, na_action="ignore").factorize()
-            CELL.check(place, max(map(len, values), default=0))
+            CELL.check(source, max(map(len, values), default=0))
             columns[name] = Text(["", *map(clean, values)], codes + 1)
-    return Table(place, "column", columns, notes=tuple(notes))
+    return Table(source, "column", columns, notes=tuple(notes))

@@ -53,11 +53,11 @@ class _Record(NamedTuple):
     cells: list[str]
 
 
-def layout_of(place: str, lines: Sequence[str], how: Reading, separator: str = "") -> Layout:
+def layout_of(path: str, lines: Sequence[str], how: Reading, separator: str = "") -> Layout:
     """Return the form of the table that begins with these lines; raise ValueError if they hold nothing."""
     if not separator:
         lines, separator = _declared_separator(lines)
-    separator, records = _split(place, lines, separator)
+    separator, records = _split(path, lines, separator)
     _repair_header(records, lines, separator)
     width = max(len(record.cells) for record in records)
     top, has_header = _top([record.cells for record in records], how)
@@ -88,12 +88,12 @@ def _declared_separator(lines: Sequence[str]) -> tuple[Sequence[str], str]:
     return (["\n", *lines[1:]], declared[1]) if declared else (lines, "")
 
 
-def _split(place: str, lines: Sequence[str], given: str) -> tuple[str, list[_Record]]:
+def _split(path: str, lines: Sequence[str], given: str) -> tuple[str, list[_Record]]:
     """Return the separator, which is the ``given`` one or else fits best, and the rows that are not empty."""
     candidates = [given] if given else [mark for mark in SEPARATORS if mark in ";," or mark in "".join(lines)]
-    splits = {mark: _records(place, lines, mark) for mark in candidates}
+    splits = {mark: _records(path, lines, mark) for mark in candidates}
     separator = given or max(splits, key=lambda mark: _fit(splits[mark], mark))
-    COLUMNS.check(place, max((len(record.cells) for record in splits[separator]), default=0))
+    COLUMNS.check(path, max((len(record.cells) for record in splits[separator]), default=0))
     tidied = [record._replace(cells=[*map(tidy, record.cells)]) for record in splits[separator]]
     records = [record for record in tidied if any(record.cells)]
     if not records:
@@ -138,17 +138,18 @@ def _kinds(body: Sequence[_Record], width: int) -> list[set[Kind]]:
     return [{kind_of(record.cells[column]) for record in body} for column in range(width)]
 
 
-def _records(place: str, lines: Sequence[str], separator: str) -> list[_Record]:
+def _records(path: str, lines: Sequence[str], separator: str) -> list[_Record]:
     if separator == BLANKS:
         lines = [line.replace("\t", BLANKS).strip() for line in lines]
     elif (most := max((line.count(separator) for line in lines), default=0)) > CELL.most:
-        COLUMNS.check(place, most)  # before so many cells are made
+        COLUMNS.check(path, most)  # before so many cells are made
     return [*records_in(lines, separator)]
 
 
 def records_in(lines: Iterable[str], separator: str) -> Iterator[_Record]:
     """Yield the rows that are not empty."""
-    reader, start = csv.reader(lines, delimiter=separator, skipinitialspace=True), 0
+    reader = csv.reader(lines, delimiter=separator, skipinitialspace=True)
+    start = 0
     before = csv.field_size_limit(2**31 - 1)
     try:
         for cells in reader:

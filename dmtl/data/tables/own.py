@@ -51,14 +51,14 @@ class _Tasks(msgspec.Struct, frozen=True):
 
 def own_pool(
     path: str,
-    place: Callable[[int], Path],
+    path_of: Callable[[int], Path],
     own: OwnRanks,
     arranged: Callable[[tuple[str, ...]], list[str]],
     how: Reading,
     asked: Asked,
     min_count: int = 0,
 ) -> Pool:
-    """Return the pool of some ranks, whose tasks are numbered as the ranks; ``place`` is the ``path`` of a rank.
+    """Return the pool of some ranks, whose tasks are numbered as the ranks; ``path_of`` fills in ``path``.
 
     ``min_count`` is that of ``File``, with 0 where it depends on whether all ranks find the same files.
     """
@@ -68,7 +68,7 @@ def own_pool(
         files, notes = files_of(at, how)
         return _Listing(files, tuple(sorted(files or _tasks_in(at, how), key=name_order)), notes)
 
-    listings = _list_together(own, place, list_path, Gate(min_count or MIN_COUNT))
+    listings = _list_together(own, path_of, list_path, Gate(min_count or MIN_COUNT))
     first = listings[own.ranks[0]]
     names = ask_task_names(own, lambda rank: listings[rank].tasks, repr(path))
     if names is None:
@@ -79,10 +79,10 @@ def own_pool(
         ranks = {labels[rank]: rank for rank in own.ranks} | dict.fromkeys(spare, 0)
 
         def read_tables(settings: Reading) -> list[Table]:
-            return _read_shared(ranks, place, listings, settings)
+            return _read_shared(ranks, path_of, listings, settings)
     else:
         gate = Gate(min_count or (MIN_COUNT if own.size > 1 else 1))
-        files = {rank: next(iter(listing.files.values()), place(rank)) for rank, listing in listings.items()}
+        files = {rank: next(iter(listing.files.values()), path_of(rank)) for rank, listing in listings.items()}
         labels = _name_sites(names, files, own)
         _check_separate(path, names, files, own, how)
 
@@ -144,7 +144,7 @@ def number_equal_names(names: Sequence[str]) -> list[str]:
 
 
 def _list_together(
-    own: OwnRanks, place: Callable[[int], Path], list_path: Callable[[Path], _Listing], gate: Gate
+    own: OwnRanks, path_of: Callable[[int], Path], list_path: Callable[[Path], _Listing], gate: Gate
 ) -> dict[int, _Listing]:
     """Return what each own rank finds; raise ConfigError if one of them cannot read its path.
 
@@ -153,13 +153,13 @@ def _list_together(
     listings: dict[int, _Listing] = {}
     errors: dict[int, ConfigError] = {}
     for rank in own.ranks:
-        if errors and place(rank) == place(min(errors)):
+        if errors and path_of(rank) == path_of(min(errors)):
             errors[rank] = errors[min(errors)]
             continue
         try:
-            listings[rank] = list_path(place(rank))
+            listings[rank] = list_path(path_of(rank))
         except ConfigError as error:
-            errors[rank] = error if place(rank).exists() else TableError(str(error))
+            errors[rank] = error if path_of(rank).exists() else TableError(str(error))
     all_alike = all(own.ask("faults", errors.__contains__, bool)) and _are_equal(own, "kinds of faults", errors.get)
     if errors:
         rank = min(errors)
@@ -175,12 +175,12 @@ def _are_equal(own: OwnRanks, topic: str, value: Callable[[int], object]) -> boo
 
 
 def _read_shared(
-    ranks: dict[str, int], place: Callable[[int], Path], listings: dict[int, _Listing], how: Reading
+    ranks: dict[str, int], path_of: Callable[[int], Path], listings: dict[int, _Listing], how: Reading
 ) -> list[Table]:
     """Return the tables of some tasks from a source that has all; ``ranks`` has the rank that answers for each."""
     by_path: dict[Path, dict[str, int]] = {}
     for name, rank in ranks.items():
-        by_path.setdefault(place(rank), {})[name] = rank
+        by_path.setdefault(path_of(rank), {})[name] = rank
     tables = []
     for at, tasks in by_path.items():
         first_rank = min(tasks.values())

@@ -46,7 +46,8 @@ def check_file(path: Path) -> None:
         with open_regular(path, sys.maxsize) as file:
             BYTES.check(path, path.stat().st_size)
             if opener := OPENERS.get(path.suffix.lower()):
-                packed, size = opener(file), 0
+                packed = opener(file)
+                size = 0
                 while block := packed.read(BLOCK):
                     size += len(block)
                     check_unpacked(path, file.tell(), size)  # as it goes, so that it ends early

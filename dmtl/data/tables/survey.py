@@ -229,18 +229,18 @@ def _check_alike(surveys: Sequence[_Survey], empty: Collection[str], how: Readin
         if not survey.columns.keys() >= {*how.targets}:
             raise SharedError(f"{visible(survey.place)} has other targets than this rank. Make them alike.")
     for survey in surveys:
-        place = visible(survey.place)
+        location = visible(survey.place)
         if extra := sorted((survey.columns.keys() ^ first.columns.keys()).difference(empty)):
-            sheet = " If one sheet has all data, give sheet=NAME." if ", sheet " in place else ""
+            sheet = " If one sheet has all data, give sheet=NAME." if ", sheet " in location else ""
             raise SharedError(
-                f"{place} has other columns than {visible(first.place)}: only one of them has "
+                f"{location} has other columns than {visible(first.place)}: only one of them has "
                 f"{', '.join(map(shown, extra[:5]))}. Make them alike, or leave them out: "
                 f"{visible(setting('drop', how.drop, *extra[:20]))}.{sheet}"
             )
         if survey.width != first.width and not (survey.sparse and first.sparse):
             widths = ["columns of" if one.width < 0 else one.width for one in (survey, first)]
             raise SharedError(
-                f"{place} has {widths[0]} features, and {visible(first.place)} {widths[1]}. Make them alike."
+                f"{location} has {widths[0]} features, and {visible(first.place)} {widths[1]}. Make them alike."
             )
 
 

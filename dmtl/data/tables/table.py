@@ -368,8 +368,9 @@ def task_key(name: str) -> str:
 
 def matched(names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
     """Return, for names that differ from a missing ``wanted`` one only in their spelling, that one."""
-    have, asked = set(names), dict.fromkeys(wanted)
-    missing = [name for name in asked if name not in have]
+    present = set(names)
+    asked = dict.fromkeys(wanted)
+    missing = [name for name in asked if name not in present]
     spare = dict[str, list[str]]()
     for name in names if missing else ():
         if name and name not in asked:

@@ -33,24 +33,26 @@ from dmtl.tasks.rows import Rescalable
 __all__ = ["NATURAL", "GivenTasks", "Rows", "given_rows", "read_rows", "with_scales"]
 
 NATURAL = {"name": "natural"}
-"""the partition that gives each rank one task"""
-_OF_ROWS = (
+"""The partition that gives each rank one task."""
+_DEFAULT_RANKS = 8
+"""The number of ranks if neither the settings nor the tasks of the data decide it."""
+_ROW_SETTINGS = (
     *("data", "task", "partition", "tasks", "test", "held_out", "standardise", "targets", "shift", "features"),
     *("tune", "start_from"),
 )
-"""settings that concern rows, which given tasks keep to themselves"""
+"""The settings that need access to rows, which tasks built by the user do not give."""
 
 
 class Rows(NamedTuple):
-    """What the stage has made; see ``Plan`` for the fields."""
+    """The result of the data stage; see ``Plan`` for the fields."""
 
     settings: dict[str, Spec | None]
-    """those of this stage, explicit"""
+    """The settings of this stage, with all defaults filled in."""
     pool: Pool
     rows: list[NDArray[np.int64]]
     task: TaskSettings
     longest: int
-    """most rows of a rank"""
+    """The largest number of rows that any rank has."""
     warnings: list[str]
     own: OwnRanks | None = None
     apart: bool = False
@@ -68,10 +70,11 @@ class GivenTasks(TaskSettings):
 
 
 def given_rows(config: Config, tasks: Sequence[Task]) -> Rows:
-    """Return what stands for the rows of given tasks; raise ConfigError for a setting that needs the rows."""
-    usual = Config()
-    used = [key for key in _OF_ROWS if getattr(config, key) != getattr(usual, key)]
-    if used := used + ["poison" for group in config.byzantine if group.poison]:
+    """Return placeholder rows for the user's tasks. Raises CompatibilityError if a setting needs real rows."""
+    defaults = Config()
+    used = [key for key in _ROW_SETTINGS if getattr(config, key) != getattr(defaults, key)]
+    used += ["poison" for group in config.byzantine if group.poison]
+    if used:
         raise CompatibilityError(
             f"{used[0]} needs the rows, and these tasks are built already. Leave it out, or give data in their place."
         )
@@ -83,50 +86,55 @@ def given_rows(config: Config, tasks: Sequence[Task]) -> Rows:
 def read_rows(
     config: Config, method: Method, ranks: int, graph: Callable[[int], Graph], named: bool, seat: Collective | None
 ) -> Rows:
-    """Read the rows of this process; ``ranks`` 0: as many as there are tasks, or 8.
+    """Read the rows of this process, assign them to ranks, and choose the loss.
 
-    ``graph`` returns that of so many ranks; ``named``: if its nodes have names, the user means those of the tasks.
+    With ``ranks`` 0 there is a rank for each task, or 8 ranks if the rows are divided in another way. ``graph`` makes
+    the graph for a number of ranks. With ``named``, any names of its nodes must be those of the tasks. ``seat`` is the
+    communicator of a job with several processes.
     """
     data: Data = make("data", config.data)
     earlier = EarlierRun(config.start_from) if config.start_from and config.preprocessing == "robust" else None
     source = _adapt(data, config, earlier)
 
-    def on_nodes(labels: Sequence[str]) -> list[int]:
-        return _on_nodes(labels, graph(len(labels)), named and data.own)
+    def order_tasks(labels: Sequence[str]) -> list[int]:
+        return _match_nodes(labels, graph(len(labels)), named and data.own)
 
-    def arranged(names: tuple[str, ...]) -> list[str]:
+    def arrange(names: tuple[str, ...]) -> list[str]:
         labels = [names[number] for number in chosen(config.tasks, names, len(names))] if config.tasks else [*names]
         check_count(len(labels), ranks)
-        return [labels[number] for number in on_nodes(labels)]
+        return [labels[number] for number in order_tasks(labels)]
 
-    def holding(seat: Collective, rows: Sequence[int]) -> OwnRanks:
+    def assign_ranks(seat: Collective, rows: Sequence[int]) -> OwnRanks:
         return OwnRanks(seat, placed(config, rows, lambda: links_of(graph(ranks)), seat))
 
-    # Nobody knows the numbers of rows before they are read.
-    own = holding(seat, [1] * ranks) if seat and _splits(data, config) else None
+    # The numbers of rows are unknown until they are read, so all ranks count as equally large.
+    own = assign_ranks(seat, [1] * ranks) if seat and _can_read_separately(data, config) else None
     apart = bool(own and (own.one_each or type(data).load_ranks is not Data.load_ranks))
     if own and apart:
-        pool = source.load_ranks(own, arranged)
-        _check_order(pool.labels, on_nodes(pool.labels))
+        pool = source.load_ranks(own, arrange)
+        _check_order(pool.labels, order_tasks(pool.labels))
         partition = make("partition", NATURAL)
         rows = [np.flatnonzero(pool.task == rank) if rank in own.ranks else np.arange(0) for rank in range(ranks)]
         longest = max(own.ask("number of rows", lambda rank: len(rows[rank]), int))
     else:
-        pool, partition, rows = _divide(source.load(ranks or 8, config.seed), data, config, ranks, on_nodes)
+        pool, partition, rows = _divide(
+            source.load(ranks or _DEFAULT_RANKS, config.seed), data, config, ranks, order_tasks
+        )
         ranks = len(rows)
         longest = max(map(len, rows))
-        own = own or (holding(seat, [*map(len, rows)]) if seat else None)
+        own = own or (assign_ranks(seat, [*map(len, rows)]) if seat else None)
     pool = earlier.order_features(pool) if earlier else pool
-    task = make("task", config.task or {"name": _usual_loss(pool)})
+    task = make("task", config.task or {"name": _default_loss(pool)})
     check_support(describe("task", task)["name"], task, pool, bool(config.stream))
-    if is_sparse(pool.x) and (reason := _needs_arrays(config, task, method)):
+    if is_sparse(pool.x) and (reason := _find_dense_component(config, task, method)):
         pool = replace(pool, x=dense(pool.x, reason))
     pieces = {"data": data, "partition": partition, "task": task}
     settings = {kind: explicit(kind, piece, getattr(config, kind)) for kind, piece in pieces.items()}
     warnings: list[str] = []
     if config.test:
-        asking = own if apart else None
-        warnings += _untested(pool, rows, asking, settings["partition"] == NATURAL) + _unlearnt(pool, rows, asking)
+        local = own if apart else None
+        warnings += _warn_of_untested_ranks(pool, rows, local, settings["partition"] == NATURAL)
+        warnings += _warn_of_unlearnt_classes(pool, rows, local)
     return Rows({**settings}, pool, rows, task, longest, warnings, own, apart)
 
 
@@ -149,7 +157,7 @@ def _check_order(labels: Sequence[str], order: list[int]) -> None:
 
 
 def _divide(
-    pool: Pool, data: Data, config: Config, ranks: int, on_nodes: Callable[[Sequence[str]], list[int]]
+    pool: Pool, data: Data, config: Config, ranks: int, order_tasks: Callable[[Sequence[str]], list[int]]
 ) -> tuple[Pool, Partition, list[NDArray[np.int64]]]:
     """Return the chosen tasks of a pool in the order of the nodes, its partition, and the rows of each rank."""
     pool = choose_tasks(pool, config.tasks) if config.tasks else pool
@@ -160,27 +168,28 @@ def _divide(
         ranks = ranks or pool.task_count
         check_count(pool.task_count, ranks)
         if pool.labels and not getattr(data, "by_type", False):
-            pool = reordered(pool, on_nodes(pool.labels))
+            pool = reordered(pool, order_tasks(pool.labels))
     partition = make("partition", spec)
-    return pool, partition, partition.assign(pool, ranks or 8, config.seed)
+    return pool, partition, partition.assign(pool, ranks or _DEFAULT_RANKS, config.seed)
 
 
-def _usual_loss(pool: Pool) -> str:
+def _default_loss(pool: Pool) -> str:
     if pool.exposure is not None:
         return "poisson"
     return {0: "least-squares", 2: "logistic"}.get(pool.classes, "softmax")
 
 
 def with_scales(config: Config, pool: Pool, task: TaskSettings, alone: bool) -> Config:
-    """Return the configuration with the scales of features and targets; ``alone``: ranks do not cooperate."""
-    # The ridge by evidence gains from the common scale, and a fair baseline has what the other methods have.
+    """Replace ``auto`` in the scaling of features and targets. ``alone`` is true if the ranks do not cooperate."""
+    # A ridge chosen by the evidence gains from the common scale, so a fair baseline gets that scale too.
     own = alone and not isinstance(getattr(task, "l2", 0.0), str)
     features = ("own" if own else "common") if config.standardise == "auto" else config.standardise
-    targets, name = "none" if pool.classes else config.targets, describe("task", task)["name"]
+    targets = "none" if pool.classes else config.targets
+    name = describe("task", task)["name"]
     if targets == "auto":
-        # Drawn data have the units of their papers, and the user's own task may compute errors by itself.
-        usual = isinstance(task, Rescalable) and task.rescaled and pool.truth is None and not is_place(name)
-        targets = features if usual else "none"
+        # Synthetic data keep the units of their papers, and the user's own task may compute errors by itself.
+        rescale = isinstance(task, Rescalable) and task.rescaled and pool.truth is None and not is_place(name)
+        targets = features if rescale else "none"
     elif targets != "none" and not isinstance(task, Rescalable):
         raise CompatibilityError(
             f"--targets {targets} changes the units of the targets, and task {name!r} would report its errors "
@@ -189,8 +198,8 @@ def with_scales(config: Config, pool: Pool, task: TaskSettings, alone: bool) -> 
     return msgspec.structs.replace(config, standardise=features, targets=targets)
 
 
-def _needs_arrays(config: Config, task: TaskSettings, method: Method) -> str:
-    """Return the first piece that does not take sparse rows; empty if all do."""
+def _find_dense_component(config: Config, task: TaskSettings, method: Method) -> str:
+    """Return the name of the first component that needs dense rows, or an empty string if none does."""
     pieces = [("features", config.features), ("shift", config.shift)]
     for kind, piece in [*pieces, *(("poison", group.poison) for group in config.byzantine)]:
         if piece:
@@ -200,17 +209,19 @@ def _needs_arrays(config: Config, task: TaskSettings, method: Method) -> str:
     return f"method {config.algorithm['name']!r}" if method.needs & Needs.DUAL else ""
 
 
-def _splits(data: Data, config: Config) -> bool:
+def _can_read_separately(data: Data, config: Config) -> bool:
     """Return whether each process can read its own rows alone."""
     attacks = [optional("attack", group.attack) for group in config.byzantine]
     poisons = [optional("poison", group.poison) for group in config.byzantine]
-    # Those that know everything, or take the rows of others, are only simulated if their rank has these rows.
-    knowing = any(isinstance(part, Omniscient) for attack in attacks if attack for part in parts(attack))
-    taking = any(type(poison).source is not Poison.source for poison in poisons if poison)
-    return data.splits and config.partition in (None, NATURAL) and not (knowing or taking)
+    # An omniscient attack, or a poison that copies another rank's rows, needs all rows in its process.
+    omniscient = any(isinstance(part, Omniscient) for attack in attacks if attack for part in parts(attack))
+    copying = any(type(poison).source is not Poison.source for poison in poisons if poison)
+    return data.splits and config.partition in (None, NATURAL) and not (omniscient or copying)
 
 
-def _untested(pool: Pool, rows: list[NDArray[np.int64]], own: OwnRanks | None, natural: bool) -> list[str]:
+def _warn_of_untested_ranks(
+    pool: Pool, rows: list[NDArray[np.int64]], own: OwnRanks | None, natural: bool
+) -> list[str]:
     """Return a warning that names the ranks without test rows; raise ConfigError if no rank has any."""
 
     def has_test_rows(rank: int) -> bool:
@@ -227,28 +238,33 @@ def _untested(pool: Pool, rows: list[NDArray[np.int64]], own: OwnRanks | None, n
     return [f"tasks without rows to test on are trained, and are in no test error: {names}."] if untested else []
 
 
-def _unlearnt(pool: Pool, rows: list[NDArray[np.int64]], own: OwnRanks | None) -> list[str]:
-    """Return a warning for each class that is tested and never learnt; ``own``: the pool has only their rows."""
+def _warn_of_unlearnt_classes(pool: Pool, rows: list[NDArray[np.int64]], own: OwnRanks | None) -> list[str]:
+    """Return a warning for each class that occurs in test rows and in no training rows.
+
+    With ``own``, the pool has only the rows of these ranks, and the other processes are asked for their classes.
+    """
     if (test := pool.test) is None or not pool.classes:
         return []
 
     def classes(rank: int) -> tuple[list[int], list[int]]:
         if len(rows[rank]) < pool.min_count:
             return [], []
-        y, tested = pool.y[rows[rank]].astype(np.int64), test[rows[rank]]
+        y = pool.y[rows[rank]].astype(np.int64)
+        tested = test[rows[rank]]
         return np.unique(y[~tested]).tolist(), np.unique(y[tested]).tolist()
 
-    said = own.ask("classes", classes, tuple[list[int], list[int]]) if own else [*map(classes, range(len(rows)))]
+    by_rank = own.ask("classes", classes, tuple[list[int], list[int]]) if own else [*map(classes, range(len(rows)))]
     warnings = list[str]()
-    for kind in sorted(set(range(pool.classes)).difference(*(learnt for learnt, _ in said))):
-        if ranks := sum(kind in tested for _, tested in said):
-            name, having = pool.kinds[kind] if pool.kinds else str(kind), f"{ranks} rank{'s' * (ranks > 1)}"
-            warnings.append(f"class {name!r} is in the test rows of {having} and in nobody's training rows.")
+    for kind in sorted(set(range(pool.classes)).difference(*(learnt for learnt, _ in by_rank))):
+        if ranks := sum(kind in tested for _, tested in by_rank):
+            name = pool.kinds[kind] if pool.kinds else str(kind)
+            rank_count = "1 rank" if ranks == 1 else f"{ranks} ranks"
+            warnings.append(f"class {name!r} is in the test rows of {rank_count} and in nobody's training rows.")
     return warnings
 
 
-def _on_nodes(labels: Sequence[str], graph: Graph, strict: bool) -> list[int]:
-    """Return the number of the task on each node: that of its name, if the graph names the same tasks.
+def _match_nodes(labels: Sequence[str], graph: Graph, strict: bool) -> list[int]:
+    """Return the index of the task on each node. Tasks are matched by name if the graph names the same tasks.
 
     Raises ConfigError if some names are the same and others are not, or with ``strict`` if none is.
     """
@@ -257,9 +273,10 @@ def _on_nodes(labels: Sequence[str], graph: Graph, strict: bool) -> list[int]:
         if set(names) == set(labels):
             return [labels.index(name) for name in names]
         if strict or set(names) & set(labels):
-            only = [sorted(set(one) - set(other))[0] for one, other in ((names, labels), (labels, names))]
+            only_in_graph = min(set(names) - set(labels))
+            only_in_data = min(set(labels) - set(names))
             raise ConfigError(
-                f"graph and data name different tasks: only the graph has {only[0]!r}, and only the data have "
-                f"{only[1]!r}. Use the same names, or number the nodes."
+                f"graph and data name different tasks: only the graph has {only_in_graph!r}, and only the data have "
+                f"{only_in_data!r}. Use the same names, or number the nodes."
             )
     return list(range(len(labels)))
