@@ -9,6 +9,7 @@ from dmtl.data._gaps import describe_known, estimate_population
 from dmtl.data.file import File
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
+from tests.data.test_dialects import own_pools
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
 
@@ -34,6 +35,37 @@ def test_a_site_with_one_row_is_trained_and_named(rows):
     assert any("no test error: 'd'" in warning for warning in job.warnings)
     with pytest.raises(ConfigError, match=r"no rank has rows to test on.*--test 0"):
         plan_of(rows[::10])
+
+
+@pytest.mark.parametrize(
+    ("count", "settings", "ranks", "note"),
+    [
+        (5, {}, 1, "too few rows to divide"),
+        (8, {}, 1, "too few rows to divide"),
+        (8, {"test": 0}, 8, "divided at random among 8 ranks"),
+        (9, {}, 8, "divided at random among 8 ranks"),
+        (5, {"ranks": 2}, 2, "divided at random among 2 ranks"),
+    ],
+)
+def test_a_table_with_one_site_runs_and_says_how_it_is_divided(rows, count, settings, ranks, note):
+    job = plan_of(rows[:count], algorithm="auto", **settings)
+    assert job.topology.size == ranks
+    assert sum(map(len, job.rows)) == count
+    assert "one task, 'a'" in job.pool.notes[0]
+    assert note in job.pool.notes[0]
+
+
+@pytest.mark.parametrize("partition", ["iid", "natural"])
+def test_a_chosen_partition_of_one_site_needs_no_note(rows, partition):
+    assert not any("one task" in note for note in plan_of(rows[:10], partition=partition).pool.notes)
+
+
+def test_processes_that_all_find_the_same_site_say_so(rows):
+    rows[:10].to_csv("one.csv", index=False)
+    for pool in own_pools(File("one.csv"), [0, 1]):
+        assert "all 2 ranks find the one task 'a'" in pool.notes[0]
+    rows[:20].to_csv("two.csv", index=False)
+    assert not any("one task" in note for pool in own_pools(File("two.csv"), [0, 1]) for note in pool.notes)
 
 
 def test_a_column_that_a_site_never_measured_has_the_mean_of_the_others_and_no_say_in_the_scale(rows):

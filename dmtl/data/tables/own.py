@@ -93,7 +93,13 @@ def own_pool(
     pool = pool_of_ranks(sources, own, labels, how, asked, first.tasks if names is None else ())
     if pool.schema and len(pool.schema.targets) > 1:
         raise ConfigError(f"{path!r} has several targets, so no rank has rows of its own. Save it as .npz or a table.")
-    return replace(pool, notes=(*map(gate.redact, first.notes), *pool.notes))
+    notes = [*map(gate.redact, first.notes)]
+    if names and names[0] and len(set(names)) == 1 < own.size and "{" not in path:
+        notes.append(
+            f"all {own.size} ranks find the one task {names[0]!r}, and each counts as a task of its own; if they read "
+            f"the same rows, start one rank, or divide the rows with --partition iid"
+        )
+    return replace(pool, notes=(*notes, *pool.notes))
 
 
 def pool_of_ranks(

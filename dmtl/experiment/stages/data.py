@@ -164,6 +164,9 @@ def _divide(
     if pool.undivided and not config.partition:
         raise ConfigError(pool.undivided)
     spec = config.partition or (NATURAL if pool.task_count > 1 else {"name": "iid"})
+    if isinstance(data, File) and len(pool.labels) == 1 and not config.partition and ranks != 1:
+        spec, note = _partition_single_task(pool, config, ranks)
+        pool = replace(pool, notes=(note, *pool.notes))
     if spec == NATURAL:
         ranks = ranks or pool.task_count
         check_count(pool.task_count, ranks)
@@ -171,6 +174,22 @@ def _divide(
             pool = reordered(pool, order_tasks(pool.labels))
     partition = make("partition", spec)
     return pool, partition, partition.assign(pool, ranks or _DEFAULT_RANKS, config.seed)
+
+
+def _partition_single_task(pool: Pool, config: Config, ranks: int) -> tuple[Spec, str]:
+    """Return the default partition of a table with one task, and a note that explains it.
+
+    Its rows are divided at random, unless they are too few for the default number of ranks.
+    """
+    subject = f"the data have one task, {pool.labels[0]!r}"
+    # Test rows can be drawn only on a rank with two groups of rows.
+    needed = _DEFAULT_RANKS + 1 if config.test and pool.test is None else _DEFAULT_RANKS
+    if not ranks and len(np.unique(pool.group)) < needed:
+        return NATURAL, f"{subject}, with too few rows to divide, so one rank learns alone"
+    return {"name": "iid"}, (
+        f"{subject}, whose rows are divided at random among {ranks or _DEFAULT_RANKS} ranks; for one model of "
+        f"that task, run one rank with --partition natural"
+    )
 
 
 def _default_loss(pool: Pool) -> str:
