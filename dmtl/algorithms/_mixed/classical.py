@@ -29,7 +29,7 @@ def estimate_classical(tasks: Tasks, design: Design, scales: Scales) -> Estimate
 
     criterion = _Criterion(tasks, design, scales)
     size = criterion.random.shape[2]
-    factor = np.zeros((size, size))
+    factor: Mat = np.zeros((size, size))
     if size:
         start = np.zeros(size * (size + 1) // 2)
         result = minimize(criterion, start, jac=True, method="L-BFGS-B", options={"ftol": 1e-14, "gtol": 1e-7})

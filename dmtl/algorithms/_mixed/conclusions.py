@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import cached_property
 
 import numpy as np
@@ -34,7 +35,10 @@ class Conclusions:
         self._chosen, self._refused = _choose_records(records, design)
         self._index = {rank: index for index, rank in enumerate(self._chosen)}
         summaries = [record.pseudo_rows for record in self._chosen.values() if record.pseudo_rows]
-        self.fit = Fit(summaries, design) if summaries else None
+        self.fit: Fit | None = None
+        """None if no summary is valid, or if a majority of liars has made the arithmetic break down."""
+        with suppress(np.linalg.LinAlgError):
+            self.fit = Fit(summaries, design) if summaries else None
 
     @property
     def arrived_share(self) -> float:

@@ -159,7 +159,7 @@ class Fit:
     def _width_shares(self) -> Vec:
         """The shares of ``WIDTHS`` among the tasks, by expectation maximisation; each task has one vote."""
         if self.design.is_classical:
-            return (WIDTHS == 1).astype(np.float64)
+            return np.where(WIDTHS == 1, 1.0, 0.0)
         estimate = self.estimate
         rows = estimate.rows
         axes = estimate.axes[np.arange(len(rows.x)) % max(len(estimate.axes) - 1, 1)]
@@ -176,22 +176,39 @@ class Fit:
             shares = counts / counts.sum()
         return shares
 
+    def _widen_for_intervals(self) -> Mat:
+        """Return the covariance between tasks without two biases that help predictions and would spoil intervals.
+
+        The variances of the columns are shrunk towards each other, which one free step of their iteration undoes. And
+        the screen shortens honest tails too.
+        """
+        estimate = self.estimate
+        weights = estimate.weights
+        between = estimate.covariance()
+        x = estimate.rows.x
+        remaining = x - weights[:, None, None] * (x @ estimate.mean.covariance @ x.mT) @ x
+        observed = np.diagonal(between) * (weights @ estimate.mean.scores**2)
+        expected = np.diagonal(between) * (weights @ np.einsum("nrd,nrd->nd", x, remaining))
+        factors = (observed + 0.5) / (np.maximum(expected, 0.0) + 0.5)
+        screening = (np.minimum(10 * weights, 1.0).sum() / np.square(weights).sum()) ** 1.5
+        widened: Mat = screening * between * np.outer(factors, factors) ** 0.75
+        return widened
+
     @cached_property
     def effects(self) -> Effects:
         """The mean without shrinkage, with Satterthwaite's degrees of freedom for two strata."""
         estimate = self.estimate
         flat = np.full(self.design.parameters, UNDETERMINED * self.scales.target_variance)
-        # The screen shortens honest tails too, which makes the covariance between tasks look smaller than it is.
-        widening = (np.minimum(10 * estimate.weights, 1.0).sum() / np.square(estimate.weights).sum()) ** 1.5
+        between = estimate.covariance() if self.design.is_classical else self._widen_for_intervals()
         x = self.screened.x
-        rows = whiten(self.screened, estimate.noises, widening * x @ estimate.covariance() @ x.mT)
+        rows = whiten(self.screened, estimate.noises, x @ between @ x.mT)
         mean = estimate_mean(rows, estimate.weights, flat)
         covariance = self.convert(mean.covariance)
         # Where columns add up to the constant, only the part that the rows determine says how a variance comes about.
         bounded = estimate_mean(rows, estimate.weights, flat * FLAT / UNDETERMINED).covariance
         influences = rows.x @ bounded @ self.to_model.T * np.sqrt(estimate.weights)[:, None, None]
-        values, vectors = np.linalg.eigh(estimate.covariance())
-        loadings = rows.x @ (vectors * np.sqrt(widening * np.maximum(values, 0.0)))
+        values, vectors = np.linalg.eigh(between)
+        loadings = rows.x @ (vectors * np.sqrt(np.maximum(values, 0.0)))
         between_part = np.square(loadings.mT @ influences).sum(axis=(0, 1))
         between_shares = np.clip(between_part / (np.square(influences).sum(axis=(0, 1)) + screen.TINY), 0.0, 1.0)
         columns = screen.describe_columns(self.screened, self.design)

@@ -71,7 +71,7 @@ def fit_own_model(rows: Observations, own: PseudoRows | None, prior: Prior, alon
             apart = _learn_alone_exactly(own, alone_mean, alone_covariance, prior.noise)
         log_odds = apart.log_evidence - together.log_evidence + np.log(alone.probability / (1 - alone.probability))
         cooperation = float(np.exp(-np.logaddexp(0.0, log_odds)))
-    model = alone.model + cooperation * (together.model - alone.model)
+    model: Vec = alone.model + cooperation * (together.model - alone.model)
     likelier = together if cooperation >= 0.5 else apart
     curvature = expand(rows, model).curvature / likelier.noise
     covariance = np.linalg.solve(np.eye(len(model)) + likelier.prior_covariance @ curvature, likelier.prior_covariance)

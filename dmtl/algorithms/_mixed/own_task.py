@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import cached_property
 
 import numpy as np
@@ -45,7 +46,18 @@ class OwnTask:
         # Where few summaries have arrived, those who dropped the others may be the majority of them.
         probability = 0.0 if self.design.is_classical else ALONE if trust > 0.5 else 0.5
         exact = factorise(self.first_summary, self.design) if self.design.has_noise else None
-        return fit_own_model(self.rows, exact, prior, Alone(self.alone, self._variance, probability), self.design)
+        alone = Alone(self.alone, self._variance, probability)
+        with suppress(np.linalg.LinAlgError):
+            posterior = fit_own_model(self.rows, exact, prior, alone, self.design)
+            if np.isfinite(posterior.model).all() and np.isfinite(posterior.covariance).all():
+                return posterior
+        # A majority of liars can make a prior so extreme that the arithmetic breaks down. It is then of no use.
+        is_slope = self.design.is_slope
+        between = prior.noise * np.diag(np.where(is_slope, self._variance, FIRST_LEVEL_VARIANCE))
+        own_prior = prior._replace(mean=np.where(is_slope, 0.0, self.alone), between=between, uncertainty=0 * between)
+        return fit_own_model(self.rows, exact, own_prior, alone, self.design)._replace(
+            model=self.alone, cooperation=0.0
+        )
 
     def summarise(self, prior: Prior, model: Vec) -> Summary:
         """Return the summary of a later pass, which is accurate near the rank's ``model`` under that ``prior``."""

@@ -110,7 +110,7 @@ class _Fit:
         self.design = design
         self.scales = scales
         self.weights = scales.weights
-        self.collusion = np.ones(len(tasks.x))
+        self.collusion: Vec = np.ones(len(tasks.x))
         self.tolerances = screen.find_tolerances(tasks, design)
         terms, kinds = _assign_terms(design)
         kind_scales = np.full(kinds.max() + 1, scales.slope_variance)
@@ -251,7 +251,7 @@ class _Fit:
         prior_freedom = POOLED_FREEDOM + self.noise_freedom
         self.noises = (prior_freedom * self.noise + squares) / (prior_freedom + freedom)
         self.residual_freedom = freedom
-        return abs(np.log(ratio)) * float(np.sqrt(counts.sum()))
+        return float(abs(np.log(ratio)) * np.sqrt(counts.sum()))
 
     def _update_weights(self, estimate: Estimate, hats: Block) -> float:
         mean = estimate.mean

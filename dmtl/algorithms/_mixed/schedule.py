@@ -95,7 +95,7 @@ def plan_schedule(
     turns = ceil(nearest / slots)
     if links.degree.max(initial=0) <= 2 and not loss and not conditions.unreliable:
         slots = min(slots, 3)  # on a ring two new summaries arrive in a round, so none has to wait
-        turns = ceil(2 * depth / slots) if slots < 2 else 2
+        turns = 2 if slots > 1 else 1 + 2 * depth
     elif depth <= 1 and not loss:  # every summary comes straight from its author, and is relayed only to expose lies
         turns = min(turns, 8)
     hops = depth + min(depth, 10)  # with detours around dead ranks and relays that drop summaries

@@ -169,7 +169,7 @@ def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
         centres = central.mean(axis=0)
         variances = correction * central.var(axis=0, ddof=1)
     squares = (z_scores - centres) ** 2 / np.maximum(variances, noise_shares)
-    joint_limit = chi_squared_quantile(freedom, APART)
+    joint_limit = float(chi_squared_quantile(freedom, APART))
     single_limit = max((np.sqrt(2 * np.log(2 * parameters)) + 1.2) ** 2, 2 * float(np.median(squares.max(axis=1))))
     joint_limit = max(joint_limit, LEAST_FADE * float(np.median(squares @ importance)))
     excess = np.maximum(squares @ importance / joint_limit, squares.max(axis=1) / single_limit) / (1 + FEW / count)

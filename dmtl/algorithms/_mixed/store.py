@@ -7,6 +7,7 @@ h + k / slots rounds (Topkis, "Concurrent broadcast for information disseminatio
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property
@@ -36,10 +37,12 @@ class Store:
     def add(self, records: Iterable[Record]) -> Store:
         """Return the store with further records. Two of one task and pass prove a lie, and a third adds nothing."""
         kept = list(self.records)
+        counts = Counter((record.origin, record.pass_number) for record in kept)
         for record in records:
             key = (record.origin, record.pass_number)
-            if not record.pass_number or sum((other.origin, other.pass_number) == key for other in kept) < 2:
+            if not record.pass_number or counts[key] < 2:
                 kept.append(record)
+                counts[key] += 1
         larger = Store(self.codec, tuple(kept))
         vars(larger)["headers"] = self.headers.union([record.header for record in kept[len(self.records) :]])
         return larger
