@@ -2,20 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import numpy as np
 from numpy.typing import ArrayLike
 
 from dmtl.data._dictionary import GRID, Dictionary
-
-if TYPE_CHECKING:
-    from dmtl.results.onnx_file import _Graph
+from dmtl.results._onnx_graph import Graph
 
 __all__ = ["add_dictionary"]
 
 
-def add_dictionary(graph: _Graph, rows: str, dictionary: Dictionary) -> str:
+def add_dictionary(graph: Graph, rows: str, dictionary: Dictionary) -> str:
     """Add the map of the standardised ``rows`` to a graph, and return the name of the features."""
     lowest, highest = dictionary.limits
     blocks = [_apply(graph, "Min", _apply(graph, "Max", rows, lowest), highest)]
@@ -38,7 +34,7 @@ def add_dictionary(graph: _Graph, rows: str, dictionary: Dictionary) -> str:
     return graph.node("Concat", *blocks, axis=1)
 
 
-def _interpolate(graph: _Graph, rows: str, dictionary: Dictionary) -> str:
+def _interpolate(graph: Graph, rows: str, dictionary: Dictionary) -> str:
     """Add the distribution function of each column. A binary search finds the cell of the grid for each value."""
     inside = _clip(graph, rows, GRID[0], GRID[-1])
     levels = (len(GRID) - 1).bit_length()
@@ -56,9 +52,9 @@ def _interpolate(graph: _Graph, rows: str, dictionary: Dictionary) -> str:
     return graph.node("Add", rises, graph.node("Gather", graph.constant(below.ravel()), entries))
 
 
-def _apply(graph: _Graph, operator: str, name: str, numbers: ArrayLike) -> str:
+def _apply(graph: Graph, operator: str, name: str, numbers: ArrayLike) -> str:
     return graph.node(operator, name, graph.constant(np.asarray(numbers, np.float64)))
 
 
-def _clip(graph: _Graph, name: str, low: float, high: float) -> str:
+def _clip(graph: Graph, name: str, low: float, high: float) -> str:
     return graph.node("Clip", name, graph.constant(np.float64(low)), graph.constant(np.float64(high)))

@@ -14,6 +14,7 @@ from dmtl.data.optional import optional_module
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.specs import make
 from dmtl.results._onnx_dictionary import add_dictionary
+from dmtl.results._onnx_graph import Graph
 from dmtl.results.folder import replacing, writing
 
 __all__ = ["write_onnx"]
@@ -33,29 +34,6 @@ LINKS = {
 """from scores to shares of classes, or to expected counts"""
 
 
-class _Graph:
-    """Nodes in order, each with the constants that it needs."""
-
-    def __init__(self) -> None:
-        self.nodes: list[Any] = []
-        self.constants: list[Any] = []
-
-    def constant(self, value: Any) -> str:
-        """Add an array, and return its name."""
-        from onnx.numpy_helper import from_array
-
-        self.constants.append(from_array(np.asarray(value), f"c{len(self.constants)}"))
-        return str(self.constants[-1].name)
-
-    def node(self, operator: str, *inputs: str, output: str = "", **settings: Any) -> str:
-        """Add an operation, and return the name of its result."""
-        from onnx.helper import make_node
-
-        name = output or f"n{len(self.nodes)}"
-        self.nodes.append(make_node(operator, list(inputs), [name], **settings))
-        return name
-
-
 def write_onnx(model: Model, path: Path) -> None:
     """Write a model whose input ``x`` (m, p) is in the units of the data, in double precision.
 
@@ -66,7 +44,7 @@ def write_onnx(model: Model, path: Path) -> None:
     onnx = optional_module("export", "onnx", "onnx", "onnx")
     from onnx import TensorProto, helper
 
-    facts, graph = model.facts, _Graph()
+    facts, graph = model.facts, Graph()
     name = str(facts.task.get("name", ""))
     dictionary = model.dictionary
     other_map = None if dictionary else facts.mapping

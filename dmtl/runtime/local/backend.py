@@ -44,7 +44,8 @@ class Local(Backend):
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Say where the ranks are."""
         super().connect(run, states, stack)
-        run.tell(f"{len(states)} ranks in this one process; mpirun gives each its own")
+        if len(states) > 1:
+            run.tell(f"{len(states)} ranks in this one process; mpirun gives each its own")
 
     def play(self, states: States) -> States:
         """Play the rounds of all ranks."""
