@@ -95,13 +95,13 @@ _ATTACKS = (
 FAMILIES: Mapping[str, tuple[Family, ...]] = MappingProxyType(
     {"algorithm": _METHODS, "screen": _SCREENS, "attack": _ATTACKS}
 )
-"""kind -> its families, in the order in which they are shown"""
+"""The families of each kind of component, in the order in which they are shown."""
 
 RECOMMENDED = (
     *("auto", "mixed-model", "empirical-bayes", "relationship", "trace-norm", "joint-sparse", "laplacian"),
     *("network-lasso", "local", "diffusion", "nids", "local-gossip", "gt-adam", "resilient-mtl", "fedem"),
 )
-"""the methods to try first, in this order within their families"""
+"""The methods to try first. They are listed in this order within their families."""
 
 
 def is_recommended(kind: str, name: str) -> bool:
@@ -114,16 +114,16 @@ def families(kind: str) -> list[Family]:
     if kind not in FAMILIES:
         return []
 
-    def place(name: str) -> int:
+    def priority(name: str) -> int:
         return RECOMMENDED.index(name) if is_recommended(kind, name) else len(RECOMMENDED)
 
-    left = sorted(names(kind), key=place)
-    found = []
-    for family in (*FAMILIES[kind], Family("others", "from other packages", tuple(left))):
-        if members := tuple(name for name in left if name in family.members):
-            found.append(family._replace(members=members))
-            left = [name for name in left if name not in members]
-    return found
+    unassigned = sorted(names(kind), key=priority)
+    nonempty = []
+    for family in (*FAMILIES[kind], Family("others", "from other packages", tuple(unassigned))):
+        if members := tuple(name for name in unassigned if name in family.members):
+            nonempty.append(family._replace(members=members))
+            unassigned = [name for name in unassigned if name not in members]
+    return nonempty
 
 
 def family_of(kind: str, name: str) -> str:

@@ -116,22 +116,22 @@ def read_models(folder: Path, rank: int | None = None) -> dict[str, Model]:
 
     Raises ResultsError if there are none, or if one is damaged.
     """
-    place = folder.expanduser()
-    names = ((re.fullmatch(r"rank-(\d{4,9})\.safetensors", name), at) for name, at in members(place).items())
+    root = folder.expanduser()
+    names = ((re.fullmatch(r"rank-(\d{4,9})\.safetensors", name), at) for name, at in members(root).items())
     places = {int(name[1]): at for name, at in names if name and rank in (None, int(name[1]))}
     models = {number: read_model(at) for number, at in sorted(places.items())}
     if not models:
         from pkgutil import resolve_name
 
         model_files = resolve_name(MODELS_OF_FORMAT_1)
-        models = {number: unpacked_model(file, place) for number, file in model_files(place, rank).items()}
-    found = dict[str, Model]()
+        models = {number: unpacked_model(file, root) for number, file in model_files(root, rank).items()}
+    by_task: dict[str, Model] = {}
     for number, model in models.items():
         label = model.facts.label
-        found[label if label not in found else f"{label} ({number})"] = model
-    if not found:
+        by_task[label if label not in by_task else f"{label} ({number})"] = model
+    if not by_task:
         raise ResultsError(f"{folder} has no trained models. Give the folder of a run that has ended.")
-    return found
+    return by_task
 
 
 def read_model(place: Place) -> Model:
@@ -176,14 +176,14 @@ def _model(facts: Facts, arrays: Mapping[str, Any], tasks: Sequence[str]) -> Mod
     )
     statistics = np.array([arrays.get(f"statistics.{each}", np.zeros(0)) for each in range(len(models))])
     scale = arrays["mean"], arrays["deviation"]
-    found = Model(facts, models, arrays["shares"], *scale, arrays.get("filling"), statistics)
-    sizes = {len(found.mean), len(found.deviation), facts.columns, len(facts.features) or facts.columns}
-    if len(sizes) > 1 or not np.isfinite(models).all() or not ((found.deviation > 0).all() and facts.unit > 0):
+    model = Model(facts, models, arrays["shares"], *scale, arrays.get("filling"), statistics)
+    sizes = {len(model.mean), len(model.deviation), facts.columns, len(facts.features) or facts.columns}
+    if len(sizes) > 1 or not np.isfinite(models).all() or not ((model.deviation > 0).all() and facts.unit > 0):
         raise ValueError("its arrays do not fit together")
     size = models.shape[1]
     own = read_own(arrays, size)
     population = read_population(arrays, size, tasks)
-    return found._replace(own=own, population=population, marginals=_read_marginals(facts, arrays))
+    return model._replace(own=own, population=population, marginals=_read_marginals(facts, arrays))
 
 
 def _read_marginals(facts: Facts, arrays: Mapping[str, Any]) -> Mat | None:
