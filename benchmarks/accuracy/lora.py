@@ -1,4 +1,4 @@
-"""Do adapters of a language model gain from multi-task learning, also beside a Byzantine site?
+"""Do adapters of a language model gain from multi-task learning, also with a Byzantine site?
 
 FOLDER has one text for each site. The manual's figures are of Tiny Shakespeare (data/tinyshakespeare/input.txt in
 github.com/karpathy/char-rnn) in six parts, each of which begins in another play:

@@ -28,11 +28,11 @@ def draw_extreme_summary(rng, parameters):
 
 @pytest.mark.parametrize("loss", FAMILIES)
 @pytest.mark.parametrize(("honest", "hostile"), [(9, 3), (2, 1), (1, 4)])
-def test_extreme_summaries(loss, honest, hostile, draws=8):
+def test_extreme_summaries(loss, honest, hostile):
     tasks = build(draw_rows(honest, features=3, loss=loss), loss)
     design = Design(FAMILIES[loss], 4, 1, True)
     own_tasks = [OwnTask(task, task._observations(), design) for task in tasks]
-    for seed in range(draws):
+    for seed in range(8):
         rng = np.random.default_rng(seed)
         summaries = [own.first_summary for own in own_tasks] + [draw_extreme_summary(rng, 4) for _ in range(hostile)]
         records = [Record(rank, 0, b"", np.zeros(0), summary, design) for rank, summary in enumerate(summaries)]
