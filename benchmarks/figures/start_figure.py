@@ -19,7 +19,7 @@ ROOT = Path(__file__).resolve().parents[2]
 
 
 def commands(page: str = "docs/start.md") -> list[list[str]]:
-    """Return the arguments of every ``dmtl`` of the page that needs no file of the reader's own."""
+    """Return the arguments of every ``dmtl`` of the page that reads no table from a file."""
     text = (ROOT / page).read_text("utf-8").replace("\\\n", "")
     lines = re.findall(r"^dmtl (.*)", text, re.MULTILINE)
     return [shlex.split(line) for line in lines if ".csv" not in line]

@@ -31,11 +31,10 @@ def faults(path: Path, folder: Path, installed: Path) -> Iterator[str]:
         for block, printed in follow(page, folder, installed):
             yield from differences(block.text, printed)
         return
-    (folder / "tables.py").write_text(blocks(PAGES["table-of-sites"].read_text("utf-8"))[0].text, "utf-8")
-    commands = ["python tables.py; cp clinics.csv patients.csv; head -n 3 clinics.csv > new.csv"]
+    commands = []
     for place, block in enumerate(blocks(page)):
         if block.kind != "python":
-            commands += re.findall(r"^(?:dmtl|mpirun) .*", block.text.replace("\\\n", ""), re.MULTILINE)
+            commands += re.findall(r"^(?:dmtl|mpirun|python -c) .*", block.text.replace("\\\n", ""), re.MULTILINE)
         elif "import dmtl" in block.text:  # the others are parts of a reader's program
             (folder / f"block{place}.py").write_text(block.text, "utf-8")
             commands.append(f"python block{place}.py")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import shlex
+from itertools import pairwise
 from pathlib import Path
 
 import numpy as np
@@ -13,6 +14,7 @@ from scipy.optimize import approx_fprime
 
 import dmtl
 from dmtl.cli.main import cli
+from tests.support.pages import blocks, differences, typed
 from tests.support.runs import unpacked
 
 ROOT = Path(__file__).parents[2]
@@ -58,14 +60,19 @@ def test_documented_commands_run_and_every_rank_learns(example, fewer, tmp_path)
         assert any(key.startswith("test_") for key in last)
 
 
-def test_the_python_example_of_the_readme_has_the_errors_that_its_text_names(capsys):
-    code, _ = python("README.md")
-    scope = {}
-    exec(code, scope)
-    assert capsys.readouterr().out
-    results = scope["result"], dmtl.simulate(scope["graph"], scope["tasks"], "local")
-    errors = [f"{np.delete(result.history['test_rmse'][-1], [3, 7]).mean():.2f}" for result in results]
-    assert "is {}, and {} without cooperation".format(*errors) in PAGES["README.md"]
+@pytest.mark.parametrize("page", [pytest.param("README.md", marks=pytest.mark.mpi), "docs/lme4.md"])
+def test_the_output_that_a_page_quotes_is_printed_by_the_block_before_it(page, tmp_path):
+    """A line of three dots stands for lines that the page leaves out."""
+    pytest.importorskip("rdatasets", reason="pip install 'dmtl[data]'")
+    examples = [(code, output) for code, output in pairwise(blocks(PAGES[page])) if output.kind == "text"]
+    assert examples
+    for code, output in examples:
+        commands = f"python -c {shlex.quote(code.text)}" if code.kind == "python" else code.text
+        failed, printed = typed(commands, tmp_path)
+        assert not failed, printed
+        remaining = iter(printed.splitlines())
+        for line in output.text.replace("...\n", "").splitlines():
+            assert any(not differences(line, other) for other in remaining), f"{line}\n{printed}"
 
 
 def test_the_screen_in_the_documentation_goes_from_the_local_model_to_the_average(tmp_path):
