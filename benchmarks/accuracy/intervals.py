@@ -148,7 +148,7 @@ def main() -> None:
     arguments = parser(__doc__)
     arguments.add_argument("--draws", type=int, default=200, help="simulated tables for each line")
     arguments.add_argument("--seeds", type=int, default=3, help="divisions of each real table")
-    arguments.add_argument("--parts", nargs="+", choices=parts, default=parts)
+    arguments.add_argument("--parts", nargs="+", choices=parts, default=parts[:-1], help="tables takes minutes")
     given = arguments.parse_args()
     warnings.simplefilter("ignore", UserWarning)
     if "effects" in given.parts:

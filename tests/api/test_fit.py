@@ -187,10 +187,12 @@ def test_tasks_beyond_the_nearest_are_judged_by_their_own_ranks():
     assert [(task.rows, len(task.effects)) for task in summary.tasks] == [(12, 3)] * 24
 
 
-@pytest.mark.parametrize(("values", "loss"), [((1, 2, 3), "softmax"), ((60, 70, 80), "least-squares")])
+@pytest.mark.parametrize(
+    ("values", "loss"), [((1, 2, 3), "softmax"), ((60, 70, 80), "least-squares"), ((1, 2, 3, 4, 5), "least-squares")]
+)
 def test_few_whole_numbers_are_classes_only_if_they_look_like_codes(values, loss):
     table = draw_sites(4)
-    table["dose"] = np.array(values)[np.digitize(table.dose, [39, 45])]
+    table["dose"] = np.array(values)[pandas.qcut(table.dose, len(values), labels=False)]
     assert dmtl.fit(table, "dose", "site", folds=0).summary().loss == loss
 
 

@@ -137,8 +137,9 @@ def _join(names: Sequence[str]) -> str:
 
 
 def _are_measurements(classes: Sequence[str]) -> bool:
-    """Return whether more than two whole numbers are values such as 60, 70, 80, and not codes such as 1, 2, 3."""
+    """Return whether more than two whole numbers are values such as 60, 70, 80 or ratings from 1 to 5, and no codes."""
     if len(classes) <= 2 or not all(name.removeprefix("-").isdecimal() for name in classes):
         return False
     values = sorted(map(int, classes))
-    return values[0] not in (0, 1) or values[-1] - values[0] >= len(values)
+    is_rating = values[0] == 1 and len(values) >= 5
+    return is_rating or values[0] not in (0, 1) or values[-1] - values[0] >= len(values)

@@ -55,6 +55,7 @@ __all__ = ["Fitted", "Fitter"]
 
 _FIRST_ROWS = 10
 """A column that numbers the rows counts without a gap for so many; later rows may lack a target."""
+_FEW_NUMBERS = "the few whole numbers of the target are taken as quantities; the loss softmax takes them as classes."
 _POOLED = {"name": "mixed-model", "random": "0", "robust": False}
 """One model for all rows, where no process has them all."""
 
@@ -127,6 +128,8 @@ class Fitter:
 
         def make_plan(ranks: int = 0, seat: Collective | None = None) -> Plan:
             job = plan(configure(seat), ranks, seat)
+            if job.config.data.get("target_kind") == "numbers" and "target_kind" not in self._settings["data"]:
+                job = job._replace(notes=(*job.notes, _FEW_NUMBERS))
             return job._replace(warnings=(*job.warnings, *_warn_of_row_numbers(job.pool), *_warn_of_names(job.pool)))
 
         if not self._on_mpi:
