@@ -211,6 +211,9 @@ class Fit:
         loadings = rows.x @ (vectors * np.sqrt(np.maximum(values, 0.0)))
         between_part = np.square(loadings.mT @ influences).sum(axis=(0, 1))
         between_shares = np.clip(between_part / (np.square(influences).sum(axis=(0, 1)) + screen.TINY), 0.0, 1.0)
+        if self.design.is_classical:
+            # A variance that is estimated freely is known only from the scatter of the tasks, noise included.
+            between_shares = np.minimum(2 * between_shares, 1.0)
         columns = screen.describe_columns(self.screened, self.design)
         constant = columns.means[:, ~columns.variances.any(axis=0)]
         task_level = 1 + np.linalg.matrix_rank(constant - constant.mean(axis=0), 1e-6) if constant.size else 1

@@ -31,6 +31,7 @@ def test_a_random_intercept_on_balanced_rows_gives_the_estimates_of_the_analysis
     of_means = y.mean(axis=1).var(ddof=1)
     assert inference.noise == pytest.approx(within, rel=1e-5)
     assert inference.between[0, 0] == pytest.approx(of_means - within / 6, rel=1e-5)
+    assert inference.effects_freedom[0] == pytest.approx(8)
     assert inference.effects[0] == pytest.approx(y.mean(), abs=1e-6)
     assert inference.effects_covariance[0, 0] == pytest.approx(of_means / 9, rel=1e-5)
 
