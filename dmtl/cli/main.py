@@ -13,6 +13,7 @@ import click
 
 from dmtl import __version__
 from dmtl.cli.options import Sectioned, batch, check_code, experiment, reader
+from dmtl.core.errors import ResultsError
 from dmtl.experiment.options import _only
 from dmtl.legacy.commands import former_slurm_flags
 
@@ -157,6 +158,8 @@ def _refuse_others(*allowed: str) -> None:
 
 def _check_code_of(run_folder: str, trusted: bool) -> None:
     """Ask for consent before code runs that the models in a folder name, unless this user has made the run."""
+    if not Path(run_folder).expanduser().is_dir():
+        raise ResultsError(f"{run_folder}: there is no run in it. Give the folder of a run.")
     check_code([Path(run_folder, "config.toml").expanduser()], [], trusted)
 
 

@@ -6,7 +6,6 @@ from itertools import combinations
 
 import numpy as np
 from numpy.typing import NDArray
-from scipy.special import stdtrit
 
 from dmtl.algorithms._mixed import screen
 from dmtl.algorithms._mixed.fit import Fit
@@ -50,6 +49,8 @@ class _Residuals:
     """Each task's scores in standard deviations, under the covariance without axes, which would absorb outliers."""
 
     def __init__(self, fit: Fit) -> None:
+        from scipy.special import stdtrit
+
         estimate = fit.independent
         self._fit = fit
         tasks = fit.tasks

@@ -24,17 +24,18 @@ import struct
 from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cache, cached_property
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
-from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from numpy.typing import DTypeLike
 
 from dmtl.algorithms._mixed.summary import Design, PseudoRows, factorise
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Vec
+
+if TYPE_CHECKING:  # the planner imports this module for every method
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 __all__ = ["Author", "Codec", "Record", "Seal"]
 
@@ -60,6 +61,17 @@ class Seal(NamedTuple):
         if len(announcement) != 2 * HASH_BYTES:
             return None
         return cls(announcement[:HASH_BYTES], announcement[HASH_BYTES:])
+
+    def has_signed(self, message: bytes, signature: bytes) -> bool:
+        """Return whether the owner of this seal has made that signature."""
+        from cryptography.exceptions import InvalidSignature
+        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+        try:
+            Ed25519PublicKey.from_public_bytes(self.public_key).verify(signature, message)
+        except (InvalidSignature, ValueError):
+            return False
+        return True
 
 
 @dataclass(frozen=True, eq=False)
@@ -90,6 +102,8 @@ class Author:
 
     @cached_property
     def _key(self) -> Ed25519PrivateKey:
+        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
         return Ed25519PrivateKey.from_private_bytes(hmac.digest(self._seed, b"key", "sha256"))
 
     def write(self, summary: Summary, pass_number: int) -> bytes:
@@ -139,9 +153,7 @@ class Codec:
             return None
         digest = hashlib.sha256(content).digest()
         if pass_number:
-            try:
-                Ed25519PublicKey.from_public_bytes(seals[origin].public_key).verify(signature, run + digest)
-            except (InvalidSignature, ValueError):
+            if not seals[origin].has_signed(run + digest, signature):
                 return None
         elif digest != seals[origin].first_hash or any(signature):
             return None
