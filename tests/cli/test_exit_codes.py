@@ -23,6 +23,8 @@ EXAMPLES = (
     ("timeline first", 5, "first has no times"),
     ("predict first --data nowhere.csv", 2, "'nowhere.csv' cannot be read"),
     ("predict nowhere --data nowhere.csv", 5, "there is no run in it"),
+    ("fit nowhere.csv --target y --task site", 2, "'nowhere.csv'"),
+    ("summary nowhere", 5, "Give the folder of a run"),
     ("export nowhere --out model.onnx", 5, "Give the folder of a run"),
     ("join first --rank 0", 4, "no neighbour of rank 0 can be reached"),
     ("rejoin first --rank 0", 4, "no neighbour of rank 0 can be reached"),

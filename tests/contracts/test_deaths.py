@@ -57,6 +57,8 @@ def planned(tmp_path_factory):
 
 def check(planned, method: str, rows: str, fate: str, **settings) -> None:
     graph, deaths = FATES[fate]
+    if method == "mixed-model":  # it ends by its schedule, and refuses a rule
+        settings.pop("stop", None)
     job, calm = planned(method, rows, graph, **settings)
     ended, recovery = with_deaths(job, deaths), job.algorithm.recovery
     assert method not in METHODS or recovery_of(method) in (recovery, None)  # what ``dmtl show`` says

@@ -47,7 +47,11 @@ def in_float32(nodes):
 
 @pytest.mark.parametrize("spec", [spec for spec in ALGORITHMS if not isinstance(made(spec), CentralMethod)])
 def test_a_method_has_the_bits_of_single_nodes(spec):
-    (stack,) = compare(network(lattice(N), made(spec), TASKS), 10)
+    stacks = compare(network(lattice(N), made(spec), TASKS), 10)
+    if spec == "mixed-model":  # its state holds records, and its ranks share one fit instead
+        assert not stacks
+        return
+    (stack,) = stacks
     assert stack.rounds == 10 or spec not in STACKED, stack.failure
 
 

@@ -25,6 +25,7 @@ SECTIONS = {
 """script -> its arguments, and the section that has its figures"""
 WHOLE = ("accuracy/defaults", "accuracy/feature_scale")
 SHORT = {
+    "accuracy/against_lme4": "--sets sleepstudy --seeds 11",
     "accuracy/real_tasks": "--seeds 2 --methods pooled alone trace-norm",
     "accuracy/which_method": "--draws 1",
     "figures/demonstration": "--seeds 1",

@@ -31,7 +31,7 @@ ATTACK = [{"ranks": [1], "attack": "sign-flip"}]
 NETWORK = {"byzantine": [{"ranks": [2], "attack": "alie"}], "screen": "median", "link": "drop=0.2", "seed": 3}
 NETWORK |= {"compressor": "quantise:bits=8,feedback=false", "time_varying": "activation:p=0.8", "dtype": "float32"}
 CASES: dict[str, dict[str, Any]] = {
-    "a hostile network": {**NETWORK, "rounds": 12},
+    "a hostile network": {**NETWORK, "algorithm": "diffusion", "rounds": 12},
     "no defence and a missed goal": {"algorithm": "trace-norm", "byzantine": ATTACK, "stop": "gap=1e-9", "rounds": 15},
     "a goal": {"algorithm": "trace-norm", "stop": "gap=1e-3", "rounds": 500},
     "tuned": {"algorithm": "laplacian", "tune": "strength=0.1:10", "standardise": "own", "stop": "settled=5%"},

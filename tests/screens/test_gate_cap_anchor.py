@@ -481,7 +481,7 @@ def test_methods_and_tasks_that_it_does_not_fit_are_refused():
 def test_a_task_without_halves_needs_a_radius(monkeypatch):
     job = plan(load({**MULTI, "screen": "gate-cap-anchor"}))
     bound = job._tasks.get(0)
-    monkeypatch.setattr(type(job), "_bound_task", lambda self, rank: Bare(bound))
+    monkeypatch.setattr(type(job._tasks), "get", lambda self, rank: Bare(bound))
     with pytest.raises(CompatibilityError, match=r"Bare.*gate-cap-anchor:radius="):
         job.node(0)
 
