@@ -20,7 +20,7 @@ __all__ = ["Gap", "Site", "describe_sites", "find_gaps", "has_ended", "name_site
 
 MOST_SENTENCES = 8
 MOST_NAMES = 6
-_EDGE_EVENTS = re.compile(rb'"event": "(start|lost|returned|end)"')
+_EDGE_EVENTS = re.compile(rb'"event": "(start|lost|returned|stopped|end)"')
 
 
 class Gap(msgspec.Struct):
@@ -89,6 +89,7 @@ def site_warnings(folder: Path) -> list[str]:
         return []
     sites = {rank: Site(rank) for rank in unwritten}
     byzantine = set()
+    stopped_at = dict[int, int]()
     for rank, log in logs.items():
         if events := _since_last_start(log):
             start = events[0]
@@ -98,6 +99,10 @@ def site_warnings(folder: Path) -> list[str]:
             sites[rank] = Site(rank, start.get("label", ""), neighbours, find_gaps(events, rounds or inf), finished)
             if start.get("byzantine"):
                 byzantine.add(rank)
+            if events[-1]["event"] == "stopped":
+                stopped_at[rank] = events[-1].get("round", 0)
+    for site in sites.values():  # a rank that a signal has stopped says so itself, and was not cut off
+        site.gaps = [gap for gap in site.gaps if gap.first < stopped_at.get(gap.neighbour, inf)]
     for rank in unwritten:
         sites[rank].unwritten = not sites[rank].finished
     return describe_sites(sites, byzantine)

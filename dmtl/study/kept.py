@@ -7,7 +7,7 @@ mean squared error or the log-loss of the honest ranks on their test rows. kept 
 alone is l2=auto, and central the better of mean-regularised and trace-norm on a server that has all twenty tasks with
 their true rows, and that chooses its strengths on the test rows. The file keeps both as rows of their own. All methods
 have their defaults, l2=auto and at most 300 rounds. A set on which the server gains less than 5 % has no column. The
-attacks see messages only.
+attacks see messages or falsify rows; against 'mixed-model', 'forge' is also shown the honest summaries.
 """
 
 from __future__ import annotations
@@ -26,7 +26,6 @@ import numpy as np
 from dmtl.api.simulate import simulate
 from dmtl.core.errors import DivergedError
 from dmtl.core.task import Task
-from dmtl.data.poison import LabelFlip
 from dmtl.data.pool import Dataset
 from dmtl.experiment.specs import make, make_screen, parse, parse_chain
 from dmtl.experiment.stages.method import HELD_OUT
@@ -39,6 +38,7 @@ __all__ = [
     "BOARD_SEEDS",
     "BYZANTINE",
     "CENTRAL",
+    "FORGERIES",
     "HONEST",
     "KEPT",
     "RING",
@@ -48,14 +48,18 @@ __all__ = [
     "measured",
 ]
 
-SEEDS = tuple(range(201, 211))
+SEEDS = (201, 202, 203, *range(211, 221))
 BOARD_SEEDS = 3
-"""seeds on which all rows of the board are measured; 'auto' and the references have all ten"""
+"""seeds on which all rows of the board are measured; 'auto' and the references have ten more"""
 BYZANTINE = tuple(range(2, TASKS, 5))
 HONEST = tuple(rank for rank in range(TASKS) if rank not in BYZANTINE)
 ALONE, CENTRAL = "alone", "central"
 FLIP = "label-flip"
-BLIND = ("sign-flip", "alie", FLIP, "mirror", "forge:aim=erase", "forge:aim=mislead")
+FORGERIES = tuple(f"forge:aim={aim}" for aim in ("erase", "mislead", "pull", "flatten", "echo"))
+WRONG_ROWS = tuple(f"wrong-rows:kind={kind}" for kind in ("features", "targets", "columns", "codes", "other"))
+POISONS = (FLIP, *WRONG_ROWS)
+"""falsified rows, of ranks that are not declared Byzantine"""
+BLIND = ("sign-flip", "alie", "mirror", *POISONS, *FORGERIES)
 RING = ", ring"
 """end of the name of a setting whose graph is a ring"""
 LEAST_GAIN = 0.05
@@ -81,7 +85,8 @@ class Kept(Board):
 
     def figures(self, errors: Errors, place: Place) -> Sequence[float]:
         """Return for each seed a number whose mean over the seeds is the share that is kept."""
-        seeds, published = len(errors[place]), self.references(place[1])
+        seeds = len(errors[place])
+        published = self.references(place[1])
         alone, central = (np.array(published[row][:seeds]) for row in (ALONE, CENTRAL))
         return list((alone - errors[place]) / (alone - central).mean())
 
@@ -139,26 +144,29 @@ def error_of(tasks: Sequence[Task], models: Any, ranks: Sequence[int] = HONEST) 
 def _errors(name: str, places: Sequence[Place], folder: str, seed: int) -> list[float]:
     """Return the error at each place, for one draw of a set."""
     rows, found = related(name, seed, folder), list[float]()
-    made: dict[tuple[int, bool, bool], Task] = {}
+    made: dict[tuple[int, str, bool], Task] = {}
 
-    def task(rank: int, flipped: bool, judged: bool) -> Task:
-        if (key := (rank, flipped, judged)) not in made:
-            data = LabelFlip()(rows[rank], np.random.default_rng(seed)) if flipped else rows[rank]
+    def task(rank: int, attack: str, judged: bool) -> Task:
+        poison = attack if attack in POISONS and rank in BYZANTINE else ""
+        if (key := (rank, poison, judged)) not in made:
+            data = rows[rank]
+            if poison:
+                data = make("poison", parse(poison, "poison"))(data, np.random.default_rng(seed))
             made[key] = built(_with_held_out(data) if judged else data)
         return made[key]
 
     for row, setting, attack in places:
         method, _, screen = row.partition("/")
         judged = make_screen(parse_chain(screen or "average", "screen")).needs_held_out
-        tasks = [task(rank, attack == FLIP and rank in BYZANTINE, judged) for rank in range(TASKS)]
+        tasks = [task(rank, attack, judged) for rank in range(TASKS)]
         graph = "ring" if setting.endswith(RING) else "random-regular:d=6"
         try:
             with warnings.catch_warnings(action="ignore"):  # that a method has no defence is what is measured
                 result = simulate(
                     *(graph, tasks, method),
                     screen=screen or "average",
-                    byzantine={} if attack in (NONE, FLIP) else dict.fromkeys(BYZANTINE, attack),
-                    rounds=make("algorithm", parse(method, "method")).planned_rounds or ROUNDS,
+                    byzantine={} if attack in (NONE, *POISONS) else dict.fromkeys(BYZANTINE, attack),
+                    rounds=0 if make("algorithm", parse(method, "method")).planned_rounds else ROUNDS,
                     curves=False,
                     seed=seed,
                     force=True,

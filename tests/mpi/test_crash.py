@@ -60,7 +60,8 @@ def test_a_rank_that_alone_gets_a_signal_saves_its_state_and_leaves(mpirun, ulfm
     (saved,) = Saved(place).rounds(2)
     assert events(place, 2)[-1]["round"] == saved
     assert missed[2] == {saved}
-    assert printed.count("dmtl: warning: ") == printed.count(f"rank 2 leaves after {saved} rounds: it got SIGTERM") == 1
+    leaving = f"rank 2 leaves after {saved} rounds: it got SIGTERM"
+    assert printed.count("dmtl: warning: ") == printed.count(leaving) == 1, printed
 
 
 @pytest.mark.parametrize(("policy", "code", "ends"), [("abort", 1, 0), ("continue", 0, 3)])

@@ -47,7 +47,7 @@ def report_each_error_once(comm) -> None:
     errors = [None, ConfigError("wrong input"), DivergedError("ä" * 1000), ConfigError("wrong input")]
     code, message = agree(comm, "", errors[comm.rank])
     assert code == ConfigError.exit_code
-    assert message[:18] == ["", "error: wrong input", "error: äääääääääää", ""][comm.rank]
+    assert message[:18] == ["", "error: wrong input", "error: rank 2: äää", ""][comm.rank]
 
 
 def gather_saved_rounds(comm) -> None:
