@@ -21,6 +21,8 @@ __all__ = ["OwnTask", "to_classes"]
 
 ALONE = 0.02
 """The prior probability that a task has nothing in common with the others."""
+ENOUGH_ARRIVED = 0.7
+"""Below this share, a fifth of all tasks is far more of those that have arrived than the screen can bear."""
 FIRST_LEVEL_VARIANCE = 4.0
 """Of an intercept of classes, before anything is known of the other tasks."""
 
@@ -43,14 +45,14 @@ class OwnTask:
 
     def fit(self, prior: Prior, trust: float) -> OwnModel:
         """Return the rank's posterior; ``trust`` is the share of the expected tasks on which the prior rests."""
-        # Where few summaries have arrived, those who dropped the others may be the majority of them.
-        probability = 0.0 if self.design.is_classical else ALONE if trust > 0.5 else 0.5
+        # Where few summaries have arrived, those who dropped the others may be too many of them.
+        probability = 0.0 if self.design.is_classical else ALONE if trust > ENOUGH_ARRIVED else 0.5
         exact = factorise(self.first_summary, self.design) if self.design.has_noise else None
         alone = Alone(self.alone, self._variance, probability)
         with suppress(np.linalg.LinAlgError):
             posterior = fit_own_model(self.rows, exact, prior, alone, self.design)
             if np.isfinite(posterior.model).all() and np.isfinite(posterior.covariance).all():
-                return posterior
+                return self._hedge(posterior) if probability > ALONE else posterior
         # A majority of liars can make a prior so extreme that the arithmetic breaks down. It is then of no use.
         is_slope = self.design.is_slope
         between = prior.noise * np.diag(np.where(is_slope, self._variance, FIRST_LEVEL_VARIANCE))
@@ -58,6 +60,20 @@ class OwnTask:
         return fit_own_model(self.rows, exact, own_prior, alone, self.design)._replace(
             model=self.alone, cooperation=0.0
         )
+
+    def _hedge(self, posterior: OwnModel) -> OwnModel:
+        """Go half the way from learning alone, and no farther than the error that is expected of learning alone.
+
+        The rank's rows cannot refute a prior in a direction in which they do not vary, and liars can aim there.
+        """
+        is_slope = self.design.is_slope
+        curvature = self.first_summary.curvature
+        precision = curvature + np.diag(np.where(is_slope, 1 / self._variance, 1 / FIRST_LEVEL_VARIANCE))
+        expected_error = np.sqrt(posterior.noise * np.diagonal(np.linalg.inv(precision))[is_slope].sum())
+        change = posterior.model - self.alone
+        length = np.linalg.norm(change[is_slope])
+        share = 0.5 if length <= expected_error else 0.5 * expected_error / length
+        return posterior._replace(model=self.alone + share * change)
 
     def summarise(self, prior: Prior, model: Vec) -> Summary:
         """Return the summary of a later pass, which is accurate near the rank's ``model`` under that ``prior``."""

@@ -162,6 +162,16 @@ def test_ranks_that_hear_only_liars_are_no_worse_off_than_alone():
     assert measure_error(tasks, result.models, honest) < 1.03 * measure_error_alone(tasks, honest)
 
 
+def test_liars_cannot_use_a_column_that_a_rank_has_not_seen_vary_when_they_cut_it_off():
+    datasets = draw_rows(12, features=6, spread=0.1)
+    honest = [0, 4, 8]
+    for rank in range(12):
+        datasets[rank].x[:, 0] *= 0.0 if rank in honest else 0.3
+    tasks = build(datasets)
+    result = run(tasks, "ring", byzantine=dict.fromkeys(range(1, 12, 2), "forge:aim=pull"))
+    assert measure_error(tasks, result.models, honest) < 1.1 * measure_error_alone(tasks, honest)
+
+
 def test_a_run_that_is_cut_within_a_pass_resumes_with_the_same_bits(tmp_path):
     common = ("run", "--data", "synthetic:rows=20,features=3,classes=2", "--ranks", "6")
     assert command(*common, "--algorithm", "auto", "--out", str(tmp_path / "whole")).code == 0
