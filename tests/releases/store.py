@@ -43,8 +43,17 @@ RUNS = {
 """of 23 rounds, with a checkpoint of round 14"""
 OPEN_RUNS = {"settled": f"{OWN} --algorithm laplacian", "tuned": f"{OWN} --algorithm laplacian --tune strength=0.1:1"}
 """which end by themselves; not in the first release"""
-LATER_RUNS = {"auto": f"{OWN} --algorithm auto", "auto-attacked": f"{ATTACKED} --algorithm auto --attack sign-flip"}
-"""from 0.3.0 on"""
+LATER_RUNS = {
+    "auto": f"{OWN} --algorithm empirical-bayes",
+    "auto-attacked": f"{ATTACKED} --algorithm empirical-bayes --attack sign-flip",
+}
+"""from 0.3.0 on, in which 'auto' was this method"""
+MIXED_RUNS = {
+    "mixed": f"{OWN} --algorithm auto",
+    "mixed-classes": f"{DRAWN.replace('=3', '=3,classes=2')} --algorithm auto",
+}
+"""of 23 rounds, from 0.4.0 on"""
+FITS = {"fit": "", "fit-curves": "--features auto"}
 STUDY = f"study {DRAWN} --rounds 5 --over algorithm=local,laplacian --jobs 1 --out study -q"
 ROWS = [[0.5, -1.0], [2.0, 3.0]]
 SITES = ("s1", "s2", "s10", "s11")
@@ -138,6 +147,11 @@ def _store() -> None:
         dmtl.spawn(lambda: own_loop(2), ranks=2)
     if hasattr(dmtl, "trainer_callback"):
         runs |= {name: _crashed(name, text) for name, text in LATER_RUNS.items()}
+    if hasattr(dmtl, "fit"):
+        runs |= {name: _crashed(name, f"{text} --rounds 23") for name, text in MIXED_RUNS.items()}
+        for name, options in FITS.items():
+            _must(f"fit sites.csv --target y --task site --folds 0 {options} --out {name} -q")
+            known[name] = np.asarray(dmtl.load(name).predict(ROWS, task="s10", interval=0.9)).tolist()
     Path("known.json").write_text(json.dumps({**known, "runs": runs}))
 
 

@@ -21,7 +21,20 @@ from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.specs import make
 from dmtl.formats.settings import format_of
 from dmtl.formats.table import FORMAT, SETTINGS
-from tests.releases.store import LATER_RUNS, OPEN_RUNS, OWN, ROWS, RUNS, SITES, STORED, STUDY, models, own_loop
+from tests.releases.store import (
+    FITS,
+    LATER_RUNS,
+    MIXED_RUNS,
+    OPEN_RUNS,
+    OWN,
+    ROWS,
+    RUNS,
+    SITES,
+    STORED,
+    STUDY,
+    models,
+    own_loop,
+)
 from tests.support.commands import dmtl
 
 FIRST = "ef2b844"
@@ -80,6 +93,14 @@ def test_every_release_has_all_runs():
     assert set(known(FIRST)["runs"]) == set(RUNS)
     assert set(known("71b63e5")["runs"]) == {*RUNS, *OPEN_RUNS}
     assert set(known("0.3.0")["runs"]) == {*RUNS, *OPEN_RUNS, *LATER_RUNS}
+    assert set(known("0.4.0")["runs"]) == {*RUNS, *OPEN_RUNS, *LATER_RUNS, *MIXED_RUNS}
+
+
+@pytest.mark.parametrize(("release", "name"), [(one, name) for one in RELEASES for name in FITS if name in known(one)])
+def test_a_stored_fit_gives_the_predictions_and_intervals_of_its_release(enter, release, name):
+    enter(release, name)
+    predictions = package.load(name).predict(ROWS, task="s10", interval=0.9)
+    np.testing.assert_allclose(np.asarray(predictions), known(release)[name], rtol=1e-9)
 
 
 @pytest.mark.parametrize(("release", "name"), CASES)
