@@ -1,4 +1,4 @@
-"""What a server reaches with the rows of all tasks: mean-regularised, trace-norm and ARMUL, for grids of strengths.
+"""What a server reaches with the rows of all tasks: mean-regularised and trace-norm, for grids of strengths.
 
 The solvers share nothing with dmtl's methods. All minimise the sum of the losses of all rows and a penalty, by L-BFGS.
 """
@@ -78,22 +78,6 @@ class Server:
 
             start = 0.1 * np.random.default_rng(0).normal(size=(tasks + width) * rank + tasks * scores)
             yield parts(_minimiser(penalised, start))[-1]
-
-    def armul(self) -> Iterator[np.ndarray]:
-        """Yield those of the plain ARMUL of Duan and Wang (Ann. Statist. 51, 2023): c sqrt(d n_t) |w_t - m|."""
-        point = np.zeros((self.shape[0] + 1, *self.shape[1:]))
-        size = np.sqrt(self.shape[1] * self.shape[2] * self.x[..., -1].sum(axis=1))[:, None, None]
-        for strength in np.geomspace(2, 0.02, 9):
-
-            def penalised(p, weights=strength * size):
-                value, slope = self.loss(p[0] + p[1:])
-                norms = np.sqrt((p[1:] ** 2).sum(axis=(1, 2), keepdims=True) + 1e-6)  # smooth, for L-BFGS
-                return value + np.vdot(weights, norms), np.concatenate(
-                    ([slope.sum(axis=0)], slope + weights * p[1:] / norms)
-                )
-
-            point = _minimiser(penalised, point)
-            yield point[0] + point[1:]
 
 
 def _minimiser(penalised: Penalised, start: np.ndarray) -> np.ndarray:

@@ -38,10 +38,10 @@ __all__ = [
     "BOARD_SEEDS",
     "BYZANTINE",
     "CENTRAL",
-    "FORGERIES",
     "HONEST",
     "KEPT",
     "RING",
+    "WRONG_ROWS",
     "Kept",
     "built",
     "error_of",
@@ -59,7 +59,8 @@ FORGERIES = tuple(f"forge:aim={aim}" for aim in ("erase", "mislead", "pull", "fl
 WRONG_ROWS = tuple(f"wrong-rows:kind={kind}" for kind in ("features", "targets", "columns", "codes", "other"))
 POISONS = (FLIP, *WRONG_ROWS)
 """falsified rows, of ranks that are not declared Byzantine"""
-BLIND = ("sign-flip", "alie", "mirror", *POISONS, *FORGERIES)
+BLIND = ("sign-flip", "alie", FLIP, "mirror", *FORGERIES)
+"""the attacks of the board; the benchmark of 'auto' adds ``WRONG_ROWS``"""
 RING = ", ring"
 """end of the name of a setting whose graph is a ring"""
 LEAST_GAIN = 0.05

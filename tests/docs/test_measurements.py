@@ -77,8 +77,8 @@ def test_a_table_is_what_its_script_prints(script, tmp_path):
 
 def test_the_table_of_kept_gains_is_that_of_the_stored_errors(tmp_path):
     shown = rows(SECTIONS["robustness/kept_gain"][1])
-    assert len(shown) == 9
-    assert shown == rows(printed("robustness/kept_gain", [], tmp_path))[:9]
+    assert len(shown) == 8
+    assert shown == rows(printed("robustness/kept_gain", [], tmp_path))
 
 
 def test_a_published_file_becomes_the_rows_that_the_board_reads(tmp_path):
