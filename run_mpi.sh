@@ -127,7 +127,7 @@ seed=${SEED:-0}
 out=runs/demonstration
 common=(--config "$here/benchmarks/suites/demonstration.toml" --seed "$seed" --overwrite)
 forgers=(--byzantine 2 --attack forge:aim=mislead)
-say "the product of ten states on ten ranks, from five years each: four runs"
+say "the product of ten states on ten ranks, from five years each: five runs"
 say "1/5 each state alone"
 run 10 "${common[@]}" --algorithm local --task least-squares:l2=auto --out $out/alone --quiet
 say "2/5 together: auto fits a mixed model"

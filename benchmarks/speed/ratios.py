@@ -77,7 +77,7 @@ def scores(path: Path) -> tuple[Any, Any, Any]:
     with np.load(path) as file:
         x, y, task = file["X"].astype(np.float64), file["y"].astype(np.float64), file["task"]
     x = x[:, x.std(axis=0) > 0]
-    dmtl.MultiTaskRegressor().fit(x[task < 3], y[task < 3], tasks=task[task < 3])
+    dmtl.MultiTaskRegressor("auto").fit(x[task < 3], y[task < 3], tasks=task[task < 3])
     return x, y, task
 
 
