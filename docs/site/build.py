@@ -91,9 +91,9 @@ def moved(text: str, source: str, page: str, known: dict[str, str], sources: Sou
         return f"{link['before']}{os.path.relpath(new, os.path.dirname(page) or '.')}{hash_}{anchor}{link['after']}"
 
     link = r"(?P<before>!?\[(?P<text>[^\]]*)\]\(|(?P<image><img [^>]*src=\"))(?P<target>[^)\s\"]+)(?P<after>[)\"])"
-    parts = re.split(r"(^```.*?^```|`[^`\n]+`(?!\]))", text, flags=re.DOTALL | re.MULTILINE)
-    parts[::2] = [re.sub(link, change, part) for part in parts[::2]]
-    return "".join(parts)
+    # One pass from the left, since a link may hold code and code may hold what looks like a link.
+    pattern = re.compile(rf"(?P<code>^```.*?^```|`[^`\n]+`)|{link}", re.DOTALL | re.MULTILINE)
+    return pattern.sub(lambda match: match["code"] or change(match), text)
 
 
 def notebook(text: str, page: str, sources: Sources) -> str:
