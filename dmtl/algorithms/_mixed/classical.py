@@ -12,15 +12,13 @@ from __future__ import annotations
 import numpy as np
 
 from dmtl.algorithms._mixed.marginal import estimate_mean, whiten
-from dmtl.algorithms._mixed.population import Estimate, Scales
+from dmtl.algorithms._mixed.population import UNDETERMINED, Estimate, Scales
 from dmtl.algorithms._mixed.summary import Design, Tasks
 from dmtl.core.arrays import Mat, Vec
 
 __all__ = ["estimate_classical"]
 
 LARGEST_LOGARITHM = 14.0
-FLAT = 1e8
-"""The prior variance of an effect, in variances of the targets."""
 
 
 def estimate_classical(tasks: Tasks, design: Design, scales: Scales) -> Estimate:
@@ -41,7 +39,7 @@ def estimate_classical(tasks: Tasks, design: Design, scales: Scales) -> Estimate
     noises = np.full(count, noise)
     loadings = tasks.x @ axes
     rows = whiten(tasks, noises, loadings @ loadings.mT)
-    mean_variances = np.full(design.parameters, FLAT * scales.target_variance)
+    mean_variances = np.full(design.parameters, UNDETERMINED * scales.target_variance)
     return Estimate(
         mean=estimate_mean(rows, np.ones(count), mean_variances),
         mean_variances=mean_variances,

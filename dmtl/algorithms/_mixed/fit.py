@@ -15,7 +15,7 @@ import numpy as np
 from dmtl.algorithms._mixed import screen
 from dmtl.algorithms._mixed.classical import estimate_classical
 from dmtl.algorithms._mixed.marginal import estimate_mean, whiten
-from dmtl.algorithms._mixed.population import FLAT, Estimate, Scales, estimate_population
+from dmtl.algorithms._mixed.population import FLAT, UNDETERMINED, Estimate, Scales, estimate_population
 from dmtl.algorithms._mixed.summary import Design, PseudoRows, Tasks, stack_tasks
 from dmtl.algorithms._mixed.units import find_other_units
 from dmtl.core.arrays import Mask, Mat, Vec
@@ -28,8 +28,6 @@ WIDTH_COUNTS = np.array([0.5, 4.0, 0.5, 0.15, 0.05, 0.02, 0.01])
 """The Dirichlet prior of their shares."""
 LATENT_VARIANCE = 3.0
 """Stands for the variance of the targets where these are classes or counts."""
-UNDETERMINED = 1e8
-"""The prior variance of an effect, in variances of the targets."""
 
 
 class Prior(NamedTuple):
@@ -161,9 +159,7 @@ class Fit:
         if self.design.is_classical:
             return np.where(WIDTHS == 1, 1.0, 0.0)
         estimate = self.estimate
-        rows = estimate.rows
-        axes = estimate.axes[np.arange(len(rows.x)) % max(len(estimate.axes) - 1, 1)]
-        loadings = np.concatenate((rows.x * np.sqrt(estimate.diagonal), rows.x @ axes), axis=2)
+        loadings = estimate.compute_loadings()
         values, vectors = np.linalg.eigh(loadings @ loadings.mT)
         squares = np.square(estimate.mean.residuals[:, None, :] @ vectors)
         variances = np.maximum(1 + (WIDTHS[:, None] - 1) * values[:, None, :], 1e-12)

@@ -35,18 +35,19 @@ class OwnTask:
         self.design = design
         model, self._variance = task.alone()
         self.alone: Vec = model @ to_classes(design) if design.family == "categorical" else model
+        # The prior before anything is known of the other tasks; its variances are in units of the noise.
+        self._first_mean = np.where(design.is_slope, 0.0, self.alone)
+        self._first_variances = np.where(design.is_slope, self._variance, FIRST_LEVEL_VARIANCE)
 
     @cached_property
     def first_summary(self) -> Summary:
         """The summary before anything is known of the other tasks."""
-        is_slope = self.design.is_slope
-        covariance = np.diag(np.where(is_slope, self._variance, FIRST_LEVEL_VARIANCE))
-        return self._summarise(self.alone, np.where(is_slope, 0.0, self.alone), covariance, None)
+        return self._summarise(self.alone, self._first_mean, np.diag(self._first_variances), None)
 
-    def fit(self, prior: Prior, trust: float) -> OwnModel:
-        """Return the rank's posterior; ``trust`` is the share of the expected tasks on which the prior rests."""
+    def fit(self, prior: Prior, arrived_share: float) -> OwnModel:
+        """Return the rank's posterior under a prior that rests on the ``arrived_share`` of the expected tasks."""
         # Where few summaries have arrived, those who dropped the others may be too many of them.
-        probability = 0.0 if self.design.is_classical else ALONE if trust > ENOUGH_ARRIVED else 0.5
+        probability = 0.0 if self.design.is_classical else ALONE if arrived_share > ENOUGH_ARRIVED else 0.5
         exact = factorise(self.first_summary, self.design) if self.design.has_noise else None
         alone = Alone(self.alone, self._variance, probability)
         with suppress(np.linalg.LinAlgError):
@@ -54,9 +55,8 @@ class OwnTask:
             if np.isfinite(posterior.model).all() and np.isfinite(posterior.covariance).all():
                 return self._hedge(posterior) if probability > ALONE else posterior
         # A majority of liars can make a prior so extreme that the arithmetic breaks down. It is then of no use.
-        is_slope = self.design.is_slope
-        between = prior.noise * np.diag(np.where(is_slope, self._variance, FIRST_LEVEL_VARIANCE))
-        own_prior = prior._replace(mean=np.where(is_slope, 0.0, self.alone), between=between, uncertainty=0 * between)
+        between = prior.noise * np.diag(self._first_variances)
+        own_prior = prior._replace(mean=self._first_mean, between=between, uncertainty=0 * between)
         return fit_own_model(self.rows, exact, own_prior, alone, self.design)._replace(
             model=self.alone, cooperation=0.0
         )
@@ -68,7 +68,7 @@ class OwnTask:
         """
         is_slope = self.design.is_slope
         curvature = self.first_summary.curvature
-        precision = curvature + np.diag(np.where(is_slope, 1 / self._variance, 1 / FIRST_LEVEL_VARIANCE))
+        precision = curvature + np.diag(1 / self._first_variances)
         expected_error = np.sqrt(posterior.noise * np.diagonal(np.linalg.inv(precision))[is_slope].sum())
         change = posterior.model - self.alone
         length = np.linalg.norm(change[is_slope])

@@ -47,6 +47,8 @@ POOLED_FREEDOM = 5.0
 """Further degrees of freedom of the typical noise in a task's own, so that quiet tasks do not decide the mean."""
 FLAT = 1e3
 """Prior variance of the mean intercept, in variances of the targets."""
+UNDETERMINED = 1e8
+"""Prior variance of an effect that is not shrunk, in variances of the targets."""
 
 
 class Scales(NamedTuple):
@@ -87,9 +89,19 @@ class Estimate(NamedTuple):
 
     def covariance(self, task: int | None = None) -> Mat:
         """Return the covariance (d, d) between tasks, with axes that were found without ``task``."""
-        axes = self.axes[-1 if task is None else task % max(len(self.axes) - 1, 1)]
+        axes = self.axes[-1 if task is None else task % self._folds]
         covariance: Mat = np.diag(self.diagonal) + axes @ axes.T
         return covariance
+
+    def compute_loadings(self) -> Block:
+        """Return each task's whitened rows times a root (d, d + m) of the covariance that was found without it."""
+        x = self.rows.x
+        axes = self.axes[np.arange(len(x)) % self._folds]
+        return np.concatenate((x * np.sqrt(self.diagonal), x @ axes), axis=2)
+
+    @property
+    def _folds(self) -> int:
+        return max(len(self.axes) - 1, 1)
 
 
 def estimate_population(tasks: Tasks, design: Design, scales: Scales) -> tuple[Estimate, Estimate]:
@@ -196,8 +208,7 @@ class _Fit:
         """Take a step on all variances; ``hats`` (n, r, r) are each task's block of the hat matrix of the mean."""
         mean = estimate.mean
         weights = self.weights
-        task_axes = estimate.axes[np.arange(len(weights)) % max(len(estimate.axes) - 1, 1)]
-        loadings = np.concatenate((estimate.rows.x * np.sqrt(estimate.diagonal), estimate.rows.x @ task_axes), axis=2)
+        loadings = estimate.compute_loadings()
         loadings *= np.exp(self.coupling * self._log_noise_excess / 2)[:, None, None]
         deviations = (mean.residuals[:, None, :] @ loadings)[:, 0]
         freedom = np.einsum("nrd,nrd->nd", loadings, loadings - weights[:, None, None] * (hats @ loadings))

@@ -37,7 +37,7 @@ class Store:
     def add(self, records: Iterable[Record]) -> Store:
         """Return the store with further records. Two of one task and pass prove a lie, and a third adds nothing."""
         kept = list(self.records)
-        counts = Counter((record.origin, record.pass_number) for record in kept)
+        counts = Counter((record.origin, record.pass_number) for record in kept if record.pass_number)
         for record in records:
             key = (record.origin, record.pass_number)
             if not record.pass_number or counts[key] < 2:
