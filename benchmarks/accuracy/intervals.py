@@ -104,7 +104,7 @@ def spoil(rows: pd.DataFrame, site: str, fault: str, rng: np.random.Generator) -
 
 
 def measure_flags(draws: int) -> None:
-    found = defaultdict(list)
+    flags = defaultdict(list)
     for seed in range(draws):
         rng = np.random.default_rng([1, seed])
         rows = draw_sites(rng, 20)
@@ -112,8 +112,8 @@ def measure_flags(draws: int) -> None:
         for site, fault in faults.items():
             spoil(rows, site, fault, rng)
         for task in fit(rows, seed).summary().tasks:
-            found[faults.get(task.name, "none")].append(task.flagged)
-    show(["fault, at one of 20 sites each", "flagged"], [[name, per_cent(found[name])] for name in (*FAULTS, "none")])
+            flags[faults.get(task.name, "none")].append(task.flagged)
+    show(["fault, at one of 20 sites each", "flagged"], [[name, per_cent(flags[name])] for name in (*FAULTS, "none")])
 
 
 def measure_real(seeds: int) -> None:

@@ -291,7 +291,7 @@ def load(raw: Mapping[str, Any]) -> Config:
         if key not in Config.__struct_fields__:
             raise unknown("setting", key, Config.__struct_fields__)
     if isinstance(scale := plain.get("standardise"), bool):
-        plain["standardise"] = "own" if scale else "none"  # Earlier versions stored a boolean.
+        plain["standardise"] = "own" if scale else "none"  # A stored run may hold a boolean.
     if plain["format"] < FORMAT:
         with_defaults = {**DEFAULTS, "screen": "average", **plain}
         plain = completed({key: spelled(key, value) for key, value in with_defaults.items()}, plain["format"])
@@ -335,9 +335,9 @@ def identity(config: Config) -> dict[str, Any]:
     for key in {*_HOUSEKEEPING, *_TIMING} - set(_TIMING if config.asynchronous else ()):
         plain.pop(key, None)
     for key in ("compressor", "features", "private", "shift", "start_from", "stream", "tune"):
-        if not plain[key]:  # Runs without these settings keep the digest of earlier versions.
+        if not plain[key]:  # An unused setting must not change the digest of a stored run.
             plain.pop(key)
-    if plain["weights"] == "auto":  # Earlier versions had this default, and their digests must stay.
+    if plain["weights"] == "auto":  # The digests of stored runs name the default "metropolis".
         plain["weights"] = "metropolis"
     return plain
 

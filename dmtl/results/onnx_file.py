@@ -64,20 +64,21 @@ def write_onnx(model: Model, path: Path) -> None:
         inputs = len(dictionary.groups)
     terms = []
     for w, share in zip(model.models, model.shares, strict=True):
-        found, layers = rows, _layers(settings, w, inputs, facts.classes)
+        output = rows
+        layers = _layers(settings, w, inputs, facts.classes)
         layers[-1] = facts.unit * layers[-1][0], facts.level + facts.unit * layers[-1][1]
         for number, (matrix, bias) in enumerate(layers):
             if number:
-                found = graph.node({"relu": "Relu", "tanh": "Tanh"}[settings.activation], found)
-            found = graph.node("Gemm", found, graph.constant(matrix), graph.constant(bias))
+                output = graph.node({"relu": "Relu", "tanh": "Tanh"}[settings.activation], output)
+            output = graph.node("Gemm", output, graph.constant(matrix), graph.constant(bias))
         if facts.classes and LINKS[name] == "Hardmax":  # onnxruntime has that operator in single precision only
-            best = graph.node("Equal", graph.node("ArgMax", found, axis=1), graph.constant(np.arange(facts.classes)))
-            found = graph.node("Cast", best, to=TensorProto.DOUBLE)
+            best = graph.node("Equal", graph.node("ArgMax", output, axis=1), graph.constant(np.arange(facts.classes)))
+            output = graph.node("Cast", best, to=TensorProto.DOUBLE)
         elif facts.classes:
-            found = graph.node(LINKS[name], found, axis=1)
+            output = graph.node(LINKS[name], output, axis=1)
         elif LINKS[name] == "Exp":
-            found = graph.node("Exp", found)
-        terms.append(graph.node("Mul", found, graph.constant(np.float64(share))))
+            output = graph.node("Exp", output)
+        terms.append(graph.node("Mul", output, graph.constant(np.float64(share))))
     if facts.classes:
         graph.node("Sum", *terms, output="probabilities")
     else:

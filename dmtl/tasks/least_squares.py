@@ -236,10 +236,10 @@ class Decomposed(LeastSquaresTask):
         """Return v - (H + rho I)^-1 grad f(v), (d,): one Newton step is exact for a quadratic; rho > 0."""
         along = v @ self.vectors
         step = (self.values * along - self.projection) / (self.values + rho)
-        found: Vec = v - self.vectors @ step
+        minimiser: Vec = v - self.vectors @ step
         if len(self.values) < self.dim:  # outside the span of the rows the loss is the ridge alone
-            found -= self.ridge / (self.ridge + rho) * (v - self.vectors @ along)
-        return found.astype(v.dtype, copy=False)
+            minimiser -= self.ridge / (self.ridge + rho) * (v - self.vectors @ along)
+        return minimiser.astype(v.dtype, copy=False)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -256,8 +256,8 @@ class Iterative(LeastSquaresTask):
         wide, rows = v.astype(np.float64), x.shape[0]
 
         def product(s: Vec) -> Vec:
-            found: Vec = x.T @ _apply_weights(train, x @ s) / rows + (self._l2 + rho) * s
-            return found
+            hessian_product: Vec = x.T @ _apply_weights(train, x @ s) / rows + (self._l2 + rho) * s
+            return hessian_product
 
         slope = x.T @ _apply_weights(train, x @ wide - train.y) / rows + self._l2 * wide
         return (wide - conjugate_gradients(product, slope, EXACT)).astype(v.dtype)

@@ -84,10 +84,10 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         if part.weights is not None:
             rows = rows * part.weights
         if self.ridges is None:
-            found: Vec = rows.mean(axis=1) + self.settings.l2 / 2 * np.vecdot(models, models)
+            losses: Vec = rows.mean(axis=1) + self.settings.l2 / 2 * np.vecdot(models, models)
         else:
-            found = rows.mean(axis=1) + np.vecdot(models, self.ridges * models) / 2
-        return found
+            losses = rows.mean(axis=1) + np.vecdot(models, self.ridges * models) / 2
+        return losses
 
     def curvature(self, w: Vec) -> Mat:
         """Return the Hessian (d, d), with the blocks X'diag(P_a ([a = b] - P_b))X/m for the classes a and b."""
@@ -146,8 +146,8 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         def product(s: Vec) -> Vec:
             tilted = share * _scores(x, s)
             tilted -= share * tilted.sum(axis=1, keepdims=True)
-            found: Vec = (x.T @ _apply_weights(train, tilted)).ravel() / len(share)
-            return found
+            hessian_product: Vec = (x.T @ _apply_weights(train, tilted)).ravel() / len(share)
+            return hessian_product
 
         return product
 

@@ -85,10 +85,10 @@ def test_no_changed_byte_and_no_cut_gives_other_values(tmp_path):
     flipped = (content[:at] + bytes([content[at] ^ 1]) + content[at + 1 :] for at in range(len(content)))
     for damaged in (*flipped, *(content[:at] for at in range(len(content)))):
         try:
-            found = archive.from_bytes(damaged, tmp_path)
+            restored = archive.from_bytes(damaged, tmp_path)
         except archive.DamagedError:
             continue
-        assert (found["w"].tolist(), found["epoch"]) == ([0, 1, 2], 7)
+        assert (restored["w"].tolist(), restored["epoch"]) == ([0, 1, 2], 7)
 
 
 class Touch(NamedTuple):

@@ -43,9 +43,9 @@ def test_model_and_evidence_are_those_of_the_dense_formulas_wherever_the_misfit_
             scores.append((prior, -(np.linalg.slogdet(gram)[1] + (rows + 4) * np.log(squares)) / 2))
             means.append(mean + covariance @ x.T @ np.linalg.solve(gram, residual))
     priors, evidences = np.transpose(scores)
-    found = average_posteriors(Spectrum.expand(task, rng.normal(size=6), HYPER), common, HYPER, task, typical)
-    np.testing.assert_allclose(found.model, softmax(priors + evidences) @ means, atol=1e-10)
-    assert found.log_evidence == pytest.approx(logsumexp(priors + evidences) - logsumexp(priors))
+    posterior = average_posteriors(Spectrum.expand(task, rng.normal(size=6), HYPER), common, HYPER, task, typical)
+    np.testing.assert_allclose(posterior.model, softmax(priors + evidences) @ means, atol=1e-10)
+    assert posterior.log_evidence == pytest.approx(logsumexp(priors + evidences) - logsumexp(priors))
 
 
 @pytest.mark.parametrize(("settings", "classes"), [(LeastSquares, 0), (Logistic, 2), (Softmax, 3)])
