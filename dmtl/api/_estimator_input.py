@@ -9,6 +9,7 @@ from numpy.typing import NDArray
 from sklearn.utils import _safe_indexing, check_array
 
 from dmtl.core.errors import ConfigError, unknown
+from dmtl.data._frame import _to_pandas
 
 __all__ = ["Features", "read_features", "read_task_names", "split_task_column"]
 
@@ -44,7 +45,7 @@ class Features(NamedTuple):
         """Return the frame as one of pandas; raise ConfigError if ``X`` is an array."""
         if self.frame is None:
             raise ConfigError("X is an array, and the model has columns of text. Give a data frame with these columns.")
-        return self.frame.to_pandas() if hasattr(self.frame, "to_pandas") else self.frame
+        return _to_pandas(self.frame)
 
 
 def read_features(x: Any, estimator: Any) -> Features:

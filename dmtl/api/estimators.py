@@ -20,7 +20,7 @@ from sklearn.utils.validation import check_is_fitted, validate_data
 from dmtl.api._arrays import Arrays
 from dmtl.api._estimator_input import Features, read_features, read_task_names, split_task_column
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.data.tables.table import Text, task_key
+from dmtl.data.tables.table import Text
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.settings import gathered, overridden
@@ -29,7 +29,7 @@ from dmtl.experiment.stages.data import NATURAL
 from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.experiment.termination import describe_unsettled
 from dmtl.results.model_file import model_of
-from dmtl.results.new_rows import frame_rows, rows_by_task
+from dmtl.results.new_rows import frame_rows, respell_tasks, rows_by_task
 from dmtl.results.trained import Trained, linear_form
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.mpi.world import is_rank
@@ -215,16 +215,10 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         else:
             rows = features.numbers
         rows = rows.astype(np.float64) if hasattr(rows, "tocsr") else np.asarray(rows, np.float64)
-        task_column = self._match_tasks(Text.of(row_tasks))
+        task_column = respell_tasks(self.network_.tasks, Text.of(row_tasks))
         outputs = self.network_.outputs(rows, rows_by_task(task_column), lambda row: f"row {row + 1}")
         warn(self.network_._choice.describe_new(task_column.values))
         return outputs
-
-    def _match_tasks(self, names: Text) -> Text:
-        """Return the names as ``fit`` saw them: a transformer or a gap may have turned the task 1 into 1.0."""
-        fitted = set(self.network_.tasks)
-        by_key = {task_key(name): name for name in self.network_.tasks}
-        return names.mapped(lambda name: name if name in fitted else by_key.get(task_key(name), name))
 
 
 class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]

@@ -174,3 +174,24 @@ def test_a_feature_map_reaches_the_planner():
     y = frame["dose"] ** 2
     model = dmtl.MultiTaskRegressor(**ALONE, task="site", features="polynomial").fit(frame, y)
     assert model.score(frame, y) > 0.99
+
+
+def test_a_name_that_could_mean_two_tasks_gets_neither_model():
+    frame, y = clinics()
+    first, second, *_ = frame["site"].unique()
+    frame = frame.assign(site=frame["site"].replace({first: "north", second: "North"}))
+    model = dmtl.MultiTaskRegressor("auto", task="site").fit(frame, y)
+    with pytest.warns(UserWarning, match="NORTH"):
+        ambiguous = model.predict(frame.assign(site="NORTH"))
+    with pytest.warns(UserWarning, match="elsewhere"):
+        assert ambiguous.tolist() == model.predict(frame.assign(site="elsewhere")).tolist()
+
+
+def test_text_in_a_frame_of_polars_needs_no_pyarrow(monkeypatch):
+    pl = pytest.importorskip("polars")
+    frame, y = clinics()
+    frame = frame.assign(ward=np.resize(["a", "b"], len(frame)))
+    expected = dmtl.MultiTaskRegressor(**ALONE, task="site").fit(frame, y).predict(frame)
+    rows = pl.DataFrame({name: frame[name].tolist() for name in frame})
+    monkeypatch.setattr(pl.DataFrame, "to_pandas", lambda _: pytest.fail("that method imports pyarrow"))
+    assert dmtl.MultiTaskRegressor(**ALONE, task="site").fit(rows, y).predict(rows).tolist() == expected.tolist()
