@@ -175,3 +175,11 @@ def test_a_page_on_classes_has_their_scores_and_no_trust_without_a_screen(tmp_pa
     assert "Trust" not in page
     figures = sorted(file.name for file in (tmp_path / "page").glob("*.png"))
     assert figures == ["calibration.png", "curves.png", "errors.png", "gain-2-diffusion.png"]
+
+
+def test_a_column_named_intercept_is_drawn_and_the_intercept_is_not():
+    summary = model_summary(6)
+    intercept, age, income, *_ = summary.effects
+    effects = (changed(intercept, name="(intercept)"), changed(age, name="intercept"), income)
+    population = forest_plot(changed(summary, effects=effects)).axes[0]
+    assert [label.get_text() for label in population.get_yticklabels()] == ["intercept", "income"]

@@ -72,7 +72,7 @@ def forest_plot(summary: Summary) -> Figure:
 def _choose_effects(summary: Summary) -> list[int]:
     """Return the effects to draw: of many the clearest, and intercepts only if there is nothing else."""
     known = [index for index, effect in enumerate(summary.effects) if effect.estimate is not None]
-    slopes = [index for index in known if not _is_intercept(summary.effects[index])] or known
+    slopes = [index for index in known if not _is_intercept(summary.effects[index], summary)] or known
 
     def clarity(index: int) -> float:
         effect = summary.effects[index]
@@ -81,8 +81,9 @@ def _choose_effects(summary: Summary) -> list[int]:
     return sorted(sorted(slopes, key=clarity, reverse=True)[:_MOST_EFFECTS])
 
 
-def _is_intercept(effect: Effect) -> bool:
-    return effect.name.partition(" (")[0] == "intercept"
+def _is_intercept(effect: Effect, summary: Summary) -> bool:
+    """Return whether an effect is named as the first, but for its class; a column may be named "intercept" too."""
+    return effect.name.partition(" (")[0] == summary.effects[0].name.partition(" (")[0]
 
 
 def _figures(effects: Sequence[Effect | None]) -> np.ndarray:
@@ -119,7 +120,7 @@ def _draw_population(axes: Axes, summary: Summary, indices: Sequence[int]) -> No
         axes.set_xticks([0], ["0"])
     own_scales = "" if common else "; each row has its own scale"
     axes.set_xlabel(literal(f"{summary.scale}{own_scales}; grey marks are single tasks"), fontsize=9)
-    slopes = sum(not _is_intercept(effect) for effect in summary.effects if effect.estimate is not None)
+    slopes = sum(not _is_intercept(effect, summary) for effect in summary.effects if effect.estimate is not None)
     chosen = f", the {len(effects)} clearest of {slopes}" if slopes > len(effects) else ""
     axes.set_title(f"Population effects with 95 % intervals{chosen}", fontsize=11, loc="left")
 
@@ -135,7 +136,7 @@ def _choose_panels(summary: Summary, tasks: Sequence[TaskSummary]) -> list[tuple
     variation = {
         index: deviations.get(effect.name, 0.0) / effect.se
         for index, effect in enumerate(summary.effects)
-        if effect.se and not (summary.level and _is_intercept(effect))
+        if effect.se and not (summary.level and _is_intercept(effect, summary))
     }
     ranking = sorted(variation, key=variation.__getitem__, reverse=True)
     chosen = [index for index in ranking if variation[index] >= _VARYING]
@@ -144,7 +145,7 @@ def _choose_panels(summary: Summary, tasks: Sequence[TaskSummary]) -> list[tuple
         panels.append(("level at a typical row", summary.level, _figures([task.level for task in tasks])))
     for index in chosen[: _MOST_PANELS - len(panels)] if chosen or panels else ranking[:1]:
         effect = summary.effects[index]
-        title = effect.name if _is_intercept(effect) else f"effect of {effect.name}"
+        title = effect.name if _is_intercept(effect, summary) else f"effect of {effect.name}"
         panels.append((title, effect, _figures([task.effects[index] for task in tasks])))
     return panels
 
