@@ -351,7 +351,7 @@ class _ThreadRank:
         try:
             self.result = train()
             for peer in thread_context.peers:  # as at the exit of a process
-                peer.close()
+                peer._close_at_exit()
         except BaseException as error:
             self._error = error
         self.running = False

@@ -148,7 +148,6 @@ def test_a_script_that_has_not_closed_its_peer_learns_that_its_model_was_not_fin
         peer, w = dmtl.join(), torch.zeros(1, requires_grad=True)
         w.grad = torch.ones(1)
         peer.optimizer(sgd([w]), every=4).step()
-        peer._close_at_exit()
 
     with pytest.warns(UserWarning, match=r"changed in exchanges after the end of the script. Call peer.close\(\)"):
         dmtl.spawn(train, ranks=2)
