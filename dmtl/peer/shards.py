@@ -59,7 +59,9 @@ def _slice_rows(data: Any, rows: range) -> Any:
     """Return the rows as a slice of ``data``, or None if its slices are something else, such as a batch of columns."""
     try:
         part = getattr(data, "iloc", data)[rows.start : rows.stop : rows.step]
-    except (TypeError, KeyError):
+    except (TypeError, KeyError, AttributeError):
+        return None
+    if isinstance(part, list) and len(data[:1]) > 1:  # The items of the list are columns.
         return None
     is_batch = isinstance(part, Mapping | tuple) and not isinstance(data, tuple)
     return None if is_batch else part

@@ -517,3 +517,27 @@ def test_a_model_that_is_not_finite_is_named_with_its_rank():
 
     with pytest.raises(DivergedError, match="rank 2 diverged in round 0: the training loop made a model that is not"):
         dmtl.spawn(train, ranks=4)
+
+
+@pytest.mark.parametrize("ranks", [2, 3])
+def test_a_data_set_whose_slices_are_not_its_rows_is_sharded_by_index(ranks):
+    pytest.importorskip("torch")
+
+    class Pairs:
+        def __len__(self):
+            return 6
+
+        def __getitem__(self, index):
+            return [np.arange(6)[index], -np.arange(6)[index]]
+
+    class Names(Pairs):
+        def __getitem__(self, index):
+            return list("abcdef")[index].upper()
+
+    def train():
+        with dmtl.join() as peer:
+            return list(peer.shard(Pairs())), list(peer.shard(Names()))
+
+    pairs, names = zip(*dmtl.spawn(train, ranks=ranks), strict=True)
+    assert sorted(pair for shard in pairs for pair in shard) == [[index, -index] for index in range(6)]
+    assert sorted(name for shard in names for name in shard) == list("ABCDEF")
