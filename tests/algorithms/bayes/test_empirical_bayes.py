@@ -223,7 +223,7 @@ def test_sparse_rows_single_precision_and_the_ridge_of_the_task_change_nothing()
 
 
 def test_a_run_is_stored_under_the_name_of_the_method_and_needs_no_screen_and_no_held_out_rows():
-    config = dmtl.plan(load({"algorithm": "empirical-bayes", "screen": "auto", "ranks": 4})).config
+    config = dmtl.plan(load({"algorithm": "auto:summaries=false", "screen": "auto", "ranks": 4})).config
     assert (config.algorithm["name"], config.screen, config.held_out) == ("empirical-bayes", [{"name": "average"}], 0)
 
 
