@@ -86,7 +86,7 @@ def _adapt(prior: Model, population: Population, name: str, data: Dataset) -> Mo
             noise=population.noise,
             noise_freedom=noise_freedom,
         ),
-        trust=1.0,
+        arrived_share=1.0,
     )
     own = OwnPosterior(expansion @ posterior.covariance @ expansion.T, posterior.noise, noise_freedom + len(rows.y) - 1)
     facts = msgspec.structs.replace(prior.facts, label=name)
