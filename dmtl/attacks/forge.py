@@ -72,7 +72,7 @@ class Forge(Rushing):
         return TargetVectors(np.zeros((0, 0))) if self.aim == "echo" else ()
 
     def against(self, method: Algorithm[Any], state: Any) -> Attack:
-        folds = getattr(method, "folds", 0)  # Attacks do not import methods.
+        folds = method._message_folds()
         if folds and self.aim == "echo":
             return Echo(method, state, folds)
         if folds and self.aim in ("pull", "flatten"):

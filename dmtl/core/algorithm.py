@@ -393,6 +393,10 @@ class Algorithm(Method, Generic[S]):
         """
         return 1, task.dim
 
+    def _message_folds(self) -> int:
+        """Return the number of folds of a message laid out as that of 'empirical-bayes'; otherwise 0."""
+        return 0
+
     def message_votes(self, task: Task) -> int:
         """Count the vectors at the end of a message that hold votes instead of values in the units of a model.
 

@@ -130,6 +130,9 @@ class EmpiricalBayes(Algorithm[State]):
         """Return the shape of means, directions and votes."""
         return self.folds * self._count_fold_vectors(task) + self.message_votes(task), task.dim
 
+    def _message_folds(self) -> int:
+        return self.folds
+
     def message_votes(self, task: Task) -> int:
         """Return the number of vectors that eight votes need."""
         return -(-len(WIDTHS) // task.dim)

@@ -82,6 +82,9 @@ class Wrapped(Algorithm[O]):
         """Return the other method's shape."""
         return self.inner.message_shape(task)
 
+    def _message_folds(self) -> int:
+        return self.inner._message_folds()
+
     def message_votes(self, task: Task) -> int:
         """Return those of the other method."""
         return self.inner.message_votes(task)
