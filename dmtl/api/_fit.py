@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from dmtl.api._fitting.request import FOLDS, Request
-from dmtl.api._fitting.runs import Fitted, Fitter
+from dmtl.api._fitting.runs import Fitter
+from dmtl.api._history import list_evaluations
 from dmtl.core.errors import TransportError
 from dmtl.experiment.plan import Plan
 from dmtl.results._flagged import describe_flagged
@@ -148,7 +149,7 @@ def fit(
     fitted.outcome.warn()
     if not fitted.models:
         raise TransportError("the fit has stopped, because it cannot go on without a rank that it has lost.")
-    trained = Trained.in_memory(fitted.models, _history_rows(fitted))
+    trained = Trained.in_memory(fitted.models, list_evaluations(fitted.outcome.history, fitted.models))
     trained._record = fitted.record
     warn(describe_flagged(trained.summary()))
     return trained
@@ -158,13 +159,3 @@ def _as_names(columns: str | int | Iterable[str] | None) -> list[str]:
     if columns is None:
         return []
     return [str(columns)] if isinstance(columns, str | int) else [*map(str, columns)]
-
-
-def _history_rows(fitted: Fitted) -> list[dict[str, Any]]:
-    curves = {name: values.tolist() for name, values in fitted.outcome.history.items()}
-    rounds = curves.pop("round")
-    return [
-        {"task": label, "round": number, **{name: values[row][column] for name, values in curves.items()}}
-        for column, label in enumerate(fitted.models)
-        for row, number in enumerate(rounds)
-    ]

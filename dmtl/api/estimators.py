@@ -19,6 +19,7 @@ from sklearn.utils.validation import check_is_fitted, validate_data
 
 from dmtl.api._arrays import Arrays
 from dmtl.api._estimator_input import Features, read_features, read_task_names, split_task_column
+from dmtl.api._history import list_evaluations
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.tables.table import Text
 from dmtl.experiment.config import Config, load
@@ -139,13 +140,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         job = runner.job
         trained = (model_of(job, node, state) for node, state in zip(runner.nodes, outcome.states, strict=True))
         models = {model.facts.label: model for model in trained if model}
-        metrics = {name: values for name, values in outcome.history.items() if name != "round"}
-        evaluations = [
-            {"task": label, "round": round, **{name: float(values[row, column]) for name, values in metrics.items()}}
-            for column, label in enumerate(models)
-            for row, round in enumerate(outcome.history["round"].tolist())
-        ]
-        self.network_ = Trained.in_memory(models, evaluations)
+        self.network_ = Trained.in_memory(models, list_evaluations(outcome.history, models))
         self.tasks_ = np.array(self.network_.tasks)
         self.n_iter_ = outcome.round
         self.history_ = dict(outcome.history)

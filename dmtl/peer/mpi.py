@@ -80,9 +80,8 @@ class MpiPeerBackend:
         except AgreedError as error:
             error.exit()
         self._runner = runner
-        diameter = min(
-            self.size - 1, bound_diameter(job) * (2 if fault_tolerant() else 1)
-        )  # paths grow where ranks die
+        stretch = 2 if fault_tolerant() else 1  # paths grow where ranks die
+        diameter = min(self.size - 1, bound_diameter(job) * stretch)
         return Connection(job, node, backend.exchange if job.config.asynchronous else backend.wire, diameter)
 
     def others_exchange(self, can_serve: bool) -> bool:

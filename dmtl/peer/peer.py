@@ -584,7 +584,7 @@ class Peer:
 
     def _close_at_exit(self) -> None:
         """Close a peer that the script has left open. A change to the model now comes too late for the script."""
-        if not self._scheduler.has_left and self._leave(None):
+        if self._leave(None):
             text = (
                 f"the model of rank {self.rank} has changed in exchanges after the end of the script. Call "
                 f"peer.close() before you evaluate or save the final model, or use 'with dmtl.join(...) as peer'."

@@ -26,6 +26,7 @@ from dmtl.results._fit_record import FitRecord, pool_class_scores, pool_scores
 from dmtl.results._new_tasks import best_informed, typical_model
 from dmtl.results._summary import Between, Curve, Effect, Summary, TaskSummary, Validation
 from dmtl.results._summary_display import DisplayedSummary
+from dmtl.results.baseline import LINEAR_LOSSES
 
 __all__ = ["summarise"]
 
@@ -33,7 +34,6 @@ _UPPER = 0.975
 """The upper end of a 95 % interval."""
 _UNDETERMINED = 1e3
 """Variance of a combination of standardised parameters, of length 1, above which the data do not determine it."""
-_LINEAR = ("least-squares", "logistic", "softmax", "poisson")
 
 _REASONS = {
     Flag.MISSING: "its summary never arrived, or it has too few rows to send one",
@@ -110,7 +110,7 @@ def _without_population(summary: Summary, models: Mapping[str, Model]) -> Summar
 
 
 def _list_curves(model: Model, population: Population | None) -> tuple[Curve, ...]:
-    return compute_curves(model, population) if model.facts.task.get("name") in _LINEAR else ()
+    return compute_curves(model, population) if model.facts.task.get("name") in LINEAR_LOSSES else ()
 
 
 def _with_population(summary: Summary, models: Mapping[str, Model], model: Model, population: Population) -> Summary:
@@ -156,7 +156,7 @@ def _has_effects(model: Model) -> bool:
     facts = model.facts
     has_intercept, scores = layout(model)
     fits = model.models.shape[1] == (facts.columns + has_intercept) * scores
-    return facts.task.get("name") in _LINEAR and not facts.mapping and fits
+    return facts.task.get("name") in LINEAR_LOSSES and not facts.mapping and fits
 
 
 def _population_effects(contrasts: Contrasts, population: Population) -> tuple[Effect, ...]:

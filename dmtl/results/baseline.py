@@ -7,12 +7,12 @@ from typing import Any
 
 __all__ = ["better_baseline"]
 
-_LINEAR = ("least-squares", "logistic", "softmax", "poisson")
+LINEAR_LOSSES = ("least-squares", "logistic", "softmax", "poisson")
 
 
 def better_baseline(config: Mapping[str, Any]) -> str:
     """Return the options of a stronger baseline than the run of 'local' with these settings; empty if there is none."""
     task = config.get("task")
-    if not isinstance(task, Mapping) or task.get("name") not in _LINEAR or task.get("l2") == "auto":
+    if not isinstance(task, Mapping) or task.get("name") not in LINEAR_LOSSES or task.get("l2") == "auto":
         return ""
     return "" if config.get("stream") else f"--algorithm local --task {task['name']}:l2=auto"

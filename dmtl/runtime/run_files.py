@@ -103,8 +103,8 @@ class RunFiles(Observer):
         self.uneven = bool(late)
         behind = [rank for rank, round in late.items() if round < first]
         if first >= config.rounds and self._is_finished(behind, backend):
-            byzantine = f"; {listed(behind)} died on the way, start a new run to have all" if behind else ""
-            run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{byzantine}")
+            deaths = f"; {listed(behind)} died on the way, start a new run to have all" if behind else ""
+            run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{deaths}")
             return False
         run.tell(f"{self.folder} goes on from round {first}")
         if late:

@@ -25,14 +25,14 @@ from typing import Any, Self
 from dmtl.core.growth import Growth
 from dmtl.core.node import Node
 from dmtl.experiment.plan import Plan
-from dmtl.results._sites import Site, find_gaps
+from dmtl.results._sites import Site, find_gaps, name_sites
 from dmtl.results.earlier.corrections import correction
 from dmtl.runtime._site_log import keep_at_site
 from dmtl.runtime.abilities import NO_FOLDER, VIRTUAL_CLOCK, Way, check
 from dmtl.runtime.backend import Backend, States, minimises
 from dmtl.runtime.deaths import Deaths
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.links.failures import is_silence, listed
+from dmtl.runtime.links.failures import is_silence
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import History, Message, Observer, Outcome, Reason
 from dmtl.runtime.progress import ProgressBar
@@ -174,7 +174,7 @@ class Runner:
                 self.tell(note, urgent=not self.backend.first)
         elif notes:
             path = (self.files.folder if self.files else Path()) / f"dmtl-rank-{ranks[0]:04d}.log"
-            text = f"there are notes on the data of {listed(ranks[:8])}, which stay at their site."
+            text = f"there are notes on the data of {name_sites(ranks, {})}, which stay at their site."
             self.tell(f"{text} {keep_at_site(path, notes)}", urgent=True)
 
     def _open(self, files: RunFiles) -> None:

@@ -8,9 +8,9 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.local_steps.steps import check_training, descent
+from dmtl.algorithms.local_steps.steps import Training, check_training
 from dmtl.core.errors import ConfigError
-from dmtl.core.schedules import Schedule, check_schedule, step_size
+from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
 
 __all__ = ["BoundedPull", "State"]
@@ -72,7 +72,7 @@ class BoundedPull(Algorithm[State]):
     """s, the share of the way in one round, between 0 and 1"""
     adapts: bool = True
     """whether held-out rows may lower s, where there are some"""
-    # Checkpoints of a training loop are keyed by the repr of the method, which has had the two settings above only.
+    # These two are not in the repr, which is the key of the checkpoints of a training loop.
     steps: int = field(default=5, repr=False)
     """gradient steps of local training in a round; 0 leaves the training to the caller, as ``dmtl.join`` does"""
     step_size: Schedule | None = field(default=None, repr=False)
@@ -124,8 +124,7 @@ class BoundedPull(Algorithm[State]):
         return State(x, trained, path, trust, share * float(view.weights[1:] @ trust))
 
     def _train(self, x: Vec, task: Task, view: View, round_offset: int) -> Vec:
-        mu = step_size(self.step_size, view.round + round_offset, task)
-        return descent(task.grad, x, view.batch(round_offset), mu, self.steps)
+        return Training(self.step_size, epochs=1, steps=self.steps).after(x, task, view, round_offset)
 
 
 def _path(state: State) -> Vec:

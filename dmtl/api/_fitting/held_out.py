@@ -24,10 +24,10 @@ from dmtl.experiment.specs import make
 from dmtl.results._class_scores import score_classes
 from dmtl.results._fit_record import TaskRecord
 from dmtl.results._summary import Score
+from dmtl.results.baseline import LINEAR_LOSSES
 
 __all__ = ["FoldRows", "HeldOut", "assign_folds", "predict_alone", "predict_pooled", "true_targets", "with_scores"]
 
-_LINEAR = ("least-squares", "logistic", "softmax", "poisson")
 _SMALLEST = 1e-12
 """Least probability or expected count in a logarithm."""
 _ALWAYS_LEARNT = -1
@@ -106,7 +106,7 @@ def predict_alone(job: Plan, data: Dataset) -> Mat | None:
     The rows choose the ridge, by their evidence.
     """
     loss = job.config.task or {}
-    if loss.get("name") not in _LINEAR:
+    if loss.get("name") not in LINEAR_LOSSES:
         return None
     task = make("task", {**loss, "l2": "auto"}).build(data)
     predictions: Mat = task.predictions(task.solution)

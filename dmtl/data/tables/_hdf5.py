@@ -13,7 +13,8 @@ from dmtl._inputs.files import NESTING, check_unpacked
 from dmtl._inputs.text import name_order, tidy
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
-from dmtl.data.tables.table import Reading, Table, Text, shown, unreadable
+from dmtl.data.tables._notes import list_names
+from dmtl.data.tables.table import Reading, Table, Text, unreadable
 
 __all__ = ["DatasetReader", "flatten_rows", "list_members", "read_hdf5"]
 
@@ -124,8 +125,7 @@ def _choose_groups(
 
 
 def _list_paths(paths: list[GroupPath]) -> str:
-    listed = ", ".join(shown("/".join(path)) for path in paths[:_MOST_NAMES])
-    return f"{listed} and {len(paths) - _MOST_NAMES} more" if len(paths) > _MOST_NAMES else listed
+    return list_names(map("/".join, paths), _MOST_NAMES)
 
 
 def _find_splits(paths: Collection[GroupPath]) -> _Splits:

@@ -124,7 +124,7 @@ class Checkpoints:
         """Delete the files that no start can need; ``others``: those of earlier starts too."""
         files = self._list_files()
         oldest = self._history[0]
-        (start, _) = self._history[-1]
+        start, _ = self._history[-1]
         if len(self._history) == 1:  # other ranks may not have this one yet
             oldest = max((key for key in files if key < oldest), default=oldest)
         for key, path in files.items():
@@ -171,13 +171,13 @@ class Checkpoints:
             died = any(head.after_loss for head in heads)
             if died and peer.rank in behind:
                 values |= _majority_counters([head.counters for head in heads])
-            self._warn_once(
+            self._warn_on_rank_0(
                 f"{self._out} goes on from step {target.step}, which {listed(behind)} did not save. Each such rank "
                 f"takes its own last state or its start{', and the counters of the others' if died else ''}."
             )
         if target.ranks > peer.size:
             values.pop(_NETWORK, None)
-            self._warn_once(
+            self._warn_on_rank_0(
                 f"{self._out} has checkpoints of {target.ranks} ranks. Only the first {peer.size} go on from them."
             )
         self._history = [own.key] if own else []
@@ -206,7 +206,9 @@ class Checkpoints:
             same_size := {key: head for key, head in heads.items() if head.ranks == self._peer.size}
         ) and same_size != heads:
             if (newest := heads[max(heads)]).key not in same_size:
-                self._warn_once(f"{self._out} has a later checkpoint of {newest.ranks} ranks, which is passed over.")
+                self._warn_on_rank_0(
+                    f"{self._out} has a later checkpoint of {newest.ranks} ranks, which is passed over."
+                )
             heads = same_size
         results = any(not path.name.startswith("saved-") for path in self._out.glob("*"))
         loaded_key: _Key | None = None
@@ -229,7 +231,7 @@ class Checkpoints:
                     error = str(raised)
         for offer in offers:
             if offer.damage and target:
-                self._warn_once(f"{offer.damage}. The run goes on from step {target.step}.")
+                self._warn_on_rank_0(f"{offer.damage}. The run goes on from step {target.step}.")
         return offers, target, own, values if own else {}
 
     def _gather_offers(self, own: _Offer) -> list[_Offer]:
@@ -267,11 +269,11 @@ class Checkpoints:
     def _begin_afresh(self, offers: Sequence[_Offer]) -> None:
         results = any(offer.results for offer in offers) and not self._overwrite
         if results or any(offer.heads for offer in offers):
-            self._warn_once(f"{self._out} starts afresh: the last start ended before all ranks had saved once.")
+            self._warn_on_rank_0(f"{self._out} starts afresh: the last start ended before all ranks had saved once.")
         if results:
             choose_log_folder(self._peer, 0)
 
-    def _warn_once(self, text: str) -> None:
+    def _warn_on_rank_0(self, text: str) -> None:
         if not self._peer.rank:
             warn([text])
 

@@ -1,0 +1,21 @@
+"""The history of a run in memory, in the form of its stored evaluations."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from numpy.typing import NDArray
+
+__all__ = ["list_evaluations"]
+
+
+def list_evaluations(history: Mapping[str, NDArray[Any]], labels: Iterable[str]) -> list[dict[str, Any]]:
+    """Return the metrics of each task in each evaluated round; ``labels`` name the columns of the ``history``."""
+    curves = {name: values.tolist() for name, values in history.items()}
+    rounds = curves.pop("round", [])
+    return [
+        {"task": label, "round": number, **{name: values[row][column] for name, values in curves.items()}}
+        for column, label in enumerate(labels)
+        for row, number in enumerate(rounds)
+    ]
