@@ -251,7 +251,10 @@ def test_a_given_screen_lowers_the_trust():
 def test_a_rule_for_stopping_does_not_turn_an_aimed_attack_into_another(aim):
     def attacked(aim):
         byzantine = dict.fromkeys(BYZANTINE, f"forge:aim={aim}")
-        with pytest.warns(UserWarning, match="--stop trusts every rank"):
-            return models(drawn(), byzantine=byzantine, stop="settled=1%")
+        with (
+            pytest.warns(UserWarning, match="did not terminate within 60 rounds"),
+            pytest.warns(UserWarning, match="--stop trusts every rank"),
+        ):
+            return models(drawn(), byzantine=byzantine, stop="settled=1%", rounds=60)
 
     assert not np.allclose(attacked(aim)[0], attacked("mislead")[0])
