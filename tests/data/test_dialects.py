@@ -154,6 +154,23 @@ def test_one_process_and_many_read_the_clean_table(seed, tmp_path, monkeypatch):
         assert all(pool.schema == whole.schema for pool in own)
 
 
+@pytest.mark.parametrize(("unnamed", "is_accepted"), [(5, True), (123, True), (124, False)])
+def test_one_process_and_many_agree_on_rows_without_a_task(unnamed, is_accepted, tmp_path):
+    tasks = np.repeat(["a", "b", "c", "d", ""], [40, 40, 40, 4, unnamed])
+    lines = [f"{task},{row},{row % 7}.5" for row, task in enumerate(tasks)]
+    (tmp_path / "rows.csv").write_text("\n".join(["task,x,y", *lines]))
+    source = File(str(tmp_path / "rows.csv"), missing="shrunk")
+    if is_accepted:
+        whole = source.load(0, 0)
+        for task, pool in zip("abcd", own_pools(source, [0, 1, 2, 3]), strict=True):
+            assert rows_of(pool, task) == rows_of(whole, task)
+            assert pool.notes == whole.notes
+    else:
+        for read in (lambda: source.load(0, 0), lambda: own_pools(source, [0, 1, 2, 3])):
+            with pytest.raises(ConfigError, match="is empty"):
+                read()
+
+
 def predictions(run, data):
     done = dmtl("predict", str(run), "--data", str(data))
     assert done.code == 0, done.stderr

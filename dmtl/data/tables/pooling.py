@@ -87,7 +87,7 @@ def _read_tables(sources: Sources, how: Reading) -> tuple[Agreed, Reading]:
         as_given = settings._replace(targets=given_targets)
         tables = [_checked(table, as_given) for table in sources.read(as_given)]
         if settings.missing == "shrunk":
-            tables = [_without_unnamed_rows(table, settings.task) for table in tables]
+            tables = _drop_unnamed_rows(sources, tables, settings.task)
         return settings.rules.convert_types(tables, settings)
 
     tables = read(how)
@@ -97,15 +97,26 @@ def _read_tables(sources: Sources, how: Reading) -> tuple[Agreed, Reading]:
     return agreed(sources, tables, how, read), how
 
 
-def _without_unnamed_rows(table: Table, task: str) -> Table:
-    """Return the table without rows that name no task, unless most name none, as below merged cells."""
-    if task not in table.columns:
-        return table
-    named = table.text(task).where(bool)
-    count = int(np.count_nonzero(~named))
-    if not 0 < count < len(named) / 2:
-        return table
-    return table.only(named)._replace(notes=(*table.notes, f"rows without a task, which are left out: {count}"))
+def _drop_unnamed_rows(sources: Sources, tables: Sequence[Table], task: str) -> list[Table]:
+    """Return the tables without rows that name no task, unless most name none, as below merged cells.
+
+    Processes that divide a table each hold all its unnamed rows and some of the named ones, so they add up the latter.
+    """
+
+    def count_named(table: Table) -> tuple[int, int]:
+        return table.number, int(table.text(task).where(bool).sum()) if task in table.columns else 0
+
+    def drop_from(table: Table) -> Table:
+        if task not in table.columns:
+            return table
+        named = table.text(task).where(bool)
+        unnamed = int(np.count_nonzero(~named))
+        if not 0 < unnamed < sum(count for number, count in counts if number == table.number):
+            return table
+        return table.only(named)._replace(notes=(*table.notes, f"rows without a task, which are left out: {unnamed}"))
+
+    counts = sources.ask("rows with a task", tables, count_named, tuple[int, int])
+    return [*map(drop_from, tables)]
 
 
 def _read_rows(
