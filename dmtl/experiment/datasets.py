@@ -121,8 +121,8 @@ class Datasets:
         names = [self.label(rank) for rank in range(len(self.rows))]
         warnings = warn_of_gaps(self.pool, names, self._known_values) if self._has_population else []
         if self.config.start_from:
-            if new := [self.label(rank) for rank in self.ranks if self.label(rank) not in self._earlier.models]:
-                warnings.append(f"new tasks begin at the mean of the earlier models: {list_names(new)}.")
+            if self._new_tasks:
+                warnings.append(f"new tasks begin at the mean of the earlier models: {list_names(self._new_tasks)}.")
         elif self._scale:
             warnings += warn_of_scales(self.pool, names, self._feature_statistics, self._scale)
         return warnings
@@ -130,9 +130,22 @@ class Datasets:
     def agree(self) -> None:
         """Compute the common scales, the means for imputation and the feature map. All processes must call it."""
         _ = self._population
-        if not self.config.start_from:
-            _ = self._scale, self._target_scale
+        if self.config.start_from:
+            _ = self._new_tasks
+        else:
+            _ = self._scale
+            _ = self._target_scale
         _ = self.dictionary
+
+    @cached_property
+    def _new_tasks(self) -> list[str]:
+        """The tasks without an earlier model. Each process answers for its own, as its folder may hold no others."""
+
+        def is_new(rank: int) -> bool:
+            return self.label(rank) not in self._earlier.models
+
+        answers = self.own.ask("new task", is_new, bool) if self.own else map(is_new, self.ranks)
+        return [self.label(rank) for rank, answer in enumerate(answers) if answer]
 
     @cached_property
     def dictionary(self) -> Dictionary | None:

@@ -1,11 +1,14 @@
 """Next month's rows are read by the schema of the run from which they start."""
 
+from functools import cached_property
+
 import numpy as np
 import pytest
 
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
+from tests.data.test_disclosure import cache_without_lock, plan_apart
 from tests.support.commands import dmtl
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
@@ -66,3 +69,11 @@ def test_a_new_site_begins_at_the_mean_model_on_the_common_scale(first):
     assert np.array_equal(job.dataset(3).x, job.dataset(0).x)
     assert np.array_equal(job.dataset(3).y, job.dataset(0).y)
     assert job.data_warnings() == ["new tasks begin at the mean of the earlier models: 'd'."]
+
+
+def test_every_process_names_the_new_sites_of_all(first, monkeypatch):
+    monkeypatch.setattr(cached_property, "__get__", cache_without_lock)
+    rows, next_month = first
+    whole = next_month(pandas.concat([rows, rows[:12].assign(task="d")]))
+    jobs, _ = plan_apart(data=whole.config.data, start_from=whole.config.start_from, algorithm="laplacian", test=0)
+    assert [job.data_warnings() for job in jobs] == [whole.data_warnings()] * 4
