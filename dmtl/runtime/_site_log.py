@@ -17,8 +17,9 @@ from dmtl.results.folder import PRIVATE, replacing
 __all__ = ["keep_at_site", "text_for_others"]
 
 
-def keep_at_site(path: Path, texts: Iterable[str]) -> str:
-    """Write texts into a private file; return a sentence that tells anybody where to read them."""
+def keep_at_site(folder: Path, rank: int, texts: Iterable[str]) -> str:
+    """Write texts into the private log of a rank; return a sentence that tells anybody where to read them."""
+    path = folder / f"dmtl-rank-{rank:04d}.log"
     try:
         with replacing(path, PRIVATE) as file:
             file.write("".join(f"{visible(text)}\n" for text in texts).encode(errors="replace"))
@@ -36,4 +37,4 @@ def text_for_others(error: DmtlError, process: int) -> str:
     public = getattr(error, "public", None)
     if not public:
         return str(error)
-    return f"{public} {keep_at_site(Path(f'dmtl-rank-{process:04d}.log'), [str(error)])}"
+    return f"{public} {keep_at_site(Path(), process, [str(error)])}"

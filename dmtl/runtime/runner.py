@@ -173,9 +173,9 @@ class Runner:
             for note in notes:
                 self.tell(note, urgent=not self.backend.first)
         elif notes:
-            path = (self.files.folder if self.files else Path()) / f"dmtl-rank-{ranks[0]:04d}.log"
+            folder = self.files.folder if self.files else Path()
             text = f"there are notes on the data of {name_sites(ranks, {})}, which stay at their site."
-            self.tell(f"{text} {keep_at_site(path, notes)}", urgent=True)
+            self.tell(f"{text} {keep_at_site(folder, ranks[0], notes)}", urgent=True)
 
     def _open(self, files: RunFiles) -> None:
         self.claim()
