@@ -14,13 +14,13 @@ import numpy as np
 
 from dmtl.algorithms._mixed import screen
 from dmtl.algorithms._mixed.classical import estimate_classical
-from dmtl.algorithms._mixed.marginal import estimate_mean, whiten
-from dmtl.algorithms._mixed.population import FLAT, UNDETERMINED, Estimate, Scales, estimate_population
+from dmtl.algorithms._mixed.effects import Effects, estimate_effects
+from dmtl.algorithms._mixed.population import Estimate, Scales, estimate_population
 from dmtl.algorithms._mixed.summary import Design, PseudoRows, Tasks, stack_tasks
 from dmtl.algorithms._mixed.units import find_other_units
 from dmtl.core.arrays import Mask, Mat, Vec
 
-__all__ = ["WIDTHS", "Effects", "Fit", "Prior"]
+__all__ = ["WIDTHS", "Fit", "Prior"]
 
 WIDTHS = np.array([0.4, 1.0, 3.0, 10.0, 40.0, 200.0, 2000.0])
 """Factors of the covariance between tasks. A mixture of them gives the population heavy tails."""
@@ -45,14 +45,6 @@ class Prior(NamedTuple):
     noise_freedom: float
     coupling: float = 0.0
     """The power of a task's relative noise, where that is above 1, by which its deviation is wider."""
-
-
-class Effects(NamedTuple):
-    """Generalised least squares for the population mean."""
-
-    values: Vec
-    covariance: Mat
-    freedom: Vec
 
 
 class Fit:
@@ -172,51 +164,13 @@ class Fit:
             shares = counts / counts.sum()
         return shares
 
-    def _widen_for_intervals(self) -> Mat:
-        """Return the covariance between tasks without two biases that help predictions and would spoil intervals.
-
-        The variances of the columns are shrunk towards each other, which one free step of their iteration undoes. And
-        the screen shortens honest tails too.
-        """
-        estimate = self.estimate
-        weights = estimate.weights
-        between = estimate.covariance()
-        x = estimate.rows.x
-        remaining = x - weights[:, None, None] * (x @ estimate.mean.covariance @ x.mT) @ x
-        observed = np.diagonal(between) * (weights @ estimate.mean.scores**2)
-        expected = np.diagonal(between) * (weights @ np.einsum("nrd,nrd->nd", x, remaining))
-        factors = (observed + 0.5) / (np.maximum(expected, 0.0) + 0.5)
-        screening = (np.minimum(10 * weights, 1.0).sum() / np.square(weights).sum()) ** 1.5
-        widened: Mat = screening * between * np.outer(factors, factors) ** 0.75
-        return widened
-
     @cached_property
     def effects(self) -> Effects:
-        """The mean without shrinkage, with Satterthwaite's degrees of freedom for two strata."""
-        estimate = self.estimate
-        flat = np.full(self.design.parameters, UNDETERMINED * self.scales.target_variance)
-        between = estimate.covariance() if self.design.is_classical else self._widen_for_intervals()
-        x = self.screened.x
-        rows = whiten(self.screened, estimate.noises, x @ between @ x.mT)
-        mean = estimate_mean(rows, estimate.weights, flat)
-        covariance = self.convert(mean.covariance)
-        # Where columns add up to the constant, only the part that the rows determine says how a variance comes about.
-        bounded = estimate_mean(rows, estimate.weights, flat * FLAT / UNDETERMINED).covariance
-        influences = rows.x @ bounded @ self.to_model.T * np.sqrt(estimate.weights)[:, None, None]
-        values, vectors = np.linalg.eigh(between)
-        loadings = rows.x @ (vectors * np.sqrt(np.maximum(values, 0.0)))
-        between_part = np.square(loadings.mT @ influences).sum(axis=(0, 1))
-        between_shares = np.clip(between_part / (np.square(influences).sum(axis=(0, 1)) + screen.TINY), 0.0, 1.0)
-        if self.design.is_classical:
-            # A variance that is estimated freely is known only from the scatter of the tasks, noise included.
-            between_shares = np.minimum(2 * between_shares, 1.0)
-        columns = screen.describe_columns(self.screened, self.design)
-        constant = columns.means[:, ~columns.variances.any(axis=0)]
-        task_level = 1 + np.linalg.matrix_rank(constant - constant.mean(axis=0), 1e-6) if constant.size else 1
-        between_freedom = max(float(np.minimum(2 * estimate.weights, 1.0).sum()) - task_level, 1.0)
-        within_freedom = max(float(estimate.residual_freedom.sum()), 1.0) if self.design.has_noise else 1e6
-        freedom = 1 / (between_shares**2 / between_freedom + (1 - between_shares) ** 2 / within_freedom)
-        return Effects(self.origin + self.to_model @ mean.value, covariance, freedom)
+        """The mean without shrinkage, in the coordinates of the ranks' models."""
+        effects = estimate_effects(
+            self.screened, self.estimate, self.design, self.scales.target_variance, self.to_model
+        )
+        return effects._replace(values=self.origin + effects.values)
 
 
 def leave_out(estimate: Estimate, index: int) -> tuple[Vec, Mat]:

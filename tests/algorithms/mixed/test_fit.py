@@ -72,6 +72,27 @@ def test_the_effect_of_a_column_that_is_constant_within_tasks_is_the_difference_
     assert np.sqrt(inference.effects_covariance[0, 0]) == pytest.approx(error, rel=0.25)
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_the_error_of_the_one_slope_that_differs_is_the_scatter_of_the_tasks_own_slopes(seed):
+    rng = np.random.default_rng(seed)
+    slopes = rng.normal(1, 0.5, 10)
+    columns = rng.normal(size=(10, 500, 6))
+    y = columns.sum(axis=2) + (slopes[:, None] - 1) * columns[:, :, 0] + rng.normal(size=(10, 500))
+    tasks = build([Dataset(x, own, x[:0], own[:0], x, own) for x, own in zip(columns, y, strict=True)])
+    inference = inference_of(run(tasks, method="mixed-model:robust=false"))
+    assert np.sqrt(inference.effects_covariance[0, 0]) == pytest.approx(slopes.std(ddof=1) / np.sqrt(10), rel=0.08)
+    assert inference.effects_freedom[0] == pytest.approx(9, abs=1.5)
+
+
+def test_a_column_that_varies_in_one_task_has_at_least_the_error_of_that_task():
+    datasets = draw_rows(spread=0.0)
+    datasets[1:] = [replace(data, x=data.x * [0, 1, 1, 1]) for data in datasets[1:]]
+    inference = inference_of(run(build(datasets)))
+    least_variance = inference.noise / np.square(datasets[0].x[:, 0]).sum()
+    assert inference.effects_covariance[0, 0] > 0.5 * least_variance
+    assert np.linalg.eigvalsh(inference.effects_covariance).min() > 0
+
+
 def test_the_units_of_features_and_targets_do_not_change_the_effects():
     datasets = draw_rows(spread=0.2)
     units = np.array([1e3, 1.0, 1e-3, 7.0])
