@@ -98,3 +98,4 @@ def test_a_death_before_round_0_is_printed_once_and_leaves_no_rank_waiting(mpiru
     done = mpirun(4, FAILING, str(tmp_path / "out"), "1", "early", launcher=ulfm)
     assert done.returncode == 4, done.stderr
     assert done.stderr.count("rank 1 died before round 0") == 1, done.stderr
+    assert "MPI_Finalize" not in done.stderr

@@ -12,6 +12,7 @@ import sys
 
 import dmtl.tasks.least_squares as module
 from dmtl.__main__ import main
+from dmtl.runtime.mpi import shutdown
 from dmtl.runtime.mpi.backend import MpiBackend
 from dmtl.runtime.mpi.world import launcher
 
@@ -39,6 +40,8 @@ if launcher().rank == int(rank):
         MpiBackend.leave = dying
     else:
         module.LeastSquaresTask.grad = failing
+if policy == "early":
+    shutdown.finalize = lambda *_: print("a survivor would wait in MPI_Finalize", file=sys.stderr)
 flags = [] if policy in ("early", "late") else ["--on-failure", policy]
 sys.argv = ["dmtl", "run", "--data", "synthetic:rows=20,features=4", "--rounds", "100", "--out", out, *flags]
 main()

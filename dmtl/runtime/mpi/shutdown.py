@@ -98,6 +98,8 @@ def collective_setup(comm: MPI.Intracomm) -> Iterator[None]:
         dead = failed_ranks(comm)
         if not dead:
             if comm.Is_revoked():
+                # The revocation may have overtaken the news of a death, and MPI_Finalize would wait for the dead rank.
+                watchdog.wait_for_looks()
                 raise RevokedError("another rank has failed and ended the job.") from None
             raise
         comm.Revoke()  # or ranks that have not seen the error would go on waiting in the collective call
