@@ -346,6 +346,9 @@ class Algorithm(Method, Generic[S]):
     lowers_gain: ClassVar[bool] = False
     """Whether a rank whose Lipschitz constant exceeds the common one lowers its gain instead of its step size."""
 
+    _keeps_model: ClassVar[bool] = False
+    """Whether most rounds leave the array ``x`` in place, and loss and metrics depend on nothing else."""
+
     def gain(self, task: Task) -> float:
         """Return the largest factor by which the method multiplies the task's gradient.
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import cached_property
+from operator import is_
 from typing import TypeVar
 
 from dmtl.core.node import Node, NodeState
@@ -24,6 +25,12 @@ class Evaluation:
         """``clocks`` are the virtual times of the nodes; empty: the run has none."""
         self.nodes, self.states, self.clocks = nodes, states, clocks
         self.round = round_of(states)
+
+    def reuse(self, earlier: Evaluation | None) -> None:
+        """Take the numbers that an earlier evaluation has computed, if it had the very same nodes and models."""
+        self._models = [state.x for state in self.states]  # A driver may change its list of states later.
+        if earlier and self.nodes is earlier.nodes and all(map(is_, self._models, earlier._models)):
+            vars(self).update({name: vars(earlier)[name] for name in ("losses", "numbers") if name in vars(earlier)})
 
     def of_all(self, function: Callable[[Node, NodeState], T]) -> list[T]:
         """Return a pure function of each node and its state; see ``stacks.of_all``."""

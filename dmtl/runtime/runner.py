@@ -74,6 +74,8 @@ class Runner:
         self._signals, self._ways = signals, ways
         self._stack, self._connected = ExitStack(), False
         self._growth: dict[int, Growth] = {}
+        self._last_evaluation: Evaluation | None = None
+        """kept only for methods whose models rarely change"""
         self._edge_events: list[dict[str, Any]] = []
         """the losses and returns of neighbours"""
         self._losses: list[dict[int, float]] = [{}, {}, {}]
@@ -320,6 +322,9 @@ class Runner:
         if not nodes:
             return
         evaluation = Evaluation(nodes, states, self.backend.clocks(states))
+        if all(node.algorithm._keeps_model for node in nodes):
+            evaluation.reuse(self._last_evaluation)
+            self._last_evaluation = evaluation
         for observer in self._observers:
             observer.evaluated(evaluation)
         self._remember(evaluation)

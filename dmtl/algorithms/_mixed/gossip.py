@@ -73,6 +73,7 @@ class Gossip(Algorithm[State]):
     needs: ClassVar[Needs] = NEEDS
     self_contained: ClassVar[bool] = True
     stackable: ClassVar[bool] = False
+    _keeps_model: ClassVar[bool] = True
 
     def exposure(self) -> str:
         """Return nothing, since the method screens the summaries itself."""

@@ -36,16 +36,23 @@ class Store:
 
     def add(self, records: Iterable[Record]) -> Store:
         """Return the store with further records. Two of one task and pass prove a lie, and a third adds nothing."""
-        kept = list(self.records)
-        counts = Counter((record.origin, record.pass_number) for record in kept if record.pass_number)
+        added = list(records)
+        # Only one first summary has the sealed hash, so there is nothing to count in the first pass.
+        if any(record.pass_number for record in added):
+            added = self._drop_third_versions(added)
+        larger = Store(self.codec, (*self.records, *added))
+        vars(larger)["headers"] = self.headers.union([record.header for record in added])
+        return larger
+
+    def _drop_third_versions(self, records: list[Record]) -> list[Record]:
+        counts = Counter((record.origin, record.pass_number) for record in self.records if record.pass_number)
+        kept = []
         for record in records:
             key = (record.origin, record.pass_number)
             if not record.pass_number or counts[key] < 2:
                 kept.append(record)
                 counts[key] += 1
-        larger = Store(self.codec, tuple(kept))
-        vars(larger)["headers"] = self.headers.union([record.header for record in kept[len(self.records) :]])
-        return larger
+        return kept
 
     def choose(self, sent: int, slots: int, turn: int) -> list[Record]:
         """Return the records of one message: those after the first ``sent``, then recent ones by ``turn``."""

@@ -8,6 +8,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms._mixed import conclusions
+from dmtl.algorithms._mixed.gossip import Gossip
 from dmtl.algorithms._mixed.records import Author, Codec, Seal
 from dmtl.algorithms._mixed.schedule import find_nearest
 from dmtl.algorithms._mixed.summary import Design, factorise
@@ -189,3 +190,14 @@ def test_a_checkpoint_with_a_damaged_summary_is_refused():
     arrays["model.store"][0, 20] += 1
     with pytest.raises(dmtl.ResultsError, match="summaries in the checkpoint are damaged"):
         unflatten(saved, arrays)
+
+
+@pytest.mark.parametrize(("loss", "passes"), [("least-squares", 1), ("logistic", 3)])
+def test_a_model_is_evaluated_once_and_the_history_stays_the_same(loss, passes, monkeypatch):
+    tasks = build(draw_rows(8, loss=loss), loss)
+    evaluated = []
+    monkeypatch.setattr(Gossip, "evaluate", lambda _, state, task: evaluated.append(task) or task.evaluate(state.x))
+    history = dmtl.simulate("ring", tasks, "mixed-model").history
+    assert len(evaluated) == 8 * (1 + passes)
+    monkeypatch.setattr(Gossip, "_keeps_model", False)
+    np.testing.assert_equal(history, dmtl.simulate("ring", tasks, "mixed-model").history)
