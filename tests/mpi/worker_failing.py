@@ -33,6 +33,11 @@ def dying(self, *_):
     os.kill(os.getpid(), signal.SIGKILL)
 
 
+def report_finalize(code):
+    print("a survivor would wait in MPI_Finalize", file=sys.stderr)
+    shutdown.leave_at_once(code)
+
+
 if launcher().rank == int(rank):
     if policy == "early":
         module.LeastSquares.build = dying
@@ -41,7 +46,7 @@ if launcher().rank == int(rank):
     else:
         module.LeastSquaresTask.grad = failing
 if policy == "early":
-    shutdown.finalize = lambda *_: print("a survivor would wait in MPI_Finalize", file=sys.stderr)
+    shutdown.finalize = report_finalize
 flags = [] if policy in ("early", "late") else ["--on-failure", policy]
 sys.argv = ["dmtl", "run", "--data", "synthetic:rows=20,features=4", "--rounds", "100", "--out", out, *flags]
 main()

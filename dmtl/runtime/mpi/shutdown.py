@@ -31,6 +31,7 @@ import ctypes
 import os
 import signal
 import sys
+import time
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -63,6 +64,7 @@ LONGEST = 30.0
 """Seconds that MPI_Finalize may take; all ranks are about to call it."""
 WAIT_FACTOR = 8
 """Longest wait for ranks that still answer, in multiples of the patience."""
+_DEATH_POLLS = 50
 _revocable: list[MPI.Intracomm] = []
 
 
@@ -95,15 +97,26 @@ def collective_setup(comm: MPI.Intracomm) -> Iterator[None]:
     except MPI.Exception:
         if not fault_tolerant():
             raise
-        dead = failed_ranks(comm)
+        dead = _wait_for_deaths(comm)
         if not dead:
             if comm.Is_revoked():
-                # The revocation may have overtaken the news of a death, and MPI_Finalize would wait for the dead rank.
-                watchdog.wait_for_looks()
                 raise RevokedError("another rank has failed and ended the job.") from None
             raise
         comm.Revoke()  # or ranks that have not seen the error would go on waiting in the collective call
         watchdog.give_up(dead)
+
+
+def _wait_for_deaths(comm: MPI.Intracomm) -> list[int]:
+    """Return the dead ranks after an error, which may come before the news of them.
+
+    A rank that misses that news would call MPI_Finalize, and wait there for the dead.
+    """
+    for _ in range(_DEATH_POLLS):
+        if dead := failed_ranks(comm):
+            return dead
+        time.sleep(0.02)
+        MPI.COMM_SELF.Iprobe()  # MPI takes in news only during a call that communicates.
+    return []
 
 
 def majority_signal(notices: Notices) -> int:

@@ -31,7 +31,7 @@ from dmtl.core.errors import TransportError
 from dmtl.runtime.links.failures import fault_tolerant, handle_of, listed
 from dmtl.runtime.mpi.launchers import parent_of, program_of, variables_of
 
-__all__ = ["Siblings", "arm", "disarm", "give_up", "is_first", "wait_for_looks"]
+__all__ = ["Siblings", "arm", "disarm", "give_up", "is_first"]
 
 PAUSE = 0.25
 """Seconds between two looks."""
@@ -50,12 +50,6 @@ def arm() -> None:
 def disarm() -> None:
     """End the watch: round 0 begins, or all ranks leave."""
     _over.set()
-
-
-def wait_for_looks() -> None:
-    """Give the watch the time to end this process, if a rank of this machine has just died."""
-    for _ in range(4):  # in steps, which a busy machine delays as it delays the looks
-        _over.wait(PAUSE)
 
 
 def give_up(dead: Iterable[int]) -> NoReturn:
