@@ -1,5 +1,6 @@
 """Settings of all tests, and the options that run a sample of them."""
 
+import gc
 import os
 
 from hypothesis import settings
@@ -14,3 +15,7 @@ os.environ.pop("COLUMNS", None)  # pytest-xdist's processes have it, and output 
 # A shared machine may take its time over one example; and CI is to fail for a change, not for a draw.
 settings.register_profile("dmtl", deadline=None, derandomize=bool(os.environ.get("CI")))
 settings.load_profile("dmtl")
+
+
+def pytest_collection_finish():
+    gc.freeze()  # Otherwise every full collection walks through all tests and all of PyTorch.

@@ -32,6 +32,7 @@ def test_a_script_becomes_a_network_by_five_changed_lines(mpirun, tmp_path, name
     assert len(list_ranks(tmp_path / "run")) == 3
 
 
+@pytest.mark.slow
 def test_the_notebook_runs_from_its_first_cell_to_its_last(mpirun, tmp_path, monkeypatch, capsys):
     for package in ("cloudpickle", "sklearn", "pandas"):
         pytest.importorskip(package, reason=f"the notebook needs the optional package {package}")

@@ -93,7 +93,9 @@ def test_when_a_whole_host_dies_the_other_hosts_ranks_finish_and_each_dead_rank_
             assert final_bits(tmp_path, rank)
 
 
-@pytest.mark.parametrize("lost", HOSTS[:2], ids=["the host of the launcher", "another host"])
+@pytest.mark.parametrize(
+    "lost", [HOSTS[0], pytest.param(HOSTS[1], marks=pytest.mark.slow)], ids=["the host of the launcher", "another host"]
+)
 def test_a_network_without_mpi_outlives_any_host(tmp_path, lost):
     """Everything on that host is killed at once, the launcher too if it is there."""
     place, rounds = tmp_path / "out", 1000

@@ -75,6 +75,7 @@ def optimised(folder):
     return train
 
 
+@pytest.mark.slow
 def test_steps_of_an_optimiser_that_overlap_with_messages_have_the_bits_of_one_process(mpirun, tmp_path):
     pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
     pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
@@ -106,6 +107,7 @@ def sites(folder):
     return train
 
 
+@pytest.mark.slow
 def test_uneven_sites_and_attacks_on_the_pieces_leave_the_bits_of_one_process(mpirun, tmp_path):
     pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
     assert dmtl.launch(sites(tmp_path / "run"), ranks=4, timeout=200) == dmtl.spawn(sites(tmp_path / "one"), ranks=4)

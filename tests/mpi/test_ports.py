@@ -61,6 +61,7 @@ def _hosts():
         pytest.skip("hosts cannot be made here")
 
 
+@pytest.mark.slow
 def test_a_new_rank_joins_a_network_without_mpi_that_listens_on_loopback_only(tmp_path):
     flags = (*RUN, "--rounds", "1000", "--join", "2@any", "--out", str(tmp_path))
     with running(*DMTL, "launch", "-n", "2", "--", *flags) as job:

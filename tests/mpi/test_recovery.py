@@ -40,6 +40,7 @@ def test_survivors_in_processes_of_several_tasks_reach_their_own_minimiser(mpiru
     assert np.abs(gradients + pull).max() < 1e-6 < np.abs(gradients).max()
 
 
+@pytest.mark.slow
 def test_after_a_return_tracked_sums_lead_to_the_undisturbed_models(tmp_path):
     place = tmp_path / "out"
     process = dmtl("launch", "-n", "5", "--", *DATA[3:], *RUN, "--algorithm", "gradient-tracking", "--out", str(place))

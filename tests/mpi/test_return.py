@@ -39,7 +39,10 @@ def kill_and_join(process: subprocess.Popen[str], place: Path, victim: int) -> N
 
 @pytest.mark.parametrize(
     "flags",
-    [("--algorithm", "diffusion", "--checkpoint-every", "30"), ("--algorithm", "laplacian")],
+    [
+        ("--algorithm", "diffusion", "--checkpoint-every", "30"),
+        pytest.param(("--algorithm", "laplacian"), marks=pytest.mark.slow),
+    ],
     ids=["from its checkpoint", "from its neighbours' models"],
 )
 def test_a_dead_rank_returns_and_all_models_are_those_of_a_silent_interval(mpirun, ulfm, tmp_path, flags):
@@ -68,6 +71,7 @@ def test_a_new_rank_joins_a_running_job(mpirun, ulfm, tmp_path):
     check_returned(place, 4)
 
 
+@pytest.mark.slow
 def test_a_network_without_mpi_is_stopped_by_a_signal_and_resumed(tmp_path):
     place = tmp_path / "out"
     launch, every = ("launch", "-n", "5", "--"), ("--checkpoint-every", "20")

@@ -204,6 +204,7 @@ with dmtl.join(out=sys.argv[2]) as peer:
 
 
 @pytest.mark.mpi
+@pytest.mark.slow
 def test_accelerate_starts_no_ddp_across_the_ranks_and_one_that_it_has_started_is_refused(
     mpirun, tmp_path, monkeypatch
 ):

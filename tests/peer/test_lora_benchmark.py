@@ -16,6 +16,7 @@ from benchmarks.accuracy import lora  # noqa: E402
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::FutureWarning")
 
 
+@pytest.mark.slow
 def test_the_short_cut_has_the_loss_of_the_whole_model_and_every_way_to_train_lowers_it(tmp_path, monkeypatch):
     for name in ("assignment", "comparisons", "execmodel", "formatstrings"):
         (tmp_path / f"{name}.txt").write_text(" ".join(topics[name].split()), "utf-8")

@@ -261,7 +261,7 @@ def _prepared(path: Path, name: str) -> None:
         ("one-label", {"QUICK_ROUNDS": 1, "IMAGES": 8}),
         ("fashion", {"QUICK_ROUNDS": 1, "RANKS": 4, "ALPHA": 1.0}),
         ("multi-mnist", {"QUICK_EPOCHS": 0.002}),
-        ("transformer", {"QUICK_STEPS": 4, "EVERY": 2, "BLOCK": 8}),
+        pytest.param("transformer", {"QUICK_STEPS": 4, "EVERY": 2, "BLOCK": 8}, marks=pytest.mark.slow),
     ],
 )
 def test_the_runs_of_a_published_table_give_all_its_numbers(name, short, tmp_path, monkeypatch):
