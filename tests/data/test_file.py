@@ -6,14 +6,18 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pandas as pd
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
 from dmtl.data.file import File
 from dmtl.data.pool import Pool
 
+EXACT = {"rtol": 0, "atol": 0}
+# Before version 3.1, pandas rounds several times and reads only 17 digits, among which it counts leading zeros.
+TEXT_TOLERANCE = EXACT if np.lib.NumpyVersion(pd.__version__) >= "3.1.0" else {"rtol": 2e-15, "atol": 1e-16}
 GOOD: dict[str, Any] = {
     "x": np.arange(12.0).reshape(6, 2),
     "y": np.array([0, 1, 0, 1, 0, 1]),
@@ -27,9 +31,8 @@ def write_npz(folder: Path, arrays: dict[str, Any]) -> Path:
 
 
 def write_frame(folder: Path, arrays: dict[str, Any], suffix: str) -> Path:
-    pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
     columns = {f"c{j}": column for j, column in enumerate(np.asarray(arrays["x"]).T)}
-    frame = pandas.DataFrame(columns | {name: values for name, values in arrays.items() if name != "x"})
+    frame = pd.DataFrame(columns | {name: values for name, values in arrays.items() if name != "x"})
     if suffix == "csv":
         frame.to_csv(folder / "own.csv", index=False)
     else:
@@ -76,17 +79,19 @@ def contents(draw: st.DrawFn) -> dict[str, Any]:
 
 @pytest.mark.parametrize("suffix", ["npz", "csv", "parquet"])
 @given(arrays=contents())
+@example(arrays={**GOOD, "x": GOOD["x"] / 7000, "y": np.arange(1, 7) / 7000})  # more than 16 decimal places
 @settings(max_examples=12, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 def test_a_file_is_read_as_it_was_written(suffix: str, tmp_path: Path, arrays: dict[str, Any]) -> None:
     pool = load(write(tmp_path, arrays, suffix))
-    np.testing.assert_allclose(pool.x, arrays["x"], rtol=1e-15)  # decimal text may lose the last bit
+    tolerance = TEXT_TOLERANCE if suffix == "csv" else EXACT
+    np.testing.assert_allclose(pool.x, arrays["x"], **tolerance)
     assert [pool.labels[t] for t in pool.task] == [str(name) for name in arrays["task"]]
     assert sorted(arrays["task"].tolist()) == [
         type(arrays["task"].tolist()[0])(pool.labels[t]) for t in sorted(pool.task)
     ]
     if arrays["y"].dtype.kind == "f":
         assert pool.classes == 0
-        np.testing.assert_allclose(pool.y, arrays["y"], rtol=1e-15)
+        np.testing.assert_allclose(pool.y, arrays["y"], **tolerance)
     else:
         assert pool.classes == 3
         assert np.array_equal(pool.y, arrays["y"] + 1)
