@@ -77,8 +77,11 @@ def find_gaps(events: Iterable[Mapping[str, Any]], rounds: float = inf) -> list[
     return gaps
 
 
-def site_warnings(folder: Path) -> list[str]:
-    """Return a sentence on each site that was cut off or could not write, as far as this folder knows."""
+def site_warnings(folder: Path, with_dead: bool = True) -> list[str]:
+    """Return a sentence on each site that was cut off or could not write, as far as this folder knows.
+
+    Ranks that have died and not returned are left out unless ``with_dead`` is true.
+    """
     try:
         markers = (re.fullmatch(r"\.rank-(\d{4,9})\.unwritten", path.name) for path in folder.glob(".rank-*"))
         unwritten = {int(marker[1]) for marker in markers if marker}
@@ -103,6 +106,8 @@ def site_warnings(folder: Path) -> list[str]:
                 stopped_at[rank] = events[-1].get("round", 0)
     for site in sites.values():  # a rank that a signal has stopped says so itself, and was not cut off
         site.gaps = [gap for gap in site.gaps if gap.first < stopped_at.get(gap.neighbour, inf)]
+        if not with_dead:
+            site.gaps = [gap for gap in site.gaps if gap.why != "died" or gap.end is not None]
     for rank in unwritten:
         sites[rank].unwritten = not sites[rank].finished
     return describe_sites(sites, byzantine)

@@ -80,7 +80,8 @@ def read_ending(
     losses = [{rank: line.get("loss") for rank, line in each.items()} for each in (first, before, last)]
     error = _describe_error(_errors(last), folder, config, ranks, byzantine, dead)
     ending = judge_losses(config, losses[0], losses[1], losses[2], whole) if judged else Ending()
-    return ending._replace(error=error, sites=tuple(site_warnings(folder)))
+    sites = site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
+    return ending._replace(error=error, sites=tuple(sites))
 
 
 def judge_losses(config: Mapping[str, Any], first: Losses, before: Losses, last: Losses, settles: bool) -> Ending:

@@ -33,7 +33,7 @@ def test_survivors_end_bit_for_bit_as_if_the_dead_had_fallen_silent(mpirun, ulfm
         assert {int(one) for one in re.findall(r"\d", lost)} == {(int(rank) + side) % 6 for side in (1, -1)} & dead
 
 
-@pytest.mark.parametrize("victim", [0, *(pytest.param(rank, marks=pytest.mark.slow) for rank in (1, 4))])
+@pytest.mark.parametrize("victim", [1, *(pytest.param(rank, marks=pytest.mark.slow) for rank in (0, 4))])
 def test_any_rank_may_be_killed_at_any_moment_and_one_line_names_it(mpirun, ulfm, tmp_path, victim):
     flags = ("--algorithm", "laplacian", "--rounds", "1000", "--eval-every", "50", "--checkpoint-every", "5")
     process = mpirun(5, *DATA, *flags, "--out", str(tmp_path / "out"), launcher=ulfm, wait=False)
