@@ -49,8 +49,8 @@ class Malicious(Attack):
         return np.broadcast_to(message, outbox.shape), ()
 
 
-def check_losses(place: Path, network: str, reason: str, in_step: bool = True) -> dict[int, dict[int, int]]:
-    """The attacker's edges are lost for this reason, or none is; return the rounds, and check the memory."""
+def check_losses(place, network, reason, in_step=True):
+    """The attacker's edges are lost for such a reason, or none is; return the rounds, and check the memory."""
     name = "-".join(network.split(",")[:2])
     found = {rank: json.loads((place / f"{name}-{rank}.json").read_text()) for rank in range(1, len(GRAPH))}
     lost = {rank: {int(peer): why for peer, (_, why) in one["lost"].items()} for rank, one in found.items()}
@@ -59,8 +59,7 @@ def check_losses(place: Path, network: str, reason: str, in_step: bool = True) -
     }, f"{network}: {found}"
     whys = [why for peers in lost.values() for why in peers.values()]
     # Out of step, an attacker that one neighbour has given up may wait for it, and so fall silent for the other.
-    allowed = (reason,) if in_step else (reason, "did not answer")
-    assert all(why.startswith(allowed) for why in whys), f"{network}: {lost}"
+    assert all(why.startswith(reason) or (not in_step and why.startswith(QUIET)) for why in whys), f"{network}: {lost}"
     assert not reason or any(why.startswith(reason) for why in whys), f"{network}: {lost}"
     if "flood_large" in network:
         assert max(one["grown"] for one in found.values()) < MEMORY, network
