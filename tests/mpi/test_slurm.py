@@ -197,19 +197,22 @@ def test_slurm_reads_in_a_script_for_pbs_what_it_reads_in_its_own(cluster, tmp_p
 def test_run_mpi_in_an_allocation_starts_one_rank_per_task_and_oversubscribes_only_on_request(cluster, tmp_path):
     for name in ("run_mpi.sh", "pyproject.toml"):
         shutil.copy(ROOT / name, tmp_path)
-    for name in ("python", "dmtl", "mpirun", "ompi_info"):
-        program(tmp_path / ".venv" / "bin", name, f'echo "{name} $*" >> {tmp_path}/called')
+    for name in ("python", "dmtl"):
+        program(tmp_path / ".venv" / "bin", name)
     total = subprocess.run("cksum < pyproject.toml", shell=True, capture_output=True, text=True, cwd=tmp_path)
-    for extras in ("data,report", "data,report,mpi"):  # what is there need not be installed
-        (tmp_path / ".venv" / f".dmtl-{total.stdout.split()[0]}-{extras}").touch()
+    (tmp_path / ".venv" / f".dmtl-{total.stdout.split()[0]}-data,report").touch()  # Nothing is to be installed.
     flags = " ".join((*DATA, "--quiet"))
-    job = f"cd {tmp_path} && ./run_mpi.sh {flags} --out plain && ./run_mpi.sh -n 8 {flags} --out crowded"
+    # The script takes the first mpirun on the PATH, which may otherwise be that of an activated environment.
+    for name in ("mpirun", "ompi_info"):
+        program(tmp_path / "bin", name, f'echo "{name} $*" >> {tmp_path}/called')
+    runs = f"./run_mpi.sh {flags} --out plain && ./run_mpi.sh -n 8 {flags} --out crowded"
+    job = f"cd {tmp_path} && PATH={tmp_path}/bin:$PATH && {runs}"
     size = ("--nodes=3", "--ntasks-per-node=2")
     number = cluster.ask("sbatch", "--parsable", *size, f"--output={tmp_path}/printed", f"--wrap={job}")
     assert ended(cluster, number)["ExitCode"] == "0:0", (tmp_path / "printed").read_text()
     assert len(list_ranks(tmp_path / "plain")) == 6
     assert len(list_ranks(tmp_path / "crowded")) == 8
-    started = [line for line in (tmp_path / "called").read_text().splitlines() if " -n " in line]
+    started = [line for line in (tmp_path / "called").read_text().splitlines() if "/dmtl run " in line]
     assert ["--oversubscribe" in line for line in started] == [False, True]
 
 
