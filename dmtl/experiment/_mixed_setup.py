@@ -9,13 +9,13 @@ from typing import TypeVar
 
 import numpy as np
 
+from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed.byzantine import ByzantineGossip, FitRehearsal, falsify
 from dmtl.algorithms._mixed.gossip import Gossip
 from dmtl.algorithms._mixed.method import MixedModel
 from dmtl.algorithms._mixed.records import Codec
 from dmtl.algorithms._mixed.schedule import count_nearest, plan_schedule
 from dmtl.algorithms._mixed.session import Session
-from dmtl.algorithms._mixed.summary import Design
 from dmtl.core._summary import Conduct, Summary
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood

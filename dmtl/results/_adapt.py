@@ -11,9 +11,9 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from dmtl.algorithms._mixed.fit import WIDTH_COUNTS, Prior
-from dmtl.algorithms._mixed.own_task import OwnTask, to_classes
-from dmtl.algorithms._mixed.summary import Design
+from dmtl._mixed.fit import WIDTH_COUNTS, Prior
+from dmtl._mixed.own_task import OwnTask, to_classes
+from dmtl._mixed.summary import Design
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.data._frame import Frame
 from dmtl.data.file import File

@@ -1,1 +1,1 @@
-"""The method ``mixed-model``: summaries of the tasks, their gossip, their screen, and the fit."""
+"""The method ``mixed-model``: how summaries are sealed and relayed. ``dmtl._mixed`` has its statistics."""

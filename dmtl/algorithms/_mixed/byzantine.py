@@ -7,11 +7,11 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from dmtl.algorithms._mixed.fit import Fit, Prior
+from dmtl._mixed.fit import Fit, Prior
+from dmtl._mixed.summary import Design, PseudoRows, factorise
 from dmtl.algorithms._mixed.gossip import Gossip, State
 from dmtl.algorithms._mixed.records import Record
 from dmtl.algorithms._mixed.store import Store
-from dmtl.algorithms._mixed.summary import Design, PseudoRows, factorise
 from dmtl.core._summary import Conduct, Forgery, Rehearsal, Summary
 from dmtl.core.types import Block, Mat, Task, Vec, View
 

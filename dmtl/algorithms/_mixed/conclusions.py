@@ -9,13 +9,13 @@ from functools import cached_property
 
 import numpy as np
 
-from dmtl.algorithms._mixed import screen
-from dmtl.algorithms._mixed.fit import Fit, Prior
-from dmtl.algorithms._mixed.flags import flag_tasks
-from dmtl.algorithms._mixed.own_model import OwnModel
-from dmtl.algorithms._mixed.own_task import to_classes
+from dmtl._mixed import screen
+from dmtl._mixed.fit import Fit, Prior
+from dmtl._mixed.flags import flag_tasks
+from dmtl._mixed.own_model import OwnModel
+from dmtl._mixed.own_task import to_classes
+from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed.records import Record
-from dmtl.algorithms._mixed.summary import Design
 from dmtl.core._inference import Flag, Inference
 from dmtl.core.arrays import Mat
 

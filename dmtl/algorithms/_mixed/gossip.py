@@ -9,8 +9,8 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed.fit import Prior
-from dmtl.algorithms._mixed.own_task import to_classes
+from dmtl._mixed.fit import Prior
+from dmtl._mixed.own_task import to_classes
 from dmtl.algorithms._mixed.records import Record
 from dmtl.algorithms._mixed.session import Session
 from dmtl.algorithms._mixed.store import Store

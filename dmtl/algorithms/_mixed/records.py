@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from numpy.typing import DTypeLike
 
-from dmtl.algorithms._mixed.summary import Design, PseudoRows, factorise
+from dmtl._mixed.summary import Design, PseudoRows, factorise
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Vec

@@ -7,8 +7,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed.population import MANY_PARAMETERS
-from dmtl.algorithms._mixed.summary import Design
+from dmtl._mixed.population import MANY_PARAMETERS
+from dmtl._mixed.summary import Design
 from dmtl.network.conditions import Conditions
 from dmtl.network.weights import Links
 

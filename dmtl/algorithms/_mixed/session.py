@@ -12,8 +12,8 @@ from typing import cast
 
 import numpy as np
 
+from dmtl._mixed.own_task import OwnTask
 from dmtl.algorithms._mixed.conclusions import Conclusions
-from dmtl.algorithms._mixed.own_task import OwnTask
 from dmtl.algorithms._mixed.records import Author, Codec, Record, Seal
 from dmtl.algorithms._mixed.schedule import Schedule, find_nearest
 from dmtl.core._summary import Summary

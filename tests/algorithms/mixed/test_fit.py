@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from scipy.integrate import quad
 
-from dmtl.algorithms._mixed.likelihoods import expand, negative_log_likelihood
-from dmtl.algorithms._mixed.propagation import propagate
+from dmtl._mixed.likelihoods import expand, negative_log_likelihood
+from dmtl._mixed.propagation import propagate
 from dmtl.core._inference import Flag
 from dmtl.core._observations import Observations
 from dmtl.data import Dataset

@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl._mixed.summary import Design, factorise
 from dmtl.algorithms._mixed import conclusions
 from dmtl.algorithms._mixed.gossip import Gossip
 from dmtl.algorithms._mixed.records import Author, Codec, Seal
 from dmtl.algorithms._mixed.schedule import find_nearest
-from dmtl.algorithms._mixed.summary import Design, factorise
 from dmtl.core._inference import Flag
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary

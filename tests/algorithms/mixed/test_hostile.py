@@ -5,10 +5,10 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
+from dmtl._mixed.own_task import OwnTask
+from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed.conclusions import Conclusions
-from dmtl.algorithms._mixed.own_task import OwnTask
 from dmtl.algorithms._mixed.records import Record
-from dmtl.algorithms._mixed.summary import Design
 from dmtl.core._summary import Summary
 from tests.support.mixed import build, draw_rows, measure_error, measure_error_alone
 

@@ -6,8 +6,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed import screen
-from dmtl.algorithms._mixed.summary import Design, Tasks
+from dmtl._mixed import screen
+from dmtl._mixed.summary import Design, Tasks
 from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["Units", "find_other_units"]

@@ -16,10 +16,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed import screen
-from dmtl.algorithms._mixed.marginal import estimate_mean, whiten
-from dmtl.algorithms._mixed.population import FLAT, UNDETERMINED, Estimate
-from dmtl.algorithms._mixed.summary import Design, Tasks
+from dmtl._mixed import screen
+from dmtl._mixed.marginal import estimate_mean, whiten
+from dmtl._mixed.population import FLAT, UNDETERMINED, Estimate
+from dmtl._mixed.summary import Design, Tasks
 from dmtl.core.arrays import Block, Mat, Vec
 
 __all__ = ["Effects", "estimate_effects"]

@@ -12,12 +12,12 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed import screen
-from dmtl.algorithms._mixed.classical import estimate_classical
-from dmtl.algorithms._mixed.effects import Effects, estimate_effects
-from dmtl.algorithms._mixed.population import Estimate, Scales, estimate_population
-from dmtl.algorithms._mixed.summary import Design, PseudoRows, Tasks, stack_tasks
-from dmtl.algorithms._mixed.units import find_other_units
+from dmtl._mixed import screen
+from dmtl._mixed.classical import estimate_classical
+from dmtl._mixed.effects import Effects, estimate_effects
+from dmtl._mixed.population import Estimate, Scales, estimate_population
+from dmtl._mixed.summary import Design, PseudoRows, Tasks, stack_tasks
+from dmtl._mixed.units import find_other_units
 from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["WIDTHS", "Fit", "Prior"]

@@ -7,11 +7,11 @@ from functools import cached_property
 
 import numpy as np
 
-from dmtl.algorithms._mixed.fit import Prior
-from dmtl.algorithms._mixed.likelihoods import class_contrasts, expand
-from dmtl.algorithms._mixed.own_model import Alone, OwnModel, fit_own_model
-from dmtl.algorithms._mixed.propagation import propagate
-from dmtl.algorithms._mixed.summary import Design, factorise
+from dmtl._mixed.fit import Prior
+from dmtl._mixed.likelihoods import class_contrasts, expand
+from dmtl._mixed.own_model import Alone, OwnModel, fit_own_model
+from dmtl._mixed.propagation import propagate
+from dmtl._mixed.summary import Design, factorise
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mat, Vec

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed.summary import Design, Tasks
+from dmtl._mixed.summary import Design, Tasks
 from dmtl.core.arrays import Block, Mat, Vec
 
 __all__ = [

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed.likelihoods import LEAST_CURVATURE, Quadratic, add_rows, class_contrasts, differentiate
+from dmtl._mixed.likelihoods import LEAST_CURVATURE, Quadratic, add_rows, class_contrasts, differentiate
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
 

@@ -17,10 +17,10 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms._mixed import screen
-from dmtl.algorithms._mixed.marginal import Mean, Whitened, estimate_mean, whiten
-from dmtl.algorithms._mixed.summary import Design, Tasks
-from dmtl.algorithms._mixed.variances import Variances
+from dmtl._mixed import screen
+from dmtl._mixed.marginal import Mean, Whitened, estimate_mean, whiten
+from dmtl._mixed.summary import Design, Tasks
+from dmtl._mixed.variances import Variances
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
 __all__ = ["Estimate", "Scales", "estimate_population"]

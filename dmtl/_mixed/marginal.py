@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed.summary import Tasks
+from dmtl._mixed.summary import Tasks
 from dmtl.core.arrays import Block, Mat, Vec
 
 __all__ = ["Mean", "Whitened", "estimate_mean", "invert", "whiten"]

@@ -10,9 +10,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed.fit import WIDTHS, Prior
-from dmtl.algorithms._mixed.likelihoods import expand, negative_log_likelihood
-from dmtl.algorithms._mixed.summary import Design, PseudoRows
+from dmtl._mixed.fit import WIDTHS, Prior
+from dmtl._mixed.likelihoods import expand, negative_log_likelihood
+from dmtl._mixed.summary import Design, PseudoRows
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Mat, Vec
 

@@ -7,9 +7,9 @@ from itertools import combinations
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms._mixed import screen
-from dmtl.algorithms._mixed.fit import Fit
-from dmtl.algorithms._mixed.marginal import whiten
+from dmtl._mixed import screen
+from dmtl._mixed.fit import Fit
+from dmtl._mixed.marginal import whiten
 from dmtl.core._inference import Flag
 from dmtl.core.arrays import Mat, Vec
 

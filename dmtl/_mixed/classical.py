@@ -11,9 +11,9 @@ from __future__ import annotations
 
 import numpy as np
 
-from dmtl.algorithms._mixed.marginal import estimate_mean, whiten
-from dmtl.algorithms._mixed.population import UNDETERMINED, Estimate, Scales
-from dmtl.algorithms._mixed.summary import Design, Tasks
+from dmtl._mixed.marginal import estimate_mean, whiten
+from dmtl._mixed.population import UNDETERMINED, Estimate, Scales
+from dmtl._mixed.summary import Design, Tasks
 from dmtl.core.arrays import Mat, Vec
 
 __all__ = ["estimate_classical"]
