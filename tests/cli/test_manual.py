@@ -7,9 +7,9 @@ from types import MappingProxyType
 
 import pytest
 
+from dmtl.cli._commands.runs import run
 from dmtl.cli._console import format_bytes, format_ranks, print_table
 from dmtl.cli._docstrings import kind_of, read
-from dmtl.cli.main import run
 from dmtl.cli.options import reader
 from dmtl.cli.show import NEEDS, example
 from dmtl.core.types import Needs

@@ -46,7 +46,7 @@ def words(text):
 
 def check(monkeypatch, *arguments):
     found = {}
-    for module in ("main", "check"):  # 'dmtl check' prints times, and both outputs need the same
+    for module in ("_commands.catalogue", "check"):  # 'dmtl check' prints times, and both outputs need the same
         monkeypatch.setattr(f"dmtl.cli.{module}.process_time", lambda: 0.25)
     for width in (80, 10_000):
         monkeypatch.setenv("COLUMNS", str(width))

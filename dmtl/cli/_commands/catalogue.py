@@ -1,0 +1,85 @@
+"""The commands that describe components and check settings."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from time import process_time
+from typing import Any
+
+import click
+
+from dmtl.cli.options import Sectioned, experiment, reader
+
+__all__ = ["check", "doctor", "list_pieces", "show", "topology"]
+
+
+@click.command("list")
+@click.argument("kind", required=False)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def list_pieces(kind: str | None, as_json: bool) -> None:
+    """List methods, graphs, screens, attacks and data sets.
+
+    With a KIND, such as screens, list only those.
+    """
+    from dmtl.cli.list import print_list
+
+    print_list(kind, as_json)
+
+
+@click.command()
+@click.argument("name")
+@click.option("--kind", help="Such as screen or attack, if several components have that name.")
+def show(name: str, kind: str | None) -> None:
+    """Show the manual page of a method or other component.
+
+    It has the definition, the settings, the source and an example.
+    """
+    from dmtl.cli.show import print_page
+
+    print_page(name, kind)
+
+
+@click.command(cls=Sectioned)
+@experiment
+@click.option(
+    "--b",
+    type=click.IntRange(min=0),
+    help="Byzantine neighbours per honest rank for the guarantees. Default: those of --byzantine, or 1.",
+)
+@click.option(
+    "--hosts", type=click.IntRange(min=1), default=1, help="Number of machines, for the estimates. Default: 1."
+)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def check(as_json: bool, b: int | None, hosts: int, **flags: Any) -> None:
+    """Check an experiment before it runs.
+
+    Shows how the data are understood, the graph, the guarantees of the screen, traffic, memory and start-up.
+    """
+    import_module("dmtl.cli.start")  # as each rank does, and before what only this command needs
+    loading = process_time()
+    from dmtl.cli.check import print_check
+
+    print_check(reader(flags)(), as_json, b, hosts, loading)
+
+
+@click.command()
+@click.argument("spec")
+@click.option("--ranks", type=int, help="Number of ranks, unless SPEC determines it.")
+@click.option("--weights", default="auto", show_default=True, help="Mixing weights.")
+@click.option("--seed", type=int, default=0, show_default=True, help="Seed of a random graph.")
+@click.option("--draw", metavar="FILE", help="Draw the graph into a PNG, SVG or PDF file.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def topology(spec: str, ranks: int | None, weights: str, seed: int, draw: str | None, as_json: bool) -> None:
+    """Show the properties of a topology, and draw it."""
+    from dmtl.cli.topology import print_topology
+
+    print_topology(spec, ranks, weights, seed, draw, as_json)
+
+
+@click.command()
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def doctor(as_json: bool) -> int:
+    """Diagnose MPI, the launcher and the installation."""
+    from dmtl.cli.doctor import print_doctor
+
+    return int(print_doctor(as_json))

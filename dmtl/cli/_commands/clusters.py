@@ -1,0 +1,104 @@
+"""The commands that start runs on several machines."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from dmtl.cli._commands.runs import print_plan, run
+from dmtl.cli._commands.studies import study
+from dmtl.cli.options import batch, reader
+from dmtl.legacy.commands import former_slurm_flags
+
+__all__ = ["launch", "lsf", "pbs", "slurm"]
+
+
+@click.command()
+@click.option("-n", "ranks", type=click.IntRange(min=1), help="Number of ranks on this machine.")
+@click.option("--hosts", metavar="HOST:RANKS,...", help="Other machines and their numbers of ranks.")
+@click.option("--agent", default="ssh", show_default=True, help="Command that runs another one on a host.")
+@click.option(
+    "--port",
+    "ports",
+    metavar="[HOST=]PORT",
+    multiple=True,
+    help="TCP port of a host's first rank; its other ranks take the following ones. Default: any free port.",
+)
+@click.option(
+    "--workdir", "folders", metavar="[HOST=]DIR", multiple=True, help="Working folder of a host. Default: this one."
+)
+@click.option(
+    "--python", "pythons", metavar="[HOST=]PATH", multiple=True, help="Python with dmtl on a host. Default: this one."
+)
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
+def launch(
+    ranks: int | None,
+    hosts: str | None,
+    agent: str,
+    arguments: tuple[str, ...],
+    ports: tuple[str, ...] = (),
+    folders: tuple[str, ...] = (),
+    pythons: tuple[str, ...] = (),
+) -> int:
+    """Run an experiment on several machines without MPI.
+
+    It starts 'dmtl run ARGUMENTS' on each rank; give the ARGUMENTS after --. Ranks are connected by TCP. They outlive
+    the loss of any host, and of this launcher. --port, --workdir and --python hold for all hosts, or with HOST= for
+    one, and may be repeated.
+    """
+    from dmtl.cli._launch import lay_out, names_absent_files
+    from dmtl.cli.hosts import start_network
+    from dmtl.core.errors import CompatibilityError
+
+    layout = lay_out(ranks, hosts, ports, folders, pythons)
+    given = run.make_context("dmtl run", list(arguments)).params
+    flags = {key: value for key, value in given.items() if key not in ("quiet", "print_config")}
+    if given["print_config"]:
+        return print_plan(reader(flags)(), sum(host.size for host in layout))
+    settings = flags
+    if not ((hosts or folders) and names_absent_files(flags)):
+        settings = reader(flags)()
+        arguments = ("--trust-code", *arguments)  # The ranks have no terminal to ask on; here the user has agreed.
+    if given["on_failure"] == "abort":
+        raise CompatibilityError("the ranks of 'dmtl launch' outlive each other. For --on-failure abort use mpirun.")
+    return start_network(layout, agent, arguments, given["quiet"], settings)
+
+
+@click.command()
+@batch
+@click.option("--qos", metavar="NAME", help="Quality of service.")
+@former_slurm_flags
+def slurm(arguments: tuple[str, ...], **options: Any) -> None:
+    """Write a batch script for Slurm.
+
+    After -- comes what the job is to do: 'run' or 'study' with their options, or any command for all ranks. At its
+    time limit a run saves a checkpoint, is queued again and resumes. Cores, GPUs and memory are those of each node.
+    """
+    _print_script("slurm", arguments, options)
+
+
+@click.command()
+@batch
+def pbs(arguments: tuple[str, ...], **options: Any) -> None:
+    """Write a batch script for PBS.
+
+    The options have the meaning that 'dmtl slurm --help' explains.
+    """
+    _print_script("pbs", arguments, options)
+
+
+@click.command()
+@batch
+def lsf(arguments: tuple[str, ...], **options: Any) -> None:
+    """Write a batch script for LSF.
+
+    The options have the meaning that 'dmtl slurm --help' explains.
+    """
+    _print_script("lsf", arguments, options)
+
+
+def _print_script(scheduler: str, arguments: tuple[str, ...], options: dict[str, Any]) -> None:
+    from dmtl.cli.batch import print_script
+
+    print_script(scheduler, options, arguments, {"run": run, "study": study})

@@ -1,0 +1,189 @@
+"""The commands that fit models for a table, and use them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from dmtl.cli.options import Sectioned, check_code
+from dmtl.core.errors import ResultsError
+from dmtl.experiment.options import _only
+
+__all__ = ["export", "fit", "predict", "summary"]
+
+
+_FIT_ARGUMENTS = (
+    *("target", "drop", "categories", "loss", "exposure", "row_weights"),
+    *("random", "robust", "folds", "calibration"),
+)
+
+
+@click.command(cls=Sectioned)
+@click.argument("table", metavar="DATA")
+@click.option("--target", metavar="COLUMN", help="The column to predict.")
+@click.option(
+    "--task",
+    "task_column",
+    metavar="COLUMN",
+    help="The column that names the task of each row, such as a site. A folder needs none.",
+)
+@click.option("--out", "folder", metavar="DIR", help="Folder for the models. Default: runs/fit-HASH.")
+@click.option("--overwrite", "replaces", is_flag=True, help="Replace the results in that folder.")
+@click.option("--drop", metavar="COLUMNS", multiple=True, help="Columns that are no features: a,b or a+b.")
+@click.option("--categories", metavar="COLUMNS", multiple=True, help="Columns whose numbers are codes of categories.")
+@click.option(
+    "--loss",
+    metavar="LOSS",
+    help="least-squares, logistic, softmax or poisson. Default: text, two values and codes such as 1, 2, 3 are "
+    "classes, and other targets are numbers.",
+)
+@click.option("--exposure", metavar="COLUMN", help="Time or size over which each count was taken; implies poisson.")
+@click.option("--row-weights", metavar="COLUMN", help="The weight of each row. Default: 1.")
+@click.option(
+    "--random",
+    metavar="COLUMNS|1",
+    multiple=True,
+    help="Columns whose effects differ between tasks, in addition to the intercept; 1 for the intercept alone. "
+    "Default: the data decide.",
+)
+@click.option("--robust/--no-robust", default=True, help="Screen out tasks that do not fit. Default: yes.")
+@click.option(
+    "--features", "feature_map", metavar="MAP", help="Map of the features, for nonlinear models. Default: linear."
+)
+@click.option("--folds", type=int, default=5, help="Folds of the cross-validation; 0 for none. Default: 5.")
+@click.option(
+    "--calibration",
+    metavar="SHARE",
+    type=float,
+    default=0.0,
+    help="Share of each task's rows that is kept out of the fit, for 'predict --conformal'. Default: 0.",
+)
+@click.option(
+    "--from",
+    "finished",
+    metavar="RUN",
+    help="DATA has only new tasks. Fit them without a network, from the population of this finished run.",
+)
+@click.option("-q", "--quiet", is_flag=True, help="Print nothing but the tasks that do not fit.")
+@click.option(
+    "--topology",
+    metavar="GRAPH",
+    help="Which ranks are neighbours: a graph from 'dmtl list topologies', or file:PATH. Default: six at random, or "
+    "all with up to seven tasks.",
+)
+@_only(
+    *("tasks", "weights", "time_varying", "ranks", "rounds", "seed"),
+    *("Byzantine ranks", "Links, late and lost ranks", "Processes", "Settings from files"),
+)
+def fit(table: str, task_column: str | None, finished: str | None, quiet: bool, **flags: Any) -> int:
+    """Fit a model for each task of a table.
+
+    DATA is a table (CSV, Parquet or Excel), or a folder with a table for each task. Every column but the target and
+    the task is a feature; text columns are categories, and gaps are filled. Under mpirun each process reads only its
+    own tasks.
+
+    \b
+      dmtl fit sleep.csv --target Reaction --task Subject --out model
+    """
+    from dmtl.cli._fit import fit_new_tasks, start_fit
+
+    renamed = {"folder": "out", "replaces": "overwrite", "feature_map": "features"}
+    options = {renamed.get(name, name): value for name, value in flags.items() if name not in _FIT_ARGUMENTS}
+    options["overwrite"] = options["overwrite"] or None
+    trusted = options.pop("trust_code")
+    if finished:
+        _refuse_others("table", "finished", "task_column", "folder", "replaces", "quiet", "trust_code")
+        _check_code_of(finished, trusted)
+        fit_new_tasks(finished, table, task_column, options["out"], bool(options["overwrite"]), quiet)
+        return 0
+    if options["config"]:
+        typed = [str(value) for value in (*flags.values(), *options["assignments"]) if isinstance(value, str)]
+        check_code([Path(options["config"])], typed, trusted)
+    arguments = {name: flags[name] for name in _FIT_ARGUMENTS}
+    return start_fit({"data": table, "task": task_column, **arguments}, options, quiet)
+
+
+def _refuse_others(*allowed: str) -> None:
+    """Raise a usage error if the command line of fit has an option with another parameter name."""
+    context = click.get_current_context()
+    for parameter in context.command.params:
+        given = context.get_parameter_source(parameter.name or "") is click.core.ParameterSource.COMMANDLINE
+        if given and parameter.name not in allowed:
+            raise click.UsageError(f"with --from the finished run decides {parameter.opts[0]}. Leave it out.")
+
+
+def _check_code_of(run_folder: str, trusted: bool) -> None:
+    """Ask for consent before code runs that the models in a folder name, unless this user has made the run."""
+    if not Path(run_folder).expanduser().is_dir():
+        raise ResultsError(f"{run_folder}: there is no run in it. Give the folder of a run.")
+    check_code([Path(run_folder, "config.toml").expanduser()], [], trusted)
+
+
+@click.command()
+@click.argument("run_folder", metavar="RUN")
+@click.option("--all", "all_tasks", is_flag=True, help="Print every task and effect. Default: 20 tasks, 5 effects.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON, with every task.")
+def summary(run_folder: str, all_tasks: bool, as_json: bool) -> None:
+    """Show the effects, and the tasks that do not fit.
+
+    RUN is the folder that 'dmtl fit' or 'dmtl run' has written; that of any one site is enough.
+    """
+    from dmtl.cli._summary import print_summary
+
+    print_summary(run_folder, as_json, all_tasks)
+
+
+@click.command()
+@click.argument("run_folder", metavar="RUN")
+@click.option("--data", metavar="PATH", required=True, help="Table or folder with the new rows; columns match by name.")
+@click.option("--task", default="", metavar="NAME", help="Task of all rows. Default: the column that names it.")
+@click.option("--out", default="", metavar="FILE", help="CSV file for the predictions. Default: standard output.")
+@click.option("--encoding", default="utf-8", show_default=True, help="Encoding of a text file.")
+@click.option("--trust-code", is_flag=True, help="Run code that somebody else's run names.")
+@click.option("--keep", default="", metavar="COLUMNS", help="Further columns to copy to the predictions, joined by +.")
+@click.option(
+    "--interval",
+    type=float,
+    metavar="LEVEL",
+    help="Add the columns low and high, between which the target lies with this probability, such as 0.9.",
+)
+@click.option("--conformal", is_flag=True, help="Use split conformal intervals; they need 'fit --calibration'.")
+def predict(
+    run_folder: str,
+    data: str,
+    task: str,
+    out: str,
+    encoding: str,
+    trust_code: bool,
+    keep: str = "",
+    interval: float | None = None,
+    conformal: bool = False,
+) -> None:
+    """Predict new rows with the models of a finished run.
+
+    A task that was not in a run of 'dmtl fit' is predicted by the population model.
+
+    \b
+      dmtl predict model --data new.csv --interval 0.9
+    """
+    from dmtl.cli.predict import print_predictions
+
+    _check_code_of(run_folder, trust_code)
+    print_predictions(run_folder, data, task, out, encoding, keep, interval, conformal)
+
+
+@click.command()
+@click.argument("run_folder", metavar="RUN")
+@click.option(
+    "--task", default="", metavar="NAME", help="Task whose model is written. Default: the only or common one."
+)
+@click.option("--out", required=True, metavar="FILE", help="ONNX file to write.")
+@click.option("--trust-code", is_flag=True, help="Run code that somebody else's run names.")
+def export(run_folder: str, task: str, out: str, trust_code: bool = False) -> None:
+    """Write a model of a finished run as an ONNX file."""
+    from dmtl.results.trained import load
+
+    _check_code_of(run_folder, trust_code)
+    load(run_folder).export(out, task)

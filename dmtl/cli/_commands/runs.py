@@ -1,0 +1,140 @@
+"""The commands that run an experiment, and read its files."""
+
+from __future__ import annotations
+
+import gc
+import sys
+from pathlib import Path
+from typing import Any
+
+import click
+
+from dmtl.cli.options import Sectioned, experiment, reader
+
+__all__ = ["print_plan", "rejoin", "report", "run", "timeline", "unpack", "watch"]
+
+
+@click.command(cls=Sectioned)
+@experiment
+@click.option("--print-config", is_flag=True, help="Print the effective configuration and exit.")
+@click.option("--resume", metavar="RUN", help="Resume the run in that folder from its last checkpoint.")
+@click.option("-q", "--quiet", is_flag=True, help="Print no progress, and warn only of tasks that do not fit.")
+def run(print_config: bool, quiet: bool, **flags: Any) -> int:
+    """Run an experiment with any method, graph and attack.
+
+    Under mpirun each process is a rank; otherwise all ranks are simulated in this process. To get models for your own
+    table, 'dmtl fit' has better defaults.
+
+    \b
+      dmtl run --data table.csv,target=COLUMN,task=COLUMN --algorithm auto
+    """
+    first = "dmtl.cli.start" not in sys.modules
+    gc.disable()  # modules make many objects, and all of them stay
+    from dmtl.cli.start import start
+
+    if first:
+        gc.freeze()  # nor need later collections visit them, the one at exit included
+    gc.enable()
+    settings = reader(flags)
+    if print_config:
+        return print_plan(settings())
+    return start(settings, quiet, flags.get("resume") or "")
+
+
+def print_plan(settings: dict[str, Any], ranks: int = 0) -> int:
+    """Print the effective configuration of a run, and return the exit code."""
+    from dmtl.cli.start import say
+    from dmtl.experiment.config import load, to_toml
+    from dmtl.experiment.plan import plan
+    from dmtl.results.earlier.corrections import correction
+
+    job = plan(load(settings), ranks)
+    if text := correction(job):
+        say(text, warning=True)
+    click.echo(to_toml(job.config), nl=False)
+    return 0
+
+
+@click.command()
+@click.argument("run_folder", metavar="RUN")
+@click.option("--rank", type=click.IntRange(min=0), required=True, help="The rank that this process is to be.")
+@click.option("--trust-code", is_flag=True, help="Run code that somebody else's run names.")
+@click.option("-q", "--quiet", is_flag=True, help="Print no progress.")
+def rejoin(run_folder: str, rank: int, trust_code: bool, quiet: bool) -> int:
+    """Let a rank take part in a running job.
+
+    A rank of RUN that died returns, or one that was left out joins.
+    """
+    from dmtl.cli import start
+
+    return start.rejoin(reader({"resume": run_folder, "trust_code": trust_code})(), rank, quiet)
+
+
+@click.command()
+@click.argument("runs", nargs=-1, required=True)
+@click.option("--all", "everything", is_flag=True, help="Print all tables: each rank, traffic, messages and screens.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.option("--html", is_flag=True, help="Write report.html and its figures into the folder of the first run.")
+@click.option("--out", metavar="DIR", help="Write page and figures into this folder.")
+@click.option("--rows", default="", metavar="SETTING", help="Of a study: the setting with a row for each value.")
+@click.option("--columns", default="", metavar="SETTING", help="Of a study: the setting with a column for each value.")
+@click.option("--metric", default="", help="Of a study: the numbers to compare. Default: the test error.")
+@click.option("--format", "form", default="text", help="Of a study: text, markdown, latex or csv. Default: text.")
+@click.option("--figure", default="", metavar="FILE", help="Of a study: draw the table into a PDF, SVG or PNG file.")
+@click.option(
+    "--width", type=click.IntRange(1, 2), default=1, help="Width of the figure in columns of a paper. Default: 1."
+)
+def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, out: str | None, **study: Any) -> None:
+    """Show and compare the results of runs, or of a study.
+
+    RUNS are their folders. The result is a table, or with --html a page with figures.
+    """
+    from dmtl.cli.study import is_study, report_study
+
+    if len(runs) == 1 and is_study(runs[0]):
+        report_study(runs[0], html, out, **study)
+        return
+    from dmtl.cli.report import print_report
+
+    print_report(runs, as_json, html, out, everything)
+
+
+@click.command()
+@click.argument("run_folder", metavar="RUN")
+@click.option("--once", is_flag=True, help="Print the present state and exit.")
+def watch(run_folder: str, once: bool) -> None:
+    """Show the progress of a run."""
+    from dmtl.cli.watch import watch_run
+
+    watch_run(run_folder, once)
+
+
+@click.command()
+@click.argument("run_folder", metavar="RUN")
+@click.option("--out", default="", metavar="FILE", help="Default: timeline.json in the folder of the run.")
+def timeline(run_folder: str, out: str) -> None:
+    """Write where the time of a run went.
+
+    The run needs --timeline; https://ui.perfetto.dev and chrome://tracing show the file.
+    """
+    from dmtl.results.timeline import waiting, write_timeline
+
+    path = Path(out) if out else Path(run_folder, "timeline.json")
+    write_timeline(Path(run_folder), path)
+    print(f"{path}\n{waiting(Path(run_folder))}")
+
+
+@click.command()
+@click.argument("run_folder", metavar="RUN")
+@click.argument("ranks", type=int, nargs=-1, metavar="[RANK]...")
+@click.option("--out", default=".", metavar="DIR", help="Folder for the files. Default: this one.")
+def unpack(run_folder: str, ranks: tuple[int, ...], out: str) -> None:
+    """Write the files of single ranks.
+
+    These are the events, the state and the model: rank-0003.jsonl, .npz and .safetensors. Without a RANK, those of
+    all ranks are written.
+    """
+    from dmtl.results.unpack import unpack
+
+    for path in unpack(Path(run_folder), Path(out), ranks):
+        print(path)

@@ -1,0 +1,83 @@
+"""The commands that compare many runs."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import click
+
+from dmtl.cli.options import Sectioned, experiment
+
+__all__ = ["leaderboard", "reproduce", "study"]
+
+
+@click.command(cls=Sectioned)
+@click.argument("file", required=False, default="", metavar="[STUDY.toml]")
+@click.option("--over", multiple=True, metavar="SETTING=A,B,..", help="Compare these values of a setting.")
+@click.option("--seeds", type=int, help="Seeds of each combination. Default: 5.")
+@click.option("--jobs", type=click.IntRange(min=0), default=0, help="Runs side by side. Default: one for each core.")
+@click.option("--part", default="", metavar="K/N", help="Compute the K-th of N shares, in a job array.")
+@click.option("--mpi", is_flag=True, help="Compute each run on MPI ranks of this machine.")
+@click.option("--dry-run", is_flag=True, help="Count the runs, say which are impossible, and how long they take.")
+@click.option("-q", "--quiet", is_flag=True, help="Print nothing but errors.")
+@experiment
+def study(**options: Any) -> int:
+    """Compare all combinations of some settings.
+
+    Any setting can be compared, such as the method, the screen or the graph. Each combination runs with several
+    seeds.
+
+    A study that was stopped goes on where it was, and one with a further value computes only what is new.
+    """
+    from dmtl.cli.study import start_study
+
+    return start_study(**options)
+
+
+@click.command()
+@click.argument("name", required=False, default="list")
+@click.option("--data", default="", metavar="PATH", help="Where the data are, if the study needs some.")
+@click.option("--quick", is_flag=True, help="A first answer in two minutes: one seed and a part of the table.")
+@click.option("--seeds", type=click.IntRange(min=1), help="Seeds of each run. Default: 5; with --quick 1.")
+@click.option("--out", default="", metavar="DIR", help="Folder for the runs. Default: runs/NAME.")
+@click.option("--jobs", type=click.IntRange(min=0), default=0, help="Runs side by side. Default: one for each core.")
+@click.option("--markdown", is_flag=True, help="Print Markdown tables.")
+def reproduce(name: str, data: str, quick: bool, seeds: int | None, out: str, jobs: int, markdown: bool) -> None:
+    """Repeat a published table, and print our figures next to it.
+
+    Without a NAME, list the tables.
+    """
+    from dmtl.cli.reproduce import list_studies, print_study
+
+    if name == "list":
+        list_studies()
+        return
+    print_study(name, data, quick, seeds, out, jobs, markdown)
+
+
+@click.command()
+@click.argument("screens", nargs=-1, metavar="[SCREEN]...")
+@click.option("--out", default="runs/leaderboard", show_default=True, metavar="DIR", help="Folder for the runs.")
+@click.option("--jobs", type=click.IntRange(min=0), default=0, help="Runs side by side. Default: one for each core.")
+@click.option("--seeds", type=click.IntRange(min=1), help="Use the first seeds only: 1 for a first look.")
+@click.option("--markdown", is_flag=True, help="Print a Markdown table with the means over all attacks.")
+@click.option(
+    "--table", default="", metavar="FILE", help="Compare the given screens alone, and write all errors there."
+)
+@click.option("--tasks", is_flag=True, help="The board of methods for tasks that differ; rows are METHOD[/SCREEN].")
+@click.option("--data", default="", metavar="FOLDER", help="With --tasks and rows of your own: files of the real sets.")
+def leaderboard(
+    screens: tuple[str, ...], out: str, jobs: int, seeds: int | None, markdown: bool, table: str, tasks: bool, data: str
+) -> None:
+    """Show how all screens withstand all attacks.
+
+    With your own SCREEN, such as own.py:MyScreen, show where it stands. With --tasks, show how much of their gain
+    methods keep.
+    """
+    from dmtl.cli.leaderboard import print_leaderboard
+    from dmtl.study.kept import KEPT
+
+    if data and not tasks:
+        raise click.UsageError("--data is for the board of methods. Add --tasks, or leave it out.")
+    board = KEPT.of(bool(data) or not screens) if tasks else None
+    print_leaderboard(screens, out, jobs, seeds, markdown, table, board, data)
