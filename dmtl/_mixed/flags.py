@@ -11,7 +11,7 @@ from dmtl._mixed import screen
 from dmtl._mixed.fit import Fit
 from dmtl._mixed.marginal import whiten
 from dmtl.core._inference import Flag
-from dmtl.core.arrays import Mat, Vec
+from dmtl.core.arrays import Mat
 
 __all__ = ["flag_tasks"]
 
@@ -36,12 +36,17 @@ def flag_tasks(fit: Fit) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
     residuals = _Residuals(fit)
     colludes = (fit.spread_over_all(fit.estimate.collusion, 1.0) < COLLUDING) & (residuals.mean_squares > 2.5)
     colludes &= fit.tasks.ranks >= LEAST_COLLUDING_RANK
-    for task in range(count):
-        flag, features = _find_reason(fit, residuals, task)
-        if flag is Flag.NONE and colludes[task] and colludes.sum() > 1:
-            flag = Flag.COLLUDING
-        flags[task] = flag
-        columns[task, : len(features)] = features
+    colludes &= colludes.sum() > 1
+    has_other_units = np.concatenate(fit.units, axis=1).any(axis=1)
+    # Later reasons are more specific, and replace earlier ones.
+    flags[colludes] = Flag.COLLUDING
+    outliers = np.flatnonzero(residuals.is_outlying)
+    flags[outliers], columns[outliers] = _explain_outliers(fit, residuals, outliers)
+    for task in np.flatnonzero(has_other_units).tolist():
+        flag, features = _explain_units(fit, task, bool(residuals.is_outlying[task]))
+        if flag is not Flag.NONE:
+            flags[task] = flag
+            columns[task] = [*features, -1, -1][:2]
     return flags, columns
 
 
@@ -52,7 +57,6 @@ class _Residuals:
         from scipy.special import stdtrit
 
         estimate = fit.independent
-        self._fit = fit
         tasks = fit.tasks
         noises = np.minimum(fit.spread_over_all(estimate.noises, estimate.noise), 4 * estimate.noise)
         self._rows = whiten(tasks, noises, tasks.x @ estimate.covariance() @ tasks.x.mT)
@@ -64,10 +68,10 @@ class _Residuals:
         informative = variances > 1e-6 * np.einsum("nrd,nrd->nd", x, x) + 1e-12 * variances.max(axis=1, keepdims=True)
         tolerances = screen.find_tolerances(tasks, fit.design)
         self._scales = informative / np.sqrt(np.maximum(variances * tolerances[:, None], screen.TINY))
-        self.z_scores = np.array([self.standardise(task, estimate.mean.value) for task in range(len(x))])
-        tests = np.maximum(np.minimum(informative.sum(axis=1), 2 * tasks.ranks), 1)
-        self.limits = -stdtrit(20.0 * fit.used.sum(), FALSE_ALARMS / 2 / tests)
         residuals = self._rows.y - x @ estimate.mean.value
+        self.z_scores = (residuals[:, None, :] @ x)[:, 0] * self._scales
+        tests = np.maximum(np.minimum(informative.sum(axis=1), 2 * tasks.ranks), 1)
+        self.limits = -stdtrit(20.0 * fit.used.sum(), FALSE_ALARMS / 2 / np.arange(1, tests.max() + 1))[tests - 1]
         covariances = (1 + 1e-9) * np.eye(x.shape[1]) + signs[:, None, None] * hats
         squares = np.vecdot(residuals, np.linalg.solve(covariances, residuals[:, :, None])[:, :, 0])
         self.mean_squares = squares / (tasks.ranks * tolerances)
@@ -75,23 +79,18 @@ class _Residuals:
         chance = np.maximum(screen.chi_squared_quantile(tasks.ranks.astype(np.float64), MISFIT), 2.0)
         self.is_outlying = (np.abs(self.z_scores).max(axis=1) > self.limits) | (self.mean_squares > chance)
 
-    def standardise(self, task: int, model: Vec) -> Vec:
-        """Return the z-scores (d,) of a task, if the population mean were ``model``."""
-        x = self._rows.x[task]
-        z_scores: Vec = (self._rows.y[task] - x @ model) @ x * self._scales[task]
+    def standardise(self, tasks: NDArray[np.int64], models: Mat) -> Mat:
+        """Return the z-scores (m, d) of m ``tasks``, if the population mean were each one's row of ``models``."""
+        x = self._rows.x[tasks]
+        residuals = self._rows.y[tasks] - np.vecdot(x, models[:, None, :])
+        z_scores: Mat = (residuals[:, None, :] @ x)[:, 0] * self._scales[tasks]
         return z_scores
 
-    def by_feature(self, task: int) -> Vec:
-        """Return the largest absolute z-score (q,) of each feature."""
-        largest: Vec = np.abs(self.z_scores[task]).reshape(self._fit.design.features, -1).max(axis=1)
-        return largest
 
-
-def _find_reason(fit: Fit, residuals: _Residuals, task: int) -> tuple[Flag, list[int]]:
+def _explain_units(fit: Fit, task: int, is_outlying: bool) -> tuple[Flag, list[int]]:
     units = fit.units
     spreads = units.feature_spreads[task]
     factors = np.maximum(np.abs(spreads), units.feature_sizes[task])
-    is_outlying = bool(residuals.is_outlying[task])
     suspects = np.argsort(-factors)[:2].tolist()
     has_two = len(suspects) == 2 and factors[suspects[1]] > 0
     # Each of two swapped columns has the size of the other.
@@ -105,29 +104,37 @@ def _find_reason(fit: Fit, residuals: _Residuals, task: int) -> tuple[Flag, list
     target_factor = abs(units.target_spreads[task, 0])
     if target_factor > np.log(2 if is_outlying else 5):
         return Flag.TARGET_UNITS, []
-    if not is_outlying:
-        return (Flag.NONE if fit.used[task] else Flag.TARGET_UNITS), []
-    if pair := _find_swap(fit, residuals, task):
-        return Flag.SWAPPED_COLUMNS, pair
-    feature = int(residuals.by_feature(task).argmax())
-    varies = fit.scales.varying[feature * fit.design.scores] or fit.columns.variances[task, feature:][:1].any()
-    if not varies or (fit.design.has_intercept and feature == fit.design.features - 1):
-        return Flag.OUTLYING_LEVEL, []
-    return Flag.OUTLYING_SLOPE, [feature]
+    return (Flag.NONE if fit.used[task] or is_outlying else Flag.TARGET_UNITS), []
 
 
-def _find_swap(fit: Fit, residuals: _Residuals, task: int) -> list[int]:
-    """Return two features with whose slopes exchanged the task would fit; empty if there are none."""
+def _explain_outliers(
+    fit: Fit, residuals: _Residuals, tasks: NDArray[np.int64]
+) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
+    """Return the flags (m,) of outlying ``tasks``, and the features (m, 2) that these concern."""
     design = fit.design
     slopes = design.features - design.has_intercept
-    suspects = sorted(np.argsort(-residuals.by_feature(task)[:slopes])[:SWAP_CANDIDATES].tolist())
-    best_pair: list[int] = []
-    best_misfit = min(residuals.limits[task], 0.6 * np.abs(residuals.z_scores[task]).max())
-    for first, second in () if design.groups else combinations(suspects, 2):
-        swapped: Mat = fit.independent.mean.value.reshape(design.features, -1).copy()
-        swapped[[first, second]] = swapped[[second, first]]
-        misfit = np.abs(residuals.standardise(task, swapped.ravel())).max()
-        if misfit < best_misfit:
-            best_pair = [first, second]
-            best_misfit = misfit
-    return best_pair
+    misfits = np.abs(residuals.z_scores[tasks]).reshape(len(tasks), design.features, design.scores).max(axis=2)
+    worst = misfits.argmax(axis=1)
+    varies = np.zeros(misfits.shape, np.bool_)
+    varies[:, :slopes] = (fit.columns.variances[tasks] > 0) | fit.scales.varying[:: design.scores][:slopes]
+    is_slope = varies[np.arange(len(tasks)), worst]
+    flags = np.where(is_slope, Flag.OUTLYING_SLOPE, Flag.OUTLYING_LEVEL)
+    columns = np.column_stack((np.where(is_slope, worst, -1), np.full(len(tasks), -1)))
+    if design.groups:
+        return flags, columns
+
+    # Would a task fit if two of the slopes that it contradicts most changed places?
+    suspects = np.sort(np.argsort(-misfits[:, :slopes])[:, :SWAP_CANDIDATES])
+    least_misfits = np.minimum(residuals.limits[tasks], 0.6 * misfits.max(axis=1))
+    mean = fit.independent.mean.value.reshape(design.features, design.scores)
+    for positions in combinations(range(suspects.shape[1]), 2):
+        pairs = suspects[:, positions]
+        order = np.tile(np.arange(design.features), (len(tasks), 1))
+        np.put_along_axis(order, pairs, pairs[:, ::-1], axis=1)
+        swapped = mean[order].reshape(len(tasks), design.parameters)
+        swapped_misfits = np.abs(residuals.standardise(tasks, swapped)).max(axis=1)
+        fits_better = swapped_misfits < least_misfits
+        flags[fits_better] = Flag.SWAPPED_COLUMNS
+        columns[fits_better] = pairs[fits_better]
+        least_misfits = np.minimum(least_misfits, swapped_misfits)
+    return flags, columns

@@ -17,6 +17,8 @@ __all__ = ["Mean", "Whitened", "estimate_mean", "invert", "whiten"]
 
 LARGE = 48
 """Rows from which on a call for each triangular matrix beats one general inversion of all."""
+MANY_TASKS = 100
+"""Tasks from which on a loop over the rows of all beats a general inversion."""
 
 
 class Whitened(NamedTuple):
@@ -47,6 +49,9 @@ def whiten(tasks: Tasks, noises: Vec, row_covariances: Block) -> Whitened:
     floors = 1e-12 * np.trace(row_covariances, axis1=1, axis2=2)
     identity = np.eye(tasks.x.shape[1])
     factors = np.linalg.cholesky(row_covariances + np.maximum(noises, floors)[:, None, None] * identity)
+    if len(factors) >= MANY_TASKS and len(identity) < LARGE:
+        solved = _substitute_forwards(factors, np.concatenate((tasks.x, tasks.y[:, :, None]), axis=2))
+        return Whitened(np.ascontiguousarray(solved[:, :, :-1]), solved[:, :, -1].copy())
     if len(identity) < LARGE:
         inverses = np.linalg.inv(factors)
     else:
@@ -54,6 +59,14 @@ def whiten(tasks: Tasks, noises: Vec, row_covariances: Block) -> Whitened:
 
         inverses = np.array([dtrtri(factor.T)[0].T for factor in factors])
     return Whitened(inverses @ tasks.x, np.vecdot(inverses, tasks.y[:, None, :]))
+
+
+def _substitute_forwards(factors: Block, right_sides: Block) -> Block:
+    """Solve the lower triangular systems (n, r, r) of all tasks row by row, overwriting the ``right_sides``."""
+    for row in range(factors.shape[1]):
+        right_sides[:, row] -= np.einsum("ns,nsd->nd", factors[:, row, :row], right_sides[:, :row])
+        right_sides[:, row] /= factors[:, row, row, None]
+    return right_sides
 
 
 def estimate_mean(rows: Whitened, weights: Vec, prior_variances: Vec) -> Mean:

@@ -32,6 +32,8 @@ FEWEST_TASKS = 4
 TINY = 1e-300
 REFERENCE_TASKS = 24
 """Most tasks with whose curvature that of each task is compared."""
+PANEL_TASKS = 256
+"""Most tasks whose pulls are compared with each other. A group below one in so many tasks can hardly move the fit."""
 ORDINARY_EVENTS = 2.0
 DIRECTION_CAP = 3.0
 LEVERAGE_CAP = 1.3
@@ -182,13 +184,23 @@ def weigh_collusion(pulls: Block, freedom: float) -> Vec:
 
     Independent pulls with many degrees of ``freedom`` are nearly orthogonal. Where most tasks come in groups, no group
     is suspect.
+
+    A task is compared with the tasks of its own panel alone, so that the cost is linear in n. Unlike a sample of
+    reference tasks, the panels cannot be avoided: wherever a group with a share s of all tasks sits, its members meet
+    on average at least that share of their panels.
     """
     chance = 1.5 / np.sqrt(freedom)
     if chance > 0.8:
         return np.ones(len(pulls))
     directions = pulls / np.maximum(np.linalg.norm(pulls, axis=1, keepdims=True), TINY)
-    excess = np.clip((directions @ directions.T - chance) / (0.5 * (1 - chance)), 0.0, 1.0)
-    group_sizes = np.maximum(excess.sum(axis=1), 1.0)
+    panel_count = -(-len(pulls) // PANEL_TASKS)
+    group_sizes = np.empty(len(pulls))
+    for first in range(panel_count):
+        panel = np.ascontiguousarray(directions[first::panel_count])
+        # A cosine counts from its chance level on, and in full from half the way to 1.
+        cosines = np.clip(panel @ panel.T, chance, (1 + chance) / 2)
+        group_sizes[first::panel_count] = (cosines.sum(axis=1) - chance * len(panel)) / ((1 - chance) / 2)
+    group_sizes = np.maximum(group_sizes, 1.0)
     usual = 1.25 * float(np.median(group_sizes))
     weights: Vec = (usual / np.maximum(group_sizes, usual)) ** 2
     return weights

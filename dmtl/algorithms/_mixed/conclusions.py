@@ -61,13 +61,18 @@ class Conclusions:
         estimate = self.fit.estimate
         freedom = estimate.noise_freedom
         if rank in self._index and not self._design.is_classical:
-            freedom += float(self.fit.spread_over_all(estimate.residual_freedom, 0.0)[self._index[rank]])
+            freedom += float(self._residual_dof[self._index[rank]])
         return shared._replace(own_covariance=self._convert(own.covariance), own_noise=own.noise, own_freedom=freedom)
 
     @cached_property
     def _weights(self) -> Mat:
         assert self.fit
         return self.fit.spread_over_all(self.fit.estimate.weights, 0.0)
+
+    @cached_property
+    def _residual_dof(self) -> Mat:
+        assert self.fit
+        return self.fit.spread_over_all(self.fit.estimate.residual_freedom, 0.0)
 
     def _convert(self, covariance: Mat) -> Mat:
         if self._design.family != "categorical":
