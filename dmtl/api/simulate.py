@@ -67,7 +67,7 @@ def simulate(
     algorithm: Method | str,
     *,
     screen: Screen | str = "average",
-    byzantine: Mapping[int, Attack | str] | Iterable[Any] | int | None = None,
+    byzantine: Mapping[int, Attack | str] | Iterable[Any] | float | str | None = None,
     attack: Attack | str | None = None,
     rounds: int = 0,
     stop: str = "",
@@ -98,11 +98,12 @@ def simulate(
         The learning method.
     screen : Screen or str, default="average"
         The rule that aggregates the neighbours' messages. The plain average has no defence against Byzantine ranks.
-    byzantine : mapping of int to Attack or str, iterable of int, or int, optional
-        The Byzantine ranks: a mapping from ranks to their attacks, a list of ranks, or a number of ranks to draw at
-        random.
+    byzantine : mapping of int to Attack or str, iterable of int, int, float or str, optional
+        The Byzantine ranks: a mapping from ranks to their attacks, a list of ranks, or a number or share of ranks to
+        draw at random, such as ``2``, ``0.2`` or ``"20%"``. ``"20%@hubs"`` takes those with the most neighbours, and
+        ``"20%@cut"`` those that cut the graph worst.
     attack : Attack or str, optional
-        The attack of the Byzantine ranks, if `byzantine` is a list or a number.
+        The attack of the Byzantine ranks, if `byzantine` is not a mapping.
     rounds : int, default=0
         The number of communication rounds. With 0, the run continues until convergence. Where ranks cannot detect that
         together, as with lossy links or Byzantine ranks, it has at least 300 rounds and warns if these were too few.

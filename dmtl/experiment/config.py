@@ -47,8 +47,8 @@ def _default_component(key: str) -> Any:
 class ByzantineGroup(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     """A group of Byzantine ranks with the same attack and poison."""
 
-    count: int = 0
-    """The number of ranks that the seed draws, in addition to ``ranks``."""
+    count: int | str = 0
+    """The number of ranks to place in addition to ``ranks``, or a text such as ``"20%"`` or ``"2@hubs"``."""
     ranks: tuple[int, ...] = ()
     attack: Spec | None = None
     """What replaces their messages. With None, they send honest ones."""
@@ -106,7 +106,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
         Any pre-screens in order, then the screen. ``"auto"`` means ``"gate-cap-anchor"`` if ranks have different tasks,
         and ``"cs-plus"`` otherwise.
     byzantine : list of dict, optional
-        Groups of Byzantine ranks, each with the keys ``count`` or ``ranks``, and ``attack`` or ``poison``.
+        Groups of Byzantine ranks, each with the keys ``count`` or ``ranks``, and ``attack`` or ``poison``. A
+        count is a number or a share such as ``"20%"``. Its ranks are drawn at random; ``"20%@hubs"`` takes those with
+        the most neighbours, and ``"20%@cut"`` those that cut the graph worst.
     rounds : int, default=0
         The largest number of communication rounds. With 0, the run continues until convergence, or for at least 300
         rounds if ranks cannot detect that together.

@@ -118,9 +118,9 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
     "Byzantine ranks": [
         click.option(
             "--byzantine",
-            metavar="COUNT|RANKS",
-            help="Make ranks misbehave, to test a method: so many at random, or these: 3,7 (one rank: 3,). "
-            "Default: none.",
+            metavar="COUNT|SHARE|RANKS",
+            help="Make ranks misbehave, to test a method: 2 or 20% at random, 20%@hubs with the most neighbours, "
+            "20%@cut where they cut the graph worst, or these: 3,7 (one rank: 3,). Default: none.",
         ),
         click.option("--attack", metavar="ATTACK", help="What Byzantine ranks send; see 'dmtl list attacks'."),
         click.option("--poison", metavar="POISON", help="How their data are falsified; see 'dmtl list poisons'."),

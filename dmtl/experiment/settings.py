@@ -3,7 +3,7 @@
 A component is a string, a dictionary or an object, and a topology may also be a graph of networkx. Byzantine ranks
 have four forms, of which the first two need ``attack=``, ``poison=`` or both:
 
-    2 or "2"                               that many ranks, drawn by the seed
+    2, "20%", 0.2 or "20%@hubs"            that many ranks, drawn by the seed or placed as the text after @ says
     [3, 7] or "3,7" (one rank: "3,")       these ranks
     {3: "alie", 7: SignFlip()}             each rank with its attack or poison
     [{"count": 2, "attack": "alie"}, ..]   groups, as a configuration stores them
@@ -28,6 +28,7 @@ from dmtl._inputs.files import NESTING, check_nesting, read_input
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import PreScreen
 from dmtl.data.pool import Poison
+from dmtl.experiment._byzantine_count import parse_count
 from dmtl.experiment.registry import names
 from dmtl.experiment.specs import Given, Spec, describe, parse, parse_chain
 from dmtl.experiment.user_code import BASES, as_piece
@@ -170,13 +171,13 @@ def _to_builtin(value: Any) -> Any:
 def _parse_groups(given: Any) -> list[dict[str, Any]]:
     """Convert Byzantine ranks in any form to a list of groups."""
     value = _to_builtin(given)
-    if isinstance(value, str):
+    if isinstance(value, str | float):
+        text = str(value)
         try:
-            value = [int(part) for part in value.split(",") if part.strip()] if "," in value else int(value)
+            value = [int(part) for part in text.split(",") if part.strip()] if "," in text else int(text)
         except ValueError:
-            raise ConfigError(
-                f"--byzantine is {given!r}. Give a number of ranks, 2, or a list, 3,7 (one rank: 3,)."
-            ) from None
+            count = parse_count(text)
+            return [{"attack": None, "poison": None, "count": text}] if count.number or count.share else []
     if value is None or type(value) is int:
         return [{"attack": None, "poison": None, "count": value}] if value else []
     if isinstance(value, Mapping):

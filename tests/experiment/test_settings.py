@@ -127,7 +127,7 @@ def test_layers_override_each_other_in_any_spelling(tmp_path):
         ({"topology": nx.cycle_graph(4)}, "4 nodes and there are 5"),
         ({"topology": nx.empty_graph(5)}, "not connected"),
         ({"topology": nx.path_graph([1, 2, 3, 4, 5])}, "not named 0 .. 4"),
-        ({"byzantine": 1.5}, "byzantine is 1.5"),
+        ({"byzantine": 1.5}, "byzantine is .1.5"),
         ({"byzantine": True, "attack": "alie"}, "byzantine is True"),
         ({"byzantine": -1, "attack": "alie"}, "byzantine is -1"),
         ({"byzantine": {"count": 1}}, "a list of tables"),

@@ -13,9 +13,11 @@ from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Attack, Compressor
 from dmtl.data.collective import Collective
 from dmtl.data.pool import Poison
+from dmtl.experiment._byzantine_count import parse_count
 from dmtl.experiment.checks import has_plain_links
 from dmtl.experiment.config import ByzantineGroup, Config
 from dmtl.experiment.specs import explicit, make, optional, weighted
+from dmtl.network._cuts import find_worst_cut
 from dmtl.network.conditions import Conditions, parse_joins, parse_link, parse_slow, parse_split
 from dmtl.network.generators.common import GraphGenerator, RuleGraph, check_connected
 from dmtl.network.time_varying.changing_graph import ChangingGraph
@@ -67,7 +69,7 @@ def network_on(graph: Graph, generator: GraphGenerator, config: Config) -> Netwo
     compressor = optional("compressor", config.compressor)
     groups: list[ByzantineGroup] = []
     byzantine: dict[int, Byzantine] = {}
-    for group in _place_byzantine(config.byzantine, topology.size, config.seed):
+    for group in _place_byzantine(config.byzantine, topology.mixing.links, config.seed):
         attack = optional("attack", group.attack)
         poison = optional("poison", group.poison)
         groups.append(replace(group, attack=explicit("attack", attack), poison=explicit("poison", poison)))
@@ -160,8 +162,9 @@ def _parse_conditions(config: Config) -> Conditions:
     )
 
 
-def _place_byzantine(groups: list[ByzantineGroup], ranks: int, seed: int) -> list[ByzantineGroup]:
-    """Give each group of Byzantine ranks its members: those that it names, and ``count`` more drawn by the seed."""
+def _place_byzantine(groups: list[ByzantineGroup], links: Links, seed: int) -> list[ByzantineGroup]:
+    """Give each group of Byzantine ranks its members: those that it names, and ``count`` more. The seed breaks ties."""
+    ranks = links.size
     taken: set[int] = set()
     for group in groups:
         if not (group.attack or group.poison):
@@ -174,9 +177,14 @@ def _place_byzantine(groups: list[ByzantineGroup], ranks: int, seed: int) -> lis
     order = [int(rank) for rank in stream(seed, Purpose.PLACEMENT).permutation(ranks)]
     for group in groups:
         free = [rank for rank in order if rank not in taken]
-        if not 0 <= group.count <= len(free):
+        wanted = parse_count(group.count)
+        count = wanted.resolve(ranks)
+        if not 0 <= count <= len(free):
             raise ConfigError(f"byzantine is {group.count}, but only {len(free)} of the {ranks} ranks are left.")
-        drawn = free[: group.count]
+        if wanted.placement == "hubs":
+            receivers = links.reversed().degree
+            free.sort(key=lambda rank: -receivers[rank])
+        drawn = find_worst_cut(links, count, free) if wanted.placement == "cut" else free[:count]
         taken.update(drawn)
         placed.append(replace(group, count=0, ranks=tuple(sorted({*group.ranks, *drawn}))))
     return placed
