@@ -25,7 +25,7 @@ from benchmarks.robustness.server import Server
 from dmtl.study.board import NONE, Board
 from dmtl.study.kept import ALONE, BLIND, BOARD_SEEDS, CENTRAL, KEPT, RING, WRONG_ROWS, built, error_of, measured
 from dmtl.study.related import SETS, related
-from dmtl.study.statistics import interval
+from dmtl.study.statistics import paired_ratio
 from dmtl.study.tables import markdown
 
 AUTO = "auto"
@@ -49,6 +49,12 @@ def on_a_server(name: str, folder: str, seed: int) -> tuple[float, float]:
     return alone, best(server.mean_regularised(), server.trace_norm())
 
 
+def describe_share(share: float, low: float, high: float) -> str:
+    """Return a share with its interval, which has no ends if the server's own gain may be chance."""
+    ends = f"{low:.0f} to {high:.0f}" if np.isfinite(low) else "unbounded"
+    return f"{share:.0f} ({ends})"
+
+
 def tables(errors) -> None:
     """Print the shares that are kept, and the errors against learning alone, on the seeds after those of the board."""
 
@@ -62,13 +68,13 @@ def tables(errors) -> None:
     def find_worst(setting: str, attacks) -> str:
         return max(attacks, key=lambda attack: select((AUTO, setting, attack))[0].mean())
 
-    def keep(setting: str, attacks) -> np.ndarray:
+    def keep(setting: str, attacks) -> tuple[float, float, float]:
         ours, alone, central = select((AUTO, setting, find_worst(setting, attacks)))
-        return 100 * (alone - ours) / (alone - central).mean()
+        return paired_ratio(100 * (alone - ours), alone - central)
 
     def compare_with_alone(setting: str, attacks) -> str:
         ours, alone, _ = select((AUTO, setting, find_worst(setting, attacks)))
-        return f"{ours.mean() / alone.mean():.2f}"
+        return f"{ours.mean() / alone.mean():.2f}, lower in {(ours < alone).sum()} of {len(ours)}"
 
     columns = {
         "no attack": ("", [NONE]),
@@ -80,10 +86,10 @@ def tables(errors) -> None:
     shares = {name: [keep(name + graph, attacks) for graph, attacks in columns.values()] for name in SETS}
     lines = [["kept, %", *columns, "the worst attack", "worst over alone", "on the ring"]]
     for name, row in shares.items():
-        cells = ["{0.mean:.0f} +- {0.spread:.0f}".format(interval(list(seeds))) for seeds in row]
+        cells = [describe_share(*share) for share in row]
         ratios = [compare_with_alone(name, ATTACKS), compare_with_alone(name + RING, ON_RING)]
         lines.append([name, *cells, f"`{find_worst(name, ATTACKS)}`", *ratios])
-    means = np.mean([[seeds.mean() for seeds in row] for name, row in shares.items() if name != "parkinsons"], axis=0)
+    means = np.mean([[share[0] for share in row] for name, row in shares.items() if name != "parkinsons"], axis=0)
     lines.append(["mean without parkinsons", *(f"{mean:.0f}" for mean in means), "", "", ""])
     print(markdown(lines))
 

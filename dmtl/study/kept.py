@@ -85,11 +85,19 @@ class Kept(Board):
         )
 
     def figures(self, errors: Errors, place: Place) -> Sequence[float]:
-        """Return for each seed a number whose mean over the seeds is the share that is kept."""
+        """Return for each seed a number whose mean over the seeds is the share that is kept.
+
+        They scatter only as far as the method departs from that share of the server's gain on the same seed.
+        """
         seeds = len(errors[place])
         published = self.references(place[1])
         alone, central = (np.array(published[row][:seeds]) for row in (ALONE, CENTRAL))
-        return list((alone - errors[place]) / (alone - central).mean())
+        gains = alone - errors[place]
+        possible = alone - central
+        share = gains.mean() / possible.mean()
+        if not np.isfinite(share):  # A run has diverged.
+            return [share] * seeds
+        return list(share + (gains - share * possible) / possible.mean())
 
     def references(self, setting: str) -> Mapping[str, tuple[float, ...]]:
         """Return the errors of learning alone and of the server, for each seed."""
