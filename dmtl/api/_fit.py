@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
+from dmtl._inputs.advice import entry_point
 from dmtl.api._fitting.request import FOLDS, Request
 from dmtl.api._fitting.runs import Fitter
 from dmtl.api._history import list_evaluations
@@ -22,6 +23,7 @@ from dmtl.runtime.runner import Runner
 __all__ = ["fit"]
 
 
+@entry_point("fit")
 def fit(
     data: Any,
     target: str,
@@ -79,7 +81,8 @@ def fit(
         Show the progress of a long fit if standard error is a terminal.
     **options
         Options of ``dmtl run``, such as ``features``, ``topology``, ``byzantine``, ``attack``, ``seed`` and
-        ``overwrite``.
+        ``overwrite``; and how the table is read: ``gaps`` (further cells that mean no value), ``decimal``,
+        ``encoding``, ``header``, ``sheet``, ``classes`` and ``min_count``.
 
     Returns
     -------
@@ -114,6 +117,7 @@ def fit(
     >>> errors.metric, errors.model < errors.pooled
     ('RMSE', True)
     """
+    options["gaps"] = _as_names(options.get("gaps"))
     request = Request(
         data=data,
         target=str(target),
@@ -158,4 +162,4 @@ def fit(
 def _as_names(columns: str | int | Iterable[str] | None) -> list[str]:
     if columns is None:
         return []
-    return [str(columns)] if isinstance(columns, str | int) else [*map(str, columns)]
+    return [str(columns)] if isinstance(columns, str | int | float) else [*map(str, columns)]

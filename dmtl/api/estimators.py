@@ -17,6 +17,7 @@ from sklearn.utils import Tags, check_X_y
 from sklearn.utils.multiclass import check_classification_targets
 from sklearn.utils.validation import check_is_fitted, validate_data
 
+from dmtl._inputs.advice import entry_point
 from dmtl.api._arrays import Arrays
 from dmtl.api._estimator_input import Features, read_features, read_task_names, split_task_column
 from dmtl.api._history import list_evaluations
@@ -134,6 +135,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
             check_classification_targets(targets)
         return Arrays(features, targets, np.full(features.rows, ONLY) if row_tasks is None else row_tasks, classify)
 
+    @entry_point("frame")
     def _fit(self, data: Arrays) -> None:
         """Run the network on these rows and keep its models."""
         runner, outcome = self._run_on_mpi(data) if self._is_rank() else _run(plan(self._configure(data)))
@@ -193,6 +195,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         except AgreedError as error:
             error.exit()
 
+    @entry_point("frame")
     def _compute_outputs(self, x: Any, tasks: ArrayLike | None) -> NDArray[Any]:
         """Return the predicted numbers (m,) or the probabilities of the classes (m, c)."""
         check_is_fitted(self)

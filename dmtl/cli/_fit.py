@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from dmtl._inputs.advice import entry_point
 from dmtl._inputs.text import name_list
 from dmtl.api._fitting.request import Request
 from dmtl.api._fitting.runs import Fitted, Fitter
@@ -23,29 +24,22 @@ from dmtl.results._summary_display import format_summary
 from dmtl.results.trained import Trained
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.memory import keep_pages
-from dmtl.runtime.observers import Message, Outcome
+from dmtl.runtime.observers import Outcome
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 
 __all__ = ["fit_new_tasks", "start_fit"]
 
 _LISTS = ("drop", "categories", "random")
-_SETTING = re.compile(r"\b(?:(target|task|drop|exposure|row_weights)=|text=)")
 
 
-class _Console(Console):
-    """Prints what the run tells with the options of fit, and leaves it to fit to say where the results are."""
-
-    def told(self, message: Message) -> None:
-        if not message.text.startswith("results are in"):
-            super().told(message._replace(text=_with_flags(message.text)))
-
-
+@entry_point("fit")
 def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: bool) -> int:
     """Fit and return the exit code; ``arguments`` are fields of ``Request``, and ``options`` those of ``run``."""
     keep_pages()
     lists = {name: _column_names(arguments[name]) for name in _LISTS}
-    request = Request(**{**arguments, **lists}, options={**options, "name": "fit"})
+    options = {**options, "gaps": _column_names(options["gaps"]), "name": "fit"}
+    request = Request(**{**arguments, **lists}, options=options)
 
     began = monotonic()
 
@@ -56,7 +50,7 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
             yield fold
 
     def run(job: Plan, backend: Backend) -> Outcome:
-        console = _Console(job, backend, quiet)
+        console = Console(job, backend, quiet)
         return Runner(job, backend, [console], files=RunFiles(job), signals=True, progress=not quiet).run(not quiet)
 
     fitter = Fitter(request, track, finalise=True)
@@ -67,25 +61,16 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
             _print_result(fitted, quiet)
     except AgreedError as error:
         if str(error):
-            say(f"error: {_with_flags(str(error))}")
+            say(f"error: {error}")
         code = error.exit_code
-    except ConfigError as error:
-        raise type(error)(_with_flags(str(error))) from error
     fitter.backend.exit(code)
     return code
 
 
 def _column_names(values: Iterable[str]) -> list[str]:
     """Return the names in the values of a repeated option, each a list such as a+b or a,b."""
-    return [name for value in values for name in name_list(re.sub(r",(?! |[^\[]*\])", "+", value))]
-
-
-def _with_flags(message: str) -> str:
-    """Return a message of the table readers, whose advice names settings of ``--data``, with the options of fit."""
-    message = message.replace(", or divide the rows at random with --partition iid", "")
-    message = re.sub(r",(?=(?:target|task)=)", " ", message)
-    message = re.sub(r"(?<= )(?=(?:gaps|decimal|encoding|header|sheet|target_kind|min_count)=)", "--set data.", message)
-    return _SETTING.sub(lambda match: f"--{(match[1] or 'categories').replace('_', '-')} ", message)
+    names = [name for value in values for name in name_list(re.sub(r",(?! |[^\[]*\])", "+", value))]
+    return [re.sub(r"^\[(.*,.*)\]$", r"\1", name) for name in names]
 
 
 def _print_result(fitted: Fitted, quiet: bool) -> None:

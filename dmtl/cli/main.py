@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from dmtl import __version__
+from dmtl._inputs.advice import command_line
 from dmtl.cli._commands import catalogue, clusters, models, runs, studies
 
 __all__ = ["cli"]
@@ -44,6 +45,7 @@ def cli() -> None:
     screens and attacks are written NAME or NAME:VALUE,KEY=VALUE, such as torus:2x4 or diffusion:step_size=0.1;
     'dmtl list' names them all.
     """
+    click.get_current_context().with_resource(command_line())
 
 
 for _module in (models, runs, catalogue, studies, clusters):

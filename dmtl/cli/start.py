@@ -133,6 +133,10 @@ def _run(job: Plan, backend: Backend, quiet: bool, resume: str, default_method: 
     console = Console(job, backend, quiet, default_method)
     outcome = Runner(job, backend, [console], files=files, signals=True, progress=not quiet).run(not quiet)
     if backend.first and backend.closes and not outcome.stopped:
+        from dmtl.results.ending import describe_folder  # Other processes need not load it.
+
+        if not quiet:
+            say(describe_folder(files.folder))
         summary = read_model_summary(files.folder, job.config.algorithm["name"])
         for sentence in describe_flagged(summary):  # Even a quiet run must not hide these.
             say(sentence, warning=True)

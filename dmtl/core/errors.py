@@ -35,6 +35,8 @@ class DmtlError(Exception):
     ----------
     exit_code : int
         What the command line returns for this error.
+    advice : tuple
+        The settings that the message proposes, each with a ``setting`` such as ``"data.drop"`` and a ``value``.
 
     Examples
     --------
@@ -47,6 +49,11 @@ class DmtlError(Exception):
     """
 
     exit_code = 1
+
+    @property
+    def advice(self) -> tuple[tuple[str, object], ...]:
+        """The settings that the message proposes, each with its value."""
+        return getattr(self.args[0], "advice", ()) if self.args else ()
 
 
 # The second base classes let code that does not know dmtl catch these errors as built-in ones.

@@ -95,5 +95,5 @@ class Gate(NamedTuple):
 def mark_private(error: ConfigError, site: str) -> None:
     """Name the site in an error, and set ``error.public`` to all that other sites may learn of it."""
     summary = getattr(error, "summary", "its data cannot be read.")
-    error.args = (f"{site}: {error}",)
+    error.args = (f"{site}: " + error.args[0],)
     error.public = f"{site}: {summary}"  # type: ignore[attr-defined]

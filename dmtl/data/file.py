@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import ClassVar, Literal
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.text import name_list, name_order
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate
@@ -108,7 +109,9 @@ class File(Data):
                 f"'file' has classes={self.classes}. Allowed: -1 to decide by the target, 0 for regression, 2 or more."
             )
         if not self.target.strip("+"):
-            raise ConfigError("'file' has no target. Name the column to predict: target=NAME.")
+            raise ConfigError(
+                "'file' has no target. Name the column to predict" + advise("data.target", "NAME", ": {}") + "."
+            )
         for key in ("min_count", "min_groups"):
             if getattr(self, key) < 0:
                 raise ConfigError(f"'file' has {key}={getattr(self, key)}. It is a whole number of at least 0.")

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.advice import advise
 from dmtl.core._batched.stacked import Stacked
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, streams
@@ -255,13 +256,15 @@ def chosen(spec: str, labels: tuple[str, ...], count: int) -> list[int]:
         part = part.replace(" ", "")
         match = re.fullmatch(r"([0-9]{1,9})(?:-([0-9]{1,9}))?", part)
         if not match:
-            raise ConfigError(f"--tasks {spec!r} is malformed at {part!r}. {hint}")
+            raise ConfigError(f"{advise('tasks')} {spec!r} is malformed at {part!r}. {hint}")
         low, high = int(match[1]), int(match[2] or match[1])
         if not low <= high < count:
-            raise ConfigError(f"--tasks {spec!r} is out of range at {part!r}: there are {count} tasks. {hint}")
+            raise ConfigError(
+                f"{advise('tasks')} {spec!r} is out of range at {part!r}: there are {count} tasks. {hint}"
+            )
         numbers.extend(range(low, high + 1))
     if len(set(numbers)) < len(numbers):
-        raise ConfigError(f"--tasks {spec!r} names a task twice. {hint}")
+        raise ConfigError(f"{advise('tasks')} {spec!r} names a task twice. {hint}")
     return numbers
 
 

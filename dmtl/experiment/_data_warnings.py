@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from dmtl._inputs.advice import advise
 from dmtl.core.types import Mask
 from dmtl.data._gaps import KnownValues
 from dmtl.data.pool import Pool
@@ -47,8 +48,8 @@ def warn_of_scales(pool: Pool, tasks: Sequence[str], statistics: Sequence[Statis
     """Return a warning for each column that is on another scale in some tasks, and one if nobody has told a scale."""
     if len(scale.mean) and all(np.isnan(rank.mean).all() for rank in statistics):
         return [
-            f"no site has min_count={pool.min_count} training rows, so features and targets are not standardised. "
-            f"Scale them yourself, or lower min_count."
+            f"no site has {pool.min_count} training rows, so features and targets are not standardised. "
+            f"Scale them yourself{advise('data.min_count', None, ', or lower {}')}."
         ]
     ratios = deviation_ratios(statistics, scale)
     varies = np.array([rank.variance > 0 for rank in statistics])

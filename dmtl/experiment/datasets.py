@@ -16,6 +16,7 @@ from math import hypot
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.advice import advise
 from dmtl.core._batched.stacked import each, number, unstacked
 from dmtl.core._batched.stacked_task import FEWEST
 from dmtl.core.errors import CompatibilityError, ConfigError
@@ -41,7 +42,6 @@ from dmtl.data.split import (
     with_training_rows,
 )
 from dmtl.data.tables._notes import list_names
-from dmtl.data.tables.columns import setting
 from dmtl.experiment._data_warnings import column_name, warn_of_gaps, warn_of_scales
 from dmtl.experiment._earlier_run import EarlierRun
 from dmtl.experiment.ahead import BatchedCache
@@ -319,7 +319,7 @@ class Datasets:
             task = f" of {data.label!r}" if data.label else ""
             raise ConfigError(
                 f"{column!r} has no value in the training rows{task}, and no other task tells a mean of it. Leave it "
-                f"out: {setting('drop', (), column)}."
+                "out" + advise("data.drop", (column,), ": {}") + "."
             )
         return row
 
@@ -432,7 +432,7 @@ class Datasets:
         if len(model) != parameters:
             raise ConfigError(
                 f"--start-from {self.config.start_from}: the model of {self.label(rank)!r} has {len(model)} parameters "
-                f"and this task has {parameters}. Use the same features and the same --task."
+                f"and this task has {parameters}. Use the same features and the same --loss."
             )
         return model
 

@@ -24,6 +24,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.files import NESTING, check_nesting, read_input
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import PreScreen
@@ -105,7 +106,8 @@ def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[
     faults = {key: fault for key in _FAULTS if (fault := changed.pop(key, None)) is not None}
     ranks = changed.pop("byzantine", None)
     if ranks is None and faults and not settings.get("byzantine"):
-        raise ConfigError("--attack and --poison need Byzantine ranks. Add --byzantine COUNT or --byzantine RANKS.")
+        advice = advise("byzantine", 2, "Add their number, as in {}, or a list of them.")
+        raise ConfigError(f"{advise('attack')} and {advise('poison')} need Byzantine ranks. " + advice)
     if ranks is not None or faults:
         changed["byzantine"] = [
             group | faults for group in _parse_groups(settings["byzantine"] if ranks is None else ranks)

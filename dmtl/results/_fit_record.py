@@ -14,6 +14,7 @@ from pathlib import Path
 import msgspec
 import numpy as np
 
+from dmtl._inputs.advice import StoredText
 from dmtl._inputs.files import read_regular
 from dmtl.experiment.saved_models import Model
 from dmtl.formats.numbers import checked
@@ -56,7 +57,8 @@ class FitRecord(msgspec.Struct, frozen=True):
 
     format: int = FORMAT
     folds: int = 0
-    notes: tuple[str, ...] = ()
+    notes: tuple[StoredText, ...] = ()
+    """Their advice is data, which the entry point that shows them spells."""
     tasks: dict[str, TaskRecord] = {}
 
 
@@ -75,7 +77,7 @@ def write_fit_record(folder: Path, rank: int, record: FitRecord) -> None:
 def read_fit_record(folder: Path, models: Mapping[str, Model]) -> FitRecord:
     """Return what the files of a folder say about these models; a damaged file is left out with a note."""
     folds = 0
-    notes = list[str]()
+    notes = list[StoredText]()
     tasks = dict[str, TaskRecord]()
     for path in sorted(folder.glob("fit-*.json")):
         try:

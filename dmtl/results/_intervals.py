@@ -10,6 +10,7 @@ from numbers import Real
 import numpy as np
 from scipy.special import expit, logsumexp, ndtri, softmax, stdtrit
 
+from dmtl._inputs.advice import advise
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.errors import ConfigError
 from dmtl.data.sparse import dense, entries
@@ -46,10 +47,10 @@ def posterior_bounds(
     own = model.own
     if own is None:
         method = f"the method {facts.method}" if facts.method else "the method of this run"
-        other_way = "" if facts.classes else ", or fit with --calibration 0.3 and predict with --conformal"
+        conformal = advise("calibration", 0.3, ", or fit with {}") + advise("conformal", True, " and predict with {}")
         raise ConfigError(
             f"{method} gave this model no uncertainty, so it has no interval. Train with the method mixed-model, "
-            f"which 'dmtl fit' chooses where it can{other_way}."
+            f"which 'dmtl fit' chooses where it can" + ("" if facts.classes else conformal) + "."
         )
     upper = (1 + level) / 2
     scores = design @ (model.shares @ model.models).reshape(design.shape[1], -1)
@@ -137,10 +138,10 @@ class Calibration:
         self._pooled = sorted(score for name in sound for score in self._scores[name])
         self._borrowing = list[str]()
         if (most := max(len(self._pooled), *map(len, self._scores.values()))) < self._least:
-            advice = "a larger --calibration" if most else "--calibration 0.3"
+            advice = advise("calibration", None, "a larger {}") if most else advise("calibration", 0.3)
             raise ConfigError(
                 f"a conformal interval of {level:g} needs {self._least} calibration rows, and this folder has {most}. "
-                f"Fit with {advice}, or leave out --conformal."
+                "Fit with " + advice + advise("conformal", True, ", or leave out {}.")
             )
 
     @property
@@ -160,7 +161,7 @@ class Calibration:
             if task not in self._scores or len(self._pooled) < self._least:
                 raise ConfigError(
                     f"task {task!r} has {len(scores)} calibration rows, and a conformal interval of {self._level:g} "
-                    f"needs {self._least}. Leave out --conformal."
+                    f"needs {self._least}. " + advise("conformal", True, "Leave out {}.")
                 )
             self._borrowing.append(task)
             scores = tuple(self._pooled)

@@ -10,6 +10,7 @@ import numpy as np
 from msgspec.structs import asdict, replace
 from scipy.special import ndtri, stdtrit
 
+from dmtl._inputs.advice import entry_point, spell
 from dmtl.core._inference import Flag
 from dmtl.experiment._stored_inference import Population, Verdict, verdict_at
 from dmtl.experiment.saved_models import Facts, Model
@@ -70,7 +71,8 @@ def _with_validation(summary: Summary, models: Mapping[str, Model], record: FitR
     scored = {name: task for name, task in record.tasks.items() if task.scores and task.weight > 0}
     flagged = scored.keys() & {task.name for task in summary.flagged}
     counted = [task for name, task in scored.items() if not models[name].facts.byzantine and name not in flagged]
-    notes = [*summary.notes, *record.notes]
+    with entry_point("fit"):
+        notes = [*summary.notes, *map(spell, record.notes)]
     validation = None
     if counted:
         rows = sum(task.rows for task in counted)

@@ -15,4 +15,4 @@ def better_baseline(config: Mapping[str, Any]) -> str:
     task = config.get("task")
     if not isinstance(task, Mapping) or task.get("name") not in LINEAR_LOSSES or task.get("l2") == "auto":
         return ""
-    return "" if config.get("stream") else f"--algorithm local --task {task['name']}:l2=auto"
+    return "" if config.get("stream") else f"--algorithm local --loss {task['name']}:l2=auto"

@@ -19,7 +19,7 @@ from dmtl.results.files import LARGEST_EVENTS, list_events, owner, parse_event, 
 from dmtl.results.report.formatting import number
 from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_rise
 
-__all__ = ["Ending", "judge_losses", "read_ending"]
+__all__ = ["Ending", "describe_folder", "judge_losses", "read_ending"]
 
 MOST = 2**24
 """bytes at either end of a file of events in which evaluations are looked for: those of some 20,000 ranks"""
@@ -58,10 +58,14 @@ class Ending(NamedTuple):
 
     def lines(self, folder: Path | None) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each with whether it is a warning."""
-        where = folder and f"results are in {folder}; see: dmtl report {folder}"
         warnings = [(text, True) for text in (self.risen or self.unsettled, *self.sites)]
-        lines = [(self.error, False), *warnings, (where, False)]
+        lines = [(self.error, False), *warnings, (folder and describe_folder(folder), False)]
         return [(text, warning) for text, warning in lines if text]
+
+
+def describe_folder(folder: Path) -> str:
+    """Return the last line of ``dmtl run``."""
+    return f"results are in {folder}; see: dmtl report {folder}"
 
 
 def read_ending(

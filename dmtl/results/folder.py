@@ -20,6 +20,7 @@ import msgspec
 import numpy as np
 
 from dmtl import __version__
+from dmtl._inputs.advice import advise
 from dmtl._inputs.files import open_regular, open_to_write
 from dmtl.core.errors import ResultsError
 from dmtl.experiment.config import Config, digest, load, to_toml
@@ -63,10 +64,11 @@ def check_free(config: Config) -> Path:
     """Return the folder of a new run; raise ResultsError if it has results that may not be overwritten."""
     folder = run_folder(config)
     if folder.exists() and not folder.is_dir():
-        raise ResultsError(f"{folder} is a file, and results need a folder. Give another --out.")
+        raise ResultsError(f"{folder} is a file, and results need a folder. " + advise("out", None, "Give another {}."))
     # A loop of the user's own may have saved before its first exchange.
     if not config.overwrite and folder.is_dir() and any(not at.name.startswith("saved-") for at in folder.iterdir()):
-        raise ResultsError(f"{folder} has results already. Give --overwrite, or another --name or --out.")
+        advice = advise("overwrite", True, "Give {}") + advise("out", None, ", or another {}.")
+        raise ResultsError(f"{folder} has results already. " + advice)
     return folder
 
 

@@ -12,6 +12,7 @@ import msgspec
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
+from dmtl._inputs.advice import entry_point
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.optional import optional_module
@@ -212,6 +213,7 @@ class Trained:
         rows = [{effect.name: effect.estimate for effect in task.effects} for task in tasks]
         return pandas.DataFrame(rows, index=[task.name for task in tasks], dtype=float)
 
+    @entry_point("frame")
     def predict(self, x: ArrayLike, task: str = "", *, interval: float | None = None, conformal: bool = False) -> Any:
         """Predict the targets of new rows.
 
@@ -260,6 +262,7 @@ class Trained:
         columns = {f"{target} (predicted)" if target in bounds else target: predictions, **bounds}
         return pandas.DataFrame(columns, index=x.index if isinstance(x, pandas.DataFrame) else None)
 
+    @entry_point("frame")
     def probabilities(self, x: ArrayLike, task: str = "") -> Mat:
         """Predict the probability of each class.
 
@@ -426,7 +429,7 @@ class Trained:
 
     def _warn(self, rows: NewRows, notes: Sequence[str]) -> None:
         for note in dict.fromkeys((*notes, *self._choice.describe_new(rows.tasks))):
-            warnings.warn(note, stacklevel=3)
+            warnings.warn(note, stacklevel=4)  # the caller of predict, beyond its decorator
 
     def _inputs(
         self, rows: Mat, tasks: _RowsByTask, place: Callable[[int], str]

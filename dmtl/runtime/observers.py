@@ -27,9 +27,9 @@ class RunWarning(UserWarning):
 
 
 def warn(texts: Iterable[str], category: type[Warning] = RunWarning) -> None:
-    """Issue warnings at the nearest line outside dmtl."""
+    """Issue warnings at the nearest line outside dmtl and its decorators."""
     frame, level = sys._getframe(), 1
-    while frame.f_back and str(frame.f_globals.get("__name__")).partition(".")[0] == "dmtl":
+    while frame.f_back and str(frame.f_globals.get("__name__")).partition(".")[0] in ("dmtl", "contextlib"):
         frame, level = frame.f_back, level + 1
     for text in texts:
         warnings.warn(text, category, stacklevel=level)

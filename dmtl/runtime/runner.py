@@ -149,7 +149,7 @@ class Runner:
         if backend.first and (corrected := correction(job, self.nodes[0])):
             self.tell(corrected, warning=True, urgent=True)
         *notes, why = ("", *job.pool.notes)
-        for note in filter(None, [*notes, why and f"{why}; the loss is {(job.config.task or {}).get('name', '')}"]):
+        for note in filter(None, [*notes, why and why + f"; the loss is {(job.config.task or {}).get('name', '')}"]):
             self.tell(note)
         for warning in (*job.warnings, *job.data_warnings()):
             self.tell(warning, warning=True)
@@ -300,7 +300,7 @@ class Runner:
             settings = {key: getattr(job.config, key) for key in ("stream", "start_from", "rounds")}
             whole = bool(job.last_third) and outcome.round == job.config.rounds
             ending = judge_losses(settings, first, before, last, whole) if minimises(job) else Ending()
-        for text, warning in ending.lines(outcome.folder):
+        for text, warning in ending.lines(None):
             self.tell(text, warning)
         return outcome._replace(warnings=tuple(self.warnings), unsettled=outcome.unsettled or ending.unsettled)
 

@@ -10,6 +10,7 @@ from typing import ClassVar, Self, cast
 
 import numpy as np
 
+from dmtl._inputs.advice import advise
 from dmtl.core._batched.stacked import number
 from dmtl.core._observations import Observations
 from dmtl.core.errors import ConfigError
@@ -81,7 +82,9 @@ class Poisson(RidgeSettings):
         if data.classes:
             raise ConfigError(
                 f"task 'poisson' is for counts; the data have {data.classes} classes. "
-                f"Use 'softmax', or read the targets as numbers with target_kind=numbers."
+                "Use 'softmax'"
+                + advise("data.target_kind", "numbers", ", or read the targets as numbers with {}")
+                + "."
             )
         parts = prepare("poisson", data, self.bias, _check_counts, takes_weights=True, takes_exposure=True)
         settings = replace(self, l2=0.0) if isinstance(self.l2, str) else self

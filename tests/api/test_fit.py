@@ -207,7 +207,7 @@ def test_one_site_and_sites_of_one_row_are_fitted(rows, validated):
 
 @pytest.mark.parametrize("values", [range(1, 81), [f"p{number}" for number in range(80)]])
 def test_a_column_that_names_the_rows_gets_a_warning(values):
-    with pytest.warns(UserWarning, match="drop=record"):
+    with pytest.warns(UserWarning, match="drop=.record."):
         dmtl.fit(draw_sites(4).assign(record=values), "dose", "site", folds=0, robust=False)
 
 

@@ -136,7 +136,7 @@ def test_what_holds_no_data_is_left_out(text, tmp_path):
 
 def test_a_target_with_a_plus_is_named_as_advised(tmp_path):
     path = write(tmp_path / "t.csv", **{"CD4+ count": WEIGHTS})
-    with pytest.raises(ConfigError, match=r"write target=\[CD4\+ count\]"):
+    with pytest.raises(ConfigError, match=r"write target=\"\[CD4\+ count\]\""):
         load(path, ",target=CD4+ count")
     assert load(path, ",target=[CD4+ count]").y.tolist() == [*map(float, WEIGHTS)]
 

@@ -56,7 +56,7 @@ class Precision(NamedTuple):
         """Return what a certificate needs and this task lacks; empty where there is one."""
         if (self.floor(task) > 0).all():
             return ""
-        return "a strongly convex task: give it a ridge, as in --task hinge:l2=0.01"
+        return "a strongly convex task: give it a ridge, as in --loss hinge:l2=0.01"
 
     def certificate(self, task: Task, local: Vec, received: Mat, alpha: Vec, view: View) -> float:
         """Return this rank's term of a bound: the sum over all ranks is at least P(W) - min P, for any alphas.

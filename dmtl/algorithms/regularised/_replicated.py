@@ -109,7 +109,7 @@ class Replicated(Certified[State]):
         if not has_gap(self.penalty):
             return f"a penalty of which at most one part couples the tasks, and not {type(self.penalty).__name__}"
         known = task.strong_convexity > 0
-        return "" if known else "a strongly convex task: give it a ridge, as in --task logistic:l2=0.01"
+        return "" if known else "a strongly convex task: give it a ridge, as in --loss logistic:l2=0.01"
 
     def certificate(self, state: State, task: Task, view: View) -> float:
         """Return this rank's term, exact up to the rounding of the averages; it costs one gradient."""

@@ -114,7 +114,7 @@ class Solving(Algorithm[State]):
         dual = cast(Dual, task)
         floor = self.precision.floor(task)
         if not (floor > 0).all():
-            raise ConfigError("'pmtl' needs a task with a ridge. Give it an l2 above 0, as in --task hinge:l2=0.01.")
+            raise ConfigError("'pmtl' needs a task with a ridge. Give it an l2 above 0, as in --loss hinge:l2=0.01.")
         x = np.asarray(dual.rows, np.float64)
         alpha = np.zeros(len(x), x0.dtype)
         curve = float(np.linalg.norm(x / np.sqrt(floor), 2)) ** 2 / len(x)

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from dmtl._inputs.advice import FIT_TABLE_OPTIONS, NOT_FOR_FIT, advise, join_names
 from dmtl._inputs.text import name_list
 from dmtl.algorithms._mixed.schedule import ALL_UP_TO, KEPT_NUMBERS
 from dmtl.core.errors import ConfigError
@@ -14,6 +15,7 @@ from dmtl.data._frame import Frame
 from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import plan
+from dmtl.experiment.registry import names
 from dmtl.experiment.settings import gathered, piece
 from dmtl.experiment.specs import Given, Spec
 from dmtl.results.new_rows import file_spec
@@ -26,9 +28,6 @@ _MOST_NEAREST = 2000
 """Up to so many tasks, every rank keeps the summaries of all, if they fit into its memory."""
 _TABLE_DEFAULTS = {"categories": "onehot", "missing": "shrunk", "group": "none", "test": "none"}
 _TARGET_KINDS = {"least-squares": "numbers", "poisson": "numbers", "logistic": "classes", "softmax": "classes"}
-_OTHER_ADVICE = ", or divide the rows at random with --partition iid"
-_NOT_FOR_FIT = ("data", "partition", "test", "shift", "stream", "start_from", "resume")
-"""Settings of ``run`` that decide which rows a model learns from."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -55,7 +54,8 @@ class Request:
         self._check()
         loss = self.loss or ("poisson" if self.exposure else None)
         own = {"data": self._table_spec(loss), "algorithm": self._method_spec(), "task": loss, "partition": "natural"}
-        return gathered({**self.options, **own, "test": float(self.calibration)})
+        options = {key: value for key, value in self.options.items() if key not in FIT_TABLE_OPTIONS}
+        return gathered({**options, **own, "test": float(self.calibration)})
 
     def configure(self, settings: Mapping[str, Any]) -> Config:
         """Return the configuration with these settings, whose data may be the frame of this request."""
@@ -73,7 +73,7 @@ class Request:
         if seat:  # the process of each rank follows from the graph, which was another one here
             seat._known.clear()
         if probe.pool.undivided:
-            raise ConfigError(probe.pool.undivided.replace(_OTHER_ADVICE, ""))
+            raise ConfigError(probe.pool.undivided)
         tasks = probe.topology.size
         completed = dict(settings)
         completed.setdefault("topology", f"random-regular:d={_NEIGHBOURS}" if tasks > _NEIGHBOURS + 1 else "complete")
@@ -101,22 +101,32 @@ class Request:
             raise ConfigError(f"folds is {self.folds!r}. Give a number from 2 to 100, or 0 for no cross-validation.")
         if not 0 <= self.calibration < 1:
             raise ConfigError(f"calibration is {self.calibration!r}. Give a share of the rows below 1, such as 0.3.")
-        if name := next((name for name in _NOT_FOR_FIT if self.options.get(name)), ""):
+        if name := next((name for name in NOT_FOR_FIT if self.options.get(name)), ""):
             raise ConfigError(f"fit learns each task from all its rows, and has no setting {name!r}. Use 'dmtl run'.")
+        weights = self.options.get("weights")
+        if isinstance(weights, str) and weights not in ("auto", *names("weights")) and ":" not in weights:
+            raise ConfigError(
+                f"{advise('weights')} chooses the weights of neighbours in the graph, and {weights!r} is no such "
+                "rule. To weigh the rows by a column, give " + advise("data.row_weights", weights) + "."
+            )
 
     def _table_spec(self, loss: Any) -> Spec:
         table = file_spec(os.fspath(self.data)) if self._is_path else {"name": "file", "path": "the frame"}
         columns = {
-            "target": _join([self.target] if self.target else []),
+            "target": join_names([self.target] if self.target else []),
             "task": self.task,
-            "drop": _join(self.drop),
-            "text": _join(self.categories),
+            "drop": join_names(self.drop),
+            "text": join_names(self.categories),
             "exposure": self.exposure,
             "row_weights": self.row_weights,
+            **{key: self.options.get(key) for key in FIT_TABLE_OPTIONS},
+            "gaps": join_names(self.options.get("gaps", ())),
         }
         spec = _TABLE_DEFAULTS | table | {key: name for key, name in columns.items() if name}
         if len(name_list(spec.get("target", ""))) != 1:
-            raise ConfigError("fit needs one target. Name the column to predict, as in --target COLUMN.")
+            raise ConfigError(
+                "fit needs one target. Name the column to predict, as in " + advise("data.target", "COLUMN") + "."
+            )
         if loss and (kind := _TARGET_KINDS.get(piece("task", loss, "loss")["name"])):
             spec.setdefault("target_kind", kind)
         return spec
@@ -125,15 +135,10 @@ class Request:
         method = piece("algorithm", self.options.get("algorithm") or "auto", "algorithm")
         changes: Spec = {} if self.robust else {"robust": False}
         if self.random:
-            changes["random"] = _join(self.random)
+            changes["random"] = join_names(self.random)
         if changes and isinstance(method, Given):
             raise ConfigError("random and robust are settings of the method. Give them to the object in 'algorithm'.")
         return method | changes if changes else method
-
-
-def _join(names: Sequence[str]) -> str:
-    """Return column names as one setting."""
-    return "+".join(f"[{name}]" if "+" in name else name for name in names)
 
 
 def _are_measurements(classes: Sequence[str]) -> bool:

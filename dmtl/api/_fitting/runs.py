@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from msgspec.structs import replace
 
+from dmtl._inputs.advice import advise, store
 from dmtl.api._fitting.held_out import (
     FoldRows,
     HeldOut,
@@ -103,7 +104,10 @@ class Fitter:
                 models[model.facts.label] = model
                 calibration = _calibrate(job, node, state)
                 tasks[model.facts.label] = TaskRecord(digest_model(model), calibration=calibration)
-        record = FitRecord(notes=tuple(f"{note.rstrip('.')}." for note in (*job.pool.notes, *job.notes)), tasks=tasks)
+        record = FitRecord(
+            notes=tuple(store(note if note.endswith(".") else note + ".") for note in (*job.pool.notes, *job.notes)),
+            tasks=tasks,
+        )
 
         def save() -> None:
             if outcome.folder:
@@ -229,7 +233,10 @@ def _warn_of_row_numbers(pool: Pool) -> list[str]:
         return []
     columns = np.flatnonzero((np.diff(pool.x[:_FIRST_ROWS], axis=0) == 1).all(axis=0) & np.isin(pool.x[0], (0, 1)))
     names = [pool.features[column] for column in columns if (np.diff(pool.x[:, column]) > 0).all()]
-    return [f"the feature {name!r} only numbers the rows. Leave it out with drop={name}." for name in names]
+    return [
+        f"the feature {name!r} only numbers the rows. Leave it out with " + advise("data.drop", (name,)) + "."
+        for name in names
+    ]
 
 
 def _warn_of_names(pool: Pool) -> list[str]:
@@ -238,7 +245,7 @@ def _warn_of_names(pool: Pool) -> list[str]:
         return []
     return [
         f"the column {name!r} has {len(levels):,} different texts in {len(pool.y):,} rows, and each is a category. "
-        f"If they are names, leave it out with drop={name}."
+        "If they are names, leave it out with " + advise("data.drop", (name,)) + "."
         for name, levels in pool.schema.categories.items()
         if len(levels) > max(len(pool.y) / 2, _FIRST_ROWS)
     ]

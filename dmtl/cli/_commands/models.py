@@ -73,6 +73,19 @@ _FIT_ARGUMENTS = (
     help="Which ranks are neighbours: a graph from 'dmtl list topologies', or file:PATH. Default: six at random, or "
     "all with up to seven tasks.",
 )
+@click.option("--gaps", metavar="CELLS", multiple=True, help="Further cells that mean no value, such as -9,unknown.")
+@click.option("--decimal", type=click.Choice(["point", "comma"]), help="The decimal mark of numbers such as 1,234.")
+@click.option("--encoding", metavar="NAME", help="Encoding of a text file. Default: utf-8.")
+@click.option("--header", type=click.Choice(["first", "none"]), help="Whether the first row names the columns.")
+@click.option("--sheet", metavar="NAME", help="The one sheet of a workbook to read. Default: all with the target.")
+@click.option("--classes", type=int, metavar="N", help="The number of classes, if the targets are 0 to N - 1.")
+@click.option(
+    "--min-count",
+    type=int,
+    metavar="ROWS",
+    help="A site tells others only texts and statistics of so many rows. Default: 3 if sites cannot read each "
+    "other's files, otherwise 1.",
+)
 @_only(
     *("tasks", "weights", "time_varying", "ranks", "rounds", "seed"),
     *("Byzantine ranks", "Links, late and lost ranks", "Processes", "Settings from files"),

@@ -10,6 +10,7 @@ from collections.abc import Collection
 
 import numpy as np
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.text import visible
 from dmtl.data.tables.table import Reading, Table, Text
 
@@ -24,7 +25,7 @@ def advise_target(table: Table) -> str:
     if names[:2] == ["1", "2"]:
         return " It has no header, so its columns are numbered."
     proposed = [name for name in names if name.lower() in _TARGET_NAMES]
-    return f" Perhaps target={proposed[0]}." if len(proposed) == 1 else ""
+    return advise("data.target", proposed[0], " Perhaps {}.") if len(proposed) == 1 else ""
 
 
 def undivided(table: Table, how: Reading) -> str:
@@ -33,7 +34,10 @@ def undivided(table: Table, how: Reading) -> str:
     hint = f" Values repeat in: {candidates}." if candidates else ""
     return (
         f"{table.place} has no {table.unit} 'task'. It has: {table.held}.{hint} Name the {table.unit} that says whose "
-        f"row it is with task=NAME, or divide the rows at random with --partition iid."
+        "row it is"
+        + advise("data.task", "NAME", " with {}")
+        + advise("partition", "iid", ", or divide the rows at random with {}")
+        + "."
     )
 
 

@@ -7,11 +7,12 @@ from collections.abc import Mapping, Sequence
 import msgspec
 import numpy as np
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import NUMBERS, is_quantity, kind_of
 from dmtl._inputs.text import natural
 from dmtl.data._disclosure import Gate, SharedError
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables.columns import Seen, as_names, setting
+from dmtl.data.tables.columns import Seen, as_names
 from dmtl.data.tables.table import Reading, Table, Text
 
 __all__ = ["CODES", "agree_on_categories", "are_quantities", "count_pooled_rows", "group_is_feature", "may_be_text"]
@@ -70,8 +71,9 @@ def agree_on_categories(
             continue
         if len(texts) > MOST_CATEGORIES:
             raise SharedError(
-                f"{tables[0].at(name)} has more than {MOST_CATEGORIES:,} different texts. Leave it out: "
-                f"{setting('drop', how.drop, name)}."
+                f"{tables[0].at(name)} has more than {MOST_CATEGORIES:,} different texts. Leave it out"
+                + advise("data.drop", (*how.drop, name), ": {}")
+                + "."
             )
         categories[name] = tuple(sorted(texts, key=natural))
     return categories
@@ -104,7 +106,10 @@ def count_pooled_rows(
         if 2 * rows > counts[name].texts + counts[name].numbers or not categories[name]:
             raise SharedError(
                 f"most texts of the column {name!r} are in fewer than {sources.gate.min_count} rows of their site, so "
-                f"they may not leave it. Leave the column out: {setting('drop', how.drop, name)}, or lower min_count."
+                "they may not leave it. Leave the column out"
+                + advise("data.drop", (*how.drop, name), ": {}")
+                + advise("data.min_count", None, ", or lower {}")
+                + "."
             )
     return {name: rows for name, rows in pooled.items() if rows}
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import NUMBERS, kind_of
 from dmtl.data.tables._categories import CODES
-from dmtl.data.tables.columns import Seen, setting
+from dmtl.data.tables.columns import Seen
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import IDENTIFIER, Reading, shown
 
@@ -44,18 +45,20 @@ def _describe_role(role: str, effect: str, schema: Schema, how: Reading) -> Iter
         return
     similar = [name for name in schema.columns if name.lower() == role]
     if getattr(schema, role):
-        yield f"the column {role!r} {effect} and is no feature; {role}=none makes it one"
+        yield f"the column {role!r} {effect} and is no feature" + advise(f"data.{role}", "none", "; {} makes it one")
     elif similar:
-        yield f"the column {similar[0]!r} is a feature; with {role}={similar[0]} it {effect}"
+        yield f"the column {similar[0]!r} is a feature" + advise(f"data.{role}", similar[0], f"; with {{}} it {effect}")
 
 
 def _describe_numbers(counts: Mapping[str, Seen], how: Reading) -> Iterator[str]:
     identifiers = [name for name, count in counts.items() if IDENTIFIER.fullmatch(name) and not count.fractions]
     for name in identifiers[:10]:
-        yield f"the column {name!r} is a feature; {setting('drop', how.drop, name)} leaves identifiers out"
+        yield f"the column {name!r} is a feature" + advise(
+            "data.drop", (*how.drop, name), "; {} leaves identifiers out"
+        )
     for name in [name for name, count in counts.items() if count.padded][:10]:
-        as_text = setting("text", how.text, name)
-        yield f"the column {name!r} has leading zeros and is read as numbers; {as_text} makes them categories"
+        as_text = advise("data.text", (*how.text, name), "; {} makes them categories")
+        yield f"the column {name!r} has leading zeros and is read as numbers" + as_text
 
 
 def _describe_categories(name: str, texts: Sequence[str], count: Seen, how: Reading) -> Iterator[str]:
@@ -63,6 +66,7 @@ def _describe_categories(name: str, texts: Sequence[str], count: Seen, how: Read
     if count.numbers and example and not how.is_exact(name):
         yield f"the column {name!r} has numbers and texts such as {shown(example)}: all are categories"
     if word := next((word for word in ("NA", "None") if word in texts), ""):
-        yield f"{word} is a category of {name!r}; {setting('gaps', how.gaps, word)} makes it a missing value"
+        as_gap = advise("data.gaps", (*how.gaps, word), "; {} makes it a missing value")
+        yield f"{word} is a category of {name!r}" + as_gap
     if len(texts) > max(CODES, 0.9 * (count.texts + count.numbers)):
-        yield f"nearly every row has its own {name!r}; {setting('drop', how.drop, name)} leaves that out"
+        yield f"nearly every row has its own {name!r}" + advise("data.drop", (*how.drop, name), "; {} leaves that out")

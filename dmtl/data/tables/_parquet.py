@@ -9,6 +9,7 @@ from urllib.parse import unquote
 
 import numpy as np
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import NUMBERS
 from dmtl._inputs.files import COLUMNS, check_unpacked
 from dmtl._inputs.text import name_order, tidy
@@ -54,7 +55,7 @@ def read_partitioned(folder: Path, how: Reading) -> list[Table]:
             name = next(iter(partition))
             raise ConfigError(
                 f"{str(folder)!r} has no column {how.task!r}, and is partitioned by {shown(name)}. "
-                f"Name the column of tasks with task=NAME."
+                + advise("data.task", "NAME", "Name the column of tasks with {}.")
             )
         assert table.lines is not None
         columns = {name: Text.repeated(value, len(table.lines)) for name, value in partition.items()}

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
 import numpy as np
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import GAPS, MARKED, NUMBERS, Kind, is_quantity, kind_of, plain
 from dmtl._inputs.text import folded
 from dmtl.core.errors import ConfigError
@@ -16,7 +17,7 @@ from dmtl.data._disclosure import TableError
 from dmtl.data.optional import optional_module
 from dmtl.data.tables.table import Reading, Rules, Table, Text, shown
 
-__all__ = ["MARKS", "Seen", "as_names", "as_numbers", "check_distinct", "likeness", "seen", "setting", "without_gaps"]
+__all__ = ["MARKS", "Seen", "as_names", "as_numbers", "check_distinct", "likeness", "seen", "without_gaps"]
 
 MARKS = {".": "point", ",": "comma"}
 
@@ -105,9 +106,9 @@ def _typed(table: Table, name: str, how: Reading) -> Vec:
     if column.ndim != 1:
         raise ConfigError(f"{table.at(name)} has {column.ndim} axes; it needs one, a value for each row.")
     if column.dtype.kind == "M" and len(column):
-        way = f"Convert it to a number, or leave it out: {setting('drop', how.drop, name)}."
+        way = "Convert it to a number, or leave it out" + advise("data.drop", (*how.drop, name), ": {}") + "."
         location = table.at(name, 0)
-        raise TableError(f"{location} is {str(column[0])[:10]}, a date. {way}", f"{location} is a date. {way}")
+        raise TableError(f"{location} is {str(column[0])[:10]}, a date. " + way, f"{location} is a date. " + way)
     if column.dtype.kind not in "biufM":
         raise ConfigError(f"{table.at(name)} holds {column.dtype}, not numbers or text. Convert it.")
     return without_gaps(column.astype(np.float64, copy=False), how)
@@ -144,13 +145,12 @@ def _check_one_mark(table: Table, name: str, row_kinds: Any) -> None:
         points = row_kinds == Kind.POINT
         commas = row_kinds == Kind.COMMA
         row = int((points if 0 < points.sum() < commas.sum() else commas).argmax())
-        advice = (
-            "and other numbers have another decimal mark. Correct it; if both marks are meant, give decimal=point or "
-            "decimal=comma for numbers such as 1,234."
-        )
+        advice = "and other numbers have another decimal mark. Correct it."
+        if marks := _advise_marks():
+            advice += " If both marks are meant, give " + marks + " for numbers such as 1,234."
         location = table.at(name, row)
         raise TableError(
-            f"{location} is {shown(table.columns[name].cell(row))}, {advice}", f"{location} is a number, {advice}"
+            f"{location} is {shown(table.columns[name].cell(row))}, " + advice, f"{location} is a number, " + advice
         )
 
 
@@ -159,52 +159,57 @@ def _ambiguous_number(table: Table, name: str, row: int, unexpected_mark: bool) 
     reason = ""
     if unexpected_mark:
         reason = f" The data of the run had a decimal {MARKS[table.expected]}, and this file has not."
+    marks = _advise_marks()
+    advice = " Give " + marks + "." if marks else " Convert the column to numbers."
     return TableError(
-        f"{table.at(name, row)} is {shown(cell)}, which is {plain(cell, Kind.EITHER, '.')} with decimal=point and "
-        f"{plain(cell, Kind.EITHER, ',')} with decimal=comma.{reason} Give one of the two.",
-        f"{table.at(name, row)} leaves its decimal mark open. Give decimal=point or decimal=comma.",
+        f"{table.at(name, row)} is {shown(cell)}, which is {plain(cell, Kind.EITHER, '.')} with a decimal point and "
+        f"{plain(cell, Kind.EITHER, ',')} with a decimal comma.{reason}" + advice,
+        f"{table.at(name, row)} leaves its decimal mark open." + advice,
     )
 
 
-def setting(key: str, given: Sequence[str], *added: str) -> str:
-    """Return a setting with more values, as it is typed."""
-    value = "+".join(f"[{name}]" if "+" in name else name for name in (*given, *added))
-    return f'{key}="{value}"' if "," in value or " " in value else f"{key}={value}"
+def _advise_marks() -> str:
+    return advise("data.decimal", "point") + advise("data.decimal", "comma", " or {}")
 
 
 def _no_number(table: Table, name: str, how: Reading, row: int) -> ConfigError:
     cell = table.columns[name].cell(row)
     gap_advice = ""
-    if len(cell) <= 60 and '"' not in cell:
-        gap_advice = f" If it means no value, give {_gap_settings(cell, how)}."
+    if len(cell) <= 60 and '"' not in cell and (as_gap := _advise_gap(cell, how, " If it means no value, give {}")):
+        gap_advice = as_gap + "."
     location = table.at(name, row)
     return TableError(
-        f"{location} is {shown(cell)}{_advise_on_text(table, name, how, cell, gap_advice)}",
-        f"{location} is a text{_advise_on_text(table, name, how, cell, '')}",
+        f"{location} is {shown(cell)}" + _advise_on_text(table, name, how, cell, gap_advice),
+        f"{location} is a text" + _advise_on_text(table, name, how, cell, ""),
     )
 
 
-def _gap_settings(cell: str, how: Reading) -> str:
-    gaps = setting("gaps", how.gaps, cell)
-    return gaps if how.fill or how.features else f"{gaps},missing=mean"
+def _advise_gap(cell: str, how: Reading, phrase: str) -> str:
+    gaps = advise("data.gaps", (*how.gaps, cell), phrase)
+    return gaps if how.fill or how.features else gaps + advise("data.missing", "mean", ",{}")
 
 
 def _advise_on_text(table: Table, name: str, how: Reading, cell: str, gap_advice: str) -> str:
     """Return the end of the message on a text in a column of numbers."""
-    as_text = setting("text", how.text, name)
-    drop = f"leave it out: {setting('drop', how.drop, name)}"
+    as_text = (*how.text, name)
+    drop = "leave it out" + advise("data.drop", (*how.drop, name), ": {}") + "."
     if name in how.row_values:
         return ", which is no number. Correct it or remove the row."
     if how.features or how.stored:
-        return f", and the run had numbers there. Correct it.{gap_advice}"
+        return ", and the run had numbers there. Correct it." + gap_advice
     if name in how.targets:
-        return f", which is no number. Correct it.{gap_advice} If the targets are classes, give {as_text}."
+        as_classes = advise("data.text", as_text, " If the targets are classes, give {}.")
+        return ", which is no number. Correct it." + gap_advice + as_classes
     if seen(table, name, how._replace(rules=Rules(), text=())).numbers or kind_of(cell) == Kind.ERROR:
-        return f", among numbers. Correct it.{gap_advice} If all are categories, give {as_text}. Or {drop}."
+        as_categories = advise("data.text", as_text, " If all are categories, give {}.")
+        return ", among numbers. Correct it." + gap_advice + as_categories + " Or " + drop
     if is_quantity(cell) or how.onehot:
-        return f", no plain number. Convert the column, read it as categories: {as_text}, or {drop}."
-    as_task = "" if how.task in table.columns or table.name else f" If it names the tasks, give task={name}."
-    return f": it holds text. Give categories=onehot, or {drop}.{as_task}"
+        as_categories = advise("data.text", as_text, ", read it as categories: {}")
+        return ", no plain number. Convert the column" + as_categories + ", or " + drop
+    has_task = how.task in table.columns or table.name
+    as_task = "" if has_task else advise("data.task", name, " If it names the tasks, give {}.")
+    encode = advise("data.categories", "onehot", "Give {}") or "Encode it as numbers"
+    return ": it holds text. " + encode + ", or " + drop + as_task
 
 
 def as_names(table: Table, name: str, how: Reading) -> Text:
@@ -216,7 +221,7 @@ def as_names(table: Table, name: str, how: Reading) -> Text:
         if errors := column.of_kind(Kind.ERROR, gaps):
             raise TableError(
                 f"{table.at(name, int(column.where(errors[0].__eq__).argmax()))} is {shown(errors[0])}, an error of a "
-                f"spreadsheet. Correct it, or give {_gap_settings(errors[0], how)}."
+                "spreadsheet. Correct it" + _advise_gap(errors[0], how, ", or give {}") + "."
             )
     return column.mapped(lambda value: "" if value in gaps else value) if gaps & {*column.values} else column
 
@@ -242,8 +247,8 @@ def check_distinct(
         cell = column.values[rarest]
         other = next(one for one in doubled[cell] if one != cell)
         location = table.at(name, int((column.codes == rarest).argmax()))
-        advice = f"Spell them alike, or give {setting('text', how.text, name)} if they differ."
+        advice = "Spell them alike" + advise("data.text", (*how.text, name), ", or give {} if they differ") + "."
         raise TableError(
-            f"{location} is {shown(cell)}, and other rows have {shown(other)}. {advice}",
-            f"{location} differs from other rows only in its spelling. {advice}",
+            f"{location} is {shown(cell)}, and other rows have {shown(other)}. " + advice,
+            f"{location} differs from other rows only in its spelling. " + advice,
         )

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.files import FEATURES
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat
@@ -113,10 +114,12 @@ def _finite(table: Table, name: str, how: Reading) -> NDArray[Any]:
 
 
 def _not_finite(table: Table, name: str, row: int, cell: str, gap: bool) -> ConfigError:
-    way = ", no value. Fill it in, or give missing=mean." if gap else ". Correct it or remove the row."
+    way = ". Correct it or remove the row."
+    if gap:
+        way = ", no value. Fill it in" + advise("data.missing", "mean", ", or give {}") + "."
     location = table.at(name, row)
     return TableError(
-        f"{location} is {cell[:60] or 'empty'}{way}", f"{location} is {'a gap' if gap else 'infinite'}{way}"
+        f"{location} is {cell[:60] or 'empty'}" + way, f"{location} is {'a gap' if gap else 'infinite'}" + way
     )
 
 

@@ -9,6 +9,7 @@ from types import MappingProxyType
 
 import numpy as np
 
+from dmtl._inputs.advice import advise
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables._hdf5 import read_hdf5
 from dmtl.data.tables._parquet import concatenate_tables, is_partitioned, read_parquet, read_partitioned
@@ -89,13 +90,17 @@ def read_task(name: str, number: int, path: Path, how: Reading) -> Table:
     if others and path.is_dir() and not table.name:  # the parts of a partitioned folder
         table = concatenate_tables([table, *others])._replace(file=str(path), lines=None)
     elif others:
-        alternative = ", or choose sheet=NAME" if table.part.startswith("sheet") else ""
+        alternative = advise("data.sheet", "NAME", ", or choose {}") if table.part.startswith("sheet") else ""
         raise ConfigError(
-            f"{str(path)!r} has several tasks, and in a folder each file is one task. Give the file alone{alternative}."
+            f"{str(path)!r} has several tasks, and in a folder each file is one task. Give the file alone"
+            + alternative
+            + "."
         )
     if how.task in table.columns and how.task not in how.drop and len(table.text(how.task).values) > 1:
         raise ConfigError(
-            f"{table.at(how.task)}: in a folder each file is one task. Give the file alone, or drop={how.task}."
+            f"{table.at(how.task)}: in a folder each file is one task. Give the file alone"
+            + advise("data.drop", (*how.drop, how.task), ", or {}")
+            + "."
         )
     columns = {key: column for key, column in table.columns.items() if key != how.task}
     dropped = (*table.dropped, how.task) if how.task in table.columns else table.dropped

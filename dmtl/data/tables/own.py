@@ -14,6 +14,7 @@ from typing import NamedTuple
 import msgspec
 import numpy as np
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.text import name_order, visible
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate, TableError, mark_private
@@ -97,7 +98,7 @@ def own_pool(
     if names and names[0] and len(set(names)) == 1 < own.size and "{" not in path:
         notes.append(
             f"all {own.size} ranks find the one task {names[0]!r}, and each counts as a task of its own; if they read "
-            f"the same rows, start one rank, or divide the rows with --partition iid"
+            "the same rows, start one rank" + advise("partition", "iid", ", or divide the rows with {}")
         )
     return replace(pool, notes=(*notes, *pool.notes))
 
@@ -111,7 +112,9 @@ def pool_of_ranks(
     with sources.gate.guard(site):
         pool = pooled(sources, how, asked, tasks=all_tasks)
     if lacking := sorted({labels[rank] for rank in own.ranks}.difference(pool.labels)):
-        raise ConfigError(f"{asked.place}: no row of the task {lacking[0]!r} has one. Leave it out with --tasks.")
+        raise ConfigError(
+            f"{asked.place}: no row of the task {lacking[0]!r} has one. Leave it out with " + advise("tasks") + "."
+        )
     rank_of = {label: rank for rank, label in enumerate(labels)}
     task = np.array([rank_of.get(label, -1) for label in pool.labels])[pool.task]
     pool = replace(pool, task=task, labels=tuple(labels))

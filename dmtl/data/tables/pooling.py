@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import NUMBERS, Kind, kind_of
 from dmtl._inputs.text import folded, name_order
 from dmtl.core.types import Mask, Mat, Vec
@@ -281,9 +282,9 @@ def _test(table: Table, name: str) -> Mask:
     if (wrong := column.where(lambda cell: cell.lower() not in truths)).any():
         row = int(wrong.argmax())
         cell = column.cell(row)
-        advice = "Allowed: 0, 1, true, false. If it is a feature, give test=none."
+        advice = "Allowed: 0, 1, true, false." + advise("data.test", "none", " If it is a feature, give {}.")
         raise TableError(
-            f"{table.at(name, row)} is {cell if kind_of(cell) in NUMBERS else shown(cell)}. {advice}",
-            f"{table.at(name, row)} has another value. {advice}",
+            f"{table.at(name, row)} is {cell if kind_of(cell) in NUMBERS else shown(cell)}. " + advice,
+            f"{table.at(name, row)} has another value. " + advice,
         )
     return column.where(lambda cell: truths[cell.lower()])

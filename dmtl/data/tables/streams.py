@@ -15,6 +15,7 @@ from types import MappingProxyType
 from typing import IO, Any
 from zipfile import ZipFile
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.files import BYTES, check_unpacked, encoding_of, open_regular
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables.table import unreadable
@@ -79,7 +80,11 @@ def open_text(path: Path, encoding: str) -> Iterator[IO[str]]:
         if start.startswith((b"PK\x03\x04", b"\xd0\xcf\x11\xe0")):
             raise ConfigError(f"{str(path)!r} is a workbook or an archive, and no text. Save it as .csv or .xlsx.")
         if coding == "utf-8" and len(start) > 7 and not any(start[1:8:2]):
-            raise EncodingError(f"{str(path)!r} is not in UTF-8. Name its encoding, such as encoding=utf-16-le.")
+            raise EncodingError(
+                f"{str(path)!r} is not in UTF-8. Name its encoding, such as "
+                + advise("data.encoding", "utf-16-le")
+                + "."
+            )
         try:
             text = io.TextIOWrapper(file, coding)
         except LookupError:
@@ -90,6 +95,7 @@ def open_text(path: Path, encoding: str) -> Iterator[IO[str]]:
             yield text
         except UnicodeError:
             raise EncodingError(
-                f"{str(path)!r} is not in {coding.upper()}. Name its encoding, such as encoding=latin-1; Windows "
-                f"writes cp1252 in western Europe and gbk in China."
+                f"{str(path)!r} is not in {coding.upper()}. Name its encoding, such as "
+                + advise("data.encoding", "latin-1")
+                + "; Windows writes cp1252 in western Europe and gbk in China."
             ) from None

@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.text import visible
 from dmtl.data._disclosure import SharedError
 from dmtl.data.sparse import is_sparse
@@ -32,7 +33,7 @@ from dmtl.data.tables._categories import (
 from dmtl.data.tables._marks import assign_marks, marks_by_separator, proven_marks, with_marks
 from dmtl.data.tables._notes import describe_schema, list_names
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables.columns import Seen, seen, setting
+from dmtl.data.tables.columns import Seen, seen
 from dmtl.data.tables.features import feature_array
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import NONE, Reading, Table, Text, shown
@@ -231,11 +232,15 @@ def _check_alike(surveys: Sequence[_Survey], empty: Collection[str], how: Readin
     for survey in surveys:
         location = visible(survey.place)
         if extra := sorted((survey.columns.keys() ^ first.columns.keys()).difference(empty)):
-            sheet = " If one sheet has all data, give sheet=NAME." if ", sheet " in location else ""
+            sheet = (
+                advise("data.sheet", "NAME", " If one sheet has all data, give {}.") if ", sheet " in location else ""
+            )
             raise SharedError(
                 f"{location} has other columns than {visible(first.place)}: only one of them has "
-                f"{', '.join(map(shown, extra[:5]))}. Make them alike, or leave them out: "
-                f"{visible(setting('drop', how.drop, *extra[:20]))}.{sheet}"
+                f"{', '.join(map(shown, extra[:5]))}. Make them alike, or leave them out"
+                + advise("data.drop", (*how.drop, *extra[:20]), ": {}")
+                + "."
+                + sheet
             )
         if survey.width != first.width and not (survey.sparse and first.sparse):
             widths = ["columns of" if one.width < 0 else one.width for one in (survey, first)]

@@ -14,6 +14,7 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import Kind, kind_of
 from dmtl._inputs.text import folded, tidy, visible
 from dmtl.core.errors import ConfigError
@@ -320,14 +321,16 @@ class Table(NamedTuple):
         near = get_close_matches(name, list(self.columns)[:2000], n=1)
         near = near or [one for one in self.columns if one.startswith(f"{name}+")]
         guess = f" Did you mean {near[0]!r}?" if near else hint
-        way = f"Name the {role} with {role}=NAME." if role else "Add it, or correct its name."
+        way = "Add it, or correct its name."
+        if role:
+            way = advise(f"data.{role}", "NAME", f"Name the {role} with {{}}.") or way
         if role in ("target", "drop", "text") and near and "+" in near[0]:
-            way = f"A + joins names, so write {role}=[{near[0]}]."
+            way = advise(f"data.{role}", (near[0],), "A + joins names, so write {}.")
         elif role in ("drop", "text"):
-            way = f"Correct the setting {role}."
+            way = advise(f"data.{role}", None, "Correct the setting {}.")
         # A table without a header has cells in place of names, so the summary lists none.
         fault = f"{self.place} has no {self.unit} {name!r}."
-        raise TableError(f"{fault}{guess} It has: {self.held}. {way}", f"{fault} {way}")
+        raise TableError(fault + guess + f" It has: {self.held}. " + way, f"{fault} " + way)
 
     def text(self, name: str) -> Text:
         """Return a column as text; raise ConfigError if it holds no names or numbers."""

@@ -8,12 +8,13 @@ from typing import Any, NamedTuple
 import msgspec
 import numpy as np
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.text import visible
 from dmtl.core.types import Mask, Vec
 from dmtl.data._disclosure import SharedError, TableError
 from dmtl.data.tables._categories import are_quantities, may_be_text
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables.columns import Seen, as_names, as_numbers, check_distinct, likeness, setting
+from dmtl.data.tables.columns import Seen, as_names, as_numbers, check_distinct, likeness
 from dmtl.data.tables.survey import Agreed
 from dmtl.data.tables.table import Reading, Table, Text, shown
 
@@ -121,19 +122,24 @@ class _TargetReader:
         names = sorted({name for answer in answers for name in answer.texts})
         self._check_texts(names)
         if unnamed := self._ask_unnamed(answers, names):
-            raise self._rare_class_error(unnamed[0], "Code the classes as 0, 1 .. and give classes=N")
+            raise self._rare_class_error(
+                unnamed[0], advise("data.classes", "N", "Code the classes as 0, 1 .. and give {}")
+            )
         classes = _name_classes(names, self._asked, self._limit)
         without_rows = how.rules.texts_without_class
         index = {name: float(number) for number, name in enumerate(names) if name not in without_rows}
         y = [self._number_texts(table, index) for table in self._tables]
         gap_words = [word for word in ("NA", "None") if word in names][:1]
-        notes = [f"{word} is a class; {setting('gaps', how.gaps, word)} makes it a missing value" for word in gap_words]
+        notes = [
+            f"{word} is a class" + advise("data.gaps", (*how.gaps, word), "; {} makes it a missing value")
+            for word in gap_words
+        ]
         return Targets(y, classes, [*notes, _describe_classes(how, classes, len(names))])
 
     def read_numbers(self, answers: Sequence[_Values]) -> Targets:
         """Return numbers as quantities, or as classes if they are few and whole."""
         if self._asked.numbers:
-            return self._as_quantities("is read as numbers, as asked")
+            return self._as_quantities("is read as numbers")
         if any(answer.fractions for answer in answers):
             self._refuse_fractions_as_classes()
             return self._as_quantities("has fractions: quantities, not classes")
@@ -206,12 +212,15 @@ class _TargetReader:
         mostly_unnamed = 2 * sum(table.rows for table in unnamed) > sum(table.all_rows for table in unnamed)
         if not self._asked.named and (mostly_unnamed or len(values) + unnamed[0].values > self._limit):
             return None
-        raise self._rare_class_error(unnamed[0], "Give target_kind=numbers, or classes=N for the classes 0 .. N - 1")
+        as_classes = advise("data.classes", "N", ", or {} for the classes 0 .. N - 1")
+        raise self._rare_class_error(unnamed[0], advise("data.target_kind", "numbers", "Give {}") + as_classes)
 
     def _rare_class_error(self, table: _Unnamed, advice: str) -> SharedError:
         return SharedError(
             f"{visible(table.place)} has a value of the target {'+'.join(self._how.targets)!r} that no site has in "
-            f"{self._sources.gate.min_count} rows, so none may name it as a class. {advice}, or lower min_count."
+            f"{self._sources.gate.min_count} rows, so none may name it as a class. "
+            + advice
+            + advise("data.min_count", None, ", or lower {}.")
         )
 
     def _check_texts(self, names: Sequence[str]) -> None:
@@ -288,8 +297,8 @@ def _read_column(table: Table, name: str, how: Reading, as_text: bool) -> Any:
         row = int(gaps.argmax())
         cell = Text.of(table.columns[name][row : row + 1]).cell(0)
         fault = f"{table.at(name, row)} has no value"
-        advice = "Fill it in, or leave such rows out: missing=mean."
-        raise TableError(f"{fault} but {shown(cell)}. {advice}" if cell else f"{fault}. {advice}", f"{fault}. {advice}")
+        advice = "Fill it in, or leave such rows out" + advise("data.missing", "mean", ": {}") + "."
+        raise TableError((f"{fault} but {shown(cell)}. " if cell else f"{fault}. ") + advice, f"{fault}. " + advice)
     return column
 
 
@@ -324,9 +333,9 @@ def _name_classes(names: Sequence[str], asked: Asked, limit: int) -> tuple[str, 
 
 def _class_count_error(asked: Asked, count: str, too_many: bool) -> SharedError:
     most = asked.classes if asked.classes > 0 else MOST_CLASSES
-    advice = " Give classes=N for more." if too_many else ""
+    advice = advise("data.classes", "N", " Give {} for more.") if too_many else ""
     return SharedError(
-        f"{asked.place}: the number of different values is {count}; allowed are 2 to {most} classes.{advice}"
+        f"{asked.place}: the number of different values is {count}; allowed are 2 to {most} classes." + advice
     )
 
 

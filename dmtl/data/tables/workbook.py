@@ -12,6 +12,7 @@ from io import StringIO
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import Kind, kind_of
 from dmtl._inputs.files import check_unpacked
 from dmtl._inputs.text import tidy
@@ -62,7 +63,8 @@ def read_workbook(path: Path, how: Reading) -> list[Table]:
     others = [*hidden, *(name for name in sheets if name not in chosen)]
     notes = [f"sheet {name!r} is hidden or has other columns, and is left out" for name in others]
     if len(chosen) > 1 and name_key(how.task) in header:
-        notes.append(f"the rows of {len(chosen)} sheets are read as one table; sheet=NAME chooses one")
+        choice = advise("data.sheet", "NAME", "; {} chooses one")
+        notes.append(f"the rows of {len(chosen)} sheets are read as one table{choice}")
     tables = list[Table]()
     for name in chosen:
         task = tidy(name) if len(chosen) > 1 else ""
