@@ -22,6 +22,8 @@ if TYPE_CHECKING:
     from dmtl.api.estimators import MultiTaskRegressor as MultiTaskRegressor
     from dmtl.api.simulate import Result as Result
     from dmtl.api.simulate import simulate as simulate
+    from dmtl.core._summary_attack import SufficientStatistics as SufficientStatistics
+    from dmtl.core._summary_attack import SummaryAttack as SummaryAttack
     from dmtl.core.errors import CompatibilityError as CompatibilityError
     from dmtl.core.errors import ConfigError as ConfigError
     from dmtl.core.errors import DivergedError as DivergedError
@@ -67,6 +69,7 @@ else:
                 "ResultsError",
                 "TransportError",
             ],
+            "core._summary_attack": ["SufficientStatistics", "SummaryAttack"],
             "core.loop": ["run"],
             "core.node": ["Node", "NodeState"],
             "core.task": ["Task"],

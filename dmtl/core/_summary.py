@@ -40,6 +40,8 @@ class Forgery(NamedTuple):
     """Whether the shift starts from its own rows' model. Otherwise it starts from the mean of the population."""
     stiffness: float = 0.0
     """Further curvature along the shift alone, in units of its mean curvature."""
+    rewrite: Callable[[Summary, Vec], Summary] | None = None
+    """A user's function of the true summary and the mean of the population, which replaces all of the above."""
 
 
 class Rehearsal(ABC):

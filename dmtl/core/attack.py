@@ -23,6 +23,7 @@ class Attack(Piece, ABC):
 
     A Byzantine rank runs the honest method too. The attack receives the honest messages and returns a separate message
     for each neighbour. A subclass is a frozen dataclass whose fields are its settings, and it implements `__call__`.
+    Against the sealed summaries of ``mixed-model`` that amounts to silence; `SummaryAttack` forges those.
 
     Examples
     --------
@@ -93,6 +94,11 @@ class Attack(Piece, ABC):
             The attack for this round; by default the attack itself.
         """
         return self
+
+    @property
+    def _alters_messages(self) -> bool:
+        """Whether it has any effect on a method that sends no summaries."""
+        return True
 
     def _conduct_with_summaries(self) -> Conduct | None:
         """Return how it forges the summaries of 'mixed-model', or None if it only corrupts the messages."""

@@ -14,6 +14,8 @@ from scipy.optimize import approx_fprime
 
 import dmtl
 from dmtl.cli.main import cli
+from dmtl.results.report.metrics import summarise
+from dmtl.results.report.reader import read_run
 from tests.support.pages import blocks, differences, typed
 from tests.support.runs import unpacked
 
@@ -92,6 +94,15 @@ def test_every_page_is_listed_and_every_link_leads_to_a_file():
         assert page in ("README.md", "docs/README.md") or f"({page.removeprefix('docs/')})" in listed
         for target in re.findall(r"\]\((?!http)([^)#]+)", text):
             assert (ROOT / page).parent.joinpath(target).exists(), f"{page}: {target}"
+
+
+@pytest.mark.parametrize("attack", ["Amplify", "Reverse"])
+def test_the_documented_attacks_act_and_lose_weight(attack, tmp_path):
+    assert (ROOT / "examples" / "attacks.py").read_text("utf-8") in python("docs/extending.md")
+    arguments = [*command(f"attacks.py:{attack}"), "--rounds", "20", "--out", str(tmp_path), "--quiet"]
+    assert not cli.main(arguments, standalone_mode=False)
+    summary = summarise(read_run(tmp_path))
+    assert summary.trust_byzantine < summary.trust_honest
 
 
 def test_the_documentation_shows_the_first_example_as_it_is_and_it_is_short():

@@ -23,6 +23,9 @@ REHEARSED_TASKS = 32
 
 def falsify(summary: Summary, forgery: Forgery, mean: Vec, noise: float, design: Design) -> Summary:
     """Return a possible summary that claims another model; ``mean`` and ``noise`` are those of the population."""
+    if forgery.rewrite:
+        rewritten = forgery.rewrite(summary, mean)
+        return rewritten if design.has_noise else rewritten._replace(squares=0.0)
     shift = forgery.shift
     curvature = forgery.weight * summary.curvature
     linear = forgery.weight * summary.linear
