@@ -194,6 +194,10 @@ class Method(Piece, ABC):
     """The rounds after which it is finished, whatever ranks send. With 0, it runs until convergence."""
     self_contained: ClassVar[bool] = False
     """Whether it has its own screen and learns its own ridge, so that there is nothing to choose or to tune."""
+    _learns_alone: ClassVar[bool] = False
+    """Whether it is the baseline without cooperation."""
+    _planner: ClassVar[str] = ""
+    """``module:function`` of what plans this method; see ``experiment.plan.Draft``. Most methods need none."""
 
     @default
     def needs(self) -> Needs:

@@ -5,21 +5,28 @@ from __future__ import annotations
 from dmtl.algorithms._mixed.method import Auto, MixedModel
 from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
 from dmtl.core.errors import ConfigError
+from dmtl.experiment._mixed_setup import try_mixed_model
 from dmtl.experiment.config import Config
+from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.specs import Given
 
-__all__ = ["describe_choice", "find_obstacle_in_settings", "make_fallback", "make_mixed_model"]
+__all__ = ["plan_auto"]
 
 _FIRST_FORMAT_WITH_SUMMARIES = 4
 _MIXED_SETTINGS = ("random", "robust", "nearest")
 
 
-def make_mixed_model(auto: Auto) -> MixedModel:
-    """Return the method that ``auto`` prefers."""
-    return MixedModel(auto.random, auto.robust, auto.nearest)
+def plan_auto(auto: Auto, draft: Draft) -> Plan:
+    """Return the plan of the mixed model if settings and tasks allow it, and otherwise that of empirical Bayes."""
+    obstacle = _find_obstacle_in_settings(auto, draft.config)
+    if not obstacle:
+        plan, obstacle = try_mixed_model(MixedModel(auto.random, auto.robust, auto.nearest), draft)
+    if obstacle:
+        plan = draft.assemble(_make_fallback(auto, obstacle))
+    return plan._replace(notes=(_describe_choice(obstacle),))
 
 
-def make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:
+def _make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:
     """Return the primal-dual method; raise ConfigError if a setting asks for the mixed model despite the obstacle."""
     for name in _MIXED_SETTINGS:
         if getattr(auto, name) != getattr(MixedModel(), name):
@@ -30,7 +37,7 @@ def make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:
     return EmpiricalBayes(auto.directions, auto.folds)
 
 
-def find_obstacle_in_settings(auto: Auto, config: Config) -> str:
+def _find_obstacle_in_settings(auto: Auto, config: Config) -> str:
     """Return a clause that says why the settings of a run call for 'empirical-bayes'; empty if they do not."""
     default = EmpiricalBayes()
     has_own_settings = (auto.directions, auto.folds) != (default.directions, default.folds)
@@ -50,7 +57,7 @@ def find_obstacle_in_settings(auto: Auto, config: Config) -> str:
     return next((clause for clause, is_present in obstacles.items() if is_present), "")
 
 
-def describe_choice(obstacle: str) -> str:
+def _describe_choice(obstacle: str) -> str:
     """Return the sentence for the user; ``obstacle`` is what spoke against the mixed model."""
     if obstacle:
         return f"'auto' chose 'empirical-bayes', because {obstacle}."

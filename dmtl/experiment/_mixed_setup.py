@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TypeVar
 
+import msgspec
 import numpy as np
 
 from dmtl._mixed.summary import Design
@@ -23,10 +24,12 @@ from dmtl.core.types import Attack
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.experiment._rank_tasks import RankTasks
 from dmtl.experiment.config import Config
+from dmtl.experiment.plan import Draft, Plan
+from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.network.conditions import Conditions
 from dmtl.network.topology import Topology
 
-__all__ = ["SITE_SECRET", "MixedSetup", "check_settings"]
+__all__ = ["SITE_SECRET", "plan_mixed_model", "try_mixed_model"]
 
 T = TypeVar("T")
 
@@ -36,9 +39,51 @@ AUTO_PARAMETERS = 400
 MOST_PARAMETERS = 1500
 AUTO_WORK = 3e10
 """The most that ``auto`` spends on ranks that share no fit: ranks times kept tasks times parameters cubed."""
+PACED_ROUNDS = 60
+"""The least rounds with ``--pace``, which is given so that ranks have time to return."""
 
 
-def check_settings(config: Config) -> None:
+def plan_mixed_model(method: MixedModel, draft: Draft) -> Plan:
+    """Return the plan of a run that asks for the mixed model; raise CompatibilityError if that cannot run."""
+    plan = draft.assemble(method)
+    _check_settings(plan.config)
+    setup = MixedSetup(method, plan._tasks, plan.topology)
+    if obstacle := setup.find_obstacle(is_chosen_by_auto=False):
+        raise CompatibilityError(f"'mixed-model' cannot run, because {obstacle}. Use 'auto'.")
+    return _schedule(plan, setup, draft)[0]
+
+
+def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
+    """Return the plan for ``auto``, and a clause that says why another method suits better; empty if none does."""
+    plan = draft.assemble(method)
+    setup = MixedSetup(method, plan._tasks, plan.topology)
+    if obstacle := setup.find_obstacle(is_chosen_by_auto=True):
+        return plan, obstacle
+    plan, needed = _schedule(plan, setup, draft)
+    if needed > plan.config.rounds:
+        return plan, f"summaries need {needed} rounds on this graph and --rounds gives fewer"
+    return plan, ""
+
+
+def _schedule(plan: Plan, setup: MixedSetup, draft: Draft) -> tuple[Plan, int]:
+    """Return the plan with its algorithm, and the rounds that this needs on the graph."""
+    least_rounds = draft.given_rounds or (PACED_ROUNDS if plan.config.pace else 0)
+    algorithm = setup.make_algorithm(plan.conditions, plan.changing is not None, least_rounds)
+    needed = algorithm.session.schedule.rounds
+    config = msgspec.structs.replace(plan.config, rounds=draft.given_rounds or needed)
+    warnings = (*plan.warnings, *filter(None, [describe_unfinished(plan.method, config, needed)]))
+    return plan._replace(config=config, algorithm=algorithm, warnings=warnings, setup=_seal), needed
+
+
+def _seal(plan: Plan) -> Mapping[int, Gossip]:
+    """Announce the seals of all ranks; return the algorithms of the Byzantine ranks that forge summaries."""
+    if not (isinstance(plan.method, MixedModel) and isinstance(plan.algorithm, Gossip)):
+        return {}
+    attacks = {rank: byzantine.attack for rank, byzantine in plan.byzantine.items()}
+    return MixedSetup(plan.method, plan._tasks, plan.topology).seal(plan.algorithm, attacks)
+
+
+def _check_settings(config: Config) -> None:
     """Raise CompatibilityError for options that concern rounds of models."""
     options = {
         "--compress": config.compressor,

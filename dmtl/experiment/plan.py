@@ -5,7 +5,8 @@ a pure function of the configuration and the number of ranks, so all processes c
 are divided among them.
 
 ``Plan`` delegates to three private modules: ``_rank_tasks`` builds tasks and gathers statistics about them,
-``_tuning_grid`` defines the variants of ``--tune``, and ``_hashes`` identifies the run.
+``_tuning_grid`` defines the variants of ``--tune``, and ``_hashes`` identifies the run. The planner knows no method.
+One that needs more than the stages names a function in ``Method._planner``, which turns a ``Draft`` into the plan.
 
 Statistics of other ranks are gathered on first use. In a job of several processes that is a collective call, so
 ``Plan.agree`` makes all these calls at once, before any process creates a node.
@@ -16,16 +17,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, cached_property
-from typing import Any
+from pkgutil import resolve_name
+from typing import Any, NamedTuple
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms._mixed.gossip import Gossip
-from dmtl.algorithms._mixed.method import Auto, MixedModel
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.wrappers.tuned import Choice
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.node import Node
@@ -36,9 +35,7 @@ from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.partition import MoreTasksError
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
-from dmtl.experiment._auto import describe_choice, find_obstacle_in_settings, make_fallback, make_mixed_model
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
-from dmtl.experiment._mixed_setup import MixedSetup, check_settings
 from dmtl.experiment._rank_tasks import RankTasks, TaskCache
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment._tuning_grid import Indices, TuningGrid
@@ -49,23 +46,22 @@ from dmtl.experiment.datasets import Datasets
 from dmtl.experiment.nodes import NodeFactory
 from dmtl.experiment.placement import by_rows
 from dmtl.experiment.rough import rough_rows, rough_text
-from dmtl.experiment.specs import describe, explicit, make, optional
+from dmtl.experiment.specs import Spec, describe, explicit, make, optional
 from dmtl.experiment.stages.data import NATURAL, GivenTasks, given_rows, read_rows, with_scales
-from dmtl.experiment.stages.method import describe_unfinished, learning, on_graph
+from dmtl.experiment.stages.method import learning, on_graph
 from dmtl.experiment.stages.network import Byzantine, fixed_size, graph_of, network_on, told_links
 from dmtl.experiment.termination import agreed_rounds
 from dmtl.experiment.wrappers import as_shared
 from dmtl.network.conditions import ANY_TIME, Conditions
+from dmtl.network.generators.common import GraphGenerator
 from dmtl.network.generators.given import GivenGraph
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
 from dmtl.network.weights import Graph
 from dmtl.tasks.rows import Rescalable
 
-__all__ = ["Byzantine", "Plan", "plan"]
+__all__ = ["Byzantine", "Draft", "Plan", "plan", "plan_for_runner"]
 
-PACED_ROUNDS = 60
-"""The least rounds of the mixed model with ``--pace``, which is given so that ranks have time to return."""
 CROWD = 1000
 """From this many ranks on, a run evaluates a fifth as often, because one evaluation costs several rounds."""
 
@@ -120,6 +116,8 @@ class Plan:
         The ranks for which this process answers in collective calls.
     notes : tuple of str, default=()
         What the planner has decided for the user, such as the choice of ``auto``.
+    setup : callable, optional
+        The method's own step before round 0. It returns the algorithms of the ranks that run a dishonest form of it.
 
     Examples
     --------
@@ -152,6 +150,7 @@ class Plan:
     last_third: int = 0
     own: OwnRanks | None = None
     notes: tuple[str, ...] = ()
+    setup: Callable[[Plan], Mapping[int, Algorithm[Any]]] | None = None
 
     @property
     def held(self) -> tuple[int, ...]:
@@ -374,7 +373,7 @@ class Plan:
             If its task does not suit the method or the screen.
         """
         node = self._make_tuned_node(rank) if self.config.tune else self._make_node(rank)
-        if not (self.config.tune or self.byzantine):
+        if not (self.config.tune or self.byzantine or self.setup):
             # Nothing else needs the task, and a caller may create one node at a time to save memory.
             self._cache.tasks.pop(rank, None)
         if self.config.start_from:
@@ -422,11 +421,8 @@ class Plan:
 
     @cached_property
     def _forgers(self) -> Mapping[int, Algorithm[Any]]:
-        """The algorithms of the ranks that forge summaries. Computing them announces the seals of all ranks."""
-        if not (isinstance(self.method, MixedModel) and isinstance(self.algorithm, Gossip)):
-            return {}
-        attacks = {rank: byzantine.attack for rank, byzantine in self.byzantine.items()}
-        return MixedSetup(self.method, self._tasks, self.topology).seal(self.algorithm, attacks)
+        """The algorithms of the dishonest ranks that the method's ``setup`` makes, which is a collective call."""
+        return self.setup(self) if self.setup else {}
 
     @cached_property
     def _factory(self) -> NodeFactory:
@@ -481,6 +477,26 @@ class Plan:
         return self._variant(self._grid.first_indices, True) if self.config.tune else self
 
 
+class Draft(NamedTuple):
+    """A run whose rows have been read and whose network stands, and which lacks its method."""
+
+    config: Config
+    """With the settings of these two stages."""
+    given_rounds: int
+    """The rounds that the user has asked for; 0 if the method may choose."""
+    has_runner: bool
+    """Whether dmtl drives all nodes of a process together. A user of ``plan`` may drive each by itself."""
+    assemble: Callable[[Method], Plan]
+    """Returns the checked plan with a method."""
+
+
+class _Caller(NamedTuple):
+    """What the planner knows of the entry point; see ``plan_for_runner``."""
+
+    has_runner: bool = False
+    choose_topology: Callable[[int], Spec] | None = None
+
+
 def plan(config: Config, ranks: int = 0, seat: Collective | None = None, tasks: Sequence[Any] | None = None) -> Plan:
     """Create and check all components of a run.
 
@@ -516,21 +532,43 @@ def plan(config: Config, ranks: int = 0, seat: Collective | None = None, tasks: 
     >>> plan.node(0).view.sources
     (1, 2, 3)
     """
+    return _plan_ranks(config, ranks, seat, tasks, _Caller())
+
+
+def plan_for_runner(
+    config: Config,
+    ranks: int = 0,
+    seat: Collective | None = None,
+    tasks: Sequence[Any] | None = None,
+    choose_topology: Callable[[int], Spec] | None = None,
+) -> Plan:
+    """Return the ``plan`` of a run that a ``Runner`` will drive.
+
+    ``choose_topology`` returns the topology for a number of ranks, in place of that of the configuration. It serves
+    a caller that learns the number only from the rows.
+    """
+    return _plan_ranks(config, ranks, seat, tasks, _Caller(True, choose_topology))
+
+
+def _plan_ranks(
+    config: Config, ranks: int, seat: Collective | None, tasks: Sequence[Any] | None, caller: _Caller
+) -> Plan:
+    """Return the plan for the number of ranks that the arguments, the processes or the data call for."""
     if tasks is not None:
         if seat or not len(tasks) or (ranks or config.ranks) not in (0, len(tasks)):
             raise ConfigError(f"there are {len(tasks)} tasks. Give one for each rank, all in one process.")
-        return _make_plan(config, len(tasks), None, [as_task(task) for task in tasks])
+        return _make_plan(config, len(tasks), None, [as_task(task) for task in tasks], caller)
     if ranks or not seat or config.ranks > seat.size:
-        return _make_plan(config, ranks or config.ranks, seat, [])
+        return _make_plan(config, ranks or config.ranks, seat, [], caller)
     try:
-        return _make_plan(config, config.ranks or seat.size + config.join.count(ANY_TIME), seat, [])
+        return _make_plan(config, config.ranks or seat.size + config.join.count(ANY_TIME), seat, [], caller)
     except MoreTasksError as error:  # All processes raise it, before any has read the rows of a task.
-        return _make_plan(config, error.tasks, seat, [])
+        return _make_plan(config, error.tasks, seat, [], caller)
 
 
-def _make_plan(config: Config, ranks: int, seat: Collective | None, tasks: Sequence[Task]) -> Plan:
+def _make_plan(config: Config, ranks: int, seat: Collective | None, tasks: Sequence[Task], caller: _Caller) -> Plan:
     """Run the three stages, then add what needs the tasks themselves: warnings and the number of rounds."""
-    job = _run_stages(config, ranks, seat, tasks)
+    job = _run_stages(config, ranks, seat, tasks, caller)
     name = config.algorithm["name"]
     bound_warnings = void_bounds(job.method, job.topology, job.byzantine, name, job._tasks.get, job._tasks.allgather)
     column_warnings = warn_of_task_level_columns(
@@ -551,23 +589,35 @@ def _make_plan(config: Config, ranks: int, seat: Collective | None, tasks: Seque
     )
 
 
-def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequence[Task]) -> Plan:
+def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequence[Task], caller: _Caller) -> Plan:
     """Read the data, build the network and choose the method."""
-    generator = make("topology", config.topology)
+    given_generator = make("topology", config.topology)
     method = make("algorithm", config.algorithm)
-    ranks = ranks or fixed_size(generator, config.seed)
-    shared_graph = told_links(generator, ranks, config, seat) if seat else None
+    ranks = ranks or fixed_size(given_generator, config.seed)
+
+    @cache
+    def choose_generator(size: int) -> tuple[GraphGenerator, Config]:
+        if not caller.choose_topology:
+            return given_generator, config
+        topology = caller.choose_topology(size)
+        return make("topology", topology), msgspec.structs.replace(config, topology=topology)
+
+    shared_graph = None
+    if seat:
+        generator, graph_config = choose_generator(ranks)
+        shared_graph = told_links(generator, ranks, graph_config, seat)
 
     @cache
     def make_graph(size: int) -> Graph:
+        generator, graph_config = choose_generator(size)
         if tasks:  # The graph of given tasks may be disconnected; its components then learn separately.
             graph: Graph = generator.graph(size, config.seed)
             return graph
-        return graph_of(generator, size, config) if shared_graph is None else shared_graph
+        return graph_of(generator, size, graph_config) if shared_graph is None else shared_graph
 
-    has_named_nodes = bool(generator.graph_file) or isinstance(generator, GivenGraph)
+    has_named_nodes = bool(given_generator.graph_file) or isinstance(given_generator, GivenGraph)
     data = given_rows(config, tasks) if tasks else read_rows(config, method, ranks, make_graph, has_named_nodes, seat)
-    network = network_on(make_graph(len(data.rows)), generator, config)
+    network = network_on(make_graph(len(data.rows)), *choose_generator(len(data.rows)))
     features = optional("features", config.features)
     has_dictionary = isinstance(features, AutoFeatures)
     if has_dictionary and config.standardise == "none":
@@ -583,7 +633,7 @@ def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequ
             chosen_config = msgspec.structs.replace(staged_config, algorithm=describe("algorithm", chosen))
         learner = learning(chosen_config, chosen, network, several_tasks, data.longest, tasks)
         return Plan(
-            config=with_scales(learner.config, data.pool, data.task, isinstance(learner.method, Local)),
+            config=with_scales(learner.config, data.pool, data.task, learner.method._learns_alone),
             topology=network.topology,
             info=learner.info,
             method=learner.method,
@@ -604,44 +654,10 @@ def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequ
             own=data.own,
         )
 
-    if isinstance(method, Auto):
-        return _choose_method(method, staged_config, assemble)
-    job = assemble(method)
-    if isinstance(method, MixedModel):
-        check_settings(job.config)
-        setup = MixedSetup(method, job._tasks, job.topology)
-        if obstacle := setup.find_obstacle(is_chosen_by_auto=False):
-            raise CompatibilityError(f"'mixed-model' cannot run, because {obstacle}. Use 'auto'.")
-        return _schedule_gossip(job, setup, config.rounds)
-    return job
-
-
-def _choose_method(auto: Auto, config: Config, assemble: Callable[[Method], Plan]) -> Plan:
-    """Return the plan of the mixed model if settings and tasks allow it, and otherwise that of empirical Bayes."""
-    obstacle = find_obstacle_in_settings(auto, config)
-    if not obstacle:
-        method = make_mixed_model(auto)
-        job = assemble(method)
-        setup = MixedSetup(method, job._tasks, job.topology)
-        obstacle = setup.find_obstacle(is_chosen_by_auto=True)
-    if not obstacle:
-        job = _schedule_gossip(job, setup, config.rounds)
-        if not isinstance(job.algorithm, Gossip) or job.algorithm.session.schedule.rounds <= job.config.rounds:
-            return job._replace(notes=(describe_choice(""),))
-        obstacle = (
-            f"summaries need {job.algorithm.session.schedule.rounds} rounds on this graph and --rounds gives fewer"
-        )
-    return assemble(make_fallback(auto, obstacle))._replace(notes=(describe_choice(obstacle),))
-
-
-def _schedule_gossip(job: Plan, setup: MixedSetup, given_rounds: int) -> Plan:
-    """Return the plan of the mixed model with its algorithm, and with the rounds that this needs on the graph."""
-    least_rounds = given_rounds or (PACED_ROUNDS if job.config.pace else 0)
-    algorithm = setup.make_algorithm(job.conditions, job.changing is not None, least_rounds)
-    needed = algorithm.session.schedule.rounds
-    config = msgspec.structs.replace(job.config, rounds=given_rounds or needed)
-    warnings = (*job.warnings, *filter(None, [describe_unfinished(job.method, config, needed)]))
-    return job._replace(config=config, algorithm=algorithm, warnings=warnings)
+    if not method._planner:
+        return assemble(method)
+    plan_method: Callable[[Method, Draft], Plan] = resolve_name(method._planner)
+    return plan_method(method, Draft(staged_config, config.rounds, caller.has_runner, assemble))
 
 
 def _choose_rounds(job: Plan) -> tuple[int, int]:

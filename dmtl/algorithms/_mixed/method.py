@@ -46,6 +46,7 @@ class MixedModel(Method):
     needs: ClassVar[Needs] = NEEDS
     planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
     self_contained: ClassVar[bool] = True
+    _planner: ClassVar[str] = "dmtl.experiment._mixed_setup:plan_mixed_model"
 
     def __post_init__(self) -> None:
         if self.nearest < 0 or self.nearest == 1:
@@ -82,3 +83,5 @@ class Auto(EmpiricalBayes):
     """as for 'mixed-model'"""
     summaries: bool = True
     """whether summaries of a rank's rows may leave it"""
+
+    _planner: ClassVar[str] = "dmtl.experiment._auto:plan_auto"

@@ -34,6 +34,7 @@ class Local(Algorithm[State]):
     """mu; default: 1 / L, L the Lipschitz constant of the task's gradient"""
 
     needs: ClassVar[Needs] = Needs.UNSCREENED
+    _learns_alone: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'local' step_size")
