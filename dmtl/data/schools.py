@@ -35,13 +35,18 @@ class _Table(NamedTuple):
             task=task.astype(np.int64),
             group=np.arange(len(frame)),
             labels=tuple(str(name) for name in names),
+            features=(*self.numbers, *(f"{kind}={level}" for kind in self.kinds for level in _levels(frame[kind]))),
         )
+
+
+def _levels(column: Any) -> list[str]:
+    """Return the categories of a column in order, without the first."""
+    return sorted({*column.astype(str)})[1:]
 
 
 def _dummies(column: Any) -> Mat:
     """Return (m, c - 1) columns of 0 and 1 for a column with c categories."""
-    _, code = np.unique(column.to_numpy().astype(str), return_inverse=True)
-    dummies: Mat = (code[:, None] == np.arange(1, code.max() + 1)).astype(np.float64)
+    dummies: Mat = (column.to_numpy().astype(str)[:, None] == _levels(column)).astype(np.float64)
     return dummies
 
 

@@ -175,7 +175,9 @@ def frame_rows(facts: Facts, frame: Any) -> tuple[Any, Text | None, list[str]]:
     frame = _to_pandas(frame) if hasattr(frame, "to_pandas") else frame
     how, notes = reading_for(facts, Reading()), list[str]()
     whole = bool(facts.features) and {*facts.features} <= {*frame.columns}
-    if facts.columns and (not facts.features or (not whole and facts.schema and facts.schema.width)):
+    # The bundled data sets name their features, and take rows without these names too.
+    unnamed = not (facts.schema or facts.target) and {*facts.features}.isdisjoint(frame.columns)
+    if facts.columns and (not facts.features or unnamed or (not whole and facts.schema and facts.schema.width)):
         return frame, None, notes  # the features have no names, so their order counts
     table = frame_table("the frame", frame, how)
     if whole and (not facts.schema or facts.schema.categories or facts.schema.width):
