@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import io
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
@@ -99,6 +100,8 @@ def print_predictions(
     for note in dict.fromkeys(notes):
         print(f"dmtl: {note}", file=sys.stderr)
     if not out:
+        if isinstance(sys.stdout, io.TextIOWrapper):  # The same bytes as in a file, whatever the locale.
+            sys.stdout.reconfigure(encoding="utf-8")
         _write(sys.stdout, columns, rows.shape[0])
         return
     path = Path(out).expanduser()
