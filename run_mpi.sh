@@ -129,11 +129,11 @@ common=(--config "$here/benchmarks/suites/demonstration.toml" --seed "$seed" --o
 forgers=(--byzantine 2 --attack forge:aim=mislead)
 say "the product of ten states on ten ranks, from five years each: five runs"
 say "1/5 each state alone"
-run 10 "${common[@]}" --algorithm local --task least-squares:l2=auto --out $out/alone --quiet
+run 10 "${common[@]}" --algorithm local --loss least-squares:l2=auto --out $out/alone --quiet
 say "2/5 together: auto fits a mixed model"
 run 10 "${common[@]}" --out $out/together --quiet
 say "3/5 two Byzantine ranks, a method without a defence"
-run 10 "${common[@]}" --byzantine 2 --attack sign-flip:3 --algorithm laplacian --task least-squares:l2=auto \
+run 10 "${common[@]}" --byzantine 2 --attack sign-flip:3 --algorithm laplacian --loss least-squares:l2=auto \
     --out $out/attacked --quiet
 say "4/5 the same two Byzantine ranks forge their summaries: auto screens them"
 run 10 "${common[@]}" "${forgers[@]}" --out $out/defended --quiet

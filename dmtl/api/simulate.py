@@ -85,7 +85,7 @@ def simulate(
     """Train one model per task on a network that is simulated in this process.
 
     The results equal those of MPI ranks bit for bit. Each component may be an object, such as ``Diffusion(0.1)``, or a
-    string as on the command line, such as ``"diffusion:step_size=0.1"``. The command ``dmtl list`` names all of them.
+    string as on the command line, such as ``"diffusion:step_size=0.1"``. The command ``dmtl list --all`` names them.
 
     Parameters
     ----------

@@ -90,6 +90,8 @@ def fitted(text: str, most: int) -> str:
 
 def kind_of(text: str) -> str:
     """Return the kind of pieces that a singular or plural names; raise ConfigError if there is none."""
+    if text in ("loss", "losses"):
+        return "task"
     for kind in kinds():
         if text in (kind, f"{kind}s", f"{kind.removesuffix('y')}ies", kind.removesuffix("s")):
             return kind

@@ -15,7 +15,7 @@ from dmtl._inputs.advice import entry_point
 from dmtl._inputs.text import name_list
 from dmtl.api._fitting.request import Request
 from dmtl.api._fitting.runs import Fitted, Fitter
-from dmtl.cli.start import SECONDS, Console, say
+from dmtl.cli.start import SECONDS, Console, describe_method, say
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.plan import Plan
 from dmtl.results._adapt import adapt_to_rows, write_adapted
@@ -24,13 +24,34 @@ from dmtl.results._summary_display import format_summary
 from dmtl.results.trained import Trained
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.memory import keep_pages
-from dmtl.runtime.observers import Outcome
+from dmtl.runtime.observers import Message, Outcome
 from dmtl.runtime.run_files import RunFiles
-from dmtl.runtime.runner import Runner
+from dmtl.runtime.runner import Runner, describe_target
 
 __all__ = ["fit_new_tasks", "start_fit"]
 
 _LISTS = ("drop", "categories", "random")
+
+
+class _BriefConsole(Console):
+    """Says before the result how the target is read and which method runs; the rest can wait, unless it is urgent."""
+
+    def __init__(self, job: Plan, backend: Backend, quiet: bool, held: list[Message]) -> None:
+        super().__init__(job, backend, quiet)
+        self._held = held
+
+    def begun(self) -> None:
+        if self._backend.first and not self._quiet:
+            say(describe_target(self._job))
+            say(describe_method(self._job.config))
+
+    def told(self, message: Message) -> None:
+        # The summary has the notes on the data.
+        is_note = message.text in (*self._job.pool.notes, describe_target(self._job))
+        if message.urgent:
+            super().told(message)
+        elif not (self._quiet or is_note):
+            self._held.append(message)
 
 
 @entry_point("fit")
@@ -42,6 +63,7 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
     request = Request(**{**arguments, **lists}, options=options)
 
     began = monotonic()
+    held = list[Message]()
 
     def track(folds: range) -> Iterator[int]:
         for fold in folds:
@@ -50,15 +72,21 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
             yield fold
 
     def run(job: Plan, backend: Backend) -> Outcome:
-        console = Console(job, backend, quiet)
+        console = _BriefConsole(job, backend, quiet, held)
         return Runner(job, backend, [console], files=RunFiles(job), signals=True, progress=not quiet).run(not quiet)
 
     fitter = Fitter(request, track, finalise=True)
     try:
         fitted = fitter.fit(run)
         code = fitted.outcome.exit_code
-        if fitted.models and fitter.backend.first:
+        has_result = fitted.models and fitter.backend.first
+        if has_result:
             _print_result(fitted, quiet)
+        for message in held:
+            say(message.text, message.warning)
+        if has_result and not quiet:
+            folder = quote(str(fitted.outcome.folder))
+            say(f"the models are in {folder}. Next: dmtl summary {folder}; dmtl predict {folder} --data NEW.csv")
     except AgreedError as error:
         if str(error):
             say(f"error: {error}")
@@ -74,7 +102,7 @@ def _column_names(values: Iterable[str]) -> list[str]:
 
 
 def _print_result(fitted: Fitted, quiet: bool) -> None:
-    """Print the summary without what the run has said already, and what to do next."""
+    """Print the summary without what the run has said already."""
     folder = fitted.outcome.folder
     assert folder is not None
     summary = Trained(folder).summary()
@@ -82,11 +110,8 @@ def _print_result(fitted: Fitted, quiet: bool) -> None:
         for sentence in describe_flagged(summary):
             say(sentence, warning=True)
         return
-    said = {note.rstrip(".") for note in (*fitted.job.pool.notes, *fitted.job.notes)}
-    notes = tuple(note for note in summary.notes if note.rstrip(".") not in said)
+    notes = tuple(note for note in summary.notes if note.rstrip(".") not in fitted.job.pool.notes[-1:])
     print(format_summary(msgspec.structs.replace(summary, notes=notes), task_table=False), flush=True)
-    name = quote(str(folder))
-    say(f"the models are in {folder}. Next: dmtl summary {name}; dmtl predict {name} --data NEW.csv")
 
 
 def fit_new_tasks(run: str, data: str, column: str | None, out: str | None, overwrite: bool, quiet: bool) -> None:

@@ -1,4 +1,4 @@
-"""``dmtl list``: all pieces, one line each; methods by family."""
+"""``dmtl list``: an overview of the kinds of components, or one line for each component; methods by family."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import click
 from dmtl.cli._console import fold, print_json, print_table, width
 from dmtl.cli._docstrings import Page, kind_of, read
 from dmtl.experiment.accepted import OPTIONS, OWN_LOOP, accepted
-from dmtl.experiment.families import families, family_of, is_recommended
+from dmtl.experiment.families import RECOMMENDED, families, family_of, is_recommended
 from dmtl.experiment.registry import kinds, names
 from dmtl.network.generators.files import bundled_sources
 
@@ -18,10 +18,31 @@ __all__ = ["print_list"]
 METHOD = "algorithm"
 LETTERS = {option: option[0].upper() for option in (*OPTIONS, OWN_LOOP)}
 """option that a method may accept -> its letter in the list"""
+_KINDS = {
+    "algorithm": "methods; those to try first are below",
+    "topology": "graphs; against Byzantine ranks take random-regular:d=6",
+    "screen": "robust aggregation rules; --screen auto chooses one",
+    "attack": "messages of Byzantine ranks; try forge on fit, and alie on a screen",
+    "task": "losses and kinds of models, for --loss",
+    "data": "your own table (file), and data sets to try",
+    "features": "maps for nonlinear models; auto needs no settings",
+    "partition": "ways to divide rows among ranks",
+    "poison": "falsified data of Byzantine ranks",
+    "pre-screen": "steps in front of a screen",
+    "penalty": "penalties on the models of all tasks",
+    "compressor": "ways to shorten messages",
+    "time-varying": "schedules of the active links",
+    "weights": "weights of the neighbours in an average",
+    "shift": "changes of the features from rank to rank",
+}
+"""The kinds in the order of the overview, and what each is for."""
 
 
-def print_list(kind: str | None, as_json: bool) -> None:
-    """Print all pieces, or those of one kind."""
+def print_list(kind: str | None, as_json: bool, everything: bool = False) -> None:
+    """Print the components of one kind, ``everything``, or else an overview."""
+    if not (kind or as_json or everything):
+        _print_overview()
+        return
     chosen = [kind_of(kind)] if kind else kinds()
     if as_json:
         print_json({each: [_plain(page) for page in _pages(each)] for each in chosen})
@@ -33,6 +54,18 @@ def print_list(kind: str | None, as_json: bool) -> None:
             _print_methods(with_options=bool(kind))
         else:
             print_table(each, [(page.name, page.summary) for page in _pages(each)])
+
+
+def _print_overview() -> None:
+    about = _KINDS | {kind: "" for kind in kinds() if kind not in _KINDS}
+    rows = [("loss" if kind == "task" else kind, f"{len(names(kind)):3}", text) for kind, text in about.items()]
+    print_table("Kinds of components", rows)
+    click.echo()
+    print_table("Recommended methods", [(name, read(METHOD, name).summary) for name in RECOMMENDED])
+    click.echo()
+    further = "'dmtl list KIND' names all of a kind, 'dmtl list --all' everything, and 'dmtl show NAME' explains one."
+    for line in fold(further, width()):
+        click.echo(line)
 
 
 def _options(page: Page) -> list[str] | None:

@@ -43,7 +43,7 @@ def cli() -> None:
 
     Each task is a rank: a process under mpirun or srun, or simulated with all others in one process. Methods, graphs,
     screens and attacks are written NAME or NAME:VALUE,KEY=VALUE, such as torus:2x4 or diffusion:step_size=0.1;
-    'dmtl list' names them all.
+    'dmtl list --all' names them all.
     """
     click.get_current_context().with_resource(command_line())
 

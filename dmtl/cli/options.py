@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
@@ -16,25 +16,69 @@ __all__ = ["Sectioned", "batch", "check_code", "experiment", "files_with_code", 
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+_COMMON = (
+    *("data", "tasks", "partition", "test", "task", "algorithm", "topology", "ranks"),
+    *("byzantine", "attack", "screen", "rounds", "out", "overwrite", "seed", "config"),
+)
+"""The options of an experiment that ``--help`` shows."""
+_ALL_OPTIONS = "dmtl.help_all"
+
 
 class Sectioned(click.Command):
-    """A command whose help has the options that describe an experiment by subject."""
+    """A command whose help has the options that describe an experiment by subject.
+
+    ``--help`` shows its own options but the ``rare`` ones, and of an experiment the ``common`` ones; ``--help-all``
+    shows all. Both are names of parameters.
+    """
+
+    def __init__(
+        self, *arguments: Any, common: Sequence[str] = _COMMON, rare: Sequence[str] = (), **settings: Any
+    ) -> None:
+        super().__init__(*arguments, **settings)
+        self._common = common
+        self._rare = rare
+        self.params.append(
+            click.Option(
+                ["--help-all"],
+                is_flag=True,
+                is_eager=True,
+                expose_value=False,
+                callback=_print_all_help,
+                help="Show all options and exit.",
+            )
+        )
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the options under the titles of their sections, its own ones first."""
-        sections: dict[str, list[tuple[str, str]]] = {}
+        sections: dict[str, list[tuple[str, str]]] = {"Options": []}
         subjects = {
             param.name: title
             for title, options in OPTIONS.items()
             for option in options
             for param in option(lambda: None).__click_params__
         }
+        hidden = 0
         for param in self.get_params(ctx):
-            if not isinstance(param, click.Argument) and (record := param.get_help_record(ctx)):
+            if isinstance(param, click.Argument) or not (record := param.get_help_record(ctx)):
+                continue
+            is_common = param.name in self._common if param.name in subjects else param.name not in self._rare
+            if is_common or ctx.meta.get(_ALL_OPTIONS):
                 sections.setdefault(subjects.get(param.name, "Options"), []).append(record)
+            else:
+                hidden += 1
         for title, records in sections.items():
             with formatter.section(title):
                 formatter.write_dl(records)
+        if hidden:
+            formatter.write_paragraph()
+            formatter.write_text(f"'{ctx.command_path} --help-all' shows {hidden} more options.")
+
+
+def _print_all_help(context: click.Context, _: click.Parameter, given: bool) -> None:
+    if given and not context.resilient_parsing:
+        context.meta[_ALL_OPTIONS] = True
+        click.echo(context.get_help())
+        context.exit()
 
 
 def batch(function: F) -> F:

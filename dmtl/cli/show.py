@@ -53,6 +53,7 @@ OPTIONS = {
     "poison": "--byzantine 1 --poison {}",
     "pre-screen": "--topology complete --screen {}+median",
     "screen": "--topology complete --screen {}",
+    "task": "--loss {}",
 }
 """options of ``dmtl run`` that use a piece, where these are not --KIND NAME"""
 

@@ -12,7 +12,8 @@ from typing import Any
 import msgspec
 
 from dmtl.core.errors import DmtlError
-from dmtl.experiment.config import load
+from dmtl.experiment.config import Config, load
+from dmtl.experiment.families import name_screen
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.specs import make
 from dmtl.results._flagged import describe_flagged, read_model_summary
@@ -29,7 +30,7 @@ from dmtl.runtime.observers import Message, Observer
 from dmtl.runtime.run_files import RunFiles, RunningFiles
 from dmtl.runtime.runner import Runner
 
-__all__ = ["Console", "rejoin", "say", "start"]
+__all__ = ["Console", "describe_method", "rejoin", "say", "start"]
 
 Settings = Callable[[], Mapping[str, Any]]
 
@@ -40,6 +41,12 @@ SECONDS = 5.0
 def say(text: str, warning: bool = False) -> None:
     """Print a line to standard error, by one write: other ranks print too."""
     print(f"dmtl: {'warning: ' * warning}{text}\n", end="", file=sys.stderr, flush=True)
+
+
+def describe_method(config: Config) -> str:
+    """Return the first line of a run."""
+    screen = name_screen(config.algorithm, "+".join(spec["name"] for spec in config.screen))
+    return f"method {config.algorithm['name']}, graph {config.topology['name']}, screen {screen}"
 
 
 class Console(Observer):
@@ -59,8 +66,7 @@ class Console(Observer):
             return
         config = self._job.config
         method = config.algorithm["name"]
-        screen = "+".join(spec["name"] for spec in config.screen)
-        say(f"method {method}, graph {config.topology['name']}, screen {screen}")
+        say(describe_method(config))
         for note in self._job.notes:
             say(note)
         if self._default_method and self._job.several_tasks and make("data", config.data).own:

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from types import MappingProxyType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from dmtl.experiment.registry import names
 
-__all__ = ["FAMILIES", "RECOMMENDED", "Family", "families", "family_of", "is_recommended"]
+__all__ = ["FAMILIES", "RECOMMENDED", "Family", "families", "family_of", "is_recommended", "name_screen"]
 
 
 class Family(NamedTuple):
@@ -102,11 +102,18 @@ RECOMMENDED = (
     *("network-lasso", "local", "diffusion", "nids", "local-gossip", "gt-adam", "resilient-mtl", "fedem"),
 )
 """The methods to try first. They are listed in this order within their families."""
+_SELF_SCREENING = ("auto", "mixed-model", "empirical-bayes")
 
 
 def is_recommended(kind: str, name: str) -> bool:
     """Return whether a piece is one of the methods to try first."""
     return kind == "algorithm" and name in RECOMMENDED
+
+
+def name_screen(method: Mapping[str, Any], screen: str) -> str:
+    """Return the screen of a run as it is shown. The setting ``average`` leaves a robust method its own screen."""
+    has_own = method.get("name") in _SELF_SCREENING and method.get("robust", True)
+    return "built-in" if has_own and screen == "average" else screen
 
 
 def families(kind: str) -> list[Family]:

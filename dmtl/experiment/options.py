@@ -59,7 +59,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "--task",
             "task",
             metavar="LOSS",
-            help="Loss and kind of model; see 'dmtl list tasks'. Default: least-squares for numbers, logistic for two "
+            help="Loss and kind of model; see 'dmtl list losses'. Default: least-squares for numbers, logistic for two "
             "classes, softmax for more. The column of tasks is named in --data.",
         ),
         click.option(
@@ -271,5 +271,5 @@ def parsed(arguments: Sequence[str], where: str) -> dict[str, Any]:
     try:
         options = click.command(where)(experiment(lambda **_: None)).make_context(where, [*arguments]).params
     except click.UsageError as error:
-        raise ConfigError(f"after {where}: {error.format_message()} See 'dmtl run --help'.") from None
+        raise ConfigError(f"after {where}: {error.format_message()} See 'dmtl run --help-all'.") from None
     return {key: value for key, value in options.items() if value not in (None, ()) and key != "trust_code"}

@@ -41,7 +41,13 @@ from dmtl.runtime.signals import next_checkpoint
 from dmtl.runtime.simulated import terminated
 from dmtl.runtime.stacks import round_of, started
 
-__all__ = ["Runner"]
+__all__ = ["Runner", "describe_target"]
+
+
+def describe_target(job: Plan) -> str:
+    """Return how the target of a table was read, which is the last note on it, and the loss; empty for other data."""
+    loss = (job.config.task or {}).get("name", "")
+    return f"{job.pool.notes[-1]}; the loss is {loss}" if job.pool.notes else ""
 
 
 class Runner:
@@ -148,8 +154,7 @@ class Runner:
             observer.begun()
         if backend.first and (corrected := correction(job, self.nodes[0])):
             self.tell(corrected, warning=True, urgent=True)
-        *notes, why = ("", *job.pool.notes)
-        for note in filter(None, [*notes, why and why + f"; the loss is {(job.config.task or {}).get('name', '')}"]):
+        for note in filter(None, [*job.pool.notes[:-1], describe_target(job)]):
             self.tell(note)
         for warning in (*job.warnings, *job.data_warnings()):
             self.tell(warning, warning=True)

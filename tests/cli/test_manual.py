@@ -1,6 +1,7 @@
 """``dmtl list`` and ``dmtl show``: manual pages made from docstrings and settings, for every registered piece."""
 
 import json
+import re
 import shlex
 import sys
 from types import MappingProxyType
@@ -10,11 +11,13 @@ import pytest
 from dmtl.cli._commands.runs import run
 from dmtl.cli._console import format_bytes, format_ranks, print_table
 from dmtl.cli._docstrings import kind_of, read
+from dmtl.cli.main import cli
 from dmtl.cli.options import reader
 from dmtl.cli.show import NEEDS, example
 from dmtl.core.types import Needs
 from dmtl.experiment import registry
 from dmtl.experiment.config import load
+from dmtl.experiment.families import RECOMMENDED
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import kinds, names, where
 from dmtl.experiment.specs import settings
@@ -77,7 +80,7 @@ def test_the_example_of_a_page_is_a_command_that_runs(kind):
 
 def test_the_list_has_every_piece_once_in_one_line():
     kind, listed = "", []
-    for line in output("list").splitlines():
+    for line in output("list", "--all").splitlines():
         if line and not line.startswith(" "):
             kind = line.partition(",")[0]  # methods have a heading for each family
         elif line:
@@ -86,6 +89,28 @@ def test_the_list_has_every_piece_once_in_one_line():
             assert summary.endswith(".")
     files = [("topology", f"file:{name}") for name in bundled()]
     assert sorted(listed) == sorted([*((kind, name) for kind in kinds() for name in names(kind)), *files])
+
+
+def test_the_plain_list_counts_every_kind_and_fits_on_a_page():
+    listed = output("list")
+    counts = dict(re.findall(r"^  (\S+) +(\d+)  ", listed, re.MULTILINE))
+    assert {kind_of(kind): int(count) for kind, count in counts.items()} == {kind: len(names(kind)) for kind in kinds()}
+    assert all(f"\n  {name} " in listed for name in RECOMMENDED)
+    assert len(listed.split()) < 500
+
+
+@pytest.mark.parametrize("command", ["fit", "run"])
+def test_help_has_about_twenty_options_and_help_all_has_every_one(command):
+    def options(text):
+        return re.findall(r"^  (?:-\w, )?(--[a-z-]+)", text, re.MULTILINE)
+
+    brief = output(command, "--help")
+    whole = options(output(command, "--help-all"))
+    assert len(options(brief)) <= 22
+    assert {"--loss", "--byzantine", "--topology", "--help-all"} <= {*options(brief)}
+    assert f"shows {len(whole) - len(options(brief))} more options" in brief
+    declared = [parameter for parameter in cli.commands[command].params if parameter.param_type_name == "option"]
+    assert all({*parameter.opts} & {*whole} for parameter in declared)
 
 
 def test_one_kind_can_be_listed_in_singular_and_plural():

@@ -1,8 +1,13 @@
 """``dmtl run`` names its method, and warns where its default is probably not meant."""
 
+import sys
+from contextlib import redirect_stderr
+from pathlib import Path
+
 import numpy as np
 import pytest
 
+from dmtl.cli.main import cli
 from tests.support.commands import dmtl
 
 HINT = "you probably mean --algorithm auto or 'dmtl fit'"
@@ -37,6 +42,26 @@ def test_auto_says_what_it_has_chosen():
     lines = dmtl("run", "--data", "rows.npz", "--algorithm", "auto").stderr.splitlines()
     assert lines[0].startswith("dmtl: method mixed-model, ")
     assert lines[1].startswith("dmtl: 'auto' chose 'mixed-model'")
+
+
+def test_a_plain_fit_says_three_lines_at_most_before_its_result_and_loses_none(capsys):
+    rng = np.random.default_rng(0)
+    rows = [f"{row},{row % 4},{'ab'[row % 3 % 2]},{rng.poisson(0.7)}\n" for row in range(60)]
+    Path("t.csv").write_text("".join(["row,site,ward,y\n", *rows]))
+    with redirect_stderr(sys.stdout):
+        cli.main(["fit", "t.csv", "--target", "y", "--task", "site", "--folds", "0"], standalone_mode=False)
+    before, _, after = capsys.readouterr().out.partition("y by site: ")
+    assert len(before.splitlines()) <= 3
+    assert "the loss is softmax" in before
+    assert "screen built-in" in before
+    for text in ("--drop row", "columns of categories", "give --loss poisson", "'auto' chose"):
+        assert " ".join(after.split()).count(text) == 1
+
+
+def test_the_report_names_the_screen_of_a_robust_method_alone():
+    for robust, screen in (("true", "built-in"), ("false", "average")):
+        dmtl("run", "--data", "rows.npz", "--algorithm", f"mixed-model:robust={robust}", "--out", robust)
+        assert screen in dmtl("report", robust, "--all").stdout
 
 
 def test_a_quiet_run_and_a_refused_one_say_neither():

@@ -15,15 +15,16 @@ __all__ = ["check", "doctor", "list_pieces", "show", "topology"]
 
 @click.command("list")
 @click.argument("kind", required=False)
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-def list_pieces(kind: str | None, as_json: bool) -> None:
+@click.option("--all", "everything", is_flag=True, help="List the components of all kinds.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON, with every component and its settings.")
+def list_pieces(kind: str | None, everything: bool, as_json: bool) -> None:
     """List methods, graphs, screens, attacks and data sets.
 
-    With a KIND, such as screens, list only those.
+    With a KIND, such as screens, list all of that kind. Without one, count them and show where to begin.
     """
     from dmtl.cli.list import print_list
 
-    print_list(kind, as_json)
+    print_list(kind, as_json, everything)
 
 
 @click.command()

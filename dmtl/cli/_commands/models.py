@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from dmtl._inputs.advice import FIT_TABLE_OPTIONS
 from dmtl.cli.options import Sectioned, check_code
 from dmtl.core.errors import ResultsError
 from dmtl.experiment.options import _only
@@ -20,7 +21,7 @@ _FIT_ARGUMENTS = (
 )
 
 
-@click.command(cls=Sectioned)
+@click.command(cls=Sectioned, common=("topology", "byzantine", "attack", "seed"), rare=(*FIT_TABLE_OPTIONS, "finished"))
 @click.argument("table", metavar="DATA")
 @click.option("--target", metavar="COLUMN", help="The column to predict.")
 @click.option(

@@ -270,7 +270,13 @@ class _TargetReader:
         names = [str(bool(value) if are_truths else int(value)) for value in values]
         classes = _name_classes(names, self._asked, self._limit)
         y = [[np.where(np.isnan(part), np.nan, np.searchsorted(values, part)) for part in parts] for parts in y]
-        return Targets(y, classes, [_describe_classes(self._how, classes, len(values))])
+        notes = [_describe_classes(self._how, classes, len(values))]
+        if len(values) > 2 and values[0] == 0 and not self._asked.named:
+            advice = advise("loss", "poisson", "; if they are counts, give {}")
+            notes.insert(
+                0, f"the values of {'+'.join(self._how.targets)!r} are taken as classes without an order" + advice
+            )
+        return Targets(y, classes, notes)
 
 
 def _are_texts(counts: Sequence[Seen], how: Reading, asked: Asked) -> bool:

@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from dmtl._inputs.text import visible
 from dmtl.experiment.config import OPEN_END, Config
+from dmtl.experiment.families import name_screen
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.results._class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results._sites import site_warnings
@@ -89,7 +90,7 @@ def summarise(run: Run, baseline: Run | None = None) -> Summary:
         folder=str(run.folder),
         algorithm=spec_text(run.config.get("algorithm")),
         features=spec_text(run.config.get("features")),
-        screen="+".join(map(spec_text, run.config.get("screen", []))),
+        screen=name_screen(run.config.get("algorithm") or {}, "+".join(map(spec_text, run.config.get("screen", [])))),
         attack=_attack(run),
         byzantine=len(run.byzantine),
         ranks=run.size,
