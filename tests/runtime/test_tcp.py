@@ -12,6 +12,7 @@ from contextlib import ExitStack, suppress
 import networkx as nx
 import numpy as np
 import pytest
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import Mailbox
@@ -40,7 +41,8 @@ def opened():
 
 def frame(number: int, content: bytes, key: bytes = THEIRS) -> bytes:
     """The frame with that number; ``content`` is its kind and its payload."""
-    return content + hmac.digest(key, number.to_bytes(8, "little") + content, "sha256")
+    cipher = AESGCM(hmac.digest(key, b"dmtl AES-256-GCM key", "sha256"))
+    return content[:1] + cipher.encrypt((1 + number).to_bytes(12, "little"), content[1:], content[:1])
 
 
 def pair(opened: ExitStack, size: int = SIZE) -> tuple[Link, socket.socket]:
@@ -105,13 +107,13 @@ def test_a_change_of_any_byte_of_a_frame_is_noticed(opened):
         assert (all_of(link), link.failure) == ([], FORGED)
 
 
-def test_a_link_for_empty_messages_has_room_for_heartbeats_and_tags_what_it_sends(opened):
+def test_a_link_for_empty_messages_has_room_for_heartbeats_and_authenticates_what_it_sends(opened):
     link, neighbour = pair(opened, 0)
     neighbour.sendall(frame(0, b"\1\5\0") + frame(1, b"\0"))
     assert (link.wait(30), link.chain) == (b"", 5)
     link.send(b"")
     link.finish()
-    assert neighbour.recv(66, socket.MSG_WAITALL) == frame(0, b"\0", OURS) + frame(1, b"\2", OURS)
+    assert neighbour.recv(34, socket.MSG_WAITALL) == frame(0, b"\0", OURS) + frame(1, b"\2", OURS)
 
 
 @pytest.mark.slow

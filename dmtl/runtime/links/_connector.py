@@ -21,7 +21,7 @@ from threading import Thread
 from time import monotonic
 from typing import NamedTuple
 
-from dmtl.runtime.links.arrivals import RETURNING, Arrivals, Reached, reach
+from dmtl.runtime.links.arrivals import RETURNING, Arrivals, EarlierReleaseError, Reached, reach
 from dmtl.runtime.links.link import Keyed
 
 __all__ = ["Connection", "Connector"]
@@ -70,6 +70,11 @@ class Connector:
     def has_tried(self, neighbour: int) -> bool:
         """Return whether a call to a neighbour has got through or has failed."""
         return neighbour in self.failures or (neighbour in self._calls and self._calls[neighbour].done())
+
+    def refuse_outdated(self) -> None:
+        """Raise EarlierReleaseError if a neighbour does not encrypt; for a rank that has not begun its rounds."""
+        if outdated := self.arrivals.outdated.copy():  # the threads of the calls add to it
+            raise outdated[min(outdated)]
 
     def call(self, neighbours: Collection[int]) -> None:
         """Call those of the ``neighbours`` whose turn it is."""
@@ -159,6 +164,8 @@ class Connector:
                 key = book.keys[neighbour]
                 if reached := reach(contact, key, book.rank, neighbour, self.arrivals.identity, self._patience):
                     break
+        except EarlierReleaseError as error:
+            self.arrivals.outdated[neighbour] = error
         finally:
             call.set_result(reached)
 

@@ -14,6 +14,9 @@ The last three HMACs and the keys of the two directions of the ``Link`` are made
 HMAC over both random numbers, both ranks and the experiment. So nothing that was recorded is of use on another
 connection, in the other direction or in another step.
 
+Both random numbers begin with ``ENCRYPTS``. Releases before 0.5.0 have the same handshake without that mark, and do not
+encrypt. Such a rank gets no edge, and since the HMACs cover the mark, its neighbour knows why.
+
 The edge is used from the later of the two rounds, and no other rank takes part. A rank that returns or joins has no
 round yet, and names ``RETURNING``. Only ``reach`` waits, and no other rank waits for the caller before it has asked.
 
@@ -38,10 +41,11 @@ from ipaddress import IPv6Address, ip_address
 from time import monotonic
 from typing import NamedTuple
 
+from dmtl.core.errors import TransportError
 from dmtl.runtime.links.contacts import AddressBook, Contact
 from dmtl.runtime.links.link import Keyed
 
-__all__ = ["RETURNING", "SEAT", "Arrival", "Arrivals", "Reached", "reach"]
+__all__ = ["RETURNING", "SEAT", "Arrival", "Arrivals", "EarlierReleaseError", "Reached", "reach"]
 
 SEAT = "DMTL_SEAT"
 """Environment variable that tells a rank its place in a network without MPI."""
@@ -57,6 +61,8 @@ TRIES = 3
 """Connections to a port that hangs up: it may have made room before the hello arrived."""
 RETURNING = -1
 """The round that a rank names before it has learnt the present one from its neighbours."""
+ENCRYPTS = b"AES-GCM1"
+"""The mark of a rank that encrypts its frames. It leaves 24 random bytes in each number of the handshake."""
 
 _NONCE, _RANK, _MAC = 32, 4, 32
 _HELLO = _RANK + _NONCE + _MAC
@@ -64,6 +70,18 @@ _OFFER = struct.Struct("<qH")
 """round and port of the caller"""
 _ANSWER = struct.Struct("<q")
 """round of its neighbour"""
+
+
+class EarlierReleaseError(TransportError):
+    """A neighbour has the key of its edge, but runs a release that does not encrypt."""
+
+    @classmethod
+    def of(cls, rank: int, neighbour: int) -> EarlierReleaseError:
+        """Return the error that ``rank`` has with that neighbour."""
+        return cls(
+            f"rank {rank} makes no edge to rank {neighbour}, which runs dmtl 0.4 or earlier and does not encrypt its "
+            f"messages: install the same release on all hosts, and resume the run as a whole."
+        )
 
 
 class Reached:
@@ -100,7 +118,10 @@ class Arrival(NamedTuple):
 
 
 def reach(contact: Contact, key: bytes, rank: int, neighbour: int, identity: str, patience: float) -> Reached | None:
-    """Connect ``rank`` to a neighbour, with the ``key`` of their edge; None if that is at none of its addresses."""
+    """Connect ``rank`` to a neighbour, with the ``key`` of their edge; None if that is at none of its addresses.
+
+    Raises EarlierReleaseError if the neighbour does not encrypt.
+    """
     for address in contact.routes():
         for _ in range(TRIES):
             try:
@@ -108,7 +129,7 @@ def reach(contact: Contact, key: bytes, rank: int, neighbour: int, identity: str
             except OSError:
                 break
             with connection:
-                nonce = secrets.token_bytes(_NONCE)
+                nonce = _draw_nonce()
                 hello = rank.to_bytes(_RANK, "little") + nonce
                 try:
                     connection.settimeout(patience or None)
@@ -121,6 +142,8 @@ def reach(contact: Contact, key: bytes, rank: int, neighbour: int, identity: str
                 secret = _secret(key, nonce + answer[:_NONCE], rank, neighbour, identity)
                 if not hmac.compare_digest(answer[_NONCE:], _mac(secret, "challenge")):
                     break
+                if not answer.startswith(ENCRYPTS):
+                    raise EarlierReleaseError.of(rank, neighbour)
                 return Reached(connection, secret)
     return None
 
@@ -134,6 +157,8 @@ class Arrivals:
         self.book = book
         self.identity = identity
         self.port: int = listener.getsockname()[1]
+        self.outdated: dict[int, EarlierReleaseError] = {}
+        """the neighbours that have called or answered with a release that does not encrypt"""
         self._listener = listener
         self._open: list[_Visitor] = []
         """the oldest first"""
@@ -193,7 +218,10 @@ class Arrivals:
                 key = self.book.keys.get(rank)
                 if not (key and hmac.compare_digest(hello[-_MAC:], _mac(key, "hello", hello[:-_MAC]))):
                     return False
-                ours = secrets.token_bytes(_NONCE)
+                if not theirs.startswith(ENCRYPTS):
+                    self.outdated[rank] = EarlierReleaseError.of(self.book.rank, rank)
+                    return False
+                ours = _draw_nonce()
                 visitor.rank = rank
                 visitor.secret = _secret(key, theirs + ours, rank, self.book.rank, self.identity)
                 visitor.deadline = float("inf")  # it asks between two of its rounds, however slow they are
@@ -238,6 +266,10 @@ class _Visitor(_Records):
         self.secret = b""
         self.offer: tuple[int, ...] = ()
         """its round and port; empty before its proof"""
+
+
+def _draw_nonce() -> bytes:
+    return ENCRYPTS + secrets.token_bytes(_NONCE - len(ENCRYPTS))
 
 
 def _mac(key: bytes, purpose: str, content: bytes = b"") -> bytes:

@@ -14,6 +14,7 @@ this rank get heartbeats too. A rank that catches up after a partition sends hea
 
 from __future__ import annotations
 
+import logging
 import select
 from collections.abc import Callable, Container, Iterable
 from time import monotonic, sleep
@@ -70,6 +71,8 @@ class Edges:
         """whether the mailbox has a message for each target"""
         self._next_heartbeat = 0.0
         self._latest_first = 0
+        self._warned: set[int] = set()
+        """neighbours that were reported to run an earlier release"""
         self._patience = patience
         self.stall_warning = 0.0
         """seconds after which a wait is logged, once; 0: never"""
@@ -184,6 +187,10 @@ class Edges:
             self.add(rank, link, first)
             if self._on_return:
                 self._on_return(rank, first)
+        for rank, error in self._connector.arrivals.outdated.copy().items():
+            if rank not in self._warned:
+                self._warned.add(rank)
+                logging.getLogger("dmtl").warning("dmtl: %s", error)
 
     def _heartbeat_if_due(self, chain: int) -> None:
         if self._patience and (now := monotonic()) > self._next_heartbeat:

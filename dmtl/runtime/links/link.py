@@ -1,14 +1,14 @@
-"""One edge over TCP: authenticated frames of fixed kinds and sizes on a socket that never blocks.
+"""One edge over TCP: encrypted frames of fixed kinds and sizes on a socket that never blocks.
 
 Theory of operation
 -------------------
-A frame is one byte for its kind, a payload whose length follows from the kind, and a tag. So a receiver knows how much
-may come before it reads, and a neighbour that sends anything else loses its edge. At most one message more than the
-present one is read ahead; the rest stays in the socket, and a flood stops at the sender.
+A frame is one byte for its kind, and an encrypted payload whose length follows from the kind. So a receiver knows how
+much may come before it reads, and a neighbour that sends anything else loses its edge. At most one message more than
+the present one is read ahead; the rest stays in the socket, and a flood stops at the sender.
 
-The tag is an HMAC-SHA256 over the number of the frame, its kind and its payload. Each direction of each connection has
-a key of its own (``arrivals``). So a frame that was changed, repeated, left out, moved, sent back or taken from another
-connection ends the edge, before anything in it is used. Nothing is encrypted.
+Every frame passes through the cipher of its direction (``_cipher``). So a frame that was changed, repeated, left out,
+moved, sent back or taken from another connection ends the edge, before anything in it is used. The network sees the
+kind, the length and the time of a frame.
 
 TCP keeps frames in order, so the n-th message on a link belongs to the n-th round in which the link is used, and no
 round number is sent.
@@ -16,11 +16,11 @@ round number is sent.
 
 from __future__ import annotations
 
-import hmac
 import socket
 from contextlib import suppress
 from time import monotonic, sleep
 
+from dmtl.runtime.links._cipher import Cipher, encrypted_length
 from dmtl.runtime.links.failures import DIED, DROPPED
 
 __all__ = ["FORGED", "Keyed", "Link"]
@@ -28,7 +28,7 @@ __all__ = ["FORGED", "Keyed", "Link"]
 FORGED = "sent something that is not authentic, or the network has changed it"
 
 _MESSAGE, _HEARTBEAT, _END, _DROP = range(4)
-_CHAIN_BYTES, _TAG = 2, 32
+_CHAIN_BYTES = 2
 _READ = 2**20
 _PAUSE = 1e-3
 
@@ -41,22 +41,8 @@ class Keyed(socket.socket):
         timeout = connection.gettimeout()
         super().__init__(fileno=connection.detach())
         self.settimeout(timeout)
-        self.sending, self.receiving = _Tags(sending), _Tags(receiving)
-
-
-class _Tags:
-    """The tags of the frames in one direction."""
-
-    def __init__(self, key: bytes) -> None:
-        self._keyed, self._frames = hmac.new(key, digestmod="sha256"), 0
-
-    def next(self, kind: int, payload: bytes) -> bytes:
-        """Return the tag of the next frame."""
-        tag = self._keyed.copy()
-        tag.update(self._frames.to_bytes(8, "little") + bytes([kind]))
-        tag.update(payload)
-        self._frames += 1
-        return tag.digest()
+        self.sending = Cipher(sending)
+        self.receiving = Cipher(receiving)
 
 
 class Link:
@@ -68,8 +54,10 @@ class Link:
         with suppress(OSError):  # some systems refuse it once the other end has gone, which reading will show
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = connection
-        self._lengths = {_MESSAGE: size, _HEARTBEAT: _CHAIN_BYTES, _END: 0, _DROP: 0}
-        self._ahead = 2 * (1 + max(self._lengths.values()) + _TAG)
+        payloads = {_MESSAGE: size, _HEARTBEAT: _CHAIN_BYTES, _END: 0, _DROP: 0}
+        self._lengths = {kind: 1 + encrypted_length(length) for kind, length in payloads.items()}
+        """kind -> bytes of a whole frame"""
+        self._ahead = 2 * max(self._lengths.values())
         """bytes that are read before they are needed"""
         self._outgoing, self._incoming = bytearray(), bytearray()
         self._closed = ""
@@ -107,13 +95,13 @@ class Link:
             if kind not in self._lengths:
                 self._fail("sent something that is no message")
                 return None
-            end = 1 + self._lengths[kind]
-            if len(self._incoming) < end + _TAG:
+            end = self._lengths[kind]
+            if len(self._incoming) < end:
                 break
-            with memoryview(self._incoming) as frame:
-                payload, tag = bytes(frame[1:end]), bytes(frame[end : end + _TAG])
-            del self._incoming[: end + _TAG]
-            if not hmac.compare_digest(tag, self._socket.receiving.next(kind, payload)):
+            with memoryview(self._incoming)[1:end] as encrypted:
+                payload = self._socket.receiving.decrypt(kind, encrypted)
+            del self._incoming[:end]
+            if payload is None:
                 self._fail(FORGED)
                 return None
             if kind == _MESSAGE:
@@ -175,8 +163,7 @@ class Link:
     def _send(self, kind: int, payload: bytes) -> None:
         if not self.failure:
             self._outgoing.append(kind)
-            self._outgoing += payload
-            self._outgoing += self._socket.sending.next(kind, payload)
+            self._socket.sending.encrypt(kind, payload, self._outgoing)
             self.progress()
 
     def _fail(self, why: str) -> None:

@@ -59,6 +59,7 @@ def meet(node: Node, connector: Connector, first: int) -> dict[int, Edge]:
     # A neighbour that this rank cannot reach tries the addresses of this host one after the other.
     grace = CONNECT * (1 + len(book.own.hosts))
     while missing := book.contacts.keys() - edges.keys():
+        connector.refuse_outdated()
         now = monotonic()
         if now - last_success > (grace if missing <= connector.failures.keys() else START):
             other = book.contacts[min(missing)][0]
@@ -120,11 +121,13 @@ def find_running(folder: Path, node: Node, connector: Connector) -> dict[int, Ed
         connector.call(untried)
         connector.collect((), RETURNING)
         sleep(PAUSE)
+    connector.refuse_outdated()
     connector.ask(RETURNING)
     edges = _collect_edges(node, connector, 0.0)
     if not edges and _may_be_called(book):
         edges = _collect_edges(node, connector, 2 * (CONNECT + LONGEST_PAUSE))
     if not edges:
+        connector.refuse_outdated()
         raise TransportError(
             f"no neighbour takes rank {book.rank} in, of the {len(book.contacts)} that have a contact in {folder}. "
             f"The run has ended or cannot be reached, rank {book.rank} still runs, or it was started with other data."

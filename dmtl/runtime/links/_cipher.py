@@ -1,0 +1,81 @@
+"""The encryption of one direction of one TCP connection, with AES-256-GCM.
+
+Theory of operation
+-------------------
+GCM is safe only while no nonce is used twice under one key. Here a key belongs to one direction of one connection: it
+is derived from random numbers that both ends draw in the handshake (``arrivals``), and it is never stored. So an edge
+that is made again, a rank that returns and a resumed run all have new keys, although the key of their edge is the same.
+The nonce is the number of the record. Both ends count it and it is not sent, so a record that was repeated, left out or
+moved does not decrypt.
+
+A payload is cut into records, because the library encrypts less than 2 GiB at a time. The kind of the frame is
+authenticated with each of them, and it fixes their number.
+"""
+
+from __future__ import annotations
+
+import hmac
+
+__all__ = ["Cipher", "encrypted_length"]
+
+RECORD_BYTES = 2**20
+"""The most bytes of a payload that are encrypted at a time."""
+RECORDS_PER_KEY = 2**16
+"""The records after which both ends derive a new key: 64 GiB at most, since GCM weakens with the data under a key."""
+_TAG_BYTES = 16
+_NONCE_BYTES = 12
+
+
+class Cipher:
+    """One end of one direction. The sender only encrypts with it, and the receiver only decrypts."""
+
+    def __init__(self, secret: bytes) -> None:
+        """``secret`` must never be used for another direction or connection."""
+        self._key = secret
+        self._records = 0
+        self._renew_key()
+
+    def encrypt(self, kind: int, payload: bytes, output: bytearray) -> None:
+        """Append the encrypted payload of the next frame to ``output``."""
+        content = memoryview(payload)
+        for start in _record_starts(len(payload)):
+            nonce = self._next_nonce()
+            output += self._aes.encrypt(nonce, content[start : start + RECORD_BYTES], bytes([kind]))
+
+    def decrypt(self, kind: int, encrypted: memoryview) -> bytes | None:
+        """Return the payload of the next frame, or None if any part of it is not authentic."""
+        from cryptography.exceptions import InvalidTag
+
+        stride = RECORD_BYTES + _TAG_BYTES
+        records = []
+        for start in range(0, len(encrypted), stride):
+            nonce = self._next_nonce()
+            try:
+                records.append(self._aes.decrypt(nonce, encrypted[start : start + stride], bytes([kind])))
+            except InvalidTag:
+                return None
+        return b"".join(records)
+
+    def _next_nonce(self) -> bytes:
+        """Count a record and return its nonce. This may renew the key."""
+        self._records += 1
+        if self._records % RECORDS_PER_KEY == 0:
+            self._renew_key()
+        return self._records.to_bytes(_NONCE_BYTES, "little")
+
+    def _renew_key(self) -> None:
+        # Every MPI rank imports this module, and most never have a TCP edge.
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+        self._key = hmac.digest(self._key, b"dmtl AES-256-GCM key", "sha256")
+        self._aes = AESGCM(self._key)
+
+
+def encrypted_length(length: int) -> int:
+    """Return the bytes that a payload of that length takes on the wire."""
+    return length + _TAG_BYTES * len(_record_starts(length))
+
+
+def _record_starts(length: int) -> range:
+    """Return where the records of a payload begin. An empty payload has one, which authenticates the kind."""
+    return range(0, max(length, 1), RECORD_BYTES)
