@@ -11,6 +11,7 @@ one more question, as a failure; ``close`` is the last one for those that do not
 from __future__ import annotations
 
 import hashlib
+from math import ceil
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -50,11 +51,18 @@ class MpiCollective(Collective):
         if (lengths < 0).any():
             self._open = False
             raise ElsewhereError("another rank has failed")
-        if (table[:, 0] != digest).any() or lengths.sum() > LONGEST:
+        if (table[:, 0] != digest).any():
             self._open = False
             raise ConfigError(
                 "the ranks run different things: other settings, or another version of dmtl. "
                 "Start all ranks with the same command."
+            )
+        if lengths.sum() > LONGEST:
+            self._open = False
+            raise ConfigError(
+                f"the processes would exchange {ceil(lengths.sum() / 2**20):,} MiB before round 0, for "
+                f"{topic.partition(',')[0]!r}, and the limit is {LONGEST // 2**20} MiB. Lower the number of features, "
+                f"classes or tasks, or run without mpirun, in one process."
             )
         received = np.empty(int(lengths.sum()), np.uint8)
         starts = np.concatenate(([0], np.cumsum(lengths)[:-1]))
