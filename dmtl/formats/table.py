@@ -60,7 +60,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "data file": {"row_weights": "", "exposure": "", "min_count": 1, "min_groups": 0},
         "attack forge": {"relay": "drop"},
     },
-    5: {},
+    5: {"algorithm drom": {"significance": 0.0}},
 }
 """format that added them -> 'config' or 'KIND NAME' of a piece -> setting -> its value in all earlier formats"""
 
@@ -68,6 +68,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     2: ("*.moments.*", "*.unit", "*.solved", "*.floor", "*.curvature", "*.root", "model.whole", "model.told"),
     3: (),
     4: (),
-    5: (),
+    5: ("*.energy",),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""

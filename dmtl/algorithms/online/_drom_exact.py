@@ -31,13 +31,15 @@ class State(NamedTuple):
     v: float
     """this rank's entry of the direction, before normalisation"""
     local: Vec
-    """(d + 1,) a_i v_i and v_i^2 at the start of the sum"""
+    """this rank's terms at the start of the sum"""
     mean: Averaging
     """their average in progress"""
     idle: bool
     """whether no sum is in progress"""
     powers: int
     """power steps since the last step of the relation"""
+    energy: float = 0.0
+    """the sum of the squared norms of all gradients"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +61,7 @@ class Exact(WithSums):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with unrelated tasks."""
-        nothing = np.zeros(len(x0) + 1, x0.dtype)
+        nothing = np.zeros(self.message_shape(task)[1], x0.dtype)
         relation = Relation.identity(x0, self.history)
         return State(x0, x0, np.zeros_like(x0), relation, 0.0, nothing, Averaging(nothing), True, 0)
 
@@ -82,7 +84,7 @@ class Exact(WithSums):
         if not state.idle or (view.round + 1) % self.period:
             return state
         v = state.v or float(state.a @ common_vector(state.a, view))
-        local = np.append(v * state.a, state.a.dtype.type(v * v))
+        local = self.terms(state, v)
         return state._replace(v=v, local=local, mean=Averaging(local), idle=False)
 
     def _power_step(self, state: State, total: Vec) -> State:
@@ -92,5 +94,5 @@ class Exact(WithSums):
             return state._replace(idle=True, v=0.0)
         length = sqrt(square)
         relation, powers = self.related(state, total, state.local, state.v, length)
-        v = float(state.a @ total[:-1]) / length
+        v = float(state.a @ total[: len(state.a)]) / length
         return state._replace(idle=True, v=v, powers=powers, relation=relation)

@@ -34,11 +34,13 @@ class State(NamedTuple):
     v: float
     """this rank's entry of the direction, whose norm over all ranks is about 1"""
     tracking: Tracking
-    """(d + 1,) the estimate of the averages of a_j v_j and v_j^2"""
+    """the estimate of the averages of all ranks' terms"""
     rounds: int
     """rounds of gossip since the direction changed"""
     powers: int
     """power steps since the last step of the relation"""
+    energy: float = 0.0
+    """the sum of the squared norms of all gradients"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +69,7 @@ class Gossip(WithSums):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with unrelated tasks."""
-        nothing = np.zeros(len(x0) + 1, x0.dtype)
+        nothing = np.zeros(self.message_shape(task)[1], x0.dtype)
         relation = Relation.identity(x0, self.history)
         return State(x0, x0, np.zeros_like(x0), relation, 0.0, Tracking.start(nothing), 0, 0)
 
@@ -86,18 +88,20 @@ class Gossip(WithSums):
     def contribute(self, state: State, view: View) -> State:
         """Update this rank's term in the tracked sum."""
         v = state.v or self._first_entry(state.a, view)
-        q = np.append(v * state.a, state.a.dtype.type(v * v))
+        q = self.terms(state, v)
         tracking = Tracking(state.tracking.s + (q - state.tracking.q), q)
         return state._replace(v=v, tracking=tracking)
 
     def _power_step(self, state: State, total: Vec) -> State:
         state = state._replace(rounds=0)
-        square, image = min(max(float(total[-1]), _LEAST), _MOST), float(total[:-1] @ total[:-1])
+        product = total[: len(state.a)]
+        square = min(max(float(total[-1]), _LEAST), _MOST)
+        image = float(product @ product)
         if not image > 0:
             return state._replace(v=0.0)
         length = sqrt(square)
         relation, powers = self.related(state, total, state.tracking.q, state.v, length)
-        v = min(max(float(state.a @ total[:-1]) * length / image, -1.0), 1.0)
+        v = min(max(float(state.a @ product) * length / image, -1.0), 1.0)
         return state._replace(v=v, powers=powers, relation=relation)
 
     def _first_entry(self, a: Vec, view: View) -> float:

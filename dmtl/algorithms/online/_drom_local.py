@@ -35,6 +35,8 @@ class State(NamedTuple):
     """(1 + k,) the leading direction"""
     steps: int
     """steps of the relation"""
+    energy: float = 0.0
+    """the sum of the squared norms of all gradients"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,8 +74,7 @@ class Near(Algorithm[State]):
         """Update the relation, learn from this round's rows, and update the message if it is due."""
         received = np.where(inbox.valid[:, None], inbox.messages[:, 0], state.received)
         state = self._relate(state._replace(received=received), view)
-        x, a = self.learner.learn(state.start, state.a, partial(self._pull, state), task, view)
-        state = state._replace(x=x, a=a)
+        state = self.learner.learn(state, partial(self._pull, state), task, view)
         return state._replace(sent=state.a) if self._due(state, view) else state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
@@ -111,6 +112,9 @@ class Near(Algorithm[State]):
             if not size > 0:
                 return state._replace(v=np.zeros_like(v))
             v = v / size
+        # Messages hold no energy, so a rank takes its neighbours' gradients to be as noisy as its own.
+        if not self.learner.exceeds_noise(v @ rows, len(v) * state.energy, len(v)):
+            return state._replace(v=v)
         g = self.learner.relation_step(state.steps)
         omega = (1 - g) * state.omega + g * len(v) * np.multiply.outer(v, v)
         return state._replace(omega=omega, v=v, steps=state.steps + 1)

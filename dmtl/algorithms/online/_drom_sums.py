@@ -6,6 +6,8 @@ from abc import abstractmethod
 from collections.abc import Mapping
 from typing import Any
 
+import numpy as np
+
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.online._dual_averaging import DualAveraging
 from dmtl.algorithms.online._relation import Relation
@@ -19,7 +21,8 @@ class WithSums(Serving[Any]):
     """'drom' with power steps on sums over all ranks, of a_j v_j and v_j^2, v the direction.
 
     A subclass computes the sums. Its state has x (d,) the model, start (d,) its initial value, a (d,) the sum of all
-    gradients, relation, and powers, the number of power steps since the last step of the relation.
+    gradients, energy the sum of their squares, relation, and powers, the number of power steps since the last step
+    of the relation.
     """
 
     __slots__ = ()
@@ -41,14 +44,21 @@ class WithSums(Serving[Any]):
         return "has no defence: a malicious message is in every sum. Use sums=local with a clip, or 'diffusion'."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """(1, d + 1): a sum of vectors, and one of numbers."""
-        return 1, task.dim + 1
+        """(1, d + 2): a sum of vectors, and two of numbers; one without the test against noise."""
+        return 1, task.dim + 1 + bool(self.learner.significance)
+
+    def terms(self, state: Any, v: float) -> Vec:
+        """Return this rank's terms of the sums: v a_i, its energy if the test against noise needs it, and v^2."""
+        numbers = [state.energy, v * v] if self.learner.significance else [v * v]
+        terms: Vec = v * state.a
+        for value in numbers:
+            terms = np.append(terms, state.a.dtype.type(value))
+        return terms
 
     def step(self, state: Any, inbox: Inbox, mix: Mix, task: Task, view: View) -> Any:
         """Continue the sum, learn from this round's rows, and contribute to the next sum."""
         state = self.receive(state, inbox, view)
-        x, a = self.learner.learn(state.start, state.a, state.relation.pull, task, view)
-        return self.contribute(state._replace(x=x, a=a), view)
+        return self.contribute(self.learner.learn(state, state.relation.pull, task, view), view)
 
     def serve(self, state: Any, inbox: Inbox, view: View) -> Any:
         """Take part in the sums without learning."""
@@ -61,12 +71,15 @@ class WithSums(Serving[Any]):
     def related(self, state: Any, total: Vec, local: Vec, entry: float, length: float) -> tuple[Relation, int]:
         """Count a power step, and return the relation after it and the new count.
 
-        Every ``power``-th one is a step of the relation towards the direction. ``total`` and ``local`` (d + 1,) are the
-        sums and this rank's terms, ``entry`` its entry of the direction, whose norm is ``length``.
+        Every ``power``-th one is a step of the relation towards the direction, unless that is noise. ``total`` and
+        ``local`` are the sums and this rank's ``terms``, ``entry`` its entry of the direction, of norm ``length``.
         """
         relation: Relation = state.relation
         if state.powers + 1 < self.power:
             return relation, state.powers + 1
-        rest = (total[:-1] - local[:-1]) / length
+        d = len(state.a)
+        if not self.learner.exceeds_noise(total[:d] / length, float(total[d]), self.info.ranks):
+            return relation, 0
+        rest = (total[:d] - local[:d]) / length
         g = self.learner.relation_step(relation.steps)
         return relation.after_step(g, entry / length, rest, self.info.ranks), 0

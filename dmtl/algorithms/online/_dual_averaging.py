@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import cast
+from typing import Any, cast
 
 import numpy as np
 
+from dmtl.core._batched.stacked import number
 from dmtl.core.random import Purpose, stream
 from dmtl.core.schedules import Schedule, rate
 from dmtl.core.task import Reweighting
@@ -27,6 +28,7 @@ class DualAveraging:
     p: float
     cap: float | None
     g: float | str
+    significance: float = 0.0
 
     @property
     def reweighs(self) -> bool:
@@ -44,10 +46,21 @@ class DualAveraging:
             return task.grad(w, view.batch())
         return cast(Reweighting, task).reweighted_grad(w, self.slopes, view.batch())
 
-    def learn(self, start: Vec, a: Vec, pull: Callable[[Vec], Vec], task: Task, view: View) -> tuple[Vec, Vec]:
-        """Return the next model and dual variable, (d,) each, after this round's rows; ``pull`` maps dual variables."""
-        a = a + self.gradient(self.model(start, pull(a), view.round), task, view)
-        return self.model(start, pull(a), view.round + 1), a
+    def learn(self, state: Any, pull: Callable[[Vec], Vec], task: Task, view: View) -> Any:
+        """Return a state with the next x, a and energy, after this round's rows; ``pull`` maps dual variables."""
+        gradient = self.gradient(self.model(state.start, pull(state.a), view.round), task, view)
+        a = state.a + gradient
+        energy = state.energy + number(gradient @ gradient)
+        return state._replace(x=self.model(state.start, pull(a), view.round + 1), a=a, energy=energy)
+
+    def exceeds_noise(self, image: Vec, energy: float, tasks: int) -> bool:
+        """Return whether ``image`` (d,) = A v, for a unit vector v, is longer than noise alone would make it.
+
+        ``energy`` is the sum of the squares of all gradients in A (d, tasks). If these are independent noise, A has
+        entries of variance s^2 = energy / (d tasks), and its largest singular value is about s (sqrt d + sqrt tasks).
+        """
+        edge = energy * (tasks**-0.5 + len(image) ** -0.5) ** 2
+        return not self.significance or bool(number(image @ image) > self.significance * edge)
 
     def slopes(self, losses: Vec) -> Vec:
         """Return phi'(h): p h^(p-1) up to the cap, 0 beyond."""

@@ -35,14 +35,18 @@ class DROM(GraphMethod):
         v+ = A'A v / |A'A v|, ``power`` times;   Om+ = (1 - g) Om + g v v'
     The last line is a Frank-Wolfe step towards the maximiser of tr(A Om A') over all Om, v the leading right singular
     vector of A: no projection and no decomposition. With g = 0 every rank learns separately, by dual averaging.
-    A power step needs one sum over all ranks, sum_j a_j v_j, with sum_j v_j^2 beside it. ``sums`` chooses how:
+    The relation lengthens the steps along v up to n times. That helps while the tasks have a common error. Once they
+    have learned it A is noise, and longer steps only fit that. So Om moves only if |A v|^2 exceeds
+    significance E (1 / sqrt n + 1 / sqrt d)^2, the level of independent noise, E being the sum of all |grad h|^2.
+    A power step needs one sum over all ranks, sum_j a_j v_j, with sum_j v_j^2 and E. ``sums`` chooses how:
     exact   an exact average: one round on the complete graph, n // 2 on a ring; all links in all rounds
     gossip  a tracked average, used after ``rounds`` rounds of gossip, however inexact it is
     local   none: a rank receives its neighbours' a_j and learns a separate relation, of itself and them
     A rank whose stream has ended keeps its model and takes part in the sums.
 
     Differences from the paper: its text was not available. This is a reconstruction from the abstract, with our own
-    constants. Rows do not wait for the sums: a_i grows in every round, and the relation is updated when a sum is
+    constants and test against noise.
+    Rows do not wait for the sums: a_i grows in every round, and the relation is updated when a sum is
     complete, with the a_j from the start of that sum; then the next sum starts. A row is learned with the model after
     this round's messages, so on a complete graph Om is that of the loop above with v taken before the power step; the
     score on a stream is that of the model before the messages.
@@ -57,7 +61,7 @@ class DROM(GraphMethod):
     clip |a_i|, and as |Om_ji| is at most 1/2, its term in w_i to eta_t (1 + k) clip |a_i| / 2, k the number of
     neighbours.
 
-    Message: exact and gossip: a sum or its estimate, d + 1 numbers, f = 1; local: a_i, d numbers, f = 1.
+    Message: exact and gossip: a sum or its estimate, d + 2 numbers, f = 1; local: a_i, d numbers, f = 1.
     Yang and Li, AAAI 2020, arXiv 2004.01305.
     """
 
@@ -83,6 +87,8 @@ class DROM(GraphMethod):
     """sums=local: also update messages when a_i has moved by more than this share of its length; default: never"""
     clip: float | None = None
     """sums=local: largest length of a neighbour's a_j, relative to a_i; default: no limit"""
+    significance: float = 1.0
+    """multiple of the level of noise above which a direction is learned, at least 0; 0: every direction"""
 
     needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED
 
@@ -99,7 +105,7 @@ class DROM(GraphMethod):
             value = getattr(self, name)
             if value is not None and value < least:
                 raise ConfigError(f"'drom' has {name}={value}. {name} is at least {least}.")
-        for name in ("cap", "threshold", "clip"):
+        for name in ("cap", "threshold", "clip", "significance"):
             value = getattr(self, name)
             if value is not None and not value >= 0:
                 raise ConfigError(f"'drom' has {name}={value}. {name} is at least 0; or leave it out.")
@@ -113,7 +119,7 @@ class DROM(GraphMethod):
 
     def on_graph(self, info: GraphInfo) -> Exact | Gossip | Near:
         """Return the algorithm for the chosen sums."""
-        learner = DualAveraging(self.step_size, self.p, self.cap, self.g)
+        learner = DualAveraging(self.step_size, self.p, self.cap, self.g, self.significance)
         if self.sums == "exact":
             return Exact(learner, info, self.power, self.history, self.period)
         if self.sums == "gossip":

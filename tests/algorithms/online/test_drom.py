@@ -39,7 +39,8 @@ def direction(nodes) -> np.ndarray:
 class Loop:
     """DROM with all tasks in one place; a sum takes ``delay`` rounds, and past steps keep the a_j of their time."""
 
-    def __init__(self, nodes, eta, g, delay=1, power=1) -> None:
+    def __init__(self, nodes, eta, g, delay=1, power=1, significance=0) -> None:
+        self.significance, self.energy, self.skipped = significance, 0.0, 0
         self.tasks, self.eta, self.g, self.delay, self.power = [n.task for n in nodes], eta, g, delay, power
         n, d = len(nodes), nodes[0].task.dim
         self.a, self.omega, self.z = np.zeros((d, n)), np.eye(n) / n, direction(nodes)
@@ -50,11 +51,14 @@ class Loop:
         return len(self.tasks) * (self.base / len(self.tasks) * self.a + self.diagonal * self.a + self.past)
 
     def relate(self) -> None:
-        a, u = self.summed
+        a, u, energy = self.summed
         v = u / np.linalg.norm(u)
         p = a @ v
         self.powers += 1
-        if self.powers == self.power:
+        noise = np.sqrt(energy / a.size) * np.sqrt(a.shape).sum()
+        if self.powers == self.power and p @ p <= self.significance * noise**2:
+            self.powers, self.skipped = 0, self.skipped + 1
+        elif self.powers == self.power:
             self.powers, keep = 0, 1 - self.g
             self.omega = keep * self.omega + self.g * np.outer(v, v)
             self.base *= keep
@@ -68,19 +72,23 @@ class Loop:
             if not self.left:
                 self.relate()
         w = self.models(t)
-        self.a = self.a + np.stack([task.window(t, t + 1).grad(w[:, i]) for i, task in enumerate(self.tasks)], axis=1)
+        gradients = np.stack([task.window(t, t + 1).grad(w[:, i]) for i, task in enumerate(self.tasks)], axis=1)
+        self.a = self.a + gradients
+        self.energy += (gradients**2).sum()
         if not self.left:
-            self.summed = self.a.copy(), self.a.T @ self.z if self.u is None else self.u
+            self.summed = self.a.copy(), self.a.T @ self.z if self.u is None else self.u, self.energy
             self.left = self.delay
 
     def models(self, t: int) -> np.ndarray:
         return -self.eta / np.sqrt(t + 1) * self.pull()
 
 
-@pytest.mark.parametrize(("graph", "delay", "power"), [("complete", 1, 1), ("ring", 4, 3)])
-def test_exact_sums_give_the_loop_with_all_tasks_in_one_place(graph, delay, power):
-    nodes = nodes_of(f"drom:g=0.05,power={power}", graph)
-    loop, states = Loop(nodes, 0.1, 0.05, delay, power), None
+@pytest.mark.parametrize(
+    ("graph", "delay", "power", "significance"), [("complete", 1, 1, 0), ("ring", 4, 3, 0), ("complete", 1, 1, 1)]
+)
+def test_exact_sums_give_the_loop_with_all_tasks_in_one_place(graph, delay, power, significance):
+    nodes = nodes_of(f"drom:g=0.05,power={power},significance={significance}", graph)
+    loop, states = Loop(nodes, 0.1, 0.05, delay, power, significance), None
     for t in range(40):
         loop.round(t)
         states = run_nodes(nodes, t + 1, states=states)
@@ -89,6 +97,7 @@ def test_exact_sums_give_the_loop_with_all_tasks_in_one_place(graph, delay, powe
         diagonal = [state.relation.diagonal / 8 for state in inner(states)]
         assert np.allclose(diagonal, np.diag(loop.omega), rtol=0, atol=1e-10)
     assert loop.base < 0.9
+    assert bool(loop.skipped) == bool(significance)
 
 
 def test_with_a_history_the_relation_keeps_trace_one_and_stays_positive_semidefinite():
@@ -105,13 +114,14 @@ def test_with_a_history_the_relation_keeps_trace_one_and_stays_positive_semidefi
 
 
 def test_falling_steps_of_the_relation_are_two_over_t_plus_two():
-    (state, *_) = inner(run_nodes(nodes_of("drom:g=2/(t+2)"), 6))
+    (state, *_) = inner(run_nodes(nodes_of("drom:g=2/(t+2),significance=0"), 6))
     assert state.relation.steps == 5
     assert state.relation.base == pytest.approx(np.prod([1 - 2 / (t + 2) for t in range(1, 6)]))
 
 
 def test_a_long_history_is_the_whole_past_and_a_short_one_returns_its_shares():
-    whole, long, short = (run_nodes(nodes_of(f"drom:g=0.1,history={r}", "ring"), 40) for r in (0, 10, 3))
+    method = "drom:g=0.1,significance=0"
+    whole, long, short = (run_nodes(nodes_of(f"{method},history={r}", "ring"), 40) for r in (0, 10, 3))
     assert np.allclose(columns(whole, "x"), columns(long, "x"), rtol=0, atol=1e-12)
     assert inner(whole)[0].relation.steps == 9
     assert inner(whole)[0].relation.base == pytest.approx(0.9**9)
@@ -178,7 +188,7 @@ def test_rows_are_weighted_by_the_slope_of_the_capped_loss(p, cap):
 
 
 def test_on_a_complete_graph_the_local_relation_is_the_loop_with_current_duals():
-    nodes = nodes_of("drom:sums=local,g=0.05")
+    nodes = nodes_of("drom:sums=local,g=0.05,significance=0")
     states, a, x = None, np.zeros((7, 8)), np.zeros((7, 8))
     omegas, vs, z = [np.eye(8)] * 8, [None] * 8, direction(nodes)
     for t in range(20):
@@ -227,7 +237,7 @@ def test_messages_are_updated_in_every_tau_th_round_or_when_they_have_moved():
         assert np.linalg.norm(state.a - state.sent) <= 0.2 * np.linalg.norm(state.sent)
     assert any(not np.array_equal(state.a, state.sent) for state in inner(moved))
     for sums in ("exact", "gossip,rounds=2"):
-        states = run_nodes(nodes_of(f"drom:period=10,sums={sums}", "complete"), 41)
+        states = run_nodes(nodes_of(f"drom:period=10,significance=0,sums={sums}", "complete"), 41)
         assert inner(states)[0].relation.steps == 4
 
 
@@ -263,7 +273,24 @@ def online_errors(algorithm: str, flips: float = 0.0) -> float:
 
 def test_the_relation_makes_fewer_errors_and_a_cap_helps_against_flipped_labels():
     assert online_errors("drom") < online_errors("drom:g=0") - 0.05
-    assert online_errors("drom:g=0.02,cap=2", 0.2) < online_errors("drom:g=0.02", 0.2) - 0.01
+    every_direction = "drom:g=0.02,significance=0"
+    assert online_errors(f"{every_direction},cap=2", 0.2) < online_errors(every_direction, 0.2) - 0.01
+
+
+@pytest.mark.parametrize("sums", ["exact", "gossip", "local"])
+def test_on_noisy_streams_of_nearly_equal_tasks_it_ends_nearer_to_the_truth_than_without_a_relation(tmp_path, sums):
+    rng = np.random.default_rng(5)
+    truth = 0.4 + 0.02 * rng.normal(size=(8, 4))
+    x = rng.normal(size=(8, 150, 4))
+    y = np.einsum("tnd,td->tn", x, truth) + 2 * rng.normal(size=(8, 150))
+    np.savez(tmp_path / "rows.npz", x=x.reshape(-1, 4), y=y.ravel(), task=np.repeat(range(8), 150))
+    more = {"data": str(tmp_path / "rows.npz"), "task": "least-squares:l2=0,bias=false", "test": 0.0}
+
+    def distance(settings: str) -> float:
+        states = run_nodes(nodes_of(f"drom:sums={sums}{settings}", **more), 150)
+        return float(((columns(states, "x").T - truth) ** 2).sum())
+
+    assert distance("") < 0.9 * distance(",g=0")
 
 
 def test_flips_change_that_share_of_the_labels_and_nothing_else():
