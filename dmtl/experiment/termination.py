@@ -17,17 +17,18 @@ import msgspec
 import numpy as np
 
 from dmtl.algorithms.common.solvers import Accelerable
-from dmtl.algorithms.consensus.graph_info import CentralMethod
+from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
 from dmtl.algorithms.consensus.question import VOTE, vote
 from dmtl.algorithms.consensus.typical import largest_typical
 from dmtl.algorithms.coupled.local import Local
+from dmtl.algorithms.regularised.forms import Formed
 from dmtl.algorithms.wrappers.until import SETTLED, STALLED, START, Goal, steps_alone
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, stream
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Method, Needs
 from dmtl.experiment.config import Config
-from dmtl.network.conditions import Conditions
+from dmtl.network.conditions import TICK, Conditions
 from dmtl.network.topology import Topology
 
 __all__ = [
@@ -61,6 +62,8 @@ MOST = 10_000
 """The rounds after which a run ends if it does not converge."""
 STEPS = 200
 """The extra rounds per rank for a method with exact averages, each of which may take a round per rank."""
+SWEEPS = 60
+"""How often an asynchronous form hears from its slowest and farthest rank by default; enough for about four digits."""
 TUNED = 5
 """The factor by which tuning raises that limit."""
 ASKED = 64
@@ -85,6 +88,8 @@ def with_rounds(
         return msgspec.structs.replace(config, rounds=max(1, ceil(rows / config.stream)))
     if method.planned_rounds and not config.stop:
         return msgspec.structs.replace(config, rounds=method.planned_rounds)
+    if isinstance(method, Formed) and method.form == "asynchronous" and not (config.stop or topology.directed):
+        return msgspec.structs.replace(config, rounds=_rounds_without_waiting(topology, conditions))
     trusted = isinstance(method, CentralMethod | Local) or not (
         byzantine or config.compressor or topology.directed or unreliable(conditions, config)
     )
@@ -92,6 +97,15 @@ def with_rounds(
         return msgspec.structs.replace(config, rounds=FIXED)
     most = MOST + STEPS * topology.size * (Needs.STATIC in method.needs)
     return msgspec.structs.replace(config, rounds=most * (TUNED if config.tune else 1), stop=stop)
+
+
+def _rounds_without_waiting(topology: Topology, conditions: Conditions) -> int:
+    """Choose the length of a run whose ranks do not wait: one that has done its rounds no longer answers the others."""
+    link = conditions.link
+    rounds_per_hop = 1 / (1 - link.drop) + link.age / 2 + (link.delay + link.jitter / 2) / (conditions.pace or TICK)
+    sweep = max(conditions.slow.values(), default=1.0) + GraphInfo(topology).diameter * rounds_per_hop
+    all_connected = max([0, *conditions.joins.values(), *(split.end for split in conditions.splits)])
+    return all_connected + min(MOST, max(FIXED, ceil(SWEEPS * sweep)))
 
 
 def agreed_rounds(method: Method, ranks: int, gather: Callable[[range], Sequence[float]]) -> int:

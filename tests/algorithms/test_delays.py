@@ -28,9 +28,11 @@ STEADY: dict[str, dict[str, object]] = {
     "dmtc-joint": {"step_size": 0.3},
     "fedem": {"components": 1},
     "ifca": {"components": 1},
+    "joint-sparse": {"form": "asynchronous", "strength": 0.3},
     "pfedme": {"share": 1.0, "steps": 20},
     "resilient-mtl": {"step_size": 0.3, "gamma": 0.5},
     "scaffold-gossip": {"steps": 1},
+    "trace-norm": {"form": "asynchronous", "strength": 0.3},
     "uncertainty-weighted": {"least": 0.0, "memory": 0.0, "step_size": 0.6},
 }
 """settings with which they converge within 200 rounds to a single limit"""

@@ -29,6 +29,7 @@ VARIANTS = (
     *("pg-extra:penalty=(robust-features:features=0,outliers=0)", "relationship:form=lifted"),
     *("relationship-network:period=1", "resilient-mtl:score=held-out", "resilient-mtl:score=paper"),
     *("resilient-mtl:rule=distance-f", "trace-norm:form=factorised", "uncertainty-weighted:learn=gradient"),
+    *("joint-sparse:form=asynchronous", "trace-norm:form=asynchronous"),
 )
 """settings with code of their own, in other methods' states or steps"""
 

@@ -34,8 +34,8 @@ REFUSED = [
     # method and links
     ({"algorithm": "pdmm", "link": "age=2"}, "pdmm age=2 --transport"),
     ({"algorithm": "pdmm", "transport": "async"}, "pdmm async --transport"),
-    ({"algorithm": "joint-sparse", "splits": ["0-2|3-5@1-2"]}, "joint-sparse split diffusion"),
-    ({"algorithm": "joint-sparse", "link": "drop=0.1"}, "joint-sparse drop=0.1 diffusion"),
+    ({"algorithm": "smtl", "splits": ["0-2|3-5@1-2"]}, "smtl split diffusion"),
+    ({"algorithm": "smtl", "link": "drop=0.1"}, "smtl drop=0.1 diffusion"),
     ({"time_varying": "matching", "link": "age=2"}, "age time-varying"),
     ({"seconds": 3}, "--seconds --transport"),
     ({"transport": "async", "join": "3@5"}, "join --transport"),

@@ -30,6 +30,18 @@ def test_a_method_that_tolerates_late_messages_ends_where_synchronous_ranks_do(m
     assert np.abs(ours - theirs).max() < 1e-4
 
 
+@pytest.mark.parametrize("method", ["trace-norm", "joint-sparse"])
+def test_a_non_smooth_penalty_ends_where_the_exact_synchronous_form_does(mpirun, tmp_path, method):
+    out = tmp_path / "out"
+    done = mpirun(4, *ASYNC, *BAD, "--algorithm", method, "--rounds", "1000", "--slow", "2:2x", "--out", str(out))
+    assert done.returncode == 0, done.stderr
+    ours = np.array([final(out, rank)["model.x"] for rank in range(4)])
+    calm = plan_of(out, algorithm=method, link="", transport="simulated")
+    theirs = np.array([state.x for state in run_nodes([calm.node(rank) for rank in range(4)], 200)])
+    assert calm.config.algorithm["form"] == "replicated"
+    assert np.abs(ours - theirs).max() < 1e-4
+
+
 def test_a_signal_stops_it_and_each_rank_resumes_from_its_own_checkpoint(mpirun, tmp_path):
     out = tmp_path / "out"
     flags = ("--rounds", str(ENDLESS), "--eval-every", "50", "--out", str(out))

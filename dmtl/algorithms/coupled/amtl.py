@@ -30,7 +30,10 @@ class State(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class AMTL(Algorithm[State]):
-    r"""Asynchronous multi-task learning without a server: the objective of 'laplacian', relaxed steps, late messages.
+    r"""Asynchronous steps on the objective of 'laplacian'; for the trace norm of the AMTL paper use 'trace-norm'.
+
+    This method takes only the relaxed and dynamic steps from Baytas et al. Their method for non-smooth penalties is
+    form=asynchronous of 'trace-norm' and 'joint-sparse', which these take by themselves on asynchronous ranks.
 
     Problem: min sum_k f_k(x_k) + (strength / 2) sum_{edges kl} w_kl a_kl |x_k - x_l|^2, that of 'laplacian', w the
     mixing weights and a the graph's edge weights (1 if none).

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any, Literal
+from dataclasses import replace
+from typing import Any, ClassVar, Literal, Self, cast
 
 from dmtl.algorithms.common.solvers import Accelerable, Solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo
@@ -34,6 +35,13 @@ class Formed(Accelerable):
     __slots__ = ()
 
     form: str
+    forms: ClassVar[tuple[str, ...]] = ("replicated", "lifted")
+
+    def for_unreliable_links(self) -> Self:
+        """Return the asynchronous form in place of the replicated one, if the method has it."""
+        if self.form == "replicated" and "asynchronous" in self.forms:
+            return cast(Self, replace(cast(Any, self), form="asynchronous"))
+        return self
 
     @property
     def accelerated(self) -> bool:
@@ -42,7 +50,7 @@ class Formed(Accelerable):
 
 
 def check_form(
-    method: str, penalty: Penalty, form: str, engine: str | None, forms: Sequence[str] = ("replicated", "lifted")
+    method: str, penalty: Penalty, form: str, engine: str | None, forms: Sequence[str] = Formed.forms
 ) -> None:
     """Raise ConfigError for a form that is not among ``forms``, and for an engine that is unknown or not used."""
     if form not in forms:

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, Literal
 
 from dmtl.algorithms.common.solvers import Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.norms import Rows
+from dmtl.algorithms.regularised._asynchronous import Asynchronous
 from dmtl.algorithms.regularised._replicated import Replicated
-from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, formed
+from dmtl.algorithms.regularised.forms import NEEDS, Formed, check_form, formed
 from dmtl.core.strengths import Scaled, Strength, check_strength
 from dmtl.core.types import Needs
 
@@ -27,43 +28,47 @@ class JointSparse(GraphMethod, Formed, Scaled):
     an exact average in as many rounds as the Laplacian has distinct nonzero eigenvalues (n / 2 on a ring, 1 on the
     complete graph). So every rank makes exactly the steps of the central method, up to rounding, on every graph.
     Features that no task needs are exactly 0 on all ranks. eta = 1 / max_t L_t, which the ranks find before the first
-    step. There is no defence against Byzantine ranks, and a lost message makes the average inexact. On strongly convex
-    tasks the run can end by itself, in one round on all ranks, as soon as the optimality gap is proven to be small:
-    --stop gap=1e-6.
+    step. There is no defence against Byzantine ranks. On strongly convex tasks the run can end by itself, in one round
+    on all ranks, as soon as the optimality gap is proven to be small: --stop gap=1e-6.
     By default, tasks with a Hessian or a proximal map take ADMM in place of FISTA: v_t comes from a local solve
     and not from a gradient step, and eta adapts. It needs the same averages, far fewer of them, and one more number.
     form=lifted: ranks agree on sizes z_j of the rows, min sum_t [f_t(w_t) + strength / (2 sqrt T)
     sum_j (w_jt^2 / z_tj + z_tj)], z_t equal on all edges; the best z_j is |w^j| / sqrt T. It takes a step in every
     round, and the replicated form one step per average. An engine solves it, see 'nids', 'pg-extra' and 'dadmm'; it has
     no certificate.
+    form=asynchronous takes the place of the replicated form where messages may be late or lost, or links change. It is
+    the method of Baytas et al. with a copy of their server on every rank, and no rank waits. See 'trace-norm'.
 
     W is 0 from the strength max_j |g^j|_2 on, g^j the rows of [grad f_t(0)]_t, intercepts being free. A strength such
     as 5% is relative to that; the default was within 2 % of the best error on seven data sets
     (``benchmarks/accuracy/default_strengths.py``).
 
     Message: replicated: the average in progress and the restart criterion, d + 1 numbers, f = 1; lifted: z, or z
-    extrapolated ('nids'), d numbers, f = 1.
+    extrapolated ('nids'), d numbers, f = 1; asynchronous: a record of each task, 2 T (d + 1) numbers, f = 1.
     Obozinski, Taskar and Jordan, "Joint covariate selection and joint subspace selection for multiple classification
     problems", Statistics and Computing 20, 2010 (the problem); Beck and Teboulle, SIAM J. Imaging Sciences 2, 2009.
     """
 
     strength: Strength = "5%"
     """weight of the norms of the rows, at least 0, or a share of the least that makes W 0"""
-    form: Form = "replicated"
+    form: Literal["replicated", "lifted", "asynchronous"] = "replicated"
     """how the coupling is computed"""
     engine: str | None = None
     """solver of the lifted form: nids, pg-extra or dadmm; default: nids"""
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
 
-    needs: ClassVar[Needs] = NEEDS
+    forms: ClassVar[tuple[str, ...]] = ("replicated", "lifted", "asynchronous")
+    needs: ClassVar[Needs] = NEEDS & Asynchronous.needs
     dual_norms = Rows.dual_norms
 
     def __post_init__(self) -> None:
         check_strength("joint-sparse", self.strength)
         check_solver("joint-sparse", self.solver)
-        check_form("joint-sparse", Rows(self.strength), self.form, self.engine)
+        check_form("joint-sparse", Rows(self.strength), self.form, self.engine, self.forms)
 
-    def on_graph(self, info: GraphInfo) -> Replicated | Lifted:
+    def on_graph(self, info: GraphInfo) -> Replicated | Lifted | Asynchronous:
         """Return the algorithm for that graph."""
+        if self.form == "asynchronous":
+            return Asynchronous(Rows(self.strength), info.ranks)
         return formed(Rows(self.strength), self.form, self.engine, info, self.solver)

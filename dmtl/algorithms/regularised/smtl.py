@@ -26,7 +26,7 @@ class SMTL(GraphMethod):
     finds its own column from an exact average of the penalty's summaries (``dmtl list penalty``), so the iterates are
     those of the server, up to rounding: those of 'central-fista', and without ``accelerate`` those of 'central-ista',
     whose objective never rises. An iteration takes as many rounds as the graph's Laplacian has distinct
-    nonzero eigenvalues. The asynchronous method of the paper is 'amtl', with the graph's own regulariser.
+    nonzero eigenvalues. The asynchronous method of the paper is form=asynchronous of 'trace-norm' and 'joint-sparse'.
 
     Message: the average in progress, d numbers for l21, d (d + 1) / 2 for penalties of singular values, and one more.
     Baytas, Yan, Jain and Zhou, "Asynchronous multi-task learning", ICDM 2016 (where it is the baseline).

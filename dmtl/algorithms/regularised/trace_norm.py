@@ -10,6 +10,7 @@ from dmtl.algorithms.common.solvers import Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.spectral import LowRank
+from dmtl.algorithms.regularised._asynchronous import Asynchronous
 from dmtl.algorithms.regularised._factorised import Factorised
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised.forms import Formed, check_form, formed, refuse_unused
@@ -18,7 +19,6 @@ from dmtl.core.types import Needs
 
 __all__ = ["TraceNorm"]
 
-_FORMS = ("replicated", "lifted", "factorised")
 _RANK = 5
 
 
@@ -44,6 +44,15 @@ class TraceNorm(GraphMethod, Formed, Scaled):
     problem is not convex, but a limit that satisfies the optimality conditions above is the minimiser; they fail where
     rank is smaller than that of the minimiser. It works on time-varying graphs, and with a screen, which leaves an
     error (see 'gradient-tracking').
+    form=asynchronous takes the place of the replicated form where messages may be late or lost, or links change. It is
+    the method of Baytas et al. with a copy of their server on every rank, and no rank waits. A rank keeps the newest
+    local solution z_s and slope y_s = -grad f_s(z_s) that it has heard of each task, and passes this table on. Its
+    model w_t is column t of prox(Z + Y / rho), with rho = 4 |Y| / |Z|. Then z_t+ minimises
+    f_t(z) + rho/2 |z - w_t + y_t / rho|^2, a step of Douglas-Rachford splitting. Tasks without a Hessian or a proximal
+    map take the paper's gradient step. Every fixed point is a minimiser, whatever the delays. The paper proves
+    convergence for steps that shrink with the longest delay; these are full steps, and their convergence is measured
+    (``benchmarks/speed/asynchronous_penalties.md``). A rank that has ended or died stays in the tables with its last
+    record. So the default number of rounds grows with --slow and --link; on ranks of unequal speed give --seconds.
 
     W is 0 from the strength |G|_2 on, G = [grad f_t(0)]_t, intercepts being free. A strength such as 5% is relative to
     that; the default was within 1 % of the best error on seven data sets
@@ -51,14 +60,15 @@ class TraceNorm(GraphMethod, Formed, Scaled):
 
     Message: replicated: the upper triangle of the average in progress and the restart criterion, d (d + 1) / 2 + 1,
     f = 1; lifted: the upper triangle of D, d (d + 1) / 2, f = 1; factorised: the columns of U and of its tracker,
-    f = 2 rank.
+    f = 2 rank; asynchronous: the table, 2 T (d + 1) numbers, f = 1, which shows every rank all models.
     Ji and Ye, "An accelerated gradient method for trace norm minimization", ICML 2009; Beck and Teboulle, SIAM J.
-    Imaging Sciences 2, 2009; Mardani, Mateos and Giannakis, IEEE Trans. Signal Processing 61, 2013 (factorised).
+    Imaging Sciences 2, 2009; Mardani, Mateos and Giannakis, IEEE Trans. Signal Processing 61, 2013 (factorised);
+    Baytas, Yan, Jain and Zhou, "Asynchronous multi-task learning", ICDM 2016.
     """
 
     strength: Strength = "5%"
     """weight of the sum of the singular values, at least 0, or a share of the least that makes W 0"""
-    form: Literal["replicated", "lifted", "factorised"] = "replicated"
+    form: Literal["replicated", "lifted", "factorised", "asynchronous"] = "replicated"
     """how the coupling is computed"""
     rank: int | None = None
     """columns of U for form=factorised, at least the rank of the minimiser; default: 5"""
@@ -67,22 +77,25 @@ class TraceNorm(GraphMethod, Formed, Scaled):
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
 
-    needs: ClassVar[Needs] = Needs.FRESH | Needs.UNDIRECTED | Needs.SMOOTH
+    forms: ClassVar[tuple[str, ...]] = ("replicated", "lifted", "factorised", "asynchronous")
+    needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.SMOOTH
     dual_norms = LowRank.dual_norms
 
     def __post_init__(self) -> None:
         check_strength("trace-norm", self.strength)
         check_solver("trace-norm", self.solver)
-        check_form("trace-norm", LowRank(self.strength), self.form, self.engine, _FORMS)
+        check_form("trace-norm", LowRank(self.strength), self.form, self.engine, self.forms)
         if self.form == "factorised":
             check_count("trace-norm", "rank", self._rank)
         else:
             refuse_unused("trace-norm", "rank", self.rank, "factorised")
 
-    def on_graph(self, info: GraphInfo) -> Replicated | Lifted | Factorised:
+    def on_graph(self, info: GraphInfo) -> Replicated | Lifted | Factorised | Asynchronous:
         """Return the algorithm for that graph."""
         if self.form == "factorised":
             return Factorised(info.ranks, self.strength, self._rank)
+        if self.form == "asynchronous":
+            return Asynchronous(LowRank(self.strength), info.ranks)
         return formed(LowRank(self.strength), self.form, self.engine, info, self.solver)
 
     @property

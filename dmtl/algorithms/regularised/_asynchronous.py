@@ -1,0 +1,122 @@
+"""A penalty on all models without a server and without waiting: every rank keeps the newest record of each task.
+
+Theory of operation
+-------------------
+The server of Baytas et al. stores one column of each task, and applies the proximal map to whatever it has. Here every
+rank has such a table and sends it to its neighbours, which keep the newer of two records. Merging tables twice or out
+of order changes nothing, so a late or lost message only leaves a record old. A running sum would be shorter, but it
+could take no way around a slow rank without counting some tasks twice.
+
+A record holds a local solution z_t and y_t = -grad f_t(z_t), and not their combination z_t + y_t / rho. Z is optimal
+exactly if Z = prox(Z + Y / rho, 1 / rho), for any rho > 0. So ranks need not agree on rho, and each takes it from its
+own table.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar, NamedTuple, cast
+
+import numpy as np
+
+from dmtl.algorithms.penalties.intercepts import free, penalised
+from dmtl.algorithms.penalties.penalty import Penalty
+from dmtl.algorithms.regularised._pulled import has_hessian, pulled
+from dmtl.core.task import Proximable, Smooth
+from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
+
+__all__ = ["Asynchronous", "State"]
+
+_VERSION, _SMOOTHNESS, _VECTORS = range(3)
+"""The places in a record: a number that grows with each step, the task's Lipschitz constant, and then z and y."""
+_FIRST_RHO = 0.01
+"""rho of the first local solve, relative to the Lipschitz constant. It is small, so z starts near the local optimum."""
+_LEAST_RHO, _MOST_RHO = 1e-8, 10.0
+"""The bounds of rho, relative to the largest Lipschitz constant, for the cases that Y or Z vanishes."""
+_BALANCE = 4.0
+"""rho is that many times |Y| / |Z|, which estimates the curvature of the penalty."""
+_TINY = 1e-30
+
+
+class State(NamedTuple):
+    """The model, and what this rank knows of all tasks."""
+
+    x: Vec
+    """(d,) the model"""
+    table: Mat
+    """(T, 2 + 2 d) the newest record of each task; 0 while none has arrived"""
+
+
+@dataclass(frozen=True, slots=True)
+class Asynchronous(Algorithm[State]):
+    """Asynchronous Douglas-Rachford splitting, or forward-backward splitting for tasks without a local solver.
+
+    w_t = column t of prox(Z + Y / rho, 1 / rho);  u = w_t - y_t / rho;  z_t+ = argmin f_t(z) + rho/2 |z - u|^2;
+    y_t+ = rho (z_t+ - u). Without a Hessian or a proximal map, z_t+ = w_t and rho is the largest Lipschitz constant.
+    """
+
+    penalty: Penalty
+    ranks: int
+
+    needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED | Needs.SMOOTH
+
+    def exposure(self) -> str:
+        """Records are not signed."""
+        return "has no defence: a malicious rank can replace the record of every task. Use 'diffusion' and a screen."
+
+    def message_shape(self, task: Task) -> tuple[int, int]:
+        """Return (1, T (2 + 2 d)), for the table."""
+        return 1, self.ranks * (_VECTORS + 2 * task.dim)
+
+    def init(self, x0: Vec, task: Task, view: View) -> State:
+        """Start at ``x0``, with this task's record alone."""
+        smoothness = cast(Smooth, task).smoothness
+        table = np.zeros((self.ranks, _VECTORS + 2 * task.dim), x0.dtype)
+        z, y = _solve_locally(task, x0, x0, np.zeros_like(x0), max(_FIRST_RHO * smoothness, _TINY))
+        table[view.rank] = np.concatenate(([view.round + 1, smoothness], z, y))
+        return State(x0, table)
+
+    def send(self, state: State, view: View) -> tuple[Vec, ...]:
+        """Send the table."""
+        return (state.table.ravel(),)
+
+    def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
+        """Merge the tables that have arrived, take this task's column of the proximal map, and renew its record."""
+        rank = view.rank
+        table = state.table.copy()
+        for message in inbox.messages[inbox.valid]:
+            theirs = message.reshape(table.shape)
+            newer = theirs[:, _VERSION] > table[:, _VERSION]
+            newer[rank] = False
+            table[newer] = theirs[newer]
+        solutions, slopes = np.hsplit(table[:, _VECTORS:], 2)
+        rho = _choose_rho(task, solutions, slopes, float(table[:, _SMOOTHNESS].max()))
+        shrunk = free(self.penalty, task.intercepts).prox((solutions + slopes / rho).T, 1 / rho)
+        model = shrunk[:, rank].copy()
+        table[rank, _VECTORS:] = np.concatenate(_solve_locally(task, model, solutions[rank], slopes[rank], rho))
+        # The round, and not a count of steps, so that a rank which returns with an old state is heard at once.
+        table[rank, _VERSION] = view.round + 2
+        return State(model, table)
+
+
+def _choose_rho(task: Task, solutions: Mat, slopes: Mat, smoothness: float) -> float:
+    """Return the inverse step size, from Z' and Y' (T, d) and the largest Lipschitz constant that is known."""
+    smoothness = max(smoothness, _TINY)
+    if not (has_hessian(task) or isinstance(task, Proximable)):
+        return smoothness
+    coupled = penalised(task.dim, 1, task.intercepts)
+    ratio = float(np.linalg.norm(slopes[:, coupled])) / max(float(np.linalg.norm(solutions[:, coupled])), _TINY)
+    return min(max(_BALANCE * ratio, _LEAST_RHO * smoothness), _MOST_RHO * smoothness)
+
+
+def _solve_locally(task: Task, model: Vec, z: Vec, y: Vec, rho: float) -> tuple[Vec, Vec]:
+    """Return the next z and y (d,) of a task, given its column ``model`` of the proximal map."""
+    centre = model - y / rho
+    if has_hessian(task):
+        pull = (rho * penalised(task.dim, 1, task.intercepts)).astype(z.dtype)
+        solution = pulled(task, z, centre, pull)
+        return solution, pull * (solution - centre)
+    if isinstance(task, Proximable):
+        solution = task.prox(centre, rho)
+        return solution, rho * (solution - centre)
+    return model, -task.grad(model)
