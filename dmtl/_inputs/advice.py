@@ -46,7 +46,7 @@ FIT_TABLE_OPTIONS = ("gaps", "decimal", "encoding", "header", "sheet", "classes"
 NOT_FOR_FIT = ("data", "partition", "test", "shift", "stream", "start_from", "resume")
 """The settings of ``run`` that decide which rows a model learns from."""
 _FIT_NAMES = {
-    **{name: name for name in ("target", "task", "drop", "exposure", "row_weights", *FIT_TABLE_OPTIONS)},
+    **{name: name for name in ("target", "task", "drop", "exposure", "row_weights", "trials", *FIT_TABLE_OPTIONS)},
     "text": "categories",
 }
 _LOSSES = {"numbers": "least-squares", "classes": "softmax"}

@@ -101,9 +101,11 @@ def _count_texts(pool: Pool, rows: NDArray[np.int64]) -> dict[str, dict[str, int
         return {}
     shares, known = known_means(pool.x[rows])
     ones = dict(zip(pool.features, np.rint(shares * known).astype(np.int64).tolist(), strict=False))
-    counts = {
-        column: {text: ones[f"{column}={text}"] for text in texts} for column, texts in pool.schema.categories.items()
-    }
+    counts = {}
+    for column, texts in pool.schema.categories.items():
+        # A formula has no feature for a reference level, which has the other rows.
+        others = len(rows) - sum(ones.get(f"{column}={text}", 0) for text in texts)
+        counts[column] = {text: ones.get(f"{column}={text}", others) for text in texts}
     if pool.classes:
         classes = np.bincount(pool.y[rows].astype(np.int64), minlength=pool.classes).tolist()
         counts["+".join(pool.schema.targets)] = dict(zip(pool.kinds, classes, strict=True))

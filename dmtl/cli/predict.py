@@ -23,7 +23,16 @@ from dmtl.data.tables.streams import EncodingError, stem
 from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, shown
 from dmtl.experiment.specs import make
 from dmtl.results.folder import writing
-from dmtl.results.new_rows import NewRows, exposure_of, file_spec, reading_for, respell_tasks, rows_by_task, rows_of
+from dmtl.results.new_rows import (
+    NewRows,
+    exposure_of,
+    file_spec,
+    reading_for,
+    respell_tasks,
+    rows_by_task,
+    rows_of,
+    with_offset,
+)
 from dmtl.results.trained import Trained
 
 __all__ = ["print_predictions"]
@@ -83,6 +92,7 @@ def print_predictions(
     targets = schema.targets if schema and len(schema.targets) > 1 and task not in run.tasks else ()
     for target in targets or [""]:
         new_rows = NewRows(rows, _answerable(run, tasks.with_suffix(target), place, notes), exposure, place)
+        new_rows = with_offset(run.facts, new_rows, tables, how)
         named = name_list(run.facts.target)
         one = run.model(task).facts.label if len(named) > 1 and task else "+".join(named)
         heading = target or one or "prediction"
@@ -172,6 +182,8 @@ def _columns(run: Trained, target: str, found: Mat, several: bool) -> dict[str, 
     """Return the prediction, and the probability of each class."""
     if not run.classes:
         return {target: found}
+    if run.facts.schema and run.facts.schema.has_totals:
+        return {f"p({run.classes[1]})": found[:, 1]}
     chosen = np.where(np.isnan(found[:, 0]), len(run.classes), found.argmax(axis=1))
     shares = {f"p({f'{target}=' * several}{kind})": found[:, place] for place, kind in enumerate(run.classes)}
     return {target: Text([*run.classes, ""], chosen)} | shares

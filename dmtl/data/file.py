@@ -14,6 +14,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Pool
+from dmtl.data.tables._formula.agreement import read_by_formula
+from dmtl.data.tables._formula.syntax import parse_formula
 from dmtl.data.tables.formats import files_of, read, read_task
 from dmtl.data.tables.former import FormerRules
 from dmtl.data.tables.own import own_pool
@@ -102,6 +104,10 @@ class File(Data):
     other's files or the path has {rank}, {host} or {task}, else 1"""
     min_groups: int = 4
     """a column called ``group`` that no setting names is a feature if it has fewer different values"""
+    trials: str = ""
+    """column with the number of trials of each row, whose successes the target counts; for the loss logistic"""
+    formula: str = ""
+    """a model formula that makes the features and the target, as for 'dmtl fit'; empty: the columns are the features"""
 
     def __post_init__(self) -> None:
         if self.classes < -1 or self.classes == 1:
@@ -116,7 +122,7 @@ class File(Data):
             if getattr(self, key) < 0:
                 raise ConfigError(f"'file' has {key}={getattr(self, key)}. It is a whole number of at least 0.")
         named = [*name_list(self.target), self.task, self.group, self.test or "test", self.row_weights, self.exposure]
-        named = [name for name in named if name not in ("", NONE)]
+        named = [name for name in (*named, self.trials) if name not in ("", NONE)]
         if len(set(named)) < len(named):
             raise ConfigError(f"'file' has the same name twice among {', '.join(named)}. Name different columns.")
 
@@ -144,19 +150,23 @@ class File(Data):
 
     def _counting(self) -> Data:
         """Return this source for a loss of counts, whose targets are never classes."""
-        return _Adapted(self, self.reading, self._asked._replace(kind="numbers")) if self._auto_kind else self
+        asked = self._asked._replace(kind="numbers") if self._auto_kind else self._asked
+        return _Adapted(self, self.reading._replace(has_counts=True), asked)
 
     def _continuing(self, schema: Schema, classes: tuple[str, ...]) -> Data:
         """Return this source with the columns, categories and classes of an earlier run."""
         how = self.reading
+        if schema.formula:
+            how = read_by_formula(how, parse_formula(schema.formula.text))
         how = how._replace(
             stored=schema,
+            trials=how.trials or schema.trials,
             group=how.group or (NONE if "group" in schema.columns else ""),
             test=how.test or (NONE if "test" in schema.columns else ""),
             min_groups=0,
             text=tuple(dict.fromkeys((*schema.text, *how.text))),
             gaps=tuple(dict.fromkeys((*schema.gaps, *how.gaps))),
-            names=(*schema.categories, *(how.targets if classes else ())),
+            names=(*how.names, *schema.categories, *(how.targets if classes else ())),
         )
         return _Adapted(self, how, self._asked._replace(kind="classes" if classes else "numbers", stored=classes))
 
@@ -181,7 +191,7 @@ class File(Data):
         def names(joined: str) -> tuple[str, ...]:
             return tuple(map(clean, name_list(joined)))
 
-        return Reading(
+        how = Reading(
             task=clean(self.task),
             targets=names(self.target),
             group=clean(self.group),
@@ -200,7 +210,9 @@ class File(Data):
             exposure=clean(self.exposure),
             min_groups=self.min_groups,
             missing="" if self.missing == "refuse" else self.missing,
+            trials=clean(self.trials),
         )
+        return read_by_formula(how, parse_formula(self.formula)) if self.formula else how
 
     def files(self, ranks: int) -> tuple[dict[str, Path], list[str]]:
         """Return the file of each task, in order, and notes on other files; none where one source has all tasks."""

@@ -60,7 +60,10 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "data file": {"row_weights": "", "exposure": "", "min_count": 1, "min_groups": 0},
         "attack forge": {"relay": "drop"},
     },
-    5: {"algorithm drom": {"significance": 0.0}},
+    5: {
+        "algorithm drom": {"significance": 0.0},
+        "data file": {"trials": "", "formula": ""},
+    },
 }
 """format that added them -> 'config' or 'KIND NAME' of a piece -> setting -> its value in all earlier formats"""
 

@@ -44,8 +44,11 @@ def layout(model: Model) -> tuple[bool, int]:
 
 
 def columns_of_features(facts: Facts) -> dict[str, list[int]]:
-    """Return the features of each column of the user's table: one, or one for each level."""
-    if not (facts.schema and facts.schema.columns):
+    """Return the features of each column of the user's table: one, or one for each level.
+
+    The features of a formula are coded already, so each stands for itself.
+    """
+    if not (facts.schema and facts.schema.columns) or facts.schema.formula:
         return {name: [feature] for feature, name in enumerate(_feature_names(facts))}
     columns = dict[str, list[int]]()
     start = 0
@@ -59,7 +62,7 @@ def columns_of_features(facts: Facts) -> dict[str, list[int]]:
 def effect_contrasts(model: Model) -> Contrasts:
     """Return the intercept, at zero and at the first levels, and the effect of each column and further level."""
     facts = model.facts
-    categorical = facts.schema.categories if facts.schema else {}
+    categorical = facts.schema.categories if facts.schema and not facts.schema.formula else {}
     has_intercept, _ = layout(model)
     feature_names = _feature_names(facts)
     slopes = np.eye(facts.columns, facts.columns + has_intercept) / model.deviation[:, None]
@@ -81,7 +84,7 @@ def centre_contrasts(model: Model) -> Contrasts:
     facts = model.facts
     centre = model.mean.copy()
     for column, features in columns_of_features(facts).items():
-        if facts.schema and column in facts.schema.categories:
+        if facts.schema and column in facts.schema.categories and not facts.schema.formula:
             total = centre[features].sum()
             centre[features] = centre[features] / total if total > 0 else 1 / len(features)
     return _by_class(model, ("level",), _standardised(model, centre)[None])

@@ -14,7 +14,7 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data._frame import _to_pandas
 from dmtl.data.sparse import compressed
 from dmtl.data.tables._row_values import read_exposure
-from dmtl.data.tables.features import features
+from dmtl.data.tables.features import features, read_cells
 from dmtl.data.tables.former import FormerRules, with_guessed_types
 from dmtl.data.tables.frames import frame_table
 from dmtl.data.tables.pooling import names_in
@@ -34,6 +34,7 @@ __all__ = [
     "respell_tasks",
     "rows_by_task",
     "rows_of",
+    "with_offset",
 ]
 
 
@@ -48,6 +49,8 @@ class NewRows(NamedTuple):
     """(m,) None where the run had no exposure."""
     describe_row: Callable[[int], str]
     notes: Sequence[str] = ()
+    offset: Vec | float = 0.0
+    """(m,) What a formula adds to each predicted number."""
 
 
 def file_spec(data: str) -> Spec:
@@ -75,7 +78,9 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
             tasks = rows_by_task(names if exact else respell_tasks(known_tasks, names))
         elif known_tasks and not task and how.task in frame.columns:
             names_in(frame_table("the frame", frame[[how.task]], how), how.task)  # names the row without a task
-        table = frame_table("the frame", frame, how) if how.exposure else None
+        table = (
+            frame_table("the frame", frame, how) if how.exposure or (facts.schema and facts.schema.formula) else None
+        )
     try:
         rows: Any = compressed(x).astype(np.float64) if hasattr(x, "tocsr") else np.asarray(x, np.float64)
     except (TypeError, ValueError) as error:
@@ -84,7 +89,22 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
         raise ConfigError(f"the rows have shape {rows.shape}. Give (m, {facts.columns}), a column a feature.")
     exposure = exposure_of(table, reading_for(facts, Reading()), rows.shape[0], notes)
     tasks = {task: np.arange(rows.shape[0])} if tasks is None else tasks
-    return NewRows(rows, tasks, exposure, lambda row: f"row {row + 1}", notes)
+    new_rows = NewRows(rows, tasks, exposure, lambda row: f"row {row + 1}", notes)
+    return with_offset(facts, new_rows, [] if table is None else [table], reading_for(facts, Reading()))
+
+
+def with_offset(facts: Facts, rows: NewRows, tables: Sequence[Table], how: Reading) -> NewRows:
+    """Return the rows with the offset of the run's formula, from their ``tables``; NaN where a cell is missing."""
+    schema = facts.schema
+    if not (schema and schema.formula and (offset := schema.formula.offset)):
+        return rows
+    if not tables or tables[0].unit == "array":
+        raise ConfigError(f"the run's formula has the offset {offset!r}, which needs named columns. Give a table.")
+    cells = [read_cells(with_marks(table, schema, how), schema, how, []) for table in tables]
+    values = np.concatenate([one.evaluate(offset, schema.formula.learnt)[:, 0] for one in cells])
+    if not schema.formula.offset_is_exposure:
+        return rows._replace(offset=values)
+    return rows._replace(exposure=np.exp(values) * (1.0 if rows.exposure is None else rows.exposure))
 
 
 def exposure_of(table: Table | None, how: Reading, count: int, notes: list[str]) -> Vec | None:
@@ -137,7 +157,7 @@ def rows_of(facts: Facts, table: Table, how: Reading, notes: list[str]) -> Mat:
     schema = facts.schema or _by_names(facts, table)
     if table.unit == "array":
         return features(table, Schema(width=facts.columns), how, notes)
-    if not facts.columns:
+    if not (facts.columns or schema.columns):
         return np.zeros((max(map(len, table.columns.values()), default=0), 0))
     if not schema.columns:
         raise ConfigError(f"{table.place} needs an array x (m, {facts.columns}) of numbers, the features of the run.")
@@ -174,7 +194,8 @@ def frame_rows(facts: Facts, frame: Any) -> tuple[Any, Text | None, list[str]]:
     """Return the features of a data frame, the task of each row if a column names it, and notes."""
     frame = _to_pandas(frame) if hasattr(frame, "to_pandas") else frame
     how, notes = reading_for(facts, Reading()), list[str]()
-    whole = bool(facts.features) and {*facts.features} <= {*frame.columns}
+    has_formula = facts.schema and facts.schema.formula
+    whole = bool(facts.features) and {*facts.features} <= {*frame.columns} and not has_formula
     # The bundled data sets name their features, and take rows without these names too.
     unnamed = not (facts.schema or facts.target) and {*facts.features}.isdisjoint(frame.columns)
     if facts.columns and (not facts.features or unnamed or (not whole and facts.schema and facts.schema.width)):

@@ -235,8 +235,8 @@ class Trained:
         Returns
         -------
         numpy.ndarray or pandas.DataFrame
-            Numbers or names of classes, (m,). With ``interval`` a frame with the columns of the target, ``low`` and
-            ``high``.
+            Numbers or names of classes, (m,); after a fit with binomial totals, the probability of a success. With
+            ``interval`` a frame with the columns of the target, ``low`` and ``high``.
 
         Raises
         ------
@@ -255,6 +255,8 @@ class Trained:
         bounds = None if interval is None else self._bounds(rows, interval, conformal, notes)
         self._warn(rows, notes)
         predictions = np.array(self.classes)[outputs.argmax(axis=1)] if self.facts.classes else outputs
+        if self.facts.schema and self.facts.schema.has_totals:
+            predictions = outputs[:, 1]
         if bounds is None:
             return predictions
         pandas = optional_module("interval", "pandas", "pandas")
@@ -442,7 +444,7 @@ class Trained:
 
     def _outputs(self, rows: NewRows) -> Mat:
         outputs = self.outputs(rows.features, rows.tasks, rows.describe_row)
-        return outputs if rows.exposure is None else outputs * rows.exposure
+        return rows.offset + (outputs if rows.exposure is None else outputs * rows.exposure)
 
     def _check_interval(self, level: float | None, conformal: bool) -> None:
         if level is None:
@@ -471,7 +473,7 @@ class Trained:
                 unknown = variance_of_gaps(model, rows.features[own], notes) if model.own else 0.0
                 low[own], high[own] = posterior_bounds(model, design, exposure[own], level, unknown)
         notes += calibration.notes if calibration else []
-        return {"low": low, "high": high}
+        return {"low": low + rows.offset, "high": high + rows.offset}
 
 
 def _with_kind_of_method(models: dict[str, Model], folder: Path) -> dict[str, Model]:

@@ -10,6 +10,7 @@ from typing import Any
 from dmtl._inputs.advice import FIT_TABLE_OPTIONS, NOT_FOR_FIT, advise, join_names
 from dmtl._inputs.text import name_list
 from dmtl.algorithms._mixed.schedule import ALL_UP_TO, KEPT_NUMBERS
+from dmtl.api._fitting.formula import read_arguments
 from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
 from dmtl.data.collective import Collective
@@ -46,8 +47,14 @@ class Request:
     robust: bool = True
     folds: int = FOLDS
     calibration: float = 0.0
+    formula: str | None = None
+    trials: str | None = None
     options: Mapping[str, Any] = field(default_factory=dict)
     """Options of ``run`` by their names."""
+
+    def __post_init__(self) -> None:
+        for name, value in ({} if self.formula is None else read_arguments(self.formula, self)).items():
+            object.__setattr__(self, name, value)
 
     def read_settings(self) -> dict[str, Any]:
         """Return the settings that do not depend on the data; raise ConfigError for a wrong argument."""
@@ -119,6 +126,8 @@ class Request:
             "text": join_names(self.categories),
             "exposure": self.exposure,
             "row_weights": self.row_weights,
+            "trials": self.trials,
+            "formula": self.formula,
             **{key: self.options.get(key) for key in FIT_TABLE_OPTIONS},
             "gaps": join_names(self.options.get("gaps", ())),
         }

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from functools import cache
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -11,14 +12,16 @@ from numpy.typing import NDArray
 from dmtl._inputs.advice import advise
 from dmtl._inputs.files import FEATURES
 from dmtl.core.errors import ConfigError
-from dmtl.core.types import Mat
+from dmtl.core.types import Mat, Vec
 from dmtl.data._disclosure import TableError
 from dmtl.data.sparse import compressed, entries, is_sparse, with_entries
+from dmtl.data.tables._formula.expressions import Column
+from dmtl.data.tables._formula.terms import Cells
 from dmtl.data.tables.columns import as_names, as_numbers, check_distinct, likeness, without_gaps
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import Reading, Table, Text, shown
 
-__all__ = ["feature_array", "feature_names", "features"]
+__all__ = ["feature_array", "feature_names", "features", "read_cells"]
 
 OTHER = -1
 """The code of a text that is no known category."""
@@ -51,6 +54,8 @@ def feature_names(table: Table, schema: Schema, how: Reading) -> tuple[str, ...]
     if table.unit == "array":
         name = feature_array(table, how)
         return () if schema.sparse else tuple(f"{name}[:, {column}]" for column in range(schema.width))
+    if schema.formula:
+        return schema.formula.features
     kinds = schema.categories
     parts = ([f"{name}={kind}" for kind in kinds[name]] if name in kinds else [name] for name in schema.columns)
     return tuple(name for part in parts for name in part)
@@ -60,6 +65,8 @@ def features(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Ma
     """Return the features (m, p), NaN where one is missing; add to ``notes`` what the schema does not know."""
     if table.unit == "array":
         return _array(table, schema, how, notes)
+    if schema.formula:
+        return schema.formula.compute_features(read_cells(table, schema, how, notes))
     if not schema.columns:
         return np.zeros((len(next(iter(table.columns.values()))), 0))
     blocks = [
@@ -75,6 +82,26 @@ def features(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Ma
 
     rows: Mat = sparse.hstack([block.compressed() for block in blocks], format="csr")
     return rows
+
+
+def read_cells(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Cells:
+    """Return the columns of a table for the expressions of a formula; add to ``notes`` as ``features`` does."""
+
+    @cache
+    def read_indicators(name: str) -> Mat:
+        return _coded(table, name, schema.categories[name], how, notes).array()
+
+    @cache
+    def read_numbers(column: Column) -> Vec:
+        if column.level is None:
+            return _finite(table, column.name, how)
+        if column.level not in schema.categories.get(column.name, [column.level]):
+            levels = ", ".join(map(shown, schema.categories[column.name][:10]))
+            raise ConfigError(f"the formula compares {column.name!r} with {shown(column.level)}. It has: {levels}.")
+        texts = as_names(table, column.name, how)
+        return np.where(texts.where(bool), texts.where(column.level.__eq__), np.nan)
+
+    return Cells(len(next(iter(table.columns.values()))), read_numbers, read_indicators, table.row)
 
 
 def _array(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Mat:

@@ -21,6 +21,7 @@ def frame_table(source: str, frame: Any, how: Reading) -> Table:
     names = [clean(str(name).strip()) for name in frame.columns]
     spellings = how.match_names(names, how.known)
     columns: dict[str, Any] = {}
+    orders: dict[str, tuple[str, ...]] = {}
     notes: list[str] = []
     for name, (_, series) in zip(names, frame.items(), strict=True):
         if name == "Unnamed: 0":
@@ -36,4 +37,6 @@ def frame_table(source: str, frame: Any, how: Reading) -> Table:
             codes, values = series.map(str, na_action="ignore").factorize()
             CELL.check(source, max(map(len, values), default=0))
             columns[name] = Text(["", *map(clean, values)], codes + 1)
-    return Table(source, "column", columns, notes=tuple(notes))
+            if series.dtype.name == "category":
+                orders[name] = tuple(clean(str(level)) for level in series.cat.categories)
+    return Table(source, "column", columns, notes=tuple(notes), orders=orders)

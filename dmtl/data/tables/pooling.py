@@ -17,9 +17,11 @@ from dmtl.data._disclosure import Gate, TableError
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import stacked
 from dmtl.data.tables._advice import advise_target, undivided
+from dmtl.data.tables._formula.agreement import adjust_targets, apply_formula, select_columns
 from dmtl.data.tables._row_values import read_exposure, read_weights
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables.columns import check_distinct
+from dmtl.data.tables._totals import has_totals, read_shares, split_outcomes
+from dmtl.data.tables.columns import as_numbers, check_distinct
 from dmtl.data.tables.features import feature_array, feature_names, features
 from dmtl.data.tables.layout import TOTALS
 from dmtl.data.tables.schema import Schema
@@ -63,6 +65,9 @@ def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: 
         private_notes=tuple(private_notes),
         **{name: column[rows] for name, column in _read_marked_columns(tables, schema, how, y).items()},
     )
+    if y.are_shares:
+        trials = np.concatenate([as_numbers(table, how.trials, how) for table in tables])[rows] if how.trials else 1.0
+        pool = split_outcomes(pool, trials)
     return replace(pool, labels=(), undivided=undivided(tables[0], how)) if labels == ("",) else pool
 
 
@@ -86,7 +91,7 @@ def _read_tables(sources: Sources, how: Reading) -> tuple[Agreed, Reading]:
 
     def read(settings: Reading) -> list[Table]:
         as_given = settings._replace(targets=given_targets)
-        tables = [_checked(table, as_given) for table in sources.read(as_given)]
+        tables = [_checked(select_columns(table, as_given), as_given) for table in sources.read(as_given)]
         if settings.missing == "shrunk":
             tables = _drop_unnamed_rows(sources, tables, settings.task)
         return settings.rules.convert_types(tables, settings)
@@ -95,7 +100,8 @@ def _read_tables(sources: Sources, how: Reading) -> tuple[Agreed, Reading]:
     how = how._replace(targets=tuple(part for name in given_targets for part in _target_names(tables[0], name)))
     if how.stored and (tables[0].unit == "array") != bool(how.stored.width):
         how = how._replace(stored=None)  # the features of an array have no names to match
-    return agreed(sources, tables, how, read), how
+    agreement = agreed(sources, tables, how, read)
+    return apply_formula(sources, agreement, how) if how.formula else (agreement, how)
 
 
 def _drop_unnamed_rows(sources: Sources, tables: Sequence[Table], task: str) -> list[Table]:
@@ -125,7 +131,10 @@ def _read_rows(
 ) -> tuple[Mat, Targets]:
     """Return the features of all tables, one below the other, and their targets."""
     blocks = [features(table, agreement.schema, how, notes) for table in agreement.tables]
-    y = targets(sources, agreement, how, asked)
+    read_targets = read_shares if has_totals(sources, agreement, how, asked) else targets
+    y = read_targets(sources, agreement, how, asked)
+    if how.formula:
+        y = adjust_targets(sources, agreement, how, y)
     if how.rules.doubts_cells and agreement.schema.columns and not (y.classes or agreement.schema.categories):
         for table, block, columns in zip(agreement.tables, blocks, y.y, strict=True):
             if how.task not in table.columns:
@@ -200,7 +209,7 @@ def _check_named_columns(table: Table, how: Reading) -> None:
             table.get(name, "target", advise_target(table))
     if how.task not in ("task", NONE) and not table.name:
         table.get(how.task, "task")
-    for role in ("group", "test", "row_weights", "exposure"):
+    for role in ("group", "test", "row_weights", "exposure", "trials"):
         if getattr(how, role) not in ("", NONE):
             table.get(getattr(how, role), role)
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from dmtl.data.tables._formula.terms import Terms
+
 __all__ = ["Schema"]
 
 
@@ -36,3 +38,9 @@ class Schema(msgspec.Struct, frozen=True, omit_defaults=True):
     row_weights: str = ""
     exposure: str = ""
     """columns of the weights and of the exposure of the rows; empty: none"""
+    trials: str = ""
+    """column with the number of trials of each row; empty: none"""
+    has_totals: bool = False
+    """whether the target is a count or a share of successes, which the run has learnt as two weighted classes"""
+    formula: Terms | None = None
+    """how the columns become features; None: each is one, or has one for each category"""

@@ -89,6 +89,7 @@ def agreed(sources: Sources, tables: list[Table], how: Reading, again: Callable[
         categories = agree_on_categories(sources, tables, coded, counts, how)
         for name, rows in count_pooled_rows(sources, tables, categories, counts, how).items():
             notes.append(f"rows whose {name!r} is too rare to leave its site, so that all its features are 0: {rows}")
+        notes += [] if how.formula else _describe_orders(tables, categories)
     schema = msgspec.structs.replace(schema, categories=categories)
     schema, tables = _agree_on_marks(schema, tables, surveys, counts, how)
     return Agreed(schema, tables, counts, [*notes, *describe_schema(schema, counts, empty, how)])
@@ -160,6 +161,7 @@ def _choose_columns(surveys: Sequence[_Survey], counts: Mapping[str, Seen], how:
         encoding=how.encoding,
         row_weights=how.row_weights,
         exposure=how.exposure,
+        trials=how.trials,
     )
     return schema, empty
 
@@ -180,6 +182,18 @@ def _describe_new_columns(survey: _Survey, schema: Schema, stored: Schema) -> li
         )
     new = [name for name in schema.columns if name not in stored.columns]
     return [f"columns that are no features of the earlier run are left out: {list_names(new)}"] if new else []
+
+
+def _describe_orders(tables: Sequence[Table], categories: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return a note on each column whose reference level is not the first in the order that a frame declares."""
+    orders = {name: order for table in tables for name, order in table.orders.items() if name in categories}
+    first_levels = {name: next((one for one in order if one in categories[name]), "") for name, order in orders.items()}
+    return [
+        f"the reference level of {name!r} is {shown(categories[name][0])}, the first by name, and not {shown(first)}, "
+        f"the first of its Categorical; a formula follows that order"
+        for name, first in first_levels.items()
+        if first and first != categories[name][0]
+    ]
 
 
 def _align_tables(

@@ -20,6 +20,7 @@ from dmtl._inputs.text import folded, tidy, visible
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask
 from dmtl.data._disclosure import TableError
+from dmtl.data.tables._formula.syntax import Formula
 from dmtl.data.tables.schema import Schema
 
 __all__ = [
@@ -218,6 +219,10 @@ class Reading(NamedTuple):
     """how missing features are filled in; see ``Pool.missing``"""
     stored: Schema | None = None
     """the schema of the run that this one continues"""
+    trials: str = ""
+    formula: Formula | None = None
+    has_counts: bool = False
+    """whether the loss is one of counts"""
 
     @property
     def former(self) -> bool:
@@ -226,8 +231,10 @@ class Reading(NamedTuple):
 
     @property
     def row_values(self) -> tuple[str, ...]:
-        """The columns of weights and exposure that are named."""
-        return tuple(name for name in (self.row_weights, self.exposure) if name)
+        """The columns of numbers that are neither features nor targets, such as weights."""
+        named = (self.row_weights, self.exposure, self.trials, *(self.formula.columns if self.formula else ()))
+        others = ("", *self.targets, *(self.formula.predictors if self.formula else ()))
+        return tuple(name for name in named if name not in others)
 
     def is_exact(self, column: str) -> bool:
         """Return whether the cells of a column are taken as they are spelt, however doubtful."""
@@ -252,7 +259,8 @@ class Reading(NamedTuple):
         """All names of columns that the caller has."""
         named = (self.task, *self.targets, self.group, self.test, *self.drop, *self.text, *self.features, *self.names)
         stored = self.stored.columns if self.stored else ()
-        return [name for name in (*named, *self.row_values, *stored) if name not in ("", NONE)]
+        predictors = self.formula.predictors if self.formula else ()
+        return [name for name in (*named, *self.row_values, *stored, *predictors) if name not in ("", NONE)]
 
 
 class Table(NamedTuple):
@@ -289,6 +297,8 @@ class Table(NamedTuple):
     """the decimal mark that a trained model expects"""
     categorical: tuple[str, ...] = ()
     """columns that the file declares to be categories, although their cells may look like numbers"""
+    orders: Mapping[str, tuple[str, ...]] = MappingProxyType({})
+    """column -> its categories in the order that a frame declares"""
 
     @property
     def place(self) -> str:

@@ -55,6 +55,8 @@ class Targets(NamedTuple):
     classes: tuple[str, ...]
     notes: list[str]
     """The last one says why they are classes or not."""
+    are_shares: bool = False
+    """Whether ``y`` holds the share of the second of two classes."""
 
 
 class _Values(msgspec.Struct, frozen=True):

@@ -1,0 +1,48 @@
+"""The arguments of ``fit`` that a formula stands for."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from dmtl._inputs.advice import advise
+from dmtl._inputs.text import tidy
+from dmtl.core.errors import ConfigError
+from dmtl.data.tables._formula.syntax import parse_formula
+from dmtl.experiment.settings import piece
+
+__all__ = ["read_arguments"]
+
+
+def read_arguments(text: str, given: Any) -> dict[str, Any]:
+    """Return the fields of the ``given`` request that a formula decides; raise ConfigError where the two disagree."""
+    if not isinstance(text, str):
+        raise ConfigError(f"the formula is of type {type(text).__name__}. Give a text such as 'y ~ x + (1 | site)'.")
+    formula = parse_formula(text)
+    conflicts = {
+        "data.target": given.target and tidy(given.target) != formula.response.name,
+        "data.task": formula.task and given.task and tidy(given.task) != formula.task,
+        "data.trials": formula.response.failures and given.trials,
+        "data.drop": {*given.drop} & {*formula.columns},
+        "random": formula.task and [*given.random] not in ([], ["formula"]),
+    }
+    if setting := next((setting for setting, differs in conflicts.items() if differs), ""):
+        raise ConfigError("the formula and " + advise(setting) + " say different things. Leave out one of the two.")
+    if formula.task and given.options.get("features"):
+        raise ConfigError(
+            advise("features") + " replaces the terms that the formula's grouping term refers to. Leave out one of "
+            "the two; " + advise("data.task", formula.task) + " names the tasks without a grouping term."
+        )
+    loss = given.loss or ("poisson" if given.exposure or formula.offset.startswith(("log(", "np.log(")) else None)
+    has_other_loss = loss and piece("task", loss, "loss")["name"] != "least-squares"
+    if formula.level and (has_other_loss or formula.response.failures or given.trials):
+        raise ConfigError(
+            f"the formula has the level {formula.level!r} within the task, which only the loss least-squares has. "
+            f"Keep (1 | {formula.task}) and sum the rows of each {formula.level!r} into one, or make that column the "
+            f"task: (1 | {formula.level})."
+        )
+    return {
+        "target": formula.response.name,
+        "task": formula.task or given.task,
+        "loss": loss or ("least-squares" if formula.level else None),
+        "random": ["formula"] if formula.task else given.random,
+    }

@@ -1,0 +1,204 @@
+"""The expressions in a formula, such as ``log(age)`` or ``I(dose^2)``.
+
+An expression is never run as code. It is translated into a tree of columns, constants and the functions that are listed
+here, and anything else is refused. So a formula in a stored run, or in a configuration, cannot execute anything.
+"""
+
+from __future__ import annotations
+
+import ast
+import re
+from collections.abc import Callable, Iterator
+from functools import lru_cache, reduce
+from typing import Any, NamedTuple
+
+import msgspec
+import numpy as np
+
+from dmtl._inputs.text import tidy, visible
+from dmtl.core.errors import ConfigError
+from dmtl.data.tables._formula.bases import BASES, Basis
+
+__all__ = ["Call", "Column", "Learner", "Node", "list_columns", "parse_expression", "walk"]
+
+_LONGEST = 500
+"""The most characters of an expression, which also bounds its depth."""
+_FUNCTIONS: dict[tuple[str, int], Callable[..., Any]] = {
+    **{(name, 1): getattr(np, name) for name in ("log", "log2", "log10", "log1p", "exp", "sqrt", "abs", "sin", "cos")},
+    ("I", 1): np.positive,
+    ("pmin", 2): np.minimum,
+    ("pmax", 2): np.maximum,
+    ("ifelse", 3): np.where,
+}
+"""The functions of numbers, by their name and their number of arguments."""
+_OPERATORS: dict[type, Callable[..., Any]] = {
+    ast.Add: np.add,
+    ast.Sub: np.subtract,
+    ast.Mult: np.multiply,
+    ast.Div: np.divide,
+    ast.Pow: np.power,
+    ast.USub: np.negative,
+    ast.UAdd: np.positive,
+    ast.And: np.logical_and,
+    ast.Or: np.logical_or,
+    ast.Lt: np.less,
+    ast.LtE: np.less_equal,
+    ast.Gt: np.greater,
+    ast.GtE: np.greater_equal,
+    ast.Eq: np.equal,
+    ast.NotEq: np.not_equal,
+}
+_CATEGORIES = ("C", "factor", "as.factor", "relevel")
+_TREATMENTS = ("Treatment", "contr.treatment")
+_WORDS = {"^": "**", "&": " and ", "|": " or ", "TRUE": "True", "FALSE": "False", "True": "True", "False": "False"}
+_WORDS["pi"] = repr(np.pi)
+_TOKENS = re.compile(r""""[^"]*"|'[^']*'|\.?\d[\w.]*|`(?P<quoted>[^`]+)`|(?P<name>[^\W\d][\w.]*)|[&|^]""")
+_PLACEHOLDERS = re.compile(r"\b_\d+_\b")
+
+
+class Column(NamedTuple):
+    """A column of the table."""
+
+    name: str
+    first_levels: tuple[str, ...] | None = None
+    """Not None if the formula declares it to hold categories; these levels come first."""
+    level: str | None = None
+    """Not None for the indicator of this category."""
+
+
+class Call(NamedTuple):
+    """A listed function or operator with its arguments."""
+
+    function: Callable[..., Any]
+    arguments: tuple[Node, ...]
+
+
+class Learner(NamedTuple):
+    """A function that learns from the values of its argument."""
+
+    text: str
+    basis: Basis
+    argument: Node
+
+
+Node = Column | Call | Learner | float
+
+
+@lru_cache(maxsize=1024)
+def parse_expression(text: str) -> tuple[Node, ...]:
+    """Return the trees of expressions that commas divide; raise ConfigError for anything that is not listed."""
+    try:
+        if len(text) > _LONGEST:
+            raise ValueError(f"it has more than {_LONGEST} characters")
+        return _Translator(text).translate_all()
+    except (SyntaxError, RecursionError, MemoryError, OverflowError):
+        reason = "it is no expression"
+    except ValueError as error:
+        reason = str(error).replace("`$.", "`")
+    allowed = ", ".join([*(name for name, _ in _FUNCTIONS), *BASES, *_CATEGORIES])
+    raise ConfigError(
+        visible(f"the formula cannot have {text[:80]!r}: {reason}. It takes columns, numbers, arithmetic, ")
+        + f"comparisons and the functions {allowed}. Put a name with other characters into backticks."
+    )
+
+
+def walk(node: Node) -> Iterator[Node]:
+    """Yield all nodes of a tree, each after its arguments."""
+    arguments = node.arguments if isinstance(node, Call) else [node.argument] if isinstance(node, Learner) else []
+    for argument in arguments:
+        yield from walk(argument)
+    yield node
+
+
+def list_columns(*texts: str) -> tuple[str, ...]:
+    """Return the names of the columns in some expressions, each once."""
+    nodes = [node for text in texts if text for tree in parse_expression(text) for node in walk(tree)]
+    return tuple(dict.fromkeys(node.name for node in nodes if isinstance(node, Column)))
+
+
+class _Translator:
+    """Reads R's notation by Python's grammar. Names may have dots or be keywords, so placeholders stand for them."""
+
+    def __init__(self, text: str) -> None:
+        self._names: dict[str, str] = {}
+        self._tree = ast.parse(_TOKENS.sub(self._replace_token, text).strip(), mode="eval").body
+
+    def translate_all(self) -> tuple[Node, ...]:
+        """Return the tree of each expression; raise ValueError with the reason why one is not allowed."""
+        trees = self._tree.elts if isinstance(self._tree, ast.Tuple) else [self._tree]
+        return tuple(map(self._translate, trees))
+
+    def _replace_token(self, match: re.Match[str]) -> str:
+        if match[0] in _WORDS or not match.lastgroup:
+            return _WORDS.get(match[0], match[0])
+        placeholder = f"_{len(self._names)}_"
+        self._names[placeholder] = tidy(match[match.lastgroup])
+        return placeholder
+
+    def _spell(self, tree: ast.expr) -> str:
+        return _PLACEHOLDERS.sub(lambda match: self._names.get(match[0], match[0]), ast.unparse(tree))
+
+    def _translate(self, tree: ast.expr) -> Node:
+        match tree:
+            case ast.Name(placeholder) if placeholder in self._names:
+                return Column(self._names[placeholder])
+            case ast.Constant(int() | float() as number):
+                return float(number)
+            case ast.Compare(ast.Name() as name, [ast.Eq() | ast.NotEq() as test], [ast.Constant(str() as level)]):
+                return Call(_OPERATORS[type(test)], (Column(self._spell(name), level=level), 1.0))
+            case ast.UnaryOp(operator, operand) if type(operator) in _OPERATORS:
+                return self._call(_OPERATORS[type(operator)], operand)
+            case ast.BinOp(left, sign, right) if type(sign) in _OPERATORS:
+                return self._call(_OPERATORS[type(sign)], left, right)
+            case ast.Compare(left, [comparison], [right]) if type(comparison) in _OPERATORS:
+                return self._call(_OPERATORS[type(comparison)], left, right)
+            case ast.BoolOp(connective, operands):
+                return self._translate(reduce(lambda left, right: ast.BinOp(left, connective, right), operands))  # type: ignore[arg-type]
+            case ast.Call(ast.Name() as name):
+                return self._translate_call(tree, re.sub(r"^np\.", "", self._spell(name)))
+        raise ValueError(f"{self._spell(tree)} is not allowed")
+
+    def _call(self, function: Callable[..., Any], *arguments: ast.expr) -> Call:
+        return Call(function, tuple(map(self._translate_number, arguments)))
+
+    def _translate_number(self, tree: ast.expr) -> Node:
+        node = self._translate(tree)
+        is_wide = isinstance(node, Learner) and node.basis.width > 1
+        if is_wide or (isinstance(node, Column) and node.first_levels is not None):
+            raise ValueError(f"{self._spell(tree)} has several columns, so it must be a term of its own")
+        return node
+
+    def _translate_call(self, call: ast.Call, name: str) -> Node:
+        if (name, len(call.args)) in _FUNCTIONS and not call.keywords:
+            return self._call(_FUNCTIONS[name, len(call.args)], *call.args)
+        if not call.args or name not in (*BASES, *_CATEGORIES):
+            is_listed = name in (*BASES, *_CATEGORIES, *(listed for listed, _ in _FUNCTIONS))
+            raise ValueError(f"{name} takes other arguments" if is_listed else f"{name} is no function of formulas")
+        given = [*map(self._read_constant, call.args[1:])]
+        named = {self._names.get(word.arg or "", ""): self._read_constant(word.value) for word in call.keywords}
+        if name in BASES:
+            fields = BASES[name].__struct_encode_fields__
+            if len(given) > len(fields):
+                raise ValueError(f"{name} takes at most {1 + len(fields)} arguments")
+            basis = msgspec.convert(dict(zip(fields, given, strict=False)) | named, BASES[name])
+            return Learner(self._spell(call), basis, self._translate_number(call.args[0]))
+        column = self._translate(call.args[0])
+        if not isinstance(column, Column) or len(given) + len(named) > 1 or named.keys() - {"ref", "levels"}:
+            raise ValueError(f"{name} takes a column, and may take a reference level as in {name}(arm, ref='B')")
+        levels = [level for value in (*given, *named.values()) for level in np.array(value, object).ravel()]
+        return Column(column.name, tuple(dict.fromkeys((*map(str, levels), *(column.first_levels or ())))))
+
+    def _read_constant(self, tree: ast.expr) -> Any:
+        match tree:
+            case ast.Constant(int() | float() | str() as value):
+                return value
+            case ast.UnaryOp(ast.USub(), ast.Constant(int() | float() as number)):
+                return -number
+            case ast.List(items) | ast.Tuple(items):
+                return [*map(self._read_constant, items)]
+            case ast.Call(name, items, []) if self._spell(name) == "c":
+                return [*map(self._read_constant, items)]
+            case ast.Call(name, [level], []) | ast.Call(name, [], [ast.keyword(value=level)]):
+                if self._spell(name) in _TREATMENTS:
+                    return self._read_constant(level)
+        raise ValueError(f"{self._spell(tree)} is no number, text or list of these")

@@ -1,0 +1,256 @@
+"""From the text of a formula to its response, terms and groups.
+
+formulaic divides the text into tokens, expands the operators, and decides which categories lose their first level. It
+gets a placeholder for each column and expression, so it never sees anything that it could run.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from functools import lru_cache
+from math import prod
+from typing import Any, NamedTuple
+
+from dmtl._inputs.text import visible
+from dmtl.core.errors import ConfigError
+from dmtl.data.optional import optional_module
+from dmtl.data.tables._formula.expressions import Column, Learner, Node, list_columns, parse_expression
+
+__all__ = ["Factor", "Formula", "Response", "parse_formula", "plan_coding"]
+
+_MOST_TERMS = 2000
+_EXAMPLE = "y ~ dose * arm + log(age) + (1 + dose | site)"
+_GROUPING = re.compile(r"\(((?:[^()|]|\([^()|]*\))*)(\|+)([^()|]*)\)")
+
+
+class Factor(NamedTuple):
+    """A column or an expression in a term."""
+
+    text: str
+    tree: Node
+
+    @property
+    def width(self) -> int:
+        """The number of its features, unless it holds categories."""
+        return self.tree.basis.width if isinstance(self.tree, Learner) else 1
+
+
+Term = tuple[Factor, ...]
+
+
+class Response(NamedTuple):
+    """The left side of a formula."""
+
+    name: str
+    expression: str
+    failures: str = ""
+    """The second argument of ``cbind``; the expression is then the first."""
+
+
+class Formula(NamedTuple):
+    """What a formula says without the data."""
+
+    text: str
+    response: Response
+    terms: tuple[Term, ...]
+    """Without the intercept."""
+    offset: str
+    task: str
+    """Empty without a grouping term."""
+    random: tuple[Term, ...]
+    """The terms that differ between tasks, besides the intercept."""
+    level: str
+    """The column that names groups of rows within a task; empty if there is none."""
+    has_dot: bool
+
+    @property
+    def predictors(self) -> tuple[str, ...]:
+        """The columns that a prediction needs."""
+        return list_columns(*(factor.text for term in self.terms for factor in term), self.offset)
+
+    @property
+    def columns(self) -> tuple[str, ...]:
+        """All columns that are named, but for those of the grouping terms."""
+        return tuple(dict.fromkeys((*list_columns(*self.response[1:]), *self.predictors)))
+
+    @property
+    def declared(self) -> tuple[str, ...]:
+        """The columns that the formula declares to hold categories."""
+        trees = [factor.tree for term in self.terms for factor in term]
+        return tuple(tree.name for tree in trees if isinstance(tree, Column) and tree.first_levels is not None)
+
+    @property
+    def target(self) -> str:
+        """The column that only the response uses."""
+        columns = [name for name in list_columns(*self.response[1:]) if name not in self.predictors]
+        if not columns:
+            raise _refuse(self.text, "has no column that stands on its left side alone", "Name the target before ~")
+        return columns[0]
+
+
+def _read_response(text: str) -> Response:
+    """Return the left side of a formula."""
+    left, tilde, _ = map(str.strip, text.partition("~"))
+    if not (left and tilde):
+        raise _refuse(text, "names no target", f"Write it as in {_EXAMPLE}")
+    if counts := re.fullmatch(r"cbind\s*\(((?:[^(),]|\([^()]*\))+),(.+)\)", left):
+        response = Response(_name_single(counts[1].strip()), counts[1].strip(), counts[2].strip())
+    else:
+        response = Response(_name_single(left), left)
+    if Factor(left, parse_expression(response.expression)[0]).width > 1:
+        raise _refuse(text, "has several targets", "Fit one at a time")
+    return response
+
+
+@lru_cache(maxsize=8)
+def parse_formula(text: str, other_columns: tuple[str, ...] | None = None) -> Formula:
+    """Return a formula in which a dot stands for the ``other_columns``; raise ConfigError if it is not allowed."""
+    formulaic = optional_module("formula", "formulaic", "formulaic")
+    response = _read_response(text)
+    try:
+        return _Parser(text, other_columns).parse(response)
+    except (formulaic.errors.FormulaicError, RecursionError) as error:
+        reason = re.sub(r" ?`[fgo]\d+`|\.$", "", str(error).splitlines()[0])
+        raise _refuse(text, f"cannot be read ({reason})", f"Write it as in {_EXAMPLE}") from None
+
+
+def plan_coding(terms: Sequence[Term], categorical: Collection[Factor]) -> list[list[list[tuple[Factor, bool]]]]:
+    """Return the products that make up each term. Each factor comes with whether it loses its first level."""
+    import formulaic
+    import pandas
+
+    factors = {f"f{index}": one for index, one in enumerate(dict.fromkeys(one for term in terms for one in term))}
+    names = {factor: name for name, factor in factors.items()}
+    rows = {name: pandas.Categorical([0, 1]) if one in categorical else [0.0, 1.0] for name, one in factors.items()}
+    text = "+".join(["1", *(":".join(map(names.__getitem__, term)) for term in terms)])
+    matrix: Any = formulaic.Formula(text).get_model_matrix(pandas.DataFrame(rows, index=[0, 1]), output="numpy")
+    return [
+        [[(factors[part.factor.expr], part.reduced) for part in product.factors] for product in term.scoped_terms]
+        for term in matrix.model_spec.structure[1:]
+    ]
+
+
+class _Parser:
+    """The right side of a formula, with placeholders f0, f1 .. for factors and o0, o1 .. for offsets."""
+
+    def __init__(self, text: str, other_columns: tuple[str, ...] | None) -> None:
+        from formulaic.parser.algos import tokenize
+
+        self._text = text
+        self._other_columns = other_columns
+        self._factors: list[Factor] = []
+        self._offsets: list[str] = []
+        self._has_dot = False
+        self._right = " ".join(map(self._replace_token, tokenize(text.partition("~")[2])))
+
+    def parse(self, response: Response) -> Formula:
+        """Return the formula."""
+        groupings = _GROUPING.findall(self._right)
+        fixed = _GROUPING.sub("g0", self._right)
+        if "|" in fixed:
+            raise _refuse(self._text, "has a | outside a grouping term", "Write such a term as in (1 + dose | site)")
+        expanded = self._expand(fixed)
+        special = [term for term in expanded if any(name[0] != "f" for name in term)]
+        if any(len(term) > 1 for term in special) or len(special) < bool(groupings) + len(self._offsets):
+            raise _refuse(self._text, "combines a grouping term or an offset with another term", "Join them by +")
+        terms = [term for term in expanded if term not in special]
+        task, slopes, level = self._read_groupings(groupings)
+        random = [term for term in terms if {*term} in map(set, slopes)]
+        if len(random) < len(slopes) and not (self._has_dot and self._other_columns is None):
+            raise _refuse(self._text, "has a random slope without its fixed effect", "Add that term outside the group")
+        offset = " + ".join(f"({offset})" for offset in self._offsets) if self._offsets[1:] else "".join(self._offsets)
+        fixed_terms = tuple(map(self._look_up, terms))
+        random_terms = tuple(map(self._look_up, random))
+        return Formula(self._text, response, fixed_terms, offset, task, random_terms, level, self._has_dot)
+
+    def _replace_token(self, token: Any) -> str:
+        text: str = token.token
+        if text == ".":
+            self._has_dot = True
+            return f"( {' + '.join(self._add_factor(f'`{name}`') for name in self._other_columns or ()) or 1} )"
+        if offset := token.kind.value == "python" and re.fullmatch(r"offset\((.+)\)", text, re.DOTALL):
+            _name_single(offset[1])
+            self._offsets.append(offset[1])
+            return f"o{len(self._offsets)}"
+        if token.kind.value in ("name", "python"):
+            return self._add_factor(f"`{text}`" if token.kind.value == "name" else text)
+        if not re.fullmatch(r"\d|[-+*/:^|()]+", text):
+            raise _refuse(self._text, f"has {text!r} between its terms", "Put arithmetic into I(), as in I(dose / 10)")
+        return text
+
+    def _add_factor(self, text: str) -> str:
+        _name_single(text)
+        (tree,) = parse_expression(text)
+        trees = [factor.tree for factor in self._factors]
+        if tree not in trees:
+            self._factors.append(Factor(text, tree))
+        return f"f{[*trees, tree].index(tree)}"
+
+    def _look_up(self, term: Sequence[str]) -> Term:
+        return tuple(self._factors[int(name[1:])] for name in term)
+
+    def _expand(self, text: str) -> list[tuple[str, ...]]:
+        """Return the placeholders of each term but the intercept, main effects first."""
+        import formulaic
+        from formulaic.parser import DefaultFormulaParser
+
+        if _bound_terms(DefaultFormulaParser().get_ast(text)) > _MOST_TERMS:
+            raise _refuse(self._text, f"may expand to more than {_MOST_TERMS:,} terms", "Name fewer interactions")
+        parsed: Any = formulaic.Formula(text)
+        terms = [tuple(factor.expr for factor in term.factors) for term in parsed]
+        if ("1",) not in terms or any(name.isdecimal() for term in terms if term != ("1",) for name in term):
+            way = "Leave out 0, -1 and other numbers: the model and each grouping term have an intercept"
+            raise _refuse(self._text, "removes an intercept or multiplies a term", way)
+        return [term for term in terms if term != ("1",)]
+
+    def _read_groupings(self, groupings: Sequence[tuple[str, str, str]]) -> tuple[str, list[tuple[str, ...]], str]:
+        """Return the column of the tasks, the terms that differ between them, and the column of the level within."""
+        slopes_of: dict[frozenset[str], list[tuple[str, ...]]] = {}
+        for slopes, bar, groups in groupings:
+            if bar != "|":
+                raise _refuse(
+                    self._text, "asks for uncorrelated effects", "Write | for ||, which learns the correlation"
+                )
+            for group in self._expand(groups):
+                names = frozenset(_name_single(factor.text) for factor in self._look_up(group))
+                if not all(isinstance(factor.tree, Column) for factor in self._look_up(group)):
+                    raise _refuse(self._text, "groups by an expression", "Name a column after |")
+                slopes_of[names] = [*dict.fromkeys([*slopes_of.get(names, ()), *self._expand(slopes)])]
+        if not slopes_of:
+            return "", [], ""
+        outer, *inner = sorted(slopes_of, key=len)
+        if len(outer) > 1 or len(inner) > 1 or any(len(names - outer) != 1 or not outer < names for names in inner):
+            raise _refuse(
+                self._text,
+                "has crossed groups, or more than one level within the task",
+                "If each group lies within one task, write it as in (1 | site/patient). Otherwise keep one grouping "
+                "term, and make the other column a fixed effect as in C(item)",
+            )
+        if inner and slopes_of[inner[0]]:
+            way = "Write it as in (1 + dose | site) + (1 | site:patient)"
+            raise _refuse(self._text, "has a random slope at the level within the task", way)
+        return "".join(outer), slopes_of[outer], "".join(inner[0] - outer if inner else "")
+
+
+def _bound_terms(tree: Any) -> int:
+    """Return a bound on the number of terms that formulaic forms while it expands a tree."""
+    if not hasattr(tree, "args"):
+        return 1
+    sizes = [*map(_bound_terms, tree.args)]
+    if tree.operator.symbol in ("^", "**"):
+        exponent = str(tree.args[1])
+        return min(int(sizes[0] ** (int(exponent) if exponent.isdecimal() else 1)), _MOST_TERMS + 1)
+    return sum(sizes) * (tree.operator.symbol != ":") + prod(sizes) * (tree.operator.symbol in "*:")
+
+
+def _name_single(text: str) -> str:
+    """Return the name of an expression; raise ConfigError unless it is a single one, and has a column."""
+    tree, *others = parse_expression(text) or [0.0]
+    if others or not list_columns(text):
+        raise ConfigError(visible(f"the formula cannot have {text[:80]!r}. Give one expression of columns there."))
+    return tree.name if isinstance(tree, Column) else text
+
+
+def _refuse(text: str, fault: str, way: str) -> ConfigError:
+    return ConfigError(visible(f"the formula {text[:200]!r} {fault}. {way}."))

@@ -1,0 +1,133 @@
+"""A formula as the sites have agreed to apply it. It is stored with each model, and makes the features of any rows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from itertools import product
+from typing import NamedTuple
+
+import msgspec
+import numpy as np
+
+from dmtl._inputs.text import visible
+from dmtl.core.types import Mat, Vec
+from dmtl.data._disclosure import TableError
+from dmtl.data.tables._formula.expressions import Call, Column, Learner, Node, parse_expression, walk
+
+__all__ = ["Cells", "Part", "Term", "Terms", "name_features"]
+
+
+class Part(msgspec.Struct, frozen=True, array_like=True):
+    """One factor of a product."""
+
+    text: str
+    """An expression; the name of a column if there is a ``first_level``."""
+    first_level: int | None = None
+    """Of a column of categories: 1 if the reference level has no indicator, and otherwise 0."""
+
+
+class Term(msgspec.Struct, frozen=True):
+    """A term of a formula."""
+
+    name: str
+    products: tuple[tuple[Part, ...], ...]
+    """Each product has a feature for every combination of the columns of its parts."""
+    features: tuple[str, ...]
+    is_random: bool = False
+
+
+class Terms(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The right side of a formula."""
+
+    text: str
+    """The whole formula."""
+    terms: tuple[Term, ...] = ()
+    learnt: dict[str, tuple[float, ...]] = {}
+    """What each function such as ``scale(age)`` has learnt from the rows of all sites."""
+    offset: str = ""
+    offset_is_exposure: bool = False
+    """Whether the offset is the logarithm of an exposure. Otherwise it is a known part of the target."""
+    level: str = ""
+    """The column that names groups of rows within a task, each of which has a random intercept."""
+
+    def __post_init__(self) -> None:
+        parts = [part for term in self.terms for parts in term.products for part in parts]
+        for text in filter(None, (self.offset, *(part.text for part in parts if part.first_level is None))):
+            parse_expression(text)
+
+    @property
+    def features(self) -> tuple[str, ...]:
+        """The names of all features."""
+        return tuple(name for term in self.terms for name in term.features)
+
+    @property
+    def random_features(self) -> tuple[int, ...]:
+        """The numbers of the features that a grouping term names."""
+        is_random = [term.is_random for term in self.terms for _ in term.features]
+        return tuple(np.flatnonzero(is_random).tolist())
+
+    def compute_features(self, cells: Cells) -> Mat:
+        """Return the features (m, p) of some rows, NaN where a cell that they need is missing."""
+        blocks = [np.zeros((cells.count, 0))]
+        for parts in (parts for term in self.terms for parts in term.products):
+            block = np.ones((cells.count, 1))
+            for part in parts:
+                if part.first_level is None:
+                    columns = cells.evaluate(part.text, self.learnt)
+                else:
+                    columns = cells.read_indicators(part.text)[:, part.first_level :]
+                block = (columns[:, :, None] * block[:, None, :]).reshape(
+                    cells.count, columns.shape[1] * block.shape[1]
+                )
+            blocks.append(block)
+        return np.concatenate(blocks, axis=1)
+
+
+def name_features(parts: Sequence[Part], categories: Mapping[str, Sequence[str]]) -> list[str]:
+    """Return the names of the features of a product, in which the first part changes fastest."""
+
+    def name_columns(part: Part) -> list[str]:
+        if part.first_level is not None:
+            return [f"{part.text}={level}" for level in categories[part.text][part.first_level :]]
+        (tree,) = parse_expression(part.text)
+        if isinstance(tree, Learner) and tree.basis.width > 1:
+            return [f"{part.text}[{number + 1}]" for number in range(tree.basis.width)]
+        return [tree.name if isinstance(tree, Column) else part.text]
+
+    return [":".join(reversed(names)) for names in product(*map(name_columns, reversed(parts)))]
+
+
+class Cells(NamedTuple):
+    """The columns of one table, as expressions read them."""
+
+    count: int  # type: ignore[assignment]  # hides the method of tuples
+    read_numbers: Callable[[Column], Vec]
+    read_indicators: Callable[[str], Mat]
+    """Returns (m, levels) for a column of categories, NaN where a row has none."""
+    describe_row: Callable[[int], str]
+
+    def evaluate(self, text: str, learnt: Mapping[str, Sequence[float]], tree: Node | None = None) -> Mat:
+        """Return the values (m, width) of an expression, or of a ``tree`` in it; raise ConfigError if one is infinite.
+
+        They are NaN where one of its columns has a gap.
+        """
+        tree = parse_expression(text)[0] if tree is None else tree
+        columns = {node: self.read_numbers(node) for node in walk(tree) if isinstance(node, Column)}
+
+        def compute(node: Node) -> Mat:
+            if isinstance(node, Call):
+                return np.asarray(node.function(*map(compute, node.arguments)), np.float64)
+            if isinstance(node, Learner):
+                return node.basis.apply(compute(node.argument)[:, 0], np.array(learnt[node.text]))
+            return columns[node][:, None] if isinstance(node, Column) else np.full((self.count, 1), node)
+
+        with np.errstate(all="ignore"):
+            values = compute(tree)
+        has_gap = np.isnan([np.zeros(self.count), *columns.values()]).any(axis=0)
+        invalid = ~(np.isfinite(values).all(axis=1) | has_gap)
+        if invalid.any():
+            raise TableError(
+                f"{self.describe_row(int(invalid.argmax()))}: {visible(text)} has no finite value there. Correct or "
+                f"remove the row, or change the formula, as in log(x + 1) for a column with zeros."
+            )
+        return np.where(has_gap[:, None], np.nan, values)
