@@ -7,8 +7,9 @@ import json
 import os
 import re
 import sys
-from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import cache
+from importlib.util import find_spec
 from io import TextIOWrapper
 from pathlib import Path
 from typing import Any
@@ -18,27 +19,32 @@ from dmtl.cli._console import format_bytes, plural
 from dmtl.cli._diagnosis import local_ranks
 from dmtl.cli.check import cores
 from dmtl.cli.options import check_code, reader
-from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError, ResultsError, unknown
-from dmtl.experiment.config import Config
-from dmtl.formats.numbers import checked
-from dmtl.formats.table import FORMAT
+from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError, unknown
+from dmtl.experiment.config import Config, load
+from dmtl.experiment.plan import plan
+from dmtl.results.baseline import better_baseline
 from dmtl.results.folder import replacing, writing
 from dmtl.runtime.mpi.watchdog import is_first
 from dmtl.runtime.mpi.world import launcher
+from dmtl.study._figures import draw
+from dmtl.study._results import GRID, Grid, Result, read_format, read_grid
 from dmtl.study.grid import Study, combinations, parse_over, read_study
 from dmtl.study.page import write_page
 from dmtl.study.runs import DIVERGED, FILE, Done, compute, estimate, key_of, known, run_on_mpi, run_once, shown
-from dmtl.study.statistics import summarise
-from dmtl.study.tables import draw, formatted
+from dmtl.study.statistics import METHOD, Layout, summarise
+from dmtl.study.tables import formatted
 
 __all__ = ["count_runs", "free_cores", "is_study", "print_study", "report_study", "start_study", "study_of"]
 
 NONE = "none"
 """an attack that is none: no rank is Byzantine"""
-GRID = "study.json"
-"""what the study compares"""
 TABLE = "results.csv"
 """a line for each run and rank"""
+_NOT_ALONE = (
+    *("byzantine", "screen", "compressor", "tune", "held_out", "private", "stop"),
+    *("time_varying", "link", "splits", "join", "slow", "pace", "max_age", "seconds"),
+)
+"""The settings that say how ranks cooperate, which the reference of learning alone does not take over."""
 
 
 def is_study(folder: str) -> bool:
@@ -79,21 +85,10 @@ def print_study(
     those of their job. Each writes a file of its own, and the one that ends last finds all runs done and writes the
     table. With ``mpi`` each run is a job of MPI ranks.
     """
-    why = Counter[str]()
-    place, runs, chosen = Path(folder), dict[str, Mapping[str, Any]](), dict[str, dict[str, Any]]()
-    number = _format(place)
-    for values in combinations(study):
-        raw = _settings(study, values)
-        raw["format"] = min(raw.get("format", number), number)  # further runs are comparable with those it has
-        raw |= {"transport": "sync"} if mpi and raw.get("transport", "auto") == "auto" else {}
-        if dry or not values["seed"]:
-            reason = _impossible(raw)
-            if dry and reason:
-                why[reason] += 1
-                continue
-        key = key_of(raw) + "-mpi" * mpi
-        runs[key], chosen[key] = raw, values
-    done = {key: found for key, found in known(place).items() if key in runs}
+    place = Path(folder)
+    number = read_format(place)
+    grid, runs, why = _plan_runs(study, number, dry, mpi)
+    done = _read_done(place, runs)
     here, (first, count) = launcher(), _part(part)
     if not here.size and here.rank and not part:
         raise ConfigError(f"{here.name} does not say how many processes share the study. Start each with --part K/N.")
@@ -112,25 +107,96 @@ def print_study(
             memory = format_bytes(peak * min(workers, len(todo)))
             _say(f"they take about {_duration(seconds)} and {memory} of memory, {workers} side by side", silent)
         return
-    with writing(place):
-        place.mkdir(parents=True, exist_ok=True)
-        with replacing(place / GRID) as file:
-            file.write(json.dumps({"format": number, "over": study.over, "runs": chosen}).encode())
+    grid.write(place, number)
     name = f"runs-{first + 1}.jsonl" if count > 1 else FILE
     for found in shown(compute(todo, place, workers, name, run), len(todo), silent):
         done[found.key] = found
     if count > 1:
-        done = {key: found for key, found in known(place).items() if key in runs}
+        done = _read_done(place, runs)
         if len(done) < len(runs):
             _say(f"part {first + 1} of {count} is done; the part that ends last writes the table", silent)
             return
-    rows = _rows(chosen, done)
+    rows = grid.list_rows(done)
     if not rows:
         raise DmtlError(f"no run has results. {next((one.why for one in done.values() if one.why), '')}")
     _write(place / TABLE, rows)
-    _list(Counter(one.why for one in done.values() if one.why), quiet)
+    _list([one.why for one in done.values()], quiet)
     _warn(done.values(), quiet)
     _say(f"results are in {place / TABLE}; see: dmtl report {place}", quiet)
+    if "byzantine" in grid.over:
+        _write_paper(place, grid, grid.list_results(done), quiet)
+
+
+def _plan_runs(study: Study, number: int, dry: bool, mpi: bool) -> tuple[Grid, dict[str, Mapping[str, Any]], list[str]]:
+    """Return the grid, the settings of each run by its key, and for a ``dry`` study why others are impossible.
+
+    A study over Byzantine ranks also has runs in which each rank learns alone.
+    """
+    why = []
+    runs: dict[str, Mapping[str, Any]] = {}
+    chosen: dict[str, dict[str, Any]] = {}
+    references = {}
+    over = dict(study.over)
+    suffix = "-mpi" if mpi else ""
+    for values in combinations(study):
+        raw = _settings(study, values)
+        raw["format"] = min(raw.get("format", number), number)  # further runs are comparable with those it has
+        raw |= {"transport": "sync"} if mpi and raw.get("transport", "auto") == "auto" else {}
+        if "byzantine" in over:  # Leaving out the seeds on which a screen is overwhelmed would flatter it.
+            raw.setdefault("force", True)
+        if dry or not values["seed"]:
+            reason = _impossible(raw)
+            if dry and reason:
+                why.append(reason)
+                continue
+        key = key_of(raw) + suffix
+        chosen[f"{key}#{len(chosen)}" if key in runs else key] = values
+        runs[key] = raw
+        if "byzantine" in over:
+            # The line of the method needs a name, also if the study has only one.
+            values.setdefault("algorithm", over.setdefault("algorithm", [load(raw).algorithm["name"]])[0])
+            shared = {name: value for name, value in raw.items() if name not in (*_NOT_ALONE, "seed")}
+            alone = _learn_alone(json.dumps(shared | {"algorithm": "local"}, default=str)) | {"seed": values["seed"]}
+            references[key] = key_of(alone) + suffix
+            runs[references[key]] = alone
+    return Grid(over, chosen, references), runs, why
+
+
+def _read_done(folder: Path, runs: Mapping[str, Mapping[str, Any]]) -> dict[str, Done]:
+    """Return those of the ``runs`` that a folder has, except refusals that --force now overrides."""
+    stored = known(folder).items()
+    return {key: run for key, run in stored if key in runs and not (runs[key].get("force") and "--force" in run.why)}
+
+
+@cache
+def _learn_alone(settings: str) -> dict[str, Any]:
+    """Return the ``settings`` of 'local', which are JSON, with the best ridge where the loss can find it."""
+    raw: dict[str, Any] = json.loads(settings)
+    try:
+        task = plan(load(raw)).config.task
+    except ConfigError:  # The run is then left out, with this reason.
+        return raw
+    if task and better_baseline({**raw, "task": task}):
+        raw["task"] = {**task, "l2": "auto"}
+    return raw
+
+
+def _write_paper(folder: Path, grid: Grid, results: Sequence[Result], quiet: bool) -> None:
+    """Print the errors by the number of Byzantine ranks, and write them as tables and as a figure."""
+    table = summarise(results, grid.over, _choose_layout(grid, Layout(())))
+    for name, form in (("table.csv", "csv"), ("table.tex", "latex")):
+        with writing(folder), replacing(folder / name) as file:
+            file.write(formatted(table, form).encode())
+    if not quiet:
+        print(formatted(table, "text"), end="", flush=True)
+    _say(f"this table is in {folder / 'table.csv'} and table.tex", quiet)
+    if find_spec("matplotlib") is None:
+        _say("warning: the figure needs matplotlib: pip install 'dmtl[report]', and start the study again", False)
+        return
+    several = len({table.layout.group_of(row) for row in table.rows}) > 1
+    for name in ("figure.png", "figure.pdf"):
+        draw(table, folder / name, 2 if several else 1, results)
+    _say(f"its figure is in {folder / 'figure.png'} and figure.pdf", quiet)
 
 
 def count_runs(study: Study) -> int:
@@ -143,41 +209,61 @@ def count_runs(study: Study) -> int:
 
 
 def report_study(
-    folder: str, html: bool, out: str | None, rows: str, columns: str, form: str, metric: str, figure: str, width: int
+    folder: str,
+    html: bool,
+    out: str | None,
+    rows: str,
+    columns: str,
+    form: str,
+    metric: str,
+    figure: str,
+    width: int,
+    where: Sequence[str] = (),
+    against: Sequence[str] = (),
+    worst: str = "",
 ) -> None:
     """Print a table of a study's results, and draw it into a file; with ``html`` write the page instead."""
     place = Path(folder)
-    _format(place)
-    try:
-        grid = json.loads((place / GRID).read_text(encoding="utf-8"))
-        over, chosen = grid["over"], grid["runs"]
-    except (OSError, ValueError, KeyError) as error:
-        raise ResultsError(f"{folder} has no readable {GRID}. Start the study again; what is done stays.") from error
+    grid = read_grid(place)
     runs = known(place)
-    found, done = _rows(chosen, runs), [runs[key] for key in chosen if key in runs]
+    results = grid.list_results(runs)
     if html:
         page = Path(out or place) / "study.html"
-        write_page(found, over, page)
+        write_page(results, grid.over, page)
         print(f"page: {page}")
         return
-    varied = [name for name, values in over.items() if len(values) > 1] or list(over)
-    first = rows or next((name for name in varied if name != columns), varied[0])
-    second = columns or next((name for name in varied if name != first), "")
-    table = summarise(found, over, (first, second), metric)
+    partner = parse_over(against, "--against")
+    if any(len(values) > 1 for values in partner.values()):
+        raise ConfigError("--against takes one value of each setting. Write --against algorithm=local.")
+    names = tuple(name.strip() for name in rows.split(",") if name.strip())
+    single = {name: values[0] for name, values in partner.items()}
+    layout = Layout(names, columns, metric, parse_over(where, "--where"), single, worst)
+    table = summarise(results, grid.over, _choose_layout(grid, layout))
     print(formatted(table, form), end="")
-    _list(Counter(one.why for one in done if one.why.startswith(DIVERGED)), False)
+    done = [runs[key] for key in grid.runs if key in runs]
+    _list([one.why for one in done if one.why.startswith(DIVERGED)], False)
     _warn(done, False)
     if figure:
-        draw(table, Path(figure), width)
+        draw(table, Path(figure), width, results)
 
 
-def _format(place: Path) -> int:
-    """Return the format in which the study in a folder began; raise ResultsError for a newer one."""
-    try:
-        grid = json.loads((place / GRID).read_text(encoding="utf-8"))
-    except (OSError, ValueError):
-        return FORMAT
-    return checked(grid.get("format", 2), place) if isinstance(grid, dict) else FORMAT
+def _choose_layout(grid: Grid, given: Layout) -> Layout:
+    """Fill in the rows and the columns that the user has left open.
+
+    They are the first settings that vary. A study over Byzantine ranks has a column for each number of them, shows the
+    worst attack, and has all other settings as rows, so that it averages over none.
+    """
+    named = (*given.rows, given.columns, given.worst)
+    free = [name for name in grid.over if name not in named]
+    varied = [name for name in free if len(given.where.get(name, grid.over[name])) > 1]
+    if "byzantine" in grid.over and not given.rows and given.columns in ("", "byzantine"):
+        worst = given.worst or ("attack" if "attack" in varied else "")
+        groups = [name for name in varied if name not in (*METHOD, "byzantine", worst)]
+        if rows := (*groups, *(name for name in METHOD if name in free)):
+            return given._replace(rows=rows, columns="byzantine", worst=worst)
+    rows = given.rows or tuple((varied or free or [*grid.over])[:1])
+    columns = given.columns or next((name for name in varied if name not in rows), "")
+    return given._replace(rows=rows, columns=columns)
 
 
 def _settings(study: Study, chosen: Mapping[str, Any]) -> dict[str, Any]:
@@ -220,38 +306,38 @@ def free_cores() -> int:
     return max(1, cores() // local_ranks(os.environ))
 
 
-def _list(reasons: Mapping[str, int], quiet: bool) -> None:
-    """Print why runs are left out, each reason once."""
-    for reason, count in reasons.items():
-        _say(f"left out {count}: {reason}", quiet)
+def _list(reasons: Iterable[str], quiet: bool) -> None:
+    """Print why runs have no results, each kind of reason once."""
+    for count, example, reason in _group(filter(None, reasons)):
+        if reason.startswith(DIVERGED):
+            _say(f"{plural(count, 'run')} diverged{example}: {reason.removeprefix(DIVERGED)}", quiet)
+        else:
+            _say(f"left out {count}{example}: {reason}", quiet)
 
 
 def _warn(runs: Collection[Done], quiet: bool) -> None:
     """Print each kind of warning once, with the number of its runs; the file of the runs has all of them."""
+    for count, example, warning in _group(warning for run in runs for warning in run.warnings):
+        _say(f"warning: in {plural(count, 'run')}{example}: {warning}", quiet)
+
+
+def _group(sentences: Iterable[str]) -> Iterator[tuple[int, str, str]]:
+    """Yield count, ', for example' if they differ, and the first of the sentences that differ only in numbers."""
     kinds: dict[str, list[str]] = {}
-    for warning in (warning for run in runs for warning in run.warnings):
-        kinds.setdefault(re.sub(r"\d[\d.e+-]*", "", warning), []).append(warning)
-    for first, *others in kinds.values():
-        example = ", for example" * any(other != first for other in others)
-        _say(f"warning: in {plural(1 + len(others), 'run')}{example}: {first}", quiet)
+    for sentence in sentences:
+        kinds.setdefault(re.sub(r"\d[\d.e+-]*", "", sentence), []).append(sentence)
+    for alike in kinds.values():
+        yield len(alike), ", for example" if len(set(alike)) > 1 else "", alike[0]
 
 
 def _impossible(raw: Mapping[str, Any]) -> str:
     """Return why pieces do not go together; empty if they do. Raises ConfigError for wrong input."""
-    from dmtl.experiment.config import load
-    from dmtl.experiment.plan import plan
-
     try:
         job = plan(load(raw))
         job.node(0)
     except CompatibilityError as error:
         return str(error)
     return ""
-
-
-def _rows(chosen: Mapping[str, Mapping[str, Any]], done: Mapping[str, Done]) -> list[dict[str, Any]]:
-    """Return a row for each run and rank, in the order of the study."""
-    return [{**values, **row} for key, values in chosen.items() if key in done for row in done[key].rows]
 
 
 def _write(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:

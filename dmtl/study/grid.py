@@ -60,16 +60,16 @@ def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[
     return Study({key: value for key, value in known.items() if key not in chosen}, chosen, count)
 
 
-def parse_over(texts: Sequence[str]) -> dict[str, list[str]]:
+def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[str]]:
     """Return the values in texts such as ``algorithm=local,laplacian:strength=0.1,l2=2``.
 
-    A comma ends a value, unless what follows is a further setting of the same piece.
+    A comma ends a value, unless what follows is a further setting of the same piece. ``option`` is named in errors.
     """
     found: dict[str, list[str]] = {}
     for text in texts:
         key, equals, values = text.partition("=")
         if not (equals and values):
-            raise ConfigError(f"--over {text!r} has no values. Write --over algorithm=local,laplacian.")
+            raise ConfigError(f"{option} {text!r} has no values. Write {option} algorithm=local,laplacian.")
         parts = found.setdefault(_named(key.strip()), [])
         for part in values.split(","):
             head, assigned, _ = part.partition("=")

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
 
 import numpy as np
 
 from dmtl.results.folder import json_value, writing
 from dmtl.results.report.metrics import METRICS
+from dmtl.study._results import Result
 from dmtl.study.statistics import LEVEL, measured
 
 __all__ = ["write_page"]
@@ -20,22 +20,18 @@ MOST_SEEDS = 60
 """for which the page has an exact interval"""
 
 
-def write_page(rows: Sequence[Mapping[str, Any]], over: Mapping[str, Sequence[str]], path: Path) -> None:
+def write_page(results: Sequence[Result], over: Mapping[str, Sequence[str]], path: Path) -> None:
     """Write the means over the honest ranks of each run, and what shows them."""
     from scipy.stats import t
 
-    names = sorted(measured(rows, over), key=lambda name: (METRICS.index(name) if name in METRICS else 9, name))
-    runs: dict[tuple[Any, ...], list[Mapping[str, Any]]] = {}
-    for row in rows:
-        if not row["byzantine"]:
-            runs.setdefault((row["seed"], *(row[key] for key in over)), []).append(row)
+    names = sorted(measured(results), key=lambda name: (METRICS.index(name) if name in METRICS else 9, name))
     found = [
         {
-            "seed": key[0],
-            "over": dict(zip(over, map(str, key[1:]), strict=True)),
-            "metrics": {name: _mean([row.get(name) for row in ranks]) for name in names},
+            "seed": result.seed,
+            "over": result.settings,
+            "metrics": {name: _mean([metrics.get(name) for metrics in result.ranks.values()]) for name in names},
         }
-        for key, ranks in runs.items()
+        for result in results
     ]
     quantiles = t.ppf((1 + LEVEL) / 2, np.arange(1, MOST_SEEDS)).tolist()
     data = json.dumps(json_value({"over": over, "runs": found, "metrics": names, "quantiles": quantiles}))

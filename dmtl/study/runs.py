@@ -142,6 +142,8 @@ def run_on_mpi(key: str, raw: Mapping[str, Any]) -> Done:
                 numbers = {name: value for name, value in last.items() if isinstance(value, float | int | None)}
                 facts = {"rank": rank, "task": task, "byzantine": byzantine, "rounds": numbers.pop("round")}
                 rows.append({**facts, **numbers})
+            elif events and events[0].get("byzantine"):  # It still counts in the share of Byzantine ranks.
+                rows.append({"rank": rank, "task": events[0].get("label", ""), "byzantine": True})
     lines = ended.stderr.splitlines()
     errors, warnings = (_after(lines, f"dmtl: {kind}: ") for kind in ("error", "warning"))
     if ended.returncode == DivergedError.exit_code:  # its last evaluations are no result

@@ -1,8 +1,14 @@
-"""What the runs of a study say: means with intervals over seeds, and which value is best beyond chance."""
+"""What the runs of a study say: means with intervals over seeds, and which value is best beyond chance.
+
+The unit of every interval and test is the seed. The ranks of a run share their attackers and often their model, so
+they are not independent of each other. Runs with the same seed have the same rows, and are compared in pairs.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -10,79 +16,141 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.results.report.metrics import METRICS
+from dmtl.study._results import Ranks, Result
 
-__all__ = ["LEVEL", "Cell", "Places", "Table", "interval", "measured", "paired_ratio", "places", "summarise"]
+__all__ = [
+    "ALONE",
+    "LEVEL",
+    "METHOD",
+    "Cell",
+    "Layout",
+    "Places",
+    "Table",
+    "interval",
+    "measured",
+    "paired_ratio",
+    "places",
+    "summarise",
+]
 
 LEVEL = 0.95
 """of the intervals; 1 - LEVEL is that of the tests"""
-_FACTS = ("rank", "task", "byzantine", "rounds", "bytes", "seconds", "seed")
+METHOD = ("algorithm", "screen")
+"""The settings that make a method. Rows that differ only in these compete with each other."""
+ALONE = "alone"
+"""The reference of a study over Byzantine ranks, in the place of an algorithm."""
+
+Row = tuple[str, ...]
+"""The values of the settings that make the rows."""
+_Sample = dict[tuple[Any, ...], float]
+"""The mean of each run in a cell, by its seed and its values of the settings that are averaged."""
 
 
 class Cell(NamedTuple):
-    """The mean of a metric over the honest ranks of some runs."""
+    """The mean of a metric over the honest ranks of some runs; infinite if one of them has diverged."""
 
     mean: float
     spread: float
     """half the width of the 95 % interval over seeds, by Student's t; NaN for one seed"""
     best: bool = False
-    """whether it is better than every other cell of its column, by Wilcoxon's test with Holm's correction"""
+    """whether it is better than all its competitors, by paired t-tests with Holm's correction"""
+    worst: str = ""
+    """the value of the setting ``Layout.worst`` that the cell shows"""
+
+
+class Layout(NamedTuple):
+    """What a table shows. It averages over all settings that are not named here."""
+
+    rows: tuple[str, ...]
+    """The settings with a row for each combination of their values."""
+    columns: str = ""
+    metric: str = ""
+    """By default the test error."""
+    where: Mapping[str, Sequence[str]] = MappingProxyType({})
+    """The values to which settings are restricted."""
+    against: Mapping[str, str] = MappingProxyType({})
+    """If given, each run counts by its difference from the run that has these values and is otherwise the same."""
+    worst: str = ""
+    """The setting of whose values each cell shows the worst."""
+
+    def group_of(self, row: Row) -> Row:
+        """Return what a row has in common with its competitors."""
+        if not set(METHOD) & set(self.rows):
+            return ()
+        return tuple(value for name, value in zip(self.rows, row, strict=True) if name not in METHOD)
 
 
 class Table(NamedTuple):
-    """Cells by the values of two settings."""
+    """Cells by row and column."""
 
-    metric: str
-    rows: tuple[str, ...]
+    layout: Layout
+    rows: tuple[Row, ...]
     columns: tuple[str, ...]
-    names: tuple[str, str]
-    """the two settings; the second may be empty"""
-    cells: Mapping[tuple[str, str], Cell]
-    averaged: Mapping[str, int]
-    """settings over which the means go, with their numbers of values"""
+    cells: Mapping[tuple[Row, str], Cell]
+    others: Mapping[str, Sequence[str]]
+    """the values of the settings that make neither rows nor columns"""
     seeds: int
     partial: bool = False
-    """whether some runs are missing, so that each column has only what all its rows have"""
+    """whether some runs are missing, so that competitors have only what all of them have"""
+
+    @property
+    def averaged(self) -> dict[str, Sequence[str]]:
+        """The settings over which the means go, with their values."""
+        return {name: values for name, values in self.others.items() if len(values) > 1 and name != self.layout.worst}
 
 
-def summarise(
-    rows: Sequence[Mapping[str, Any]], over: Mapping[str, Sequence[str]], names: tuple[str, str], metric: str = ""
-) -> Table:
-    """Return the table of ``rows``, one for each run and rank, by the settings ``names``.
+def summarise(results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
+    """Return the table of the ``results`` of a study that varies the settings ``over``.
 
-    Raises ConfigError for a setting that does not vary, or a metric that some runs lack.
+    Raises ConfigError for a setting or value that the study does not have, a metric that some runs lack, or a table
+    without a cell.
     """
-    for name in filter(None, names):
-        if name not in over:
-            raise ConfigError(f"the study does not vary {name!r}. It varies: {', '.join(over)}.")
-    honest = [row for row in rows if not row["byzantine"]]
-    metric = metric or next((name for name in METRICS if any(name in row for row in honest)), "loss")
-    lacking = next((row for row in honest if metric not in row), None)
-    if lacking is not None:
-        where = ", ".join(f"{key}={lacking[key]}" for key in over)
-        known = ", ".join(sorted(measured(honest, over)))
-        raise ConfigError(f"runs with {where} have no {metric!r}. The study has: {known}.")
-    found: dict[tuple[str, str], dict[tuple[Any, ...], float]] = {}
-    others = [name for name in over if name not in names]
-    for row in honest:
-        place = str(row[names[0]]), str(row[names[1]]) if names[1] else ""
-        pair = (row["seed"], *(row[name] for name in others), row["rank"])
-        value = row[metric]
-        found.setdefault(place, {})[pair] = np.nan if value is None else float(value)
-    columns, dropped = tuple(over[names[1]]) if names[1] else ("",), 0
-    for column in columns:  # where a run is missing, the others of its column are compared without their part
-        places = [place for place in found if place[1] == column]
-        runs = [{pair[:-1] for pair in found[place]} for place in places]
-        common = set.intersection(*runs) if runs else set()
-        for place, mine in zip(places, runs, strict=True) if common else ():
-            dropped += len(mine) - len(common)
-            found[place] = {pair: value for pair, value in found[place].items() if pair[:-1] in common}
-    cells = {place: _cell(values) for place, values in found.items()}
-    for column in columns:
-        if best := _best({place: values for place, values in found.items() if place[1] == column}, cells, metric):
+    _check(layout, over, with_reference=any(result.alone for result in results))
+    chosen = [one for one in results if all(one.settings[name] in values for name, values in layout.where.items())]
+    names = sorted(measured(chosen))
+    layout = layout._replace(metric=layout.metric or next((name for name in METRICS if name in names), "loss"))
+    for result in chosen:
+        if any(layout.metric not in metrics for metrics in result.ranks.values()):
+            where = ", ".join(f"{name}={value}" for name, value in result.settings.items())
+            raise ConfigError(f"runs with {where} have no {layout.metric!r}. The study has: {', '.join(names)}.")
+    others = [name for name in over if name not in (*layout.rows, layout.columns)]
+    candidates = defaultdict[tuple[Row, str], dict[str, _Sample]](lambda: defaultdict(dict))
+    counted = list(_measure(chosen, results, layout))
+    for settings, seed, value in counted:
+        place = tuple(settings[name] for name in layout.rows), settings.get(layout.columns, "")
+        pair = (seed, *(settings[name] for name in others if name != layout.worst))
+        candidates[place][settings.get(layout.worst, "")][pair] = value
+    if not candidates:
+        raise ConfigError(
+            "the table would be empty: no run with these settings has results. 'dmtl study' says which runs it left "
+            "out, and computes the missing ones; --where and --against may also ask for too much."
+        )
+    samples, cells, partial = {}, {}, False
+    groups = defaultdict[tuple[Row, str], list[tuple[Row, str]]](list)
+    for (row, column), by_value in candidates.items():
+        groups[layout.group_of(row), column].append((row, column))
+        worst = max(by_value, key=lambda value: _sign(layout.metric) * np.mean([*by_value[value].values()]))
+        samples[row, column] = worst, by_value[worst]
+    for group in groups.values():
+        common = set.intersection(*(set(samples[place][1]) for place in group))
+        seeds = {}
+        for place in group:
+            worst, sample = samples[place]
+            partial |= 0 < len(common) < len(sample)
+            seeds[place] = _average_by_seed({pair: sample[pair] for pair in sample if pair in common or not common})
+            diverged = [value for value in sample.values() if np.isinf(value)]
+            cells[place] = interval(diverged[:1] or seeds[place])._replace(worst=worst)
+            if diverged:
+                del seeds[place]
+        if common and (best := _find_best(seeds, layout.metric)):
             cells[best] = cells[best]._replace(best=True)
-    averaged = {name: len({row[name] for row in honest}) for name in others}
-    seeds = len({row["seed"] for row in honest})
-    return Table(metric, tuple(over[names[0]]), columns, names, cells, averaged, seeds, dropped > 0)
+    orders = [[*over[name], ALONE, ""] for name in layout.rows]
+    rows = sorted({row for row, _ in cells}, key=lambda row: tuple(map(list.index, orders, row)))
+    columns = [value for value in over.get(layout.columns, [""]) if value in layout.where.get(layout.columns, [value])]
+    occurring = {item for settings, _, _ in counted for item in settings.items()}
+    present = {name: [value for value in over[name] if (name, value) in occurring] for name in others}
+    seed_count = len({seed for _, seed, _ in counted})
+    return Table(layout, tuple(rows), tuple(columns), cells, present, seed_count, partial)
 
 
 class Places(NamedTuple):
@@ -105,8 +173,8 @@ def places(table: Table) -> Places:
     if missing := next(
         ((row, column) for row in table.rows for column in table.columns if (row, column) not in table.cells), None
     ):
-        raise ConfigError(f"{missing[0]!r} has no results on {missing[1]!r}, so places cannot be compared.")
-    sign = -1 if table.metric.endswith("r2") else 1
+        raise ConfigError(f"{', '.join(missing[0])!r} has no results on {missing[1]!r}, so places cannot be compared.")
+    sign = _sign(table.layout.metric)
     means = np.array([[sign * table.cells[row, column].mean for column in table.columns] for row in table.rows])
     found = rankdata(means, axis=0).mean(axis=1)
     count, sets = means.shape
@@ -114,12 +182,12 @@ def places(table: Table) -> Places:
         studentized_range.ppf(LEVEL, count, np.inf) / np.sqrt(2) * np.sqrt(count * (count + 1) / (6 * sets))
     )
     order = np.argsort(found, kind="stable")
-    return Places({table.rows[row]: float(found[row]) for row in order}, critical)
+    return Places({", ".join(table.rows[row]): float(found[row]) for row in order}, critical)
 
 
-def measured(rows: Sequence[Mapping[str, Any]], over: Mapping[str, Sequence[str]]) -> set[str]:
+def measured(results: Iterable[Result]) -> set[str]:
     """Return the names of all metrics."""
-    return {key for row in rows for key in row} - {*over, *_FACTS}
+    return {name for result in results for metrics in result.ranks.values() for name in metrics}
 
 
 def interval(values: Sequence[float]) -> Cell:
@@ -154,35 +222,82 @@ def paired_ratio(above: NDArray[np.float64], below: NDArray[np.float64]) -> tupl
     return ratio, float(low), float(high)
 
 
-def _cell(values: Mapping[tuple[Any, ...], float]) -> Cell:
-    """Return the mean over seeds, in each of which all runs count alike, and in each run all ranks."""
-    runs: dict[tuple[Any, ...], list[float]] = {}
-    for pair, value in values.items():
-        runs.setdefault(pair[:-1], []).append(value)
-    seeds: dict[Any, list[float]] = {}
-    for (seed, *_), ranks in runs.items():
-        seeds.setdefault(seed, []).append(float(np.mean(ranks)))
-    return interval([float(np.mean(found)) for found in seeds.values()])
+def _check(layout: Layout, over: Mapping[str, Sequence[str]], with_reference: bool) -> None:
+    """Raise ConfigError if the layout names a setting or a value that the study does not have, or a setting twice."""
+    shown = [name for name in (*layout.rows, layout.columns, layout.worst) if name]
+    for name in (*shown, *layout.where, *layout.against):
+        if name not in over:
+            raise ConfigError(f"the study does not vary {name!r}. It varies: {', '.join(over)}.")
+        if shown.count(name) > 1:
+            raise ConfigError(f"{name!r} is named twice. Give it to only one of --rows, --columns and --worst.")
+    named = [(name, value) for name, values in layout.where.items() for value in values]
+    for name, value in (*named, *layout.against.items()):
+        allowed = [*over[name], ALONE] if with_reference and name == "algorithm" else over[name]
+        if value not in allowed:
+            raise ConfigError(f"the study has no {name}={value}. Its values of {name} are: {'; '.join(allowed)}.")
 
 
-def _best(
-    found: Mapping[tuple[str, str], Mapping[tuple[Any, ...], float]], cells: Mapping[tuple[str, str], Cell], metric: str
-) -> tuple[str, str] | None:
+def _measure(
+    chosen: Sequence[Result], results: Sequence[Result], layout: Layout
+) -> Iterator[tuple[Mapping[str, str], int, float]]:
+    """Yield the settings, the seed and the mean of the ``chosen`` runs, and of their references where these have rows.
+
+    With ``layout.against`` the mean is that of the differences from a partner among all ``results``, at the ranks that
+    are honest in both. A run without a partner is left out.
+    """
+    partners = {(result.seed, *result.settings.values()): result.ranks for result in results}
+    worst = _sign(layout.metric) * np.inf
+
+    def average(ranks: Ranks, chosen_ranks: Iterable[int]) -> float:
+        return float(np.array([ranks[rank].get(layout.metric) for rank in chosen_ranks], float).mean())
+
+    # A diverged run does not know its honest ranks, so the reference of a later run has to replace its own.
+    for result in sorted(chosen, key=lambda result: bool(result.ranks)):
+        settings, seed, ranks = result.settings, result.seed, result.ranks
+        if not layout.against:
+            yield settings, seed, average(ranks, ranks) if ranks else worst
+            if result.alone and "algorithm" in layout.rows:
+                labels = {name: "" for name in METHOD if name in layout.rows} | {"algorithm": ALONE}
+                yield {**settings, **labels}, seed, average(result.alone, result.alone)
+            continue
+        partner = partners.get((seed, *{**settings, **layout.against}.values()))
+        if layout.against.get("algorithm") == ALONE:
+            partner = result.alone or None
+        if partner is None:
+            continue
+        if not (ranks and partner):
+            yield settings, seed, -worst if ranks else worst
+        elif shared := [rank for rank in ranks if rank in partner]:
+            yield settings, seed, average(ranks, shared) - average(partner, shared)
+
+
+def _sign(metric: str) -> int:
+    """Return 1 for a metric of which less is better, and -1 for the others."""
+    return -1 if metric.endswith("r2") else 1
+
+
+def _average_by_seed(sample: _Sample) -> list[float]:
+    """Return the mean of each seed, in their order; all runs count alike."""
+    runs = defaultdict[int, list[float]](list)
+    for (seed, *_), value in sample.items():
+        runs[seed].append(value)
+    return [float(np.mean(runs[seed])) for seed in sorted(runs)]
+
+
+def _find_best(seeds: Mapping[tuple[Row, str], Sequence[float]], metric: str) -> tuple[Row, str] | None:
     """Return the place of the best cell, if it is better than each other one beyond chance."""
-    from scipy.stats import wilcoxon
+    from scipy.stats import t
 
-    sign = -1 if metric.endswith("r2") else 1
-    known = [place for place in found if np.isfinite(cells[place].mean)]
-    if len(known) < 2:
+    errors = {place: _sign(metric) * np.array(values) for place, values in seeds.items() if np.isfinite(values).all()}
+    if len(errors) < 2:
         return None
-    best = min(known, key=lambda place: sign * cells[place].mean)
-    chances = []
-    for place in known:
-        if place != best:
-            pairs = sorted(found[best].keys() & found[place].keys(), key=repr)
-            difference = np.array([sign * (found[place][pair] - found[best][pair]) for pair in pairs])
-            if not difference.any():
-                return None
-            chances.append(float(wilcoxon(difference, alternative="greater").pvalue))
-    corrected = [chance * (len(chances) - number) for number, chance in enumerate(sorted(chances))]
-    return best if max(corrected) < 1 - LEVEL else None
+    best = min(errors, key=lambda place: errors[place].mean())
+    differences = np.array([errors[place] - errors[best] for place in errors if place != best])
+    count = differences.shape[1]
+    if count < 2 or not differences.any(axis=1).all():
+        return None
+    with np.errstate(divide="ignore"):  # A difference may be the same on every seed.
+        chances = t.sf(differences.mean(axis=1) * np.sqrt(count) / differences.std(axis=1, ddof=1), count - 1)
+    # The tests are two-sided, because the data have chosen which cell is the best.
+    corrected = 2 * np.sort(chances) * np.arange(len(chances), 0, -1)
+    return best if corrected.max() < 1 - LEVEL else None

@@ -25,12 +25,14 @@ from dmtl.core.errors import ConfigError
 from dmtl.experiment.registry import BUILTIN
 from dmtl.results.files import list_ranks, read_events
 from dmtl.study import leaderboard
+from dmtl.study._figures import draw
+from dmtl.study._results import Result
 from dmtl.study.grid import parse_over, read_study
 from dmtl.study.published import STUDIES, _mnist, find, two_domains
 from dmtl.study.published.fashion import owners
 from dmtl.study.runs import Done, compute
-from dmtl.study.statistics import Cell, Table, places, summarise
-from dmtl.study.tables import draw, formatted
+from dmtl.study.statistics import Cell, Layout, Table, places, summarise
+from dmtl.study.tables import formatted
 
 STUDY = """
 data = "synthetic:rows=20,tasks=4"
@@ -92,12 +94,21 @@ def test_a_study_has_the_results_of_its_runs_and_after_a_kill_computes_only_the_
         assert len(list(csv.DictReader(StringIO(capsys.readouterr().out)))) == 4
 
 
-def rows_of(values: np.ndarray) -> list[dict]:
-    """Rows of a study over methods and graphs, (methods, graphs, seeds, ranks)."""
+def results_of(values: np.ndarray) -> list[Result]:
+    """Results of a study over methods and graphs, (methods, graphs, seeds, ranks)."""
     return [
-        {"algorithm": "abc"[m], "topology": "xy"[g], "seed": s, "rank": r, "byzantine": False, "test_error": value}
-        for (m, g, s, r), value in np.ndenumerate(values)
+        Result(
+            {"algorithm": "abc"[m], "topology": "xy"[g]},
+            seed,
+            {rank: {"test_error": value} for rank, value in enumerate(values[m, g, seed])},
+            {},
+            0.0,
+        )
+        for m, g, seed in np.ndindex(values.shape[:3])
     ]
+
+
+OVER = {"algorithm": ["a", "b", "c"], "topology": ["x", "y"]}
 
 
 def test_workers_have_ended_when_the_last_run_has(tmp_path):
@@ -109,42 +120,131 @@ def test_workers_have_ended_when_the_last_run_has(tmp_path):
 def test_intervals_and_tests_are_those_of_scipy(tmp_path):
     rng = np.random.default_rng(0)
     values = rng.normal(1, 0.1, (3, 2, 5, 4)) + np.array([0, 0.3, 0.4])[:, None, None, None]
-    over = {"algorithm": ["a", "b", "c"], "topology": ["x", "y"]}
-    found = summarise(rows_of(values), over, ("algorithm", ""))
+    found = summarise(results_of(values), OVER, Layout(("algorithm",)))
     for m, name in enumerate("abc"):
         seeds = values[m].mean(axis=(0, 2))
         low, high = stats.t.interval(0.95, 4, seeds.mean(), stats.sem(seeds))
-        cell = found.cells[name, ""]
+        cell = found.cells[(name,), ""]
         assert (cell.mean, cell.spread) == pytest.approx((seeds.mean(), (high - low) / 2))
-    assert [name for (name, _), cell in found.cells.items() if cell.best] == ["a"]
-    assert found.averaged == {"topology": 2}
-    same = summarise(rows_of(rng.normal(1, 0.1, (3, 2, 5, 4))), over, ("algorithm", "topology"))
+    assert [name for (name, _), cell in found.cells.items() if cell.best] == [("a",)]
+    assert found.averaged == {"topology": ["x", "y"]}
+    same = summarise(results_of(rng.normal(1, 0.1, (3, 2, 5, 4))), OVER, Layout(("algorithm",), "topology"))
     assert not any(cell.best for cell in same.cells.values())
     for form in ("text", "markdown", "latex", "csv"):
         text = formatted(found, form)
         assert text.count("+- " if form in ("text", "markdown") else r"\pm" if form == "latex" else "\na,") >= 1
+        assert "Averaged over topology: x; y." in " ".join(text.split())
     for suffix in ("pdf", "svg", "png"):
         draw(same, tmp_path / f"figure.{suffix}", 2)
         assert (tmp_path / f"figure.{suffix}").stat().st_size > 1000
 
 
-@pytest.mark.parametrize("columns", [("",), ("a", "b"), tuple("abcdefghij")])
-def test_names_in_a_figure_do_not_overlap(tmp_path, monkeypatch, columns):
-    figures, rows = [], tuple(map(str, range(5)))
+@pytest.mark.parametrize(
+    "columns", [("",), ("a", "b"), tuple("abcdefghij"), tuple(f"{i}:{20 * 'long,'}" for i in "abcd")]
+)
+def test_names_in_a_figure_do_not_overlap_and_its_legend_is_whole(tmp_path, monkeypatch, columns):
+    figures, rows = [], tuple((str(row),) for row in range(5))
     monkeypatch.setattr("matplotlib.figure.Figure.savefig", lambda figure, *_, **__: figures.append(figure))
-    cells = {(row, column): Cell(float(row), 0.1) for row in rows for column in columns}
-    draw(Table("loss", rows, columns, ("algorithm", columns[0]), cells, {}, 5), tmp_path / "it.png", 1)
+    cells = {(row, column): Cell(float(row[0]), 0.1) for row in rows for column in columns}
+    draw(Table(Layout(("algorithm",), columns[0][:1], "loss"), rows, columns, cells, {}, 5), tmp_path / "it.png", 1)
     figures[0].draw_without_rendering()
     boxes = [label.get_window_extent() for label in figures[0].axes[0].get_yticklabels()]
     assert all(upper.y0 > lower.y1 for upper, lower in itertools.pairwise(boxes))
+    for box in (legend.get_window_extent() for legend in figures[0].legends):
+        assert 0 <= box.x0 < box.x1 <= figures[0].bbox.width
 
 
 def test_a_column_compares_only_what_all_its_rows_have():
     values = np.arange(24.0).reshape(3, 2, 2, 2)
-    rows = [row for row in rows_of(values) if (row["algorithm"], row["seed"]) != ("b", 1)]
-    found = summarise(rows, {"algorithm": ["a", "b", "c"], "topology": ["x", "y"]}, ("algorithm", "topology"))
+    results = [one for one in results_of(values) if (one.settings["algorithm"], one.seed) != ("b", 1)]
+    found = summarise(results, OVER, Layout(("algorithm",), "topology"))
     assert found.partial
-    assert [found.cells[name, "x"].mean for name in "abc"] == [0.5, 8.5, 16.5]  # seed 0 alone
+    assert [found.cells[(name,), "x"].mean for name in "abc"] == [0.5, 8.5, 16.5]  # seed 0 alone
+
+
+def test_a_diverged_run_is_shown_and_takes_no_seed_from_the_other_rows():
+    results = results_of(np.arange(24.0).reshape(3, 2, 2, 2))
+    results[5] = results[5]._replace(ranks={})  # b on x with seed 1
+    found = summarise(results, OVER, Layout(("algorithm",), "topology"))
+    assert [found.cells[(name,), "x"].mean for name in "abc"] == [1.5, np.inf, 17.5]
+    assert re.search(r"^b +diverged", formatted(found, "text"), re.MULTILINE)
+
+
+def test_differences_are_paired_by_seed_and_a_cell_can_show_the_worst_value():
+    rng = np.random.default_rng(0)
+    values = rng.normal(0, 0.1, (3, 2, 5, 4)) + rng.normal(10, 3, (5, 1))  # Seeds differ far more than methods.
+    layout = Layout(("topology", "algorithm"), where={"algorithm": ["b"]}, against={"algorithm": "a"})
+    found = summarise(results_of(values), OVER, layout)
+    assert found.rows == (("x", "b"), ("y", "b"))
+    cell = found.cells[("y", "b"), ""]
+    expected = stats.ttest_rel(values[1, 1].mean(axis=1), values[0, 1].mean(axis=1)).confidence_interval()
+    assert (cell.mean - cell.spread, cell.mean + cell.spread) == pytest.approx(expected)
+    worst = summarise(results_of(values), OVER, Layout(("algorithm",), worst="topology"))
+    assert [worst.cells[row, ""].mean for row in worst.rows] == pytest.approx(values.mean(axis=(2, 3)).max(axis=1))
+
+
+def test_equal_methods_rarely_get_a_star_although_the_ranks_of_a_run_share_their_luck():
+    rng = np.random.default_rng(0)
+    draws = rng.normal(size=(200, 2, 1, 5, 1)) + rng.normal(0, 0.1, (200, 2, 1, 5, 10))
+    tables = [summarise(results_of(values), OVER, Layout(("algorithm",))) for values in draws]
+    stars = sum(cell.best for table in tables for cell in table.cells.values())
+    assert 0 < stars <= stats.binom.ppf(0.99, 200, 0.05)
+
+
+def test_a_study_over_byzantine_ranks_writes_the_figure_of_a_paper(tmp_path, capsys, monkeypatch):
+    from matplotlib.figure import Figure
+
+    figures, save = [], Figure.savefig
+    monkeypatch.setattr(Figure, "savefig", lambda figure, *a, **k: (figures.append(figure), save(figure, *a, **k)))
+    data = ["--data", "synthetic:rows=20,tasks=5", "--rounds", "5"]
+    over = ["byzantine=0,40%", "attack=sign-flip,alie", "screen=average,median", "topology=ring,complete"]
+    given = [*data, "--algorithm", "laplacian", *(f"--over={text}" for text in over), "--seeds", "2", "--jobs", "1"]
+    assert command("study", *given, "--out", str(tmp_path)) == 0
+    assert "left out" not in capsys.readouterr().err  # also where the median is overwhelmed
+    rows = table(tmp_path)
+    assert {(row["byzantine"], row["is_byzantine"]) for row in rows} == {
+        ("0", "False"),
+        ("40%", "False"),
+        ("40%", "True"),
+    }
+    assert len(rows) == 2**5 * 5
+    alone = ["--algorithm", "local", "--task", "least-squares:l2=auto", "--out", str(tmp_path / "alone"), "-q"]
+    command("run", *data, *alone)
+    logs = [read_events(path)[0] for path in list_ranks(tmp_path / "alone").values()]
+    errors = [[event for event in events if event["event"] == "round"][-1]["test_rmse"] for events in logs]
+    assert [float(row["alone_test_rmse"]) for row in rows[:5]] == errors
+
+    def mean(column: str, **settings: str) -> float:
+        wanted = {"topology": "complete", "byzantine": "40%", "is_byzantine": "False", **settings}
+        return float(np.mean([float(row[column]) for row in rows if wanted.items() <= row.items()]))
+
+    expected = {
+        "laplacian": max(mean("test_rmse", screen="average", attack=name) for name in ("sign-flip", "alie")),
+        "laplacian + median": max(mean("test_rmse", screen="median", attack=name) for name in ("sign-flip", "alie")),
+        "learning alone": mean("alone_test_rmse"),
+    }
+    assert [axes.get_title() for axes in figures[0].axes] == ["ring", "complete"]
+    lines = figures[0].axes[1].lines
+    assert {line.get_label(): line.get_ydata()[-1] for line in lines} == pytest.approx(expected)
+    assert lines[-1].get_xdata() == pytest.approx([0, 40])
+    cells = list(csv.DictReader((tmp_path / "table.csv").read_text().splitlines()))
+    assert [float(cell["mean"]) for cell in cells[-5::2]] == pytest.approx([*expected.values()])
+    assert r"topology & algorithm & screen & 0 & 40\% \\" in (tmp_path / "table.tex").read_text()
+    assert (tmp_path / "figure.pdf").read_bytes().startswith(b"%PDF")
+
+
+@pytest.mark.parametrize(
+    ("layout", "words"),
+    [
+        (Layout(("algorithm",), where={"topology": ["y"]}), "would be empty"),
+        (Layout(("algorithm",), where={"topology": ["z"]}), "no topology=z. Its values of topology are: x; y"),
+        (Layout(("algorithm",), against={"algorithm": "alone"}), "no algorithm=alone"),
+        (Layout(("algorithm",), "algorithm"), "named twice"),
+    ],
+)
+def test_a_table_that_would_say_nothing_is_an_error(layout, words):
+    with pytest.raises(ConfigError, match=words):
+        summarise(results_of(np.ones((3, 1, 2, 2))), OVER, layout)
 
 
 def test_values_end_at_commas_that_begin_no_further_setting():
@@ -397,8 +497,8 @@ def test_the_page_shows_the_numbers_of_the_report_in_a_browser(tmp_path, capsys)
 
 def test_places_over_data_sets_have_the_critical_difference_of_the_literature(tmp_path):
     values = np.arange(24.0).reshape(4, 6, 1, 1)  # four methods, always in the same order, on six data sets
-    table_of = {(m, str(d)): Cell(float(values["abcd".index(m), d, 0, 0]), np.nan) for m in "abcd" for d in range(6)}
-    made = Table("test_error", tuple("dcba"), tuple(map(str, range(6))), ("algorithm", "data"), table_of, {}, 1)
+    table_of = {((m,), str(d)): Cell(float(values["abcd".index(m), d, 0, 0]), np.nan) for m in "abcd" for d in range(6)}
+    made = Table(Layout(("algorithm",), "data", "test_error"), tuple(zip("dcba")), tuple("012345"), table_of, {}, 1)
     found = places(made)
     assert found.mean == {"a": 1, "b": 2, "c": 3, "d": 4}
     assert found.critical == pytest.approx(

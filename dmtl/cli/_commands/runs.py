@@ -76,7 +76,7 @@ def rejoin(run_folder: str, rank: int, trust_code: bool, quiet: bool) -> int:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.option("--html", is_flag=True, help="Write report.html and its figures into the folder of the first run.")
 @click.option("--out", metavar="DIR", help="Write page and figures into this folder.")
-@click.option("--rows", default="", metavar="SETTING", help="Of a study: the setting with a row for each value.")
+@click.option("--rows", default="", metavar="SETTING,..", help="Of a study: the settings whose values make the rows.")
 @click.option("--columns", default="", metavar="SETTING", help="Of a study: the setting with a column for each value.")
 @click.option("--metric", default="", help="Of a study: the numbers to compare. Default: the test error.")
 @click.option("--format", "form", default="text", help="Of a study: text, markdown, latex or csv. Default: text.")
@@ -84,6 +84,14 @@ def rejoin(run_folder: str, rank: int, trust_code: bool, quiet: bool) -> int:
 @click.option(
     "--width", type=click.IntRange(1, 2), default=1, help="Width of the figure in columns of a paper. Default: 1."
 )
+@click.option("--where", multiple=True, metavar="SETTING=A,..", help="Of a study: use only the runs with these values.")
+@click.option(
+    "--against",
+    multiple=True,
+    metavar="SETTING=A",
+    help="Of a study: show the differences from the runs with this value, paired by seed.",
+)
+@click.option("--worst", default="", metavar="SETTING", help="Of a study: show its worst value, not the mean over all.")
 def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, out: str | None, **study: Any) -> None:
     """Show and compare the results of runs, or of a study.
 

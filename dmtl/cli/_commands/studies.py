@@ -25,7 +25,12 @@ def study(**options: Any) -> int:
     """Compare all combinations of some settings.
 
     Any setting can be compared, such as the method, the screen or the graph. Each combination runs with several
-    seeds.
+    seeds. A study over --byzantine also writes the figure of a paper: the error by the share of Byzantine ranks, with
+    a line for each method and screen, a panel for each topology, and learning alone as a reference.
+
+    \b
+      dmtl study --data exam --tasks 0-9 --attack sign-flip:3 --over byzantine=0,10%,20% \\
+          --over algorithm=laplacian,auto --over topology=ring,complete
 
     A study that was stopped goes on where it was, and one with a further value computes only what is new.
     """

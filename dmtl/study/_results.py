@@ -1,0 +1,120 @@
+"""The folder of a study: which runs it consists of, and what they have measured."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from dmtl.core.errors import ResultsError
+from dmtl.formats.numbers import checked
+from dmtl.formats.table import FORMAT
+from dmtl.results.folder import replacing, writing
+from dmtl.study.runs import DIVERGED, Done
+
+__all__ = ["GRID", "Grid", "Ranks", "Result", "read_format", "read_grid"]
+
+GRID = "study.json"
+"""The file that says what a study compares."""
+_FACTS = ("rank", "task", "byzantine", "rounds", "bytes", "seconds")
+"""What a run stores about a rank beside its metrics."""
+_RENAMED = {"byzantine": "is_byzantine", "task": "task_name", "rounds": "rounds_run"}
+"""The column of such a fact in the table of a study that varies the setting of the same name."""
+
+Ranks = Mapping[int, Mapping[str, float | None]]
+"""The metrics of ranks, by rank and name."""
+
+
+class Result(NamedTuple):
+    """What one run has measured."""
+
+    settings: Mapping[str, str]
+    """The values of the settings that the study varies."""
+    seed: int
+    ranks: Ranks
+    """Its honest ranks; none if the run has diverged."""
+    alone: Ranks
+    """The same ranks learning alone, if the study has that reference; all ranks if the run has diverged."""
+    share: float
+    """The share of its ranks that are Byzantine."""
+
+
+class Grid(NamedTuple):
+    """The runs of a study."""
+
+    over: Mapping[str, Sequence[str]]
+    """The values of each setting that varies."""
+    runs: Mapping[str, Mapping[str, Any]]
+    """The values and the seed of each combination, by the key of its run.
+
+    Combinations may be the same run, as all attacks are without Byzantine ranks. Later ones have the name KEY#NUMBER.
+    """
+    references: Mapping[str, str]
+    """For the key of a run, that of the run in which the same ranks learn alone."""
+
+    def write(self, folder: Path, number: int) -> None:
+        """Store the grid with the ``number`` of its format."""
+        with writing(folder):
+            folder.mkdir(parents=True, exist_ok=True)
+            with replacing(folder / GRID) as file:
+                file.write(json.dumps({"format": number, **self._asdict()}).encode())
+
+    def list_rows(self, done: Mapping[str, Done]) -> list[dict[str, Any]]:
+        """Return a row for each run and rank, with settings, facts and metrics, in the order of the study."""
+        renamed = {name: column for name, column in _RENAMED.items() if name in self.over}
+        return [
+            {**values, **{renamed.get(name, name): value for name, value in row.items()}}
+            | {f"alone_{name}": value for name, value in alone.get(row["rank"], {}).items()}
+            for values, run, alone in self._match(done)
+            for row in run.rows
+        ]
+
+    def list_results(self, done: Mapping[str, Done]) -> list[Result]:
+        """Return the runs that have ended or diverged, in the order of the study."""
+        results = []
+        for values, run, alone in self._match(done):
+            honest = _list_honest(run)
+            if honest or run.why.startswith(DIVERGED):
+                settings = {name: values[name] for name in self.over}
+                share = 1 - len(honest) / len(run.rows) if honest else 0.0
+                same_ranks = {rank: alone[rank] for rank in honest or alone if rank in alone}
+                results.append(Result(settings, values["seed"], honest, same_ranks, share))
+        return results
+
+    def _match(self, done: Mapping[str, Done]) -> list[tuple[Mapping[str, Any], Done, Ranks]]:
+        """Return the values, the run and the reference of each combination that is done."""
+        matched = []
+        for name, values in self.runs.items():
+            key = name.partition("#")[0]
+            if key in done:
+                reference = done.get(self.references.get(key, ""))
+                matched.append((values, done[key], _list_honest(reference) if reference else {}))
+        return matched
+
+
+def read_grid(folder: Path) -> Grid:
+    """Return the grid in a folder; raise ResultsError if there is none, or one of a newer format."""
+    read_format(folder)
+    try:
+        stored = json.loads((folder / GRID).read_text(encoding="utf-8"))
+        return Grid(stored["over"], stored["runs"], stored.get("references", {}))
+    except (OSError, ValueError, KeyError, TypeError) as error:
+        raise ResultsError(f"{folder} has no readable {GRID}. Start the study again; what is done stays.") from error
+
+
+def read_format(folder: Path) -> int:
+    """Return the format in which the study in a folder began; raise ResultsError for a newer one."""
+    try:
+        stored = json.loads((folder / GRID).read_text(encoding="utf-8"))
+    except (OSError, ValueError):
+        return FORMAT
+    return checked(stored.get("format", 2), folder) if isinstance(stored, dict) else FORMAT
+
+
+def _list_honest(run: Done) -> Ranks:
+    return {
+        row["rank"]: {name: value for name, value in row.items() if name not in _FACTS}
+        for row in run.rows
+        if not row["byzantine"]
+    }
