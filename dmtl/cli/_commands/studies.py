@@ -29,8 +29,9 @@ def study(**options: Any) -> int:
     a line for each method and screen, a panel for each topology, and learning alone as a reference.
 
     \b
-      dmtl study --data exam --tasks 0-9 --attack sign-flip:3 --over byzantine=0,10%,20% \\
-          --over algorithm=laplacian,auto --over topology=ring,complete
+      dmtl study --data exam --tasks 0-9 --attack sign-flip:3 \\
+          --over byzantine=0,10%,20% --over algorithm=laplacian,auto \\
+          --over topology=ring,complete
 
     A study that was stopped goes on where it was, and one with a further value computes only what is new.
     """
