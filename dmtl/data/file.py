@@ -108,6 +108,9 @@ class File(Data):
     """column with the number of trials of each row, whose successes the target counts; for the loss logistic"""
     formula: str = ""
     """a model formula that makes the features and the target, as for 'dmtl fit'; empty: the columns are the features"""
+    outvote: bool = False
+    """among five tasks or more, one alone cannot add a value to a target of two, supply a reference level, or supply
+    most levels of a column; 'dmtl fit' sets it"""
 
     def __post_init__(self) -> None:
         if self.classes < -1 or self.classes == 1:
@@ -209,6 +212,7 @@ class File(Data):
             row_weights=clean(self.row_weights),
             exposure=clean(self.exposure),
             min_groups=self.min_groups,
+            outvote=self.outvote,
             missing="" if self.missing == "refuse" else self.missing,
             trials=clean(self.trials),
         )

@@ -62,7 +62,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     },
     5: {
         "algorithm drom": {"significance": 0.0},
-        "data file": {"trials": "", "formula": ""},
+        "data file": {"trials": "", "formula": "", "outvote": False},
     },
 }
 """format that added them -> 'config' or 'KIND NAME' of a piece -> setting -> its value in all earlier formats"""

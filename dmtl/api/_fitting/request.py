@@ -27,7 +27,7 @@ FOLDS = 5
 _NEIGHBOURS = 6
 _MOST_NEAREST = 2000
 """Up to so many tasks, every rank keeps the summaries of all, if they fit into its memory."""
-_TABLE_DEFAULTS = {"categories": "onehot", "missing": "shrunk", "group": "none", "test": "none"}
+_TABLE_DEFAULTS = {"categories": "onehot", "missing": "shrunk", "group": "none", "test": "none", "outvote": True}
 _TARGET_KINDS = {"least-squares": "numbers", "poisson": "numbers", "logistic": "classes", "softmax": "classes"}
 
 

@@ -19,6 +19,7 @@ from dmtl.data.sparse import stacked
 from dmtl.data.tables._advice import advise_target, undivided
 from dmtl.data.tables._formula.agreement import adjust_targets, apply_formula, select_columns
 from dmtl.data.tables._row_values import read_exposure, read_weights
+from dmtl.data.tables._single_sites import outvote
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables._totals import has_totals, read_shares, split_outcomes
 from dmtl.data.tables.columns import as_numbers, check_distinct
@@ -37,7 +38,7 @@ def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: 
 
     ``tasks`` are the names in the task column of all ranks, where this process has only some.
     """
-    agreement, how = _read_tables(sources, how)
+    agreement, how = _read_tables(sources, how, asked)
     schema, tables, _, notes = agreement
     quoting_notes: list[str] = []
     x, y = _read_rows(sources, agreement, how, asked, quoting_notes)
@@ -85,7 +86,7 @@ def _divide_notes(gate: Gate, tables: Sequence[Table], quoting: list[str]) -> tu
     return [], [*of_readers, *quoting]
 
 
-def _read_tables(sources: Sources, how: Reading) -> tuple[Agreed, Reading]:
+def _read_tables(sources: Sources, how: Reading, asked: Asked) -> tuple[Agreed, Reading]:
     """Return the tables with their schema, and the settings with a target for each column of an array of targets."""
     given_targets = how.targets
 
@@ -101,6 +102,8 @@ def _read_tables(sources: Sources, how: Reading) -> tuple[Agreed, Reading]:
     if how.stored and (tables[0].unit == "array") != bool(how.stored.width):
         how = how._replace(stored=None)  # the features of an array have no names to match
     agreement = agreed(sources, tables, how, read)
+    if how.outvote and not how.stored:
+        agreement = outvote(sources, agreement, how, decides_kind=not (asked.numbers or asked.named))
     return apply_formula(sources, agreement, how) if how.formula else (agreement, how)
 
 

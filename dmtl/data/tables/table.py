@@ -215,6 +215,7 @@ class Reading(NamedTuple):
     row_weights: str = ""
     exposure: str = ""
     min_groups: int = 0
+    outvote: bool = False
     missing: str = ""
     """how missing features are filled in; see ``Pool.missing``"""
     stored: Schema | None = None
