@@ -20,7 +20,7 @@ from mpi4py import MPI
 
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.core.mailbox import Mailbox
-from dmtl.runtime.mpi import requests
+from dmtl.runtime.mpi import collective, requests
 from dmtl.runtime.mpi.handshake import agree, gather_rounds
 from dmtl.runtime.mpi.notices import Notice, Notices, Status
 from dmtl.runtime.mpi.requests import LONG, Connections, Discard, bounded_receive
@@ -48,6 +48,18 @@ def report_each_error_once(comm) -> None:
     code, message = agree(comm, "", errors[comm.rank])
     assert code == ConfigError.exit_code
     assert message[:18] == ["", "error: wrong input", "error: rank 2: äää", ""][comm.rank]
+
+
+def refuse_a_large_exchange_with_its_size(comm) -> None:
+    limit, collective.LONGEST = collective.LONGEST, 2**21
+    processes = collective.MpiCollective(comm)
+    assert [len(fact) for fact in processes.exchange("scales", bytes(2**19))] == [2**19] * 4
+    try:
+        processes.exchange("scales, 0.3", bytes(2**20))
+    except ConfigError as error:
+        text = str(error)
+    collective.LONGEST = limit
+    assert "exchange 4 MiB before round 0, for 'scales', and the limit is 2 MiB. Lower the number of features" in text
 
 
 def gather_saved_rounds(comm) -> None:
@@ -201,6 +213,7 @@ def main() -> None:
     for check in (
         compare_what_ranks_run,
         report_each_error_once,
+        refuse_a_large_exchange_with_its_size,
         gather_saved_rounds,
         agree_on_a_stop_round,
         leave_where_only_a_few_stop,
