@@ -12,6 +12,7 @@ from dmtl.api._fitting.request import FOLDS, Request
 from dmtl.api._fitting.runs import Fitter
 from dmtl.api._history import list_evaluations
 from dmtl.core.errors import TransportError
+from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment.plan import Plan
 from dmtl.results._flagged import describe_flagged
 from dmtl.results.trained import Trained
@@ -150,6 +151,7 @@ def fit(
         fitted = Fitter(request, track).fit(run)
     except AgreedError as error:
         error.exit()
+    warn(warn_of_cuts(fitted.job, is_fit=True))
     fitted.outcome.warn()
     if not fitted.models:
         raise TransportError("the fit has stopped, because it cannot go on without a rank that it has lost.")

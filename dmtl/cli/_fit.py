@@ -17,8 +17,11 @@ from dmtl.api._fitting.request import Request
 from dmtl.api._fitting.runs import Fitted, Fitter
 from dmtl.cli.start import SECONDS, Console, describe_method, say
 from dmtl.core.errors import ConfigError
+from dmtl.experiment._cut_warnings import warn_of_cuts
+from dmtl.experiment._powerless import warn_of_powerless
 from dmtl.experiment.plan import Plan
 from dmtl.results._adapt import adapt_to_rows, write_adapted
+from dmtl.results._defence import read_defence
 from dmtl.results._flagged import describe_flagged
 from dmtl.results._summary_display import format_summary
 from dmtl.results.trained import Trained
@@ -39,15 +42,18 @@ class _BriefConsole(Console):
     def __init__(self, job: Plan, backend: Backend, quiet: bool, held: list[Message]) -> None:
         super().__init__(job, backend, quiet)
         self._held = held
+        self._powerless = warn_of_powerless(job.method, job.byzantine)
 
     def begun(self) -> None:
         if self._backend.first and not self._quiet:
             say(describe_target(self._job))
-            say(describe_method(self._job.config))
+            say(describe_method(self._job))
+            for warning in (*warn_of_cuts(self._job, is_fit=True), *self._powerless):
+                say(warning, warning=True)
 
     def told(self, message: Message) -> None:
         # The summary has the notes on the data.
-        is_note = message.text in (*self._job.pool.notes, describe_target(self._job))
+        is_note = message.text in (*self._job.pool.notes, describe_target(self._job), *self._powerless)
         if message.urgent:
             super().told(message)
         elif not (self._quiet or is_note):
@@ -112,6 +118,8 @@ def _print_result(fitted: Fitted, quiet: bool) -> None:
         return
     notes = tuple(note for note in summary.notes if note.rstrip(".") not in fitted.job.pool.notes[-1:])
     print(format_summary(msgspec.structs.replace(summary, notes=notes), task_table=False), flush=True)
+    if defence := read_defence(folder, summary):
+        print(f"\nDefence: {defence.sentence}.\n{defence.format_table()}", flush=True)
 
 
 def fit_new_tasks(run: str, data: str, column: str | None, out: str | None, overwrite: bool, quiet: bool) -> None:

@@ -13,6 +13,7 @@ import networkx as nx
 
 from dmtl.cli._console import Line, format_ranks, plural
 from dmtl.core.types import Needs, Screen
+from dmtl.experiment._safeguard import BUILT_IN, name_defence
 from dmtl.experiment.plan import Plan
 from dmtl.network.topology import Topology
 
@@ -98,9 +99,10 @@ def screen_lines(job: Plan) -> list[Line]:
     byzantine = sorted(job.byzantine)
     lines = [Line("byzantine_ranks", byzantine, f"{len(byzantine)}: {_ranks(byzantine)}" if byzantine else "none")]
     if Needs.UNSCREENED in job.algorithm.needs:
-        return [*lines, Line("screen", None, f"none: {job.config.algorithm['name']!r} asks no screen")]
+        how = "screens by itself" if name_defence(job) == BUILT_IN else "asks no screen"
+        return [*lines, Line("screen", None, f"{name_defence(job)}: {job.config.algorithm['name']!r} {how}")]
     names = [spec["name"] for spec in job.config.screen]
-    lines.append(Line("screen", names, " + ".join(names)))
+    lines.append(Line("screen", names, name_defence(job).replace("+", " + ")))
     if byzantine:
         lines += _against(stands(job.topology, job.screen, job.byzantine), job)
     anywhere = capacity_anywhere(job.topology, job.screen)

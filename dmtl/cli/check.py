@@ -13,7 +13,6 @@ from time import process_time
 from typing import Any
 
 import msgspec
-import networkx as nx
 import numpy as np
 
 from dmtl.cli._conditions import condition_lines
@@ -22,14 +21,16 @@ from dmtl.cli._costs import Share, host_lines, measure, memory_lines, share_line
 from dmtl.cli._diagnosis import fault_check
 from dmtl.cli._disclosure import TITLE, read_site, run_lines, site_lines
 from dmtl.cli._programs import ompi_info, output
-from dmtl.cli._resilience import components, screen_lines
+from dmtl.cli._resilience import screen_lines
 from dmtl.cli._rules import agreement_sections
 from dmtl.cli.topology import describe_components, graph_lines
 from dmtl.core.errors import ConfigError
+from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.specs import describe
 from dmtl.legacy.keys import in_check
+from dmtl.network._cuts import find_parts
 from dmtl.results.report.reader import spec_text
 from dmtl.runtime.mpi.world import find_mpirun, launcher
 
@@ -105,8 +106,7 @@ def _honest_lines(job: Plan) -> list[Line]:
     """Report whether the honest ranks are connected without the Byzantine ones."""
     if not job.byzantine:
         return []
-    graph: nx.Graph = job.topology.graph.subgraph(sorted(set(job.topology.graph) - set(job.byzantine)))
-    parts = components(graph)
+    parts = find_parts(job.topology.mixing.links, job.byzantine)
     text = (
         "yes"
         if len(parts) == 1
@@ -120,7 +120,7 @@ def _honest_lines(job: Plan) -> list[Line]:
 def _run_lines(job: Plan, shares: Sequence[Share]) -> list[Line]:
     config = job.config
     warnings = [warning.replace("forced: ", "refused without --force: ") for warning in job.warnings]
-    warnings += job.data_warnings()
+    warnings += [*warn_of_cuts(job), *job.data_warnings()]
     if len({share.message for share in shares}) > 1:
         warnings.append("ranks differ in the shape of their messages and cannot exchange them. Use equal features.")
     keys = ("data", "partition", "shift", "features", "task", "algorithm")

@@ -28,10 +28,10 @@ import msgspec
 
 from dmtl._inputs.text import visible
 from dmtl.cli._hosts import Host, HostLine, Inbox, hang_up
-from dmtl.cli.start import say
+from dmtl.cli.start import say, say_findings
 from dmtl.core.errors import ConfigError, ResultsError, TransportError
 from dmtl.experiment.config import Config
-from dmtl.results._flagged import describe_flagged, read_model_summary
+from dmtl.results._flagged import read_model_summary
 from dmtl.results._sites import Site, describe_sites, name_sites
 from dmtl.results.ending import Ending, read_ending
 from dmtl.runtime.backend import AgreedError
@@ -107,8 +107,8 @@ def _say_closing_lines(closing: Closing, warnings: list[str], has_folder: bool, 
         ending = read_ending(folder, closing.ranks, closing.byzantine, closing.last_third, closing.judged)
     for line in ending._replace(sites=tuple(warnings)).lines(None if quiet else folder):
         say(*line)
-    for sentence in describe_flagged(read_model_summary(folder, closing.method)) if has_folder else ():
-        say(sentence, warning=True)
+    if has_folder:
+        say_findings(folder, read_model_summary(folder, closing.method), quiet)
 
 
 def _seconds(settings: Mapping[str, Any], key: str) -> float:
@@ -308,7 +308,7 @@ class _Network:
                     failed.setdefault((line, code), []).append(rank)
         for (line, code), ranks in failed.items():
             how = f"exit code {code}" if code > 0 else f"signal {-code}"
-            warnings.append(f"{name_sites(ranks, sites)} on {line.host} ended without a model, with {how}.")
+            warnings.append(f"{name_sites(ranks, sites)} died on {line.host} with {how}, and left no model.")
         for line, ranks, why in self._unheard:
             if unknown := [rank for rank in ranks if rank in sites and not (rank in returned or sites[rank].finished)]:
                 warnings.append(f"{line.host} {why}; {name_sites(unknown, sites)} may have no model.")

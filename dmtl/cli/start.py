@@ -12,11 +12,13 @@ from typing import Any
 import msgspec
 
 from dmtl.core.errors import DmtlError
-from dmtl.experiment.config import Config, load
-from dmtl.experiment.families import name_screen
+from dmtl.experiment._cut_warnings import warn_of_cuts
+from dmtl.experiment._safeguard import name_defence
+from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.specs import make
 from dmtl.results._flagged import describe_flagged, read_model_summary
+from dmtl.results._summary import Summary
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.evaluation import Evaluation
@@ -30,7 +32,7 @@ from dmtl.runtime.observers import Message, Observer
 from dmtl.runtime.run_files import RunFiles, RunningFiles
 from dmtl.runtime.runner import Runner
 
-__all__ = ["Console", "describe_method", "rejoin", "say", "start"]
+__all__ = ["Console", "describe_method", "rejoin", "say", "say_findings", "start"]
 
 Settings = Callable[[], Mapping[str, Any]]
 
@@ -43,10 +45,20 @@ def say(text: str, warning: bool = False) -> None:
     print(f"dmtl: {'warning: ' * warning}{text}\n", end="", file=sys.stderr, flush=True)
 
 
-def describe_method(config: Config) -> str:
+def describe_method(job: Plan) -> str:
     """Return the first line of a run."""
-    screen = name_screen(config.algorithm, "+".join(spec["name"] for spec in config.screen))
-    return f"method {config.algorithm['name']}, graph {config.topology['name']}, screen {screen}"
+    config = job.config
+    return f"method {config.algorithm['name']}, graph {config.topology['name']}, screen {name_defence(job)}"
+
+
+def say_findings(folder: Path, summary: Summary | None, quiet: bool) -> None:
+    """Print the table of the defence, and the tasks that do not fit, which even a quiet run must not hide."""
+    from dmtl.results._defence import read_defence  # Only the first process needs it.
+
+    if not quiet and (defence := read_defence(folder, summary)):
+        say(f"{defence.sentence}.\n{defence.format_table()}")
+    for sentence in describe_flagged(summary):
+        say(sentence, warning=True)
 
 
 class Console(Observer):
@@ -66,9 +78,11 @@ class Console(Observer):
             return
         config = self._job.config
         method = config.algorithm["name"]
-        say(describe_method(config))
+        say(describe_method(self._job))
         for note in self._job.notes:
             say(note)
+        for warning in warn_of_cuts(self._job):
+            say(warning, warning=True)
         if self._default_method and self._job.several_tasks and make("data", config.data).own:
             say(
                 f"--algorithm was left to its default, {method}, which trains one common model for all tasks; "
@@ -143,9 +157,7 @@ def _run(job: Plan, backend: Backend, quiet: bool, resume: str, default_method: 
 
         if not quiet:
             say(describe_folder(files.folder))
-        summary = read_model_summary(files.folder, job.config.algorithm["name"])
-        for sentence in describe_flagged(summary):  # Even a quiet run must not hide these.
-            say(sentence, warning=True)
+        say_findings(files.folder, read_model_summary(files.folder, job.config.algorithm["name"]), quiet)
     return outcome.exit_code
 
 

@@ -1,25 +1,27 @@
 """Sets of ranks without which a graph falls apart.
 
-Every rank runs these searches before round 0 and must get the same result. So they use whole numbers only, and on an
-undirected graph they load neither networkx nor scipy.
+Every rank searches for parts and for the worst cut before round 0, and must get the same result. So these searches use
+no eigenvectors, and on an undirected graph they do not load networkx.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Collection, Sequence
-from itertools import chain
+from itertools import chain, islice
 
 import numpy as np
 
 from dmtl.network.weights import Links, linked
 
-__all__ = ["find_parts", "find_worst_cut"]
+__all__ = ["find_parts", "find_small_cut", "find_worst_cut"]
 
 Neighbours = Sequence[Sequence[int]]
 
 SWEEP_WORK = 20_000
 """Links that the sweeps of one part may visit in all, which lets them start from every rank of a small graph."""
+EXACT_RANKS = 64
+"""Up to so many ranks, the smallest cut is computed by flows, which takes a tenth of a second."""
 
 
 def find_parts(links: Links, removed: Collection[int]) -> list[list[int]]:
@@ -32,6 +34,23 @@ def find_parts(links: Links, removed: Collection[int]) -> list[list[int]]:
     graph = nx.DiGraph(pair for pair in links.pairs.tolist() if remaining.issuperset(pair))
     graph.add_nodes_from(remaining)
     return sorted(sorted(map(sorted, nx.strongly_connected_components(graph))), key=len, reverse=True)
+
+
+def find_small_cut(links: Links) -> list[int]:
+    """Return one or two ranks that cut a connected graph, or none. In a large graph a pair may be missed."""
+    import networkx as nx
+
+    if 2 * min(links.degree.min(), links.reversed().degree.min()) > links.size:  # Any two share three neighbours.
+        return []
+    graph = (nx.DiGraph if links.directed else nx.Graph)(links.pairs.tolist())
+    if len(graph) < max(links.size, 3) or len(find_parts(links, ())) > 1:
+        return []
+    if links.size <= EXACT_RANKS:
+        cuts = [nx.minimum_node_cut(graph)]
+    else:
+        joints = [[rank] for rank in islice(nx.articulation_points(graph.to_undirected(as_view=True)), 1)]
+        cuts = joints or [find_worst_cut(links, 2, range(links.size))]
+    return next((sorted(cut) for cut in cuts if len(cut) <= 2 and len(find_parts(links, cut)) > 1), [])
 
 
 def find_worst_cut(links: Links, count: int, free: Sequence[int]) -> list[int]:

@@ -77,6 +77,7 @@ def write_fit_record(folder: Path, rank: int, record: FitRecord) -> None:
 def read_fit_record(folder: Path, models: Mapping[str, Model]) -> FitRecord:
     """Return what the files of a folder say about these models; a damaged file is left out with a note."""
     folds = 0
+    format_number = FORMAT
     notes = list[StoredText]()
     tasks = dict[str, TaskRecord]()
     for path in sorted(folder.glob("fit-*.json")):
@@ -91,8 +92,9 @@ def read_fit_record(folder: Path, models: Mapping[str, Model]) -> FitRecord:
             tasks |= current
             notes += record.notes
             folds = record.folds
+            format_number = record.format
     return FitRecord(
-        FORMAT, folds, tuple(dict.fromkeys(notes)), {name: tasks[name] for name in models if name in tasks}
+        format_number, folds, tuple(dict.fromkeys(notes)), {name: tasks[name] for name in models if name in tasks}
     )
 
 

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from dmtl._inputs.text import visible
 from dmtl.core.errors import ResultsError
-
-if TYPE_CHECKING:
-    from dmtl.results._summary import Summary
+from dmtl.results._summary import Summary, describe_cut_off
 
 __all__ = ["describe_flagged", "read_model_summary"]
 
@@ -34,7 +31,7 @@ def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("m
 
 
 def describe_flagged(summary: Summary | None) -> list[str]:
-    """Return a sentence for each reason with the tasks that it concerns, the rarest reason first."""
+    """Return a sentence for each reason with the tasks that it concerns, the rarest reason first, and one on cuts."""
     names_by_reason: dict[str, list[str]] = {}
     for task in summary.flagged if summary else ():
         names_by_reason.setdefault(task.reason, []).append(repr(task.name))
@@ -42,7 +39,7 @@ def describe_flagged(summary: Summary | None) -> list[str]:
     sentences = [_describe_group(reason, names) for reason, names in groups[:_MOST_SENTENCES]]
     if others := [name for _, names in groups[_MOST_SENTENCES:] for name in names]:
         sentences.append(_describe_group("'dmtl summary' gives the reason", others))
-    return sentences
+    return sentences + describe_cut_off(summary.tasks if summary else ())
 
 
 def _describe_group(reason: str, names: Sequence[str]) -> str:

@@ -16,7 +16,18 @@ from dmtl.formats.host_files import last_run
 from dmtl.results.checkpoints import loss_marker
 from dmtl.results.files import Log, list_ranks, read_events
 
-__all__ = ["Gap", "Site", "describe_sites", "find_gaps", "has_ended", "name_sites", "site_warnings", "unwritten_marker"]
+__all__ = [
+    "Gap",
+    "Site",
+    "describe_deaths",
+    "describe_sites",
+    "find_gaps",
+    "has_died",
+    "has_ended",
+    "name_sites",
+    "site_warnings",
+    "unwritten_marker",
+]
 
 MOST_SENTENCES = 8
 MOST_NAMES = 6
@@ -113,6 +124,11 @@ def site_warnings(folder: Path, with_dead: bool = True) -> list[str]:
     return describe_sites(sites, byzantine)
 
 
+def has_died(folder: Path, rank: int) -> bool:
+    """Return whether a neighbour has seen a rank die. One that merely did not finish may be running or cut off."""
+    return (folder / f".rank-{rank:04d}.died").exists()
+
+
 def has_ended(folder: Path, ranks: Iterable[int]) -> bool:
     """Return whether all these ranks have written their final states and models since they last started."""
     logs = list_ranks(folder)
@@ -144,6 +160,16 @@ def describe_sites(sites: Mapping[int, Site], byzantine: Collection[int] = ()) -
     return sentences
 
 
+def describe_deaths(rounds: Mapping[int, int], went_on: bool, sites: Mapping[int, Site] | None = None) -> str:
+    """Return the one sentence on dead ranks, given the round in which each was missed first; -1 if that is unknown."""
+    clauses = [
+        f"{name_sites([rank], sites or {})} died{f' in round {round}' if round >= 0 else ''}"
+        for rank, round in sorted(rounds.items())
+    ]
+    after = f"; the others went on without {'it' if len(rounds) == 1 else 'them'}" if went_on else ""
+    return f"{', '.join(clauses)}{after}."
+
+
 def name_sites(ranks: Sequence[int], sites: Mapping[int, Site]) -> str:
     """Return "rank 2 ('west')" or "ranks 0, 1"; a label that is only the number of its rank is left out."""
     names = []
@@ -169,6 +195,10 @@ def _describe_edges(gaps: Mapping[int, list[Gap]], isolated: set[int], sites: Ma
             continue
         described.update((neighbour, rank) for rank in ranks)
         losses = [gap for rank in ranks for gap in missed[neighbour][rank]]
+        if all(gap.why == "died" and gap.end is None for gap in losses):
+            went_on = all(sites[rank].finished for rank in ranks)
+            yield describe_deaths({neighbour: min(gap.first for gap in losses)}, went_on, sites)
+            continue
         when = _rounds(min(gap.first for gap in losses), max(_end(gap) for gap in losses))
         yield f"{name_sites([neighbour], sites)} was cut off from {name_sites(ranks, sites)} {when}."
 

@@ -69,7 +69,9 @@ def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummar
 def _with_validation(summary: Summary, models: Mapping[str, Model], record: FitRecord) -> Summary:
     """Add the cross-validated errors. One task in other units would decide their mean, so flagged ones are in none."""
     scored = {name: task for name, task in record.tasks.items() if task.scores and task.weight > 0}
-    flagged = scored.keys() & {task.name for task in summary.flagged}
+    # Up to format 4, tasks that were cut off counted as flagged, and a finished fit keeps its figures.
+    cut_off = {task.name for task in summary.tasks if task.cut_off and record.format <= 4}
+    flagged = scored.keys() & {*cut_off, *(task.name for task in summary.flagged)}
     counted = [task for name, task in scored.items() if not models[name].facts.byzantine and name not in flagged]
     with entry_point("fit"):
         notes = [*summary.notes, *map(spell, record.notes)]
@@ -78,7 +80,8 @@ def _with_validation(summary: Summary, models: Mapping[str, Model], record: FitR
         rows = sum(task.rows for task in counted)
         validation = Validation(record.folds, len(counted), rows, pool_scores(counted), pool_class_scores(counted))
         if flagged:
-            notes.append("The cross-validated error leaves out the tasks that do not fit.")
+            others = ", and those that were cut off" if cut_off else ""
+            notes.append(f"The cross-validated error leaves out the tasks that do not fit{others}.")
     tasks = [replace(task, scores=scored[task.name].scores) if task.name in scored else task for task in summary.tasks]
     return replace(summary, tasks=tuple(tasks), validation=validation, notes=tuple(notes))
 
@@ -247,6 +250,10 @@ def _judge_tasks(informed: Model, population: Population, models: Mapping[str, M
     for name, verdict in verdicts.items():
         if verdict is None:
             tasks.append(TaskSummary(name))
+            continue
+        own = models[name].own if name in models and not models[name].facts.byzantine else None
+        if verdict.flag == Flag.MISSING and own and own.verdict and own.verdict.rows:
+            tasks.append(TaskSummary(name, reason="cut off: its summary never reached the largest group", cut_off=True))
             continue
         reason = _REASONS.get(verdict.flag, "").format(
             first=column_of.get(verdict.first_column, "some columns"),

@@ -9,9 +9,20 @@ from typing import Any
 
 import msgspec
 
+from dmtl._inputs.text import visible
 from dmtl.results._class_scores import ClassScores
 
-__all__ = ["Between", "Curve", "CurvePoint", "Effect", "Score", "Summary", "TaskSummary", "Validation"]
+__all__ = [
+    "Between",
+    "Curve",
+    "CurvePoint",
+    "Effect",
+    "Score",
+    "Summary",
+    "TaskSummary",
+    "Validation",
+    "describe_cut_off",
+]
 
 
 class Effect(msgspec.Struct, frozen=True):
@@ -112,7 +123,7 @@ class TaskSummary(msgspec.Struct, frozen=True):
     rows: int | None = None
     """Training rows; None where they are not known."""
     flagged: bool | None = None
-    """Whether it does not fit the others; None if the method cannot tell."""
+    """Whether it does not fit the others; None if the method cannot tell, or if the task was cut off."""
     reason: str = ""
     """Why it is flagged, as a clause that begins in lower case."""
     weight: float | None = None
@@ -123,6 +134,8 @@ class TaskSummary(msgspec.Struct, frozen=True):
     """In the order of the population effects. Some have a standard error only in the folder of that task."""
     scores: tuple[Score, ...] = ()
     """Its cross-validated errors, in the folder of that task."""
+    cut_off: bool = False
+    """Whether it is honest and sent a summary that never reached the tasks on which the population figures rest."""
 
 
 class Validation(msgspec.Struct, frozen=True):
@@ -169,3 +182,11 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         """Return the summary as dictionaries, lists and numbers, as ``dmtl summary --json`` prints it."""
         plain: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(self))
         return plain
+
+
+def describe_cut_off(tasks: Sequence[TaskSummary], most_names: int = 6) -> list[str]:
+    """Return a sentence on the honest tasks whose summaries never reached the largest group, if there are any."""
+    names = [repr(task.name) for task in tasks if task.cut_off]
+    more = f" and {len(names) - most_names} more" if len(names) > most_names else ""
+    who = f"task {names[0]} was" if len(names) == 1 else f"tasks {', '.join(names[:most_names])}{more} were"
+    return [visible(f"{who} cut off from the largest group, on which the population figures rest.")] if names else []

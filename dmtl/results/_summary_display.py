@@ -10,7 +10,7 @@ from typing import Any
 from dmtl._inputs.text import visible
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
-from dmtl.results._summary import Between, Curve, Summary, Validation
+from dmtl.results._summary import Between, Curve, Summary, Validation, describe_cut_off
 
 __all__ = ["DisplayedSummary", "format_summary"]
 
@@ -137,6 +137,7 @@ def _flagged(summary: Summary) -> Iterator[str]:
         yield from (visible(f"  {task.name}: {task.reason}") for task in summary.flagged)
     elif any(task.flagged is not None for task in summary.tasks):
         yield "Tasks that do not fit: none"
+    yield from (fill(f"Apart from that, {sentence}", _WIDTH) for sentence in describe_cut_off(summary.tasks))
 
 
 def _tasks(summary: Summary, all_tasks: bool) -> Iterator[str]:

@@ -13,6 +13,9 @@ import numpy as np
 from dmtl.core.message_status import WORDS, worded
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Needs, Vec
+from dmtl.experiment._cut_warnings import find_cut_off
+from dmtl.experiment._powerless import find_powerless
+from dmtl.experiment._safeguard import find_weakness, name_defence
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import describe as describe_piece
 from dmtl.formats.host_files import HostFiles
@@ -106,12 +109,24 @@ def begin_all(files: HostFiles, plan: Plan, nodes: Sequence[Node], number: int, 
 def _begin(recorders: Sequence[Recorder], resumed: int | None) -> None:
     files, plan = recorders[0].files, recorders[0]._plan
     again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0}  # see ``files.read_events``
-    common = again | _of_the_run(plan)
+    common = again | _of_the_run(plan) | {"defence": name_defence(plan)}
+    notes = _of_the_defence(plan)
+
+    def introduce(recorder: Recorder) -> tuple[int, dict[str, Any]]:
+        rank = recorder._view.rank
+        own = recorder._introduction(plan) | notes.get(rank, {})
+        return rank, {"event": "start", "format": FORMAT, **own, **common}
+
     with writing(files.folder):
-        files.log_all(
-            (one._view.rank, {"event": "start", "format": FORMAT, **one._introduction(plan), **common})
-            for one in recorders
-        )
+        files.log_all(map(introduce, recorders))
+
+
+def _of_the_defence(plan: Plan) -> dict[int, dict[str, Any]]:
+    """Return what the first events of Byzantine and of cut-off ranks record for the table of the defence."""
+    weakness = find_weakness(plan) if plan.byzantine else ""
+    powerless = find_powerless(plan.method, plan.byzantine)
+    notes = {rank: {"weakness": weakness, "powerless": powerless.get(rank, "")} for rank in plan.byzantine}
+    return {**notes, **{rank: {"cut_off": True} for rank in find_cut_off(plan)}}
 
 
 def _of_the_run(plan: Plan) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The answer with which a report begins: who gains, and whether Byzantine ranks were rejected."""
+"""The answer with which a report begins: who gains, and what became of an attack."""
 
 from __future__ import annotations
 
@@ -35,20 +35,6 @@ def compared(*gains, **fields):
 )
 def test_ranks_that_gain_are_counted_and_a_few_that_lose_are_named(gains, text):
     assert answers([LOCAL, compared(*gains)]) == [f"run: {text}."]
-
-
-@pytest.mark.parametrize(
-    ("byzantine", "honest", "verdict"),
-    [
-        (0.06, 0.7, "was mostly rejected"),
-        (0.0, 0.0, "was rejected"),
-        (0.4, 0.8, "partly rejected"),
-        (0.1, 0.1, "not rejected"),
-    ],
-)
-def test_attackers_count_as_rejected_by_their_trust_beside_that_of_honest_neighbours(byzantine, honest, verdict):
-    (text,) = answers([LOCAL, compared(1, byzantine=1, trust_byzantine=byzantine, trust_honest=honest)])
-    assert text.endswith(f"{verdict} (trust {byzantine:.2f}, honest neighbours {honest:.2f}).")
 
 
 def test_a_task_whose_name_is_a_number_does_not_read_as_a_count():
@@ -92,7 +78,7 @@ def test_a_real_report_has_one_table_then_the_answer_and_its_page_begins_with_an
     printed = capsys.readouterr().out
     assert sum(line.startswith("──") for line in printed.splitlines()) == 1
     unscreened, screened = " ".join(printed.split()).split(" open: ")[1].split(" screened: ")
-    assert unscreened.startswith("0 of 6 honest ranks gain over alone, and 6 lose; the Byzantine rank was not rejected")
-    assert "the Byzantine rank was rejected (trust 0.00" in screened
+    assert unscreened.startswith("0 of 6 honest ranks gain over alone, and 6 lose; nothing held the attack 'constant'")
+    assert "'constant' was stopped: it could not get past the median screen (weight 0.00" in screened
     page = (tmp_path / "report.html").read_text("utf-8")
-    assert page.index("was not rejected") < page.index("<img") < page.index("<table")
+    assert page.index("nothing held") < page.index("<img") < page.index("<table")

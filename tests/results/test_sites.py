@@ -28,7 +28,7 @@ def returned(neighbour: int, round: int) -> dict:
             {2: [lost(1, 4), lost(3, 4), returned(1, 9), returned(3, 12)]},
             ["rank 2 ('west') was cut off from all its neighbours in rounds 4 to 8."],
         ),
-        ({1: [lost(2, 3, "died")], 3: [lost(2, 4, "died")]}, ["rank 2 was cut off from ranks 1, 3 from round 3 on."]),
+        ({1: [lost(2, 3, "died")], 3: [lost(2, 4, "died")]}, ["rank 2 died in round 3."]),
         ({0: [lost(1, 5)], 1: [lost(0, 6)]}, ["rank 0 was cut off from rank 1 from round 6 on."]),
         ({0: [lost(1, 5), returned(1, 20), lost(1, 20)]}, ["rank 1 was cut off from rank 0 from round 5 on."]),
         ({0: [lost(1, 5), returned(1, 50)]}, ["rank 1 was cut off from rank 0 from round 5 on."]),

@@ -68,6 +68,10 @@ class CrossStitch(Algorithm[State]):
         if not (isfinite(self.rate) and self.rate >= 0):
             raise ConfigError(f"'cross-stitch' has rate={self.rate}. rate is a finite number of at least 0.")
 
+    def exposure(self) -> str:
+        """Return that a weight does not limit the size of a message."""
+        return "has no bound on the effect of a message that has any weight. Use 'network-lasso' or 'bounded-pull'."
+
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` and take one gradient step."""
         others = view.weights[1:].astype(np.float64)

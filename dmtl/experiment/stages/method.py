@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.core.task import Task
 from dmtl.core.types import Algorithm, Method, Screen
+from dmtl.experiment._powerless import warn_of_powerless
 from dmtl.experiment.bounds import defended, exposed
 from dmtl.experiment.checks import check_run
 from dmtl.experiment.config import Config
@@ -68,6 +69,7 @@ def learning(
     bound = method.on_graph(info) if isinstance(method, GraphMethod) and not topology.directed else method
     config = with_rounds(config, method, topology, conditions, byzantine, longest)
     warnings = check_run(bound, screen, topology, conditions, changing, compressor, byzantine, config)
+    warnings += warn_of_powerless(method, byzantine)
     if unfinished := describe_unfinished(method, config):
         warnings.append(unfinished)
     config = replace(config, algorithm=explicit("algorithm", method, config.algorithm), screen=describe_screen(screen))

@@ -17,6 +17,7 @@ from dmtl.experiment._byzantine_count import parse_count
 from dmtl.experiment.checks import has_plain_links
 from dmtl.experiment.config import ByzantineGroup, Config
 from dmtl.experiment.specs import explicit, make, optional, weighted
+from dmtl.experiment.user_code import is_place
 from dmtl.network._cuts import find_worst_cut
 from dmtl.network.conditions import Conditions, parse_joins, parse_link, parse_slow, parse_split
 from dmtl.network.generators.common import GraphGenerator, RuleGraph, check_connected
@@ -84,9 +85,8 @@ def network_on(graph: Graph, generator: GraphGenerator, config: Config) -> Netwo
         byzantine=groups,
     )
     changing = ChangingGraph(graph, weights, varying, config.seed) if varying else None
-    return Network(
-        config, topology, changing, compressor, _parse_conditions(config), byzantine, _warn_of_heavy_edges(graph)
-    )
+    warnings = _warn_of_edge_weights(graph, weights)
+    return Network(config, topology, changing, compressor, _parse_conditions(config), byzantine, warnings)
 
 
 def fixed_size(generator: GraphGenerator, seed: int) -> int:
@@ -136,10 +136,16 @@ def told_links(generator: GraphGenerator, ranks: int, config: Config, seat: Coll
     return linked(pairs, ranks, directed) if len(pairs) else None
 
 
-def _warn_of_heavy_edges(graph: Graph) -> list[str]:
-    """Warn if the edge weights are so large that they probably mean something else, such as counts."""
+def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
+    """Warn if the edge weights probably mean something else than couplings: mixing weights, or counts."""
     if isinstance(graph, Links):
         return []
+    if graph.graph.get("mixing") and not is_place(weights):
+        return [
+            f"the graph's file is a mixing matrix, but its numbers are not used for mixing: they only couple tasks, as "
+            f"in 'laplacian', and the mixing weights are {weights!r}. To mix with your matrix, give "
+            f"--weights FILE.py:FUNCTION, a function of the graph that returns it."
+        ]
     largest = max((weight for _, _, weight in graph.edges(data="weight", default=1.0)), default=1.0)
     if largest <= HEAVY:
         return []

@@ -204,6 +204,7 @@ def _from_matrix(names: Sequence[str], matrix: Mat, directed: bool | None) -> An
         )
     weights = matrix if directed else np.where(linked & linked.T, matrix / 2 + matrix.T / 2, matrix + matrix.T)
     graph = nx.DiGraph() if directed else nx.Graph()
+    graph.graph["mixing"] = any(np.allclose(matrix.sum(axis), 1, atol=0.02) for axis in (0, 1)) and (matrix % 1).any()
     graph.add_nodes_from(names)
     graph.add_weighted_edges_from((names[i], names[j], weights[i, j].item()) for i, j in np.argwhere(linked).tolist())
     return graph

@@ -33,8 +33,8 @@ class File(GraphGenerator):
     and its neighbours per line), and .edges .edgelist .txt .tsv .csv .mtx for lists of links and for matrices. A list
     has two nodes per line and optionally a weight, perhaps below a line with the number of nodes. Under a header it may
     have an index and further columns. A matrix may have names; its entries off the diagonal are the weights of links,
-    also those of a mixing matrix. Lines that begin with # or % are comments. Files may be packed: .gz. Lists are
-    undirected unless ``directed`` says otherwise.
+    also those of a mixing matrix, which a run then says. Lines that begin with # or % are comments. Files may be
+    packed: .gz. Lists are undirected unless ``directed`` says otherwise.
     Ranks follow the labels if all are whole numbers, else the order in the file; the node attribute "label" keeps the
     name. If the tasks of the user's data have the same names, each task sits on its node. Self-loops are dropped, and
     of a repeated link the first is kept. The "weight" of a link couples two tasks; it is finite and above 0.
@@ -138,6 +138,8 @@ def _numbered(raw: Any, path: str, weighted: bool, clean: Callable[[str], str]) 
     """Return the simple graph on 0 .. n-1 with labels, weights and the source, and no other attributes."""
     graph = nx.DiGraph() if raw.is_directed() else nx.Graph()
     graph.graph["source"] = clean(str(raw.graph.get("source", "")))
+    if weighted and raw.graph.get("mixing"):
+        graph.graph["mixing"] = True
     labels = _ordered({node: clean(str(data.get("label", node))) for node, data in raw.nodes(data=True)})
     rank = {node: i for i, node in enumerate(labels)}
     graph.add_nodes_from((rank[node], {"label": label}) for node, label in labels.items())

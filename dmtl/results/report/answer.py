@@ -1,4 +1,4 @@
-"""The answer of a report in words: which ranks gain by cooperation, and whether Byzantine ranks were rejected."""
+"""The answer of a report in words: which ranks gain by cooperation, and what became of an attack."""
 
 from __future__ import annotations
 
@@ -11,11 +11,6 @@ from dmtl.results.report.summary import Summary
 
 __all__ = ["answers", "baseline_advice"]
 
-REJECTED, ACCEPTED = 0.25, 0.75
-"""trust in Byzantine neighbours over that in honest ones: up to the first they count as mostly rejected, from the
-second on as not rejected"""
-_ZERO = 0.005
-"""trust that is printed as 0.00"""
 NAMED = 3
 """most ranks that a sentence names"""
 
@@ -26,7 +21,10 @@ def answers(summaries: Sequence[Summary]) -> list[str]:
         gains = [summary.gain for summary in summaries if summary.gain is not None]
         gaining = sum(gain > 0 for gain in gains)
         return [f"{gaining} of {len(gains)} runs have a lower mean error than their local baseline."] if gains else []
-    clauses = {summary.name: "; ".join(filter(None, (_gains(summary), _attackers(summary)))) for summary in summaries}
+    clauses = {
+        summary.name: "; ".join(filter(None, (_gains(summary), summary.defence and summary.defence.sentence)))
+        for summary in summaries
+    }
     return [f"{name}: {text}." for name, text in clauses.items() if text]
 
 
@@ -65,18 +63,3 @@ def _count_gains(summary: Summary) -> str:
         return f"{text}, and {len(losing)} lose"
     names = [f"task {label}" if label.isdigit() else label for label in losing]  # a bare number reads as a count
     return f"{text}, but not {listed(names)}"
-
-
-def _attackers(summary: Summary) -> str:
-    """Return whether honest ranks used the messages of Byzantine neighbours less than those of honest ones."""
-    byzantine, honest = summary.trust_byzantine, summary.trust_honest
-    if byzantine is None:
-        return ""
-    usual = 1.0 if honest is None else honest
-    if byzantine <= REJECTED * usual:
-        verdict = "mostly " if byzantine >= _ZERO else ""
-    else:
-        verdict = "partly " if byzantine < ACCEPTED * usual else "not "
-    who = "the Byzantine rank was" if summary.byzantine == 1 else f"the {summary.byzantine} Byzantine ranks were"
-    others = "" if honest is None else f", honest neighbours {honest:.2f}"
-    return f"{who} {verdict}rejected (trust {byzantine:.2f}{others})"

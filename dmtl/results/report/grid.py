@@ -8,6 +8,7 @@ from dataclasses import asdict, dataclass
 from math import isfinite
 from typing import Any
 
+from dmtl.experiment._safeguard import BUILT_IN
 from dmtl.results.folder import json_value
 from dmtl.results.report.formatting import short
 from dmtl.results.report.summary import Summary, difference, mean
@@ -67,7 +68,10 @@ def grid(summaries: Sequence[Summary]) -> Grid | None:
         baseline=tuple(
             _baseline([run for run, name in zip(runs, columns, strict=True) if name == column]) for column in across
         ),
-        cost_without_attack=tuple(difference(unattacked[row], unattacked.get((row[0], "average"))) for row in down),
+        cost_without_attack=tuple(
+            difference(unattacked[row], unattacked.get((row[0], "average"), unattacked.get((row[0], BUILT_IN))))
+            for row in down
+        ),
     )
 
 

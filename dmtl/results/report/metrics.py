@@ -13,9 +13,9 @@ from numpy.typing import NDArray
 
 from dmtl._inputs.text import visible
 from dmtl.experiment.config import OPEN_END, Config
-from dmtl.experiment.families import name_screen
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.results._class_scores import PROBABILISTIC_LOSSES, pool_calibration
+from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._sites import site_warnings
 from dmtl.results.baseline import better_baseline
 from dmtl.results.report.formatting import listed
@@ -90,7 +90,7 @@ def summarise(run: Run, baseline: Run | None = None) -> Summary:
         folder=str(run.folder),
         algorithm=spec_text(run.config.get("algorithm")),
         features=spec_text(run.config.get("features")),
-        screen=name_screen(run.config.get("algorithm") or {}, "+".join(map(spec_text, run.config.get("screen", [])))),
+        screen=_screen(run),
         attack=_attack(run),
         byzantine=len(run.byzantine),
         ranks=run.size,
@@ -120,6 +120,7 @@ def summarise(run: Run, baseline: Run | None = None) -> Summary:
         series=series,
         online=online(run),
         classes=_summarise_classes(run, honest),
+        defence=read_defence(run.folder),
     )
 
 
@@ -209,6 +210,14 @@ def _distance(baseline: Run, run: Run) -> tuple[bool, ...]:
         return (True,)
     features, training = (bool(_differences(baseline, run, keys)) for keys in (("features",), TRAINING_SETTINGS))
     return False, features, bool(better_baseline(baseline.config)), training
+
+
+def _screen(run: Run) -> str:
+    """Return the screens that have run, with their settings."""
+    specs = [spec_text(spec) for spec in run.config.get("screen", [])]
+    names = "+".join(spec["name"] for spec in run.config.get("screen", []))
+    used = visible(read_screen(run.config, run.ranks[0].start))
+    return used.removesuffix(names) + "+".join(specs) if used.endswith(names) else used
 
 
 def _attack(run: Run) -> str:

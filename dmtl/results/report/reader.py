@@ -17,6 +17,7 @@ from dmtl.core.types import Vec
 from dmtl.formats.host_files import Place, members
 from dmtl.results._class_scores import ClassScores
 from dmtl.results._resumed_loops import append_continuations
+from dmtl.results._sites import has_died
 from dmtl.results.files import Log, list_ranks, read_arrays, read_events, read_settings, run_size
 
 __all__ = ["Column", "RankRun", "Run", "read_run", "spec_text"]
@@ -175,8 +176,9 @@ def _incomplete(
         )
     if dead:
         names = [rank.label for rank in ranks if rank.rank in dead and rank.label != f"rank {rank.rank}"]
+        fate = "died" if all(has_died(folder, rank) for rank in dead) else "did not finish"
         tasks = f" ({', '.join(names[:8])})" if names else ""
-        found.append(f"{folder}: {_name(sorted(dead))}{tasks} did not finish; the means are over the other ranks.")
+        found.append(f"{folder}: {_name(sorted(dead))}{tasks} {fate}; the means are over the other ranks.")
     elif running:
         found.append(f"{folder}: {_name(running)} did not finish; the results are those of the last evaluation.")
     if without_model and not any(folder.glob("from-*")):  # a resumed training loop, whose log has no model

@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from dataclasses import asdict, dataclass, replace
 from typing import Any
 
+from dmtl.results._defence_table import Defence
 from dmtl.results.folder import json_value
 
 __all__ = [
@@ -145,7 +146,7 @@ class Summary:
     features: str
     """map of the data's features; empty: none"""
     screen: str
-    """screen, with its pre-screens in front, joined by +"""
+    """screen, with its pre-screens in front, joined by +; built-in: the method's own"""
     attack: str
     """attacks and data poisons; empty without Byzantine ranks"""
     byzantine: int
@@ -200,6 +201,8 @@ class Summary:
     """None for a run without a stream"""
     classes: Classes | None = None
     """None unless the run predicts the probabilities of classes"""
+    defence: Defence | None = None
+    """None without Byzantine ranks"""
 
     def by_log_loss(self) -> Summary:
         """Return the results with the log loss as their error, if there is one.

@@ -42,6 +42,7 @@ from dmtl.core.node import Node
 from dmtl.core.types import Exchange, LostEdge
 from dmtl.experiment.plan import Plan
 from dmtl.formats.host_files import members
+from dmtl.results._sites import describe_deaths
 from dmtl.results.folder import is_first
 from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, Way
 from dmtl.runtime.backend import AgreedError, States
@@ -294,7 +295,7 @@ class MpiBackend(Connected):
             and (not self.run.writes or is_first(self.folder, f".rank-{rank:04d}.died"))
         }
         if new:
-            self.run.tell(_describe(new, self.run.halted), warning=True, urgent=True)
+            self.run.tell(describe_deaths(new, not self.run.halted), warning=True, urgent=True)
 
     def _vote(self) -> None:
         """Tell all ranks before which round this one can stop."""
@@ -367,10 +368,3 @@ class MpiBackend(Connected):
         if loss.why != DIED and not self.run.halted:
             text = f"rank {self.comm.rank} goes on without rank {neighbour} from round {loss.round} on: it {loss.why}."
             self.run.tell(text, warning=True, urgent=True)
-
-
-def _describe(dead: dict[int, int], halted: bool) -> str:
-    """Describe the dead ranks, given the round in which each was missed first."""
-    ranks = [f"rank {rank} died" + (f" in round {round}" if round >= 0 else "") for rank, round in sorted(dead.items())]
-    after = "" if halted else f"; the others went on without {'it' if len(dead) == 1 else 'them'}"
-    return f"{', '.join(ranks)}{after}."

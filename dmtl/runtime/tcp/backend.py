@@ -37,7 +37,7 @@ from dmtl.data.collective import Recalled
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan, plan
 from dmtl.experiment.recovery import handling, rounds_needed
-from dmtl.results._sites import Site
+from dmtl.results._sites import Site, describe_deaths
 from dmtl.results.checkpoints import Saved
 from dmtl.results.files import list_ranks
 from dmtl.results.folder import is_first, read_answers, run_folder
@@ -132,8 +132,7 @@ class _Tcp(Connected):
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
         self.run.note("lost", neighbour=neighbour, round=loss.round, why=loss.why)
         if loss.why == DIED and is_first(self.folder, f".rank-{neighbour:04d}.died"):
-            others = "" if self._handling.stops else "; the others went on without it"
-            self.run.tell(f"rank {neighbour} died in round {loss.round}{others}.", warning=True, urgent=True)
+            self.run.tell(describe_deaths({neighbour: loss.round}, not self._handling.stops), warning=True, urgent=True)
         elif loss.why not in (DIED, LEFT, SILENT):
             rank = self.unit.view.rank
             text = f"rank {rank} goes on without rank {neighbour} from round {loss.round} on: it {loss.why}."

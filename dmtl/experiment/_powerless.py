@@ -1,0 +1,37 @@
+"""Attacks that have no way to act on a method, so that a run with them tests no defence."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from dmtl.algorithms._mixed.method import MixedModel
+from dmtl.algorithms.consensus.graph_info import CentralMethod
+from dmtl.algorithms.coupled.local import Local
+from dmtl.attacks.silent import Silent
+from dmtl.core.types import Method
+from dmtl.experiment.stages.network import Byzantine
+
+__all__ = ["find_powerless", "warn_of_powerless"]
+
+
+def find_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> dict[int, str]:
+    """Return the ranks whose attack has no way to act on the method, each with the reason as a clause."""
+    reasons = {}
+    for rank, (attack, poison) in byzantine.items():
+        if isinstance(method, Local) or (isinstance(method, CentralMethod) and not poison):
+            reasons[rank] = "no messages are sent"
+        elif attack and isinstance(method, MixedModel) and not attack._conduct_with_summaries():
+            reasons[rank] = "summaries are sealed, so an attack on messages is only silence"
+        elif attack and not (poison or isinstance(method, MixedModel) or attack._alters_messages):
+            reasons[rank] = "the attack forges summaries, and this method sends none"
+    return reasons
+
+
+def warn_of_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> list[str]:
+    """Return a warning for each reason why an attack tests nothing. Methods without messages are run as references."""
+    if isinstance(method, Local | CentralMethod):
+        return []
+    remedy = "'forge' or a dmtl.SummaryAttack" if isinstance(method, MixedModel) else "an attack on messages"
+    unintended = {rank: faults for rank, faults in byzantine.items() if not isinstance(faults.attack, Silent)}
+    reasons = dict.fromkeys(find_powerless(method, unintended).values())
+    return [f"the attack has no way to act: {reason}. To test the defence, use {remedy}." for reason in reasons]

@@ -1,0 +1,59 @@
+"""The table of the defence, as the terminal, the report and JSON show it. ``_defence`` reads it from a run."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from statistics import fmean
+
+__all__ = ["Defence", "RankWeight", "format_mean"]
+
+_MOST_ROWS = 7
+"""Of Byzantine and of honest ranks, in a table for people."""
+
+
+@dataclass(frozen=True)
+class RankWeight:
+    """What the honest ranks made of one rank."""
+
+    rank: int
+    task: str
+    byzantine: bool
+    weight: float | None
+    """From 0 to 1: the used share of its summary, or of its messages in the evaluated rounds; None: silent."""
+    reason: str
+
+
+@dataclass(frozen=True)
+class Defence:
+    """What became of the attack in a run."""
+
+    screen: str
+    verdict: str
+    """'stopped', 'bounded', 'no way to act', 'not bounded', 'undefended', or 'unknown' for earlier formats."""
+    sentence: str
+    ranks: tuple[RankWeight, ...]
+
+    def list_rows(self) -> list[tuple[str, str, str, str, str]]:
+        """Return a head and a few rows: the Byzantine ranks with most weight, and the honest ones with least."""
+        rows = [("rank", "task", "kind", "weight", "why")]
+        for kind, sign in (("Byzantine", -1), ("honest", 1)):
+            group = [one for one in self.ranks if one.byzantine == (kind == "Byzantine")]
+            group.sort(key=lambda one: sign * round(one.weight or 0.0, 2))
+            count = len(group) if len(group) <= _MOST_ROWS + 1 else _MOST_ROWS
+            rows += [(str(one.rank), one.task, kind, format_mean([one]), one.reason) for one in group[:count]]
+            if rest := group[count:]:
+                rows.append(("", f"{len(rest):,} others", kind, format_mean(rest), "on average"))
+        return rows
+
+    def format_table(self) -> str:
+        """Return the rows as aligned text."""
+        rows = self.list_rows()
+        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+        return "\n".join("  ".join(["", *map(str.ljust, row, widths)]).rstrip() for row in rows)
+
+
+def format_mean(ranks: Sequence[RankWeight]) -> str:
+    """Return the mean weight of those ranks that have one."""
+    weights = [one.weight for one in ranks if one.weight is not None]
+    return f"{fmean(weights):.2f}" if weights else "-"
