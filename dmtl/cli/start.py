@@ -155,9 +155,9 @@ def _run(job: Plan, backend: Backend, quiet: bool, resume: str, default_method: 
     if backend.first and backend.closes and not outcome.stopped:
         from dmtl.results.ending import describe_folder  # Other processes need not load it.
 
+        say_findings(files.folder, read_model_summary(files.folder, job.config.algorithm["name"]), quiet)
         if not quiet:
             say(describe_folder(files.folder))
-        say_findings(files.folder, read_model_summary(files.folder, job.config.algorithm["name"]), quiet)
     return outcome.exit_code
 
 

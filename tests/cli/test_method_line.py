@@ -59,7 +59,7 @@ def test_a_plain_fit_says_three_lines_at_most_before_its_result_and_loses_none(c
 
 
 def test_the_report_names_the_screen_of_a_robust_method_alone():
-    for robust, screen in (("true", "built-in"), ("false", "average")):
+    for robust, screen in (("true", "built-in"), ("false", "none")):
         dmtl("run", "--data", "rows.npz", "--algorithm", f"mixed-model:robust={robust}", "--out", robust)
         assert screen in dmtl("report", robust, "--all").stdout
 

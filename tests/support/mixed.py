@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import warnings
+
 import numpy as np
 
 import dmtl
@@ -35,7 +37,9 @@ def build(datasets, loss="least-squares"):
 
 
 def run(tasks, graph="ring", method="mixed-model", **settings):
-    return dmtl.simulate(graph, tasks, method, curves=False, **settings)
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "the attack has no way to act")  # Tests of the seals use such attacks.
+        return dmtl.simulate(graph, tasks, method, curves=False, **settings)
 
 
 def inference_of(result, rank=0):
