@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from dmtl._mixed.counts import compute_half_deviances, differentiate_counts
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
 
@@ -49,6 +50,8 @@ def negative_log_likelihood(rows: Observations, model: Vec) -> float:
         losses = np.logaddexp.reduce(logits, axis=1) - logits[np.arange(len(logits)), rows.y.astype(np.int64)]
     elif rows.family == "bernoulli":
         losses = np.logaddexp(0.0, scores[:, 0]) - rows.y * scores[:, 0]
+    elif rows.family == "poisson" and rows.dispersion:
+        losses = compute_half_deviances(rows.y, np.minimum(scores[:, 0], LARGEST_LOG_RATE), rows.dispersion)
     elif rows.family == "poisson":
         losses = np.exp(np.minimum(scores[:, 0], LARGEST_LOG_RATE)) - rows.y * scores[:, 0]
     else:
@@ -106,9 +109,7 @@ def differentiate(rows: Observations, scores: Mat) -> tuple[Mat, Block, Vec | No
     if rows.family == "bernoulli":
         means = np.exp(-np.logaddexp(0.0, -scores[:, 0]))
         variances = means * (1 - means)
-        skews = variances * (1 - 2 * means)
-    else:
-        means = np.exp(np.minimum(scores[:, 0], LARGEST_LOG_RATE))
-        variances = means
-        skews = means
-    return (means - rows.y)[:, None], variances[:, None, None], skews
+        return (means - rows.y)[:, None], variances[:, None, None], variances * (1 - 2 * means)
+    means = np.exp(np.minimum(scores[:, 0], LARGEST_LOG_RATE))
+    slopes, curvatures, skews = differentiate_counts(rows.y, means, rows.dispersion)
+    return slopes[:, None], curvatures[:, None, None], skews

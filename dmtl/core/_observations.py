@@ -6,9 +6,11 @@ from typing import Literal, NamedTuple
 
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["Family", "Observations"]
+__all__ = ["COUNT_LOSSES", "Family", "Observations"]
 
 Family = Literal["gaussian", "bernoulli", "categorical", "poisson"]
+"""Negative binomial counts belong to Poisson's family, with a dispersion."""
+COUNT_LOSSES = ("poisson", "negative-binomial")
 
 
 class Observations(NamedTuple):
@@ -23,3 +25,7 @@ class Observations(NamedTuple):
     """(m,) The factor of each row's log-likelihood."""
     offsets: Vec
     """(m,) The logarithm of each row's exposure; zeros for other families than Poisson's."""
+    dispersion: float = 0.0
+    """Counts with the mean mu have the variance mu + dispersion mu^2."""
+    is_dispersion_given: bool = False
+    """Otherwise it is the rank's own estimate, or Poisson's 0."""

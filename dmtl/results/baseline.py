@@ -7,7 +7,7 @@ from typing import Any
 
 __all__ = ["better_baseline"]
 
-LINEAR_LOSSES = ("least-squares", "logistic", "softmax", "poisson")
+LINEAR_LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
 
 
 def better_baseline(config: Mapping[str, Any]) -> str:

@@ -30,6 +30,7 @@ LINKS = {
     "hinge": "Hardmax",
     "least-squares": "Hardmax",
     "poisson": "Exp",
+    "negative-binomial": "Exp",
 }
 """from scores to shares of classes, or to expected counts"""
 

@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import ClassVar, Self, cast
 
 import numpy as np
@@ -24,6 +25,7 @@ from dmtl.tasks.linear import _scale_rows, top_eigenvalue
 from dmtl.tasks.newton import conjugate_gradients, proximal_point
 from dmtl.tasks.rows import (
     Part,
+    Parts,
     RidgeSettings,
     _apply_weights,
     _average,
@@ -73,29 +75,35 @@ class Poisson(RidgeSettings):
     takes_sparse: ClassVar[bool] = True
     takes_weights: ClassVar[bool] = True
     takes_exposure: ClassVar[bool] = True
+    _name: ClassVar[str] = "poisson"
 
     def __post_init__(self) -> None:
-        check_ridge("poisson", self.l2, self.batch)
+        check_ridge(self._name, self.l2, self.batch)
 
     def build(self, data: Dataset) -> PoissonTask:
         """Return the task of a rank with these ``data``."""
         if data.classes:
             raise ConfigError(
-                f"task 'poisson' is for counts; the data have {data.classes} classes. "
+                f"task {self._name!r} is for counts; the data have {data.classes} classes. "
                 "Use 'softmax'"
                 + advise("data.target_kind", "numbers", ", or read the targets as numbers with {}")
                 + "."
             )
-        parts = prepare("poisson", data, self.bias, _check_counts, takes_weights=True, takes_exposure=True)
+        check_counts = partial(_check_counts, self._name)
+        parts = prepare(self._name, data, self.bias, check_counts, takes_weights=True, takes_exposure=True)
         settings = replace(self, l2=0.0) if isinstance(self.l2, str) else self
         top = top_eigenvalue(_scale_rows(parts.train))
         # While the task is fitted, its smoothness only says how large the rounding errors of a gradient are.
-        task = PoissonTask(settings, parts, top * _mean_count(parts.train), _OVERFLOW)
+        task = settings._bind(parts, top * _mean_count(parts.train))
         task = task.by_evidence() if isinstance(self.l2, str) else task._solve(task._level_model())
         assert task.solution is not None
         expected = task._predicted(parts.train, task.solution)
         ceiling = _HEADROOM * max(float(parts.train.y.max()) + 1, float(expected.max()))
         return replace(task, smoothness=top * ceiling + task.settings.l2, log_ceiling=math.log(ceiling))
+
+    def _bind(self, parts: Parts, smoothness: float) -> PoissonTask:
+        """Return the task of these rows without a ceiling."""
+        return PoissonTask(self, parts, smoothness, _OVERFLOW)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -126,7 +134,7 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
     def misfit(self, w: Vec) -> float:
         """Return half the deviance of the training rows, without the ceiling."""
         train = self.parts.train
-        return number(np.sum(_apply_weights(train, _half_deviances(train.y, _scores(train, w), _OVERFLOW))))
+        return number(np.sum(_apply_weights(train, self._half_deviances(train.y, _scores(train, w), _OVERFLOW))))
 
     def expansion(self, w: Vec) -> Expansion:
         """Return the gradient and the Hessian of ``misfit``."""
@@ -173,7 +181,7 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
 
         def measure(part: Part) -> dict[str, float]:
             expected = weighted_sum(shares, [self._predicted(part, w) for w in models])
-            return _count_metrics(part, np.log(np.maximum(expected, np.finfo(expected.dtype).tiny)))
+            return self._count_metrics(part, np.log(np.maximum(expected, np.finfo(expected.dtype).tiny)))
 
         return report(self.parts, measure(self.parts.train)["loss"] * self._mean_weight(), measure)
 
@@ -229,16 +237,34 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return _apply_weights(part, np.exp(capped) * (1 + (scores - capped)) - part.y)
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
-        return _apply_weights(part, _half_deviances(part.y, _scores(part, w), self.log_ceiling))
+        return _apply_weights(part, self._half_deviances(part.y, _scores(part, w), self.log_ceiling))
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        return _count_metrics(part, _scores(part, w))
+        return self._count_metrics(part, _scores(part, w))
+
+    def _count_metrics(self, part: Part, scores: Vec) -> dict[str, float]:
+        """Return Poisson's mean deviance, the mean loss, and the root mean squared error of exp(``scores``)."""
+        errors = np.exp(np.minimum(scores, _OVERFLOW)) - part.y
+        deviance = 2 * _average(part, PoissonTask._half_deviances(self, part.y, scores, _OVERFLOW))
+        loss = _average(part, self._half_deviances(part.y, scores, _OVERFLOW))
+        return {"deviance": deviance, "loss": loss, "rmse": _average(part, errors * errors) ** 0.5}
+
+    def _half_deviances(self, y: Vec, scores: Vec, log_ceiling: float) -> Vec:
+        """Return mu - y + y log(y / mu), (m,), with mu = exp(scores) continued by a parabola above the ceiling."""
+        capped = np.minimum(scores, log_ceiling)
+        excess = scores - capped
+        # Relative to log y, so that the terms of a large count do not cancel.
+        positive = np.where(y > 0, y, 1)
+        log_ratio = capped - np.log(positive)
+        below = np.where(y > 0, y * (np.expm1(log_ratio) - log_ratio), np.exp(capped))
+        deviances: Vec = below + excess * (np.exp(capped) * (1 + excess / 2) - y)
+        return deviances
 
 
-def _check_counts(y: Vec) -> Vec:
+def _check_counts(task: str, y: Vec) -> Vec:
     """Return ``y`` (m,); raise ConfigError for a negative one."""
     if (y < 0).any():
-        raise ConfigError(f"task 'poisson' is for counts; the data have the target {y.min():g}. Use 'least-squares'.")
+        raise ConfigError(f"task {task!r} is for counts; the data have the target {y.min():g}. Use 'least-squares'.")
     return y
 
 
@@ -251,22 +277,3 @@ def _scores(part: Part, w: Vec) -> Vec:
     """Return the logarithms (m,) of the expected counts."""
     scores: Vec = part.x @ w
     return scores if part.offsets is None else scores + part.offsets
-
-
-def _half_deviances(y: Vec, scores: Vec, log_ceiling: float) -> Vec:
-    """Return mu - y + y log(y / mu), (m,), with mu = exp(scores) continued by a parabola above the ceiling."""
-    capped = np.minimum(scores, log_ceiling)
-    excess = scores - capped
-    # Relative to log y, so that the terms of a large count do not cancel.
-    positive = np.where(y > 0, y, 1)
-    log_ratio = capped - np.log(positive)
-    below = np.where(y > 0, y * (np.expm1(log_ratio) - log_ratio), np.exp(capped))
-    deviances: Vec = below + excess * (np.exp(capped) * (1 + excess / 2) - y)
-    return deviances
-
-
-def _count_metrics(part: Part, scores: Vec) -> dict[str, float]:
-    """Return the mean deviance, half of it, and the root of the mean squared error of the counts exp(``scores``)."""
-    errors = np.exp(np.minimum(scores, _OVERFLOW)) - part.y
-    loss = _average(part, _half_deviances(part.y, scores, _OVERFLOW))
-    return {"deviance": 2 * loss, "loss": loss, "rmse": _average(part, errors * errors) ** 0.5}

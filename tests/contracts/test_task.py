@@ -43,7 +43,7 @@ def known(name):
 def build(name, data, **settings):
     """The task with its example settings, and those of these that it has."""
     piece = find("task", name)
-    if name == "poisson" and not data.classes:
+    if name in ("poisson", "negative-binomial") and not data.classes:
         counts = {field: frozen(np.abs(getattr(data, field)).round()) for field in ("y", "held_y", "test_y")}
         data = dataclasses.replace(data, **counts)
     given = {key: value for key, value in {"l2": L2, **settings}.items() if key in known(name)}

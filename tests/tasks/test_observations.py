@@ -36,5 +36,5 @@ def test_the_observations_give_the_misfit_of_the_task(settings, classes, family,
     else:
         losses = logsumexp(scores, axis=1) - scores[np.arange(20), rows.y.astype(int)]
     assert rows.family == family
-    assert all(type(array) is np.ndarray and array.dtype == np.float64 for array in rows[1:])
+    assert all(type(array) is np.ndarray and array.dtype == np.float64 for array in rows[1:5])
     assert rows.weights @ losses == pytest.approx(task.misfit(w), rel=1e-6)

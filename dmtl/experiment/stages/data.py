@@ -11,6 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.attacks.omniscient import Omniscient, parts
+from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Needs
@@ -145,7 +146,7 @@ def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
         return data
     if earlier and earlier.schema and data.reading.rules.has_schema:
         return data._continuing(earlier.schema, earlier.classes)
-    return data._counting() if config.task and config.task["name"] == "poisson" else data
+    return data._counting() if config.task and config.task["name"] in COUNT_LOSSES else data
 
 
 def _check_order(labels: Sequence[str], order: list[int]) -> None:

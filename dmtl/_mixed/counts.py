@@ -1,0 +1,50 @@
+"""The negative binomial law: a count with the mean mu has the variance mu + alpha mu^2, and alpha = 0 is Poisson's.
+
+Lawless, "Negative binomial and mixed Poisson regression", Canadian Journal of Statistics 15, 1987.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from dmtl.core.arrays import Vec
+
+__all__ = ["LARGEST_DISPERSION", "compute_half_deviances", "differentiate_counts", "score_dispersion"]
+
+LARGEST_DISPERSION = 1e3
+"""Beyond it nearly every count is 0, whatever its mean."""
+_NEARLY_POISSON = 1e-4
+"""Below this excess of the variance, the terms of the exact score cancel, and its limit is more precise."""
+
+
+def compute_half_deviances(y: Vec, scores: Vec, dispersion: float) -> Vec:
+    """Return the negative log-likelihood (m,) of the means exp(``scores``), less that of the means ``y``."""
+    log_ratios = np.log1p(dispersion * y) - np.log1p(dispersion * np.exp(scores))
+    deviances: Vec = y * (np.log(np.where(y > 0, y, 1)) - scores) - (y + 1 / dispersion) * log_ratios
+    return deviances
+
+
+def differentiate_counts(y: Vec, means: Vec, dispersion: float) -> tuple[Vec, Vec, Vec]:
+    """Return the first three derivatives (m,) of each row's loss by the logarithm of its mean."""
+    stretches = 1 + dispersion * means
+    curvatures = means / stretches * ((1 + dispersion * y) / stretches)
+    return (means - y) / stretches, curvatures, curvatures * ((1 - dispersion * means) / stretches)
+
+
+def score_dispersion(y: Vec, means: Vec, weights: Vec, leverages: Vec, dispersion: float) -> tuple[float, float]:
+    """Return the derivative of the log-likelihood by alpha, and about its Fisher information.
+
+    Fitted ``means`` are nearer to the counts than the true ones, by the ``leverages`` (m,) of a unit of weight. The
+    term that makes up for it is the expected derivative of the determinant in Laplace's approximation.
+    """
+    from scipy.special import digamma
+
+    stretches = 1 + dispersion * means
+    scores = ((y - means) ** 2 - y) / stretches**2 / 2
+    if dispersion:
+        shape = 1 / dispersion
+        exact = shape * (np.log1p(dispersion * means) - digamma(y + shape) + digamma(shape)) + (y - means) / stretches
+        scores = np.where(dispersion * np.maximum(y, means) < _NEARLY_POISSON, scores, shape * exact)
+    precisions = means / stretches
+    information = weights @ (precisions**2 * np.maximum(1 - leverages, 0.0)) / 2
+    return float(weights @ (scores + precisions * leverages / 2)), float(information)

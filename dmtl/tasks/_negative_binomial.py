@@ -1,0 +1,124 @@
+"""Negative binomial regression, for counts that vary more than Poisson counts."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any, ClassVar, cast
+
+import numpy as np
+
+from dmtl._mixed.counts import LARGEST_DISPERSION, compute_half_deviances, differentiate_counts, score_dispersion
+from dmtl.core._observations import Observations
+from dmtl.core.errors import ConfigError
+from dmtl.core.likelihood import Expansion
+from dmtl.core.types import Mat, Vec
+from dmtl.data.sparse import gram
+from dmtl.tasks._evidence import AUTO
+from dmtl.tasks._poisson import _LEAST_CURVATURE, _OVERFLOW, Poisson, PoissonTask, _mean_count, _scores
+from dmtl.tasks.rows import Part, Parts, _apply_weights
+
+__all__ = ["NegativeBinomial", "NegativeBinomialTask"]
+
+_LEAST_DISPERSION = 1e-9
+"""Stands for 0, by which the loss would divide."""
+_SCORING_STEPS = 6
+_ROWS_PER_PARAMETER = 2
+"""With fewer rows, a rank's own fit leaves too little to show a dispersion."""
+
+
+@dataclass(frozen=True, slots=True)
+class NegativeBinomial(Poisson):
+    """Negative binomial regression: counts with the mean mu_i = e_i exp(x_i' w) and the variance mu_i + alpha mu_i^2.
+
+    f(w) = 1/m sum_i [y_i log(y_i / mu_i) - (y_i + 1/alpha) log((1 + alpha y_i) / (1 + alpha mu_i))] + l2/2 |w|^2.
+
+    The dispersion alpha is 1 / theta of R's glm.nb and glmmTMB. Unless it is given, the ranks of 'mixed-model' estimate
+    one together. With other methods each rank estimates its own before round 0, from the residuals of its own fit.
+    Exposure, weights, the ceiling and predictions are as for 'poisson'. Metrics, as weighted means: loss (as in f),
+    deviance (Poisson's, which does not depend on alpha) and rmse.
+
+    Reference: J. Lawless, Negative binomial and mixed Poisson regression, Canadian Journal of Statistics, 1987.
+    """
+
+    dispersion: float | str = AUTO
+    """alpha, above 0; auto: estimated"""
+    example: ClassVar[Mapping[str, Any]] = {"dispersion": 0.5}
+    _name: ClassVar[str] = "negative-binomial"
+
+    def __post_init__(self) -> None:
+        Poisson.__post_init__(self)
+        given = self.dispersion
+        if given != AUTO and (isinstance(given, str) or not _LEAST_DISPERSION <= given <= LARGEST_DISPERSION):
+            raise ConfigError(
+                f"'negative-binomial' has dispersion={given}. Give a number above 0 and up to {LARGEST_DISPERSION:g}, "
+                f"or {AUTO}."
+            )
+
+    def _bind(self, parts: Parts, smoothness: float) -> PoissonTask:
+        if not isinstance(self.dispersion, str):
+            return NegativeBinomialTask(self, parts, smoothness, _OVERFLOW, self.dispersion)
+        task = NegativeBinomialTask(self, parts, smoothness, _OVERFLOW, 1.0)
+        level = task._level_model()
+        task = task._with_dispersion_at(level, 1)
+        if task.training_rows < _ROWS_PER_PARAMETER * task.dim:
+            return task
+        solution = task._solve(level).solution
+        assert solution is not None
+        return task._with_dispersion_at(solution, task.dim)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class NegativeBinomialTask(PoissonTask):
+    """Negative binomial regression bound to data; see ``NegativeBinomial``. Poisson's smoothness bounds its own."""
+
+    dispersion: float
+    """alpha"""
+    stackable: ClassVar[bool] = False
+
+    def expansion(self, w: Vec) -> Expansion:
+        """Return the gradient and the Hessian of ``misfit``."""
+        train = self.parts.train
+        slopes, curvatures, _ = differentiate_counts(train.y, self._predicted(train, w), self.dispersion)
+        least = _LEAST_CURVATURE / (1 / _mean_count(train) + self.dispersion)
+        hessian = gram(train.x, _apply_weights(train, curvatures + least))
+        return Expansion(train.x.T @ _apply_weights(train, slopes), hessian, np.ones((1, 1)))
+
+    def _with_dispersion_at(self, model: Vec, parameters: int) -> NegativeBinomialTask:
+        """Return the task with the dispersion of the residuals of a model that has fitted so many parameters."""
+        train = self.parts.train
+        y = train.y.astype(np.float64)
+        means = self._predicted(train, model).astype(np.float64)
+        weights = _apply_weights(train, np.ones(len(y)))
+        leverages = np.full(len(y), min(parameters / weights.sum(), 1 / _ROWS_PER_PARAMETER))
+        dispersion = self.dispersion
+        for _ in range(_SCORING_STEPS):
+            score, information = score_dispersion(y, means, weights, leverages, dispersion)
+            # One unit of information keeps a rank with hardly any event near its start.
+            dispersion = min(max(dispersion + score / (information + 1), _LEAST_DISPERSION), LARGEST_DISPERSION)
+        return replace(self, dispersion=dispersion)
+
+    def _observations(self) -> Observations:
+        is_given = cast(NegativeBinomial, self.settings).dispersion != AUTO
+        return PoissonTask._observations(self)._replace(dispersion=self.dispersion, is_dispersion_given=is_given)
+
+    def _bends(self, w: Vec) -> tuple[Vec, Mat]:
+        train = self.parts.train
+        curvatures = _apply_weights(train, self._continue(train.y, _scores(train, w), self.log_ceiling)[2])
+        return curvatures, curvatures.sum(keepdims=True)[None]
+
+    def _slopes(self, part: Part, w: Vec) -> Mat:
+        excess, slopes, curvatures = self._continue(part.y, _scores(part, w), self.log_ceiling)
+        return _apply_weights(part, slopes + excess * curvatures)
+
+    def _half_deviances(self, y: Vec, scores: Vec, log_ceiling: float) -> Vec:
+        excess, slopes, curvatures = self._continue(y, scores, log_ceiling)
+        capped = np.minimum(scores, log_ceiling, dtype=np.float64)
+        below = compute_half_deviances(y.astype(np.float64), capped, self.dispersion).astype(scores.dtype)
+        deviances: Vec = below + excess * (slopes + excess * curvatures / 2)
+        return deviances
+
+    def _continue(self, y: Vec, scores: Vec, log_ceiling: float) -> tuple[Vec, Vec, Vec]:
+        """Return how far the scores exceed the ceiling, and two derivatives of the loss where they stop short of it."""
+        capped = np.minimum(scores, log_ceiling)
+        return scores - capped, *differentiate_counts(y, np.exp(capped), self.dispersion)[:2]
