@@ -27,6 +27,7 @@ __all__ = [
     "FitRecord",
     "TaskRecord",
     "digest_model",
+    "limit_weights",
     "pool_class_scores",
     "pool_scores",
     "read_fit_record",
@@ -35,6 +36,9 @@ __all__ = [
 
 _LARGEST = 2**30
 """Bytes of a file."""
+_MOST_QUARTILES = 4
+_MOST_SHARE = 0.05
+"""A task may weigh as much as four large tasks, or as this share of all tasks if they were large."""
 
 
 class TaskRecord(msgspec.Struct, frozen=True):
@@ -60,6 +64,11 @@ class FitRecord(msgspec.Struct, frozen=True):
     notes: tuple[StoredText, ...] = ()
     """Their advice is data, which the entry point that shows them spells."""
     tasks: dict[str, TaskRecord] = {}
+
+    @property
+    def counts_sites(self) -> bool:
+        """Whether pooled figures limit the weight of a task. A fit of an earlier release keeps those that it had."""
+        return self.format > 4
 
 
 def digest_model(model: Model) -> str:
@@ -96,6 +105,16 @@ def read_fit_record(folder: Path, models: Mapping[str, Model]) -> FitRecord:
     return FitRecord(
         format_number, folds, tuple(dict.fromkeys(notes)), {name: tasks[name] for name in models if name in tasks}
     )
+
+
+def limit_weights(tasks: Sequence[TaskRecord]) -> list[TaskRecord]:
+    """Return the tasks with weights of which none decides a pooled error.
+
+    The limit is a multiple of the upper quartile, which a fifth of the tasks cannot raise beyond the honest weights.
+    """
+    quartile = float(np.quantile([task.weight for task in tasks], 0.75, method="lower"))
+    limit = quartile * max(_MOST_QUARTILES, _MOST_SHARE * len(tasks))
+    return [msgspec.structs.replace(task, weight=min(task.weight, limit)) for task in tasks]
 
 
 def pool_class_scores(tasks: Sequence[TaskRecord]) -> ClassScores | None:

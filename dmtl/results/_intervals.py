@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cached_property
 from itertools import compress
 from math import ceil
 from numbers import Real
@@ -135,7 +136,12 @@ class Calibration:
         informed = best_informed(models)
         flagged = set(compress(informed[1].names, informed[1].flags)) if informed else set()
         sound = [name for name, model in models.items() if not (model.facts.byzantine or name in flagged)]
-        self._pooled = sorted(score for name in sound for score in self._scores[name])
+        lent = [self._scores[name] for name in sound if self._scores[name]]
+        self._pooled = np.array([score for scores in lent for score in scores])
+        sizes = np.array([*map(len, lent)], np.int64)
+        # No task lends more weight than the median one, whatever number of rows it has.
+        most_rows = np.median(sizes) if lent and record.counts_sites else np.inf
+        self._weights = np.minimum(most_rows / sizes, 1.0).repeat(sizes)
         self._borrowing = list[str]()
         if (most := max(len(self._pooled), *map(len, self._scores.values()))) < self._least:
             advice = advise("calibration", None, "a larger {}") if most else advise("calibration", 0.3)
@@ -154,18 +160,26 @@ class Calibration:
             f"intervals hold on average and not for each task: {list_names(self._borrowing, 5)}"
         ]
 
+    @cached_property
+    def _pooled_margin(self) -> float:
+        order = np.argsort(self._pooled)
+        below = np.cumsum(self._weights[order])
+        index = np.searchsorted(below.round(9), round(self._level * (below[-1] + 1), 9))
+        return float(self._pooled[order[min(index, len(order) - 1)]])
+
     def bounds(self, task: str, predictions: Vec) -> tuple[Vec, Vec]:
         """Return the ends (m,) of the intervals around a task's ``predictions``; raise ConfigError for a new task."""
         scores = self._scores.get(task, ())
-        if len(scores) < self._least:
+        if len(scores) >= self._least:
+            margin = scores[max(ceil(round(self._level * (len(scores) + 1), 9)), 1) - 1]
+        else:
             if task not in self._scores or len(self._pooled) < self._least:
                 raise ConfigError(
                     f"task {task!r} has {len(scores)} calibration rows, and a conformal interval of {self._level:g} "
                     f"needs {self._least}. " + advise("conformal", True, "Leave out {}.")
                 )
             self._borrowing.append(task)
-            scores = tuple(self._pooled)
-        margin = scores[max(ceil(round(self._level * (len(scores) + 1), 9)), 1) - 1]
+            margin = self._pooled_margin
         if not self._counts:
             return predictions - margin, predictions + margin
         roots = np.sqrt(predictions)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from itertools import compress, repeat
 from math import pi, sqrt
 
@@ -23,7 +23,7 @@ from dmtl.results._contrasts import (
     variances,
 )
 from dmtl.results._curves import compute_curves, name_features
-from dmtl.results._fit_record import FitRecord, pool_class_scores, pool_scores
+from dmtl.results._fit_record import FitRecord, TaskRecord, limit_weights, pool_class_scores, pool_scores
 from dmtl.results._new_tasks import best_informed, typical_model
 from dmtl.results._summary import Between, Curve, Effect, Summary, TaskSummary, Validation
 from dmtl.results._summary_display import DisplayedSummary
@@ -67,23 +67,36 @@ def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummar
 
 
 def _with_validation(summary: Summary, models: Mapping[str, Model], record: FitRecord) -> Summary:
-    """Add the cross-validated errors. One task in other units would decide their mean, so flagged ones are in none."""
+    """Add the cross-validated errors. One task in other units can make their mean large, so there are two."""
     scored = {name: task for name, task in record.tasks.items() if task.scores and task.weight > 0}
     # Up to format 4, tasks that were cut off counted as flagged, and a finished fit keeps its figures.
-    cut_off = {task.name for task in summary.tasks if task.cut_off and record.format <= 4}
+    cut_off = {task.name for task in summary.tasks if task.cut_off and not record.counts_sites}
     flagged = scored.keys() & {*cut_off, *(task.name for task in summary.flagged)}
-    counted = [task for name, task in scored.items() if not models[name].facts.byzantine and name not in flagged]
+    honest = {name: task for name, task in scored.items() if not models[name].facts.byzantine}
     with entry_point("fit"):
         notes = [*summary.notes, *map(spell, record.notes)]
-    validation = None
-    if counted:
-        rows = sum(task.rows for task in counted)
-        validation = Validation(record.folds, len(counted), rows, pool_scores(counted), pool_class_scores(counted))
-        if flagged:
-            others = ", and those that were cut off" if cut_off else ""
-            notes.append(f"The cross-validated error leaves out the tasks that do not fit{others}.")
+    validation = _pool_errors([task for name, task in honest.items() if name not in flagged], record)
+    if record.counts_sites:
+        every = [*honest.values()]
+        if flagged & honest.keys() and (whole := _pool_errors(every, record)):
+            validation = replace(whole, unflagged=validation)
+        if every and limit_weights(every) != every:
+            notes.append(
+                "Tasks that are far larger than the others count less than their rows in the cross-validated error."
+            )
+    elif validation and flagged:
+        others = ", and those that were cut off" if cut_off else ""
+        notes.append(f"The cross-validated error leaves out the tasks that do not fit{others}.")
     tasks = [replace(task, scores=scored[task.name].scores) if task.name in scored else task for task in summary.tasks]
     return replace(summary, tasks=tuple(tasks), validation=validation, notes=tuple(notes))
+
+
+def _pool_errors(tasks: Sequence[TaskRecord], record: FitRecord) -> Validation | None:
+    if not tasks:
+        return None
+    tasks = limit_weights(tasks) if record.counts_sites else tasks
+    rows = sum(task.rows for task in tasks)
+    return Validation(record.folds, len(tasks), rows, pool_scores(tasks), pool_class_scores(tasks))
 
 
 def _without_population(summary: Summary, models: Mapping[str, Model]) -> Summary:

@@ -148,6 +148,15 @@ class Validation(msgspec.Struct, frozen=True):
     scores: tuple[Score, ...]
     classes: ClassScores | None = None
     """Log loss and calibration of all these rows, and the mean AUC within a task; None unless there are classes."""
+    unflagged: Validation | None = None
+    """The same without the tasks that do not fit; None unless some do and some do not."""
+
+    def list_scores(self) -> list[tuple[str, Score]]:
+        """Return the rows of the table: the scores of all tasks, and then those of the tasks that fit."""
+        fitting = self.unflagged.scores if self.unflagged else ()
+        return [(score.metric, score) for score in self.scores] + [
+            (f"{score.metric}, tasks that fit", score) for score in fitting
+        ]
 
 
 class Summary(msgspec.Struct, frozen=True, kw_only=True):

@@ -161,7 +161,9 @@ def _tasks(summary: Summary, all_tasks: bool) -> Iterator[str]:
 
 def _validation(validation: Validation) -> Iterator[str]:
     rows = [["", "this model", "each task alone", "one pooled model"]]
-    rows += [[score.metric, *map(_number, (score.model, score.alone, score.pooled))] for score in validation.scores]
+    rows += [
+        [name, *map(_number, (score.model, score.alone, score.pooled))] for name, score in validation.list_scores()
+    ]
     scope = f"{_count(validation.rows, 'row')} of {_count(validation.tasks, 'task')}"
     yield f"Cross-validated error ({validation.folds} folds, {scope}; lower is better)"
     yield from _table(rows)

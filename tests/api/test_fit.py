@@ -166,15 +166,16 @@ def test_no_fold_of_a_site_has_fewer_rows_than_it_may_disclose(tmp_path):
     assert counts == [[], [], [6, 7], [6] * 5]
 
 
-def test_a_site_in_other_units_is_named_and_left_out_of_the_error():
+def test_a_site_in_other_units_is_named_and_the_error_is_given_with_and_without_it():
     table = draw_sites(12)
     table.loc[table.site == "s3", "dose"] *= 1000
     with pytest.warns(UserWarning, match="task 's3' does not fit the others"):
         summary = dmtl.fit(table, "dose", "site", folds=2).summary()
     assert "s3: its values of 'dose' are of another size" in str(summary)
     assert summary.effects[1].low < 0.5 < summary.effects[1].high
-    assert summary.validation.tasks == 11
-    assert summary.validation.scores[0].model < 1.3
+    assert (summary.validation.tasks, summary.validation.unflagged.tasks) == (12, 11)
+    assert summary.validation.unflagged.scores[0].model < 1.3
+    assert "RMSE, tasks that fit" in str(summary)
 
 
 def test_tasks_beyond_the_nearest_are_judged_by_their_own_ranks():
