@@ -12,16 +12,12 @@ import numpy as np
 
 from dmtl._mixed.fit import WIDTHS, Prior
 from dmtl._mixed.likelihoods import expand, negative_log_likelihood
-from dmtl._mixed.summary import Design, PseudoRows
+from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["Alone", "OwnModel", "fit_own_model"]
+__all__ = ["FREE_LEVEL", "Alone", "OwnModel", "fit_own_model"]
 
-NOISE_STEPS = np.concatenate((np.arange(-20.0, -3.0), np.arange(-3.0, 3.0, 0.15), np.arange(3.0, 21.0)))
-"""Logarithms of the own residual variance over the typical one that are tried."""
-STRANGE_NOISE = 0.01
-"""Prior probability that the own residual variance has nothing to do with the typical one."""
 FREE_LEVEL = 30.0
 """Prior variance of the intercept of a task that learns alone, in units of its noise."""
 MOST_NEWTON_STEPS = 30
@@ -54,30 +50,26 @@ class _Candidate(NamedTuple):
     log_evidence: float
     model: Vec
     prior_covariance: Mat
-    noise: float
 
 
-def fit_own_model(rows: Observations, own: PseudoRows | None, prior: Prior, alone: Alone, design: Design) -> OwnModel:
-    """Return the posterior; ``own`` are the pseudo-rows of ``rows`` for least squares, and None otherwise."""
+def fit_own_model(rows: Observations, prior: Prior, alone: Alone, design: Design) -> OwnModel:
+    """Return the posterior for classes or counts; ``own_least_squares`` has that for numbers."""
     alone_mean = np.where(design.is_slope, 0.0, alone.model)
     alone_covariance = np.diag(np.where(design.is_slope, alone.variance, FREE_LEVEL))
-    together = _cooperate_by_laplace(rows, prior, design) if own is None else _cooperate_exactly(own, prior, design)
+    together = _cooperate_by_laplace(rows, prior, design)
     cooperation = 1.0
     apart = together
     if alone.probability:
-        if own is None:
-            apart = _find_mode(rows, alone_mean, alone_covariance, alone.model)
-        else:
-            apart = _learn_alone_exactly(own, alone_mean, alone_covariance, prior.noise)
+        apart = _find_mode(rows, alone_mean, alone_covariance, alone.model)
         log_odds = apart.log_evidence - together.log_evidence + np.log(alone.probability / (1 - alone.probability))
         cooperation = float(np.exp(-np.logaddexp(0.0, log_odds)))
     model: Vec = alone.model + cooperation * (together.model - alone.model)
     likelier = together if cooperation >= 0.5 else apart
-    curvature = expand(rows, model).curvature / likelier.noise
+    curvature = expand(rows, model).curvature
     covariance = np.linalg.solve(np.eye(len(model)) + likelier.prior_covariance @ curvature, likelier.prior_covariance)
     if rows.family == "bernoulli" and not design.is_classical:
         model = _moderate(rows, model, covariance)
-    return OwnModel(model, (covariance + covariance.T) / 2, float(likelier.noise), cooperation)
+    return OwnModel(model, (covariance + covariance.T) / 2, 1.0, cooperation)
 
 
 def _moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
@@ -90,55 +82,6 @@ def _moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
     score_variance = float(np.median(np.vecdot(rows.x @ covariance, rows.x)))
     moderated: Vec = (mode + covariance @ skew) / np.sqrt(1 + np.pi / 8 * score_variance)
     return moderated
-
-
-def _cooperate_exactly(own: PseudoRows, prior: Prior, design: Design) -> _Candidate:
-    """Average the posterior means of least squares over the widths of the prior and over the own noise."""
-    covariance = prior.between + prior.uncertainty
-    values, vectors = np.linalg.eigh(own.x @ covariance @ own.x.T)
-    residuals = (own.y - own.x @ prior.mean) @ vectors
-    noises, log_priors = _list_noises(prior, design)
-    possible = prior.width_shares > 0
-    widths = WIDTHS[possible, None] * np.maximum(noises / prior.noise, 1.0) ** prior.coupling
-    variances = widths[:, :, None] * np.maximum(values, 0.0) + noises[:, None]
-    log_evidence = _score_rows(own, residuals, variances, noises) + log_priors
-    log_evidence += np.log(prior.width_shares[possible])[:, None]
-    total = float(np.logaddexp.reduce(log_evidence.ravel()))
-    shares = np.exp(log_evidence - total)
-    gains = np.einsum("wn,wn,wnr->r", shares, widths, 1 / variances)
-    model = prior.mean + covariance @ ((vectors @ (gains * residuals)) @ own.x)
-    width = np.exp(np.sum(shares * np.log(widths)))
-    return _Candidate(total, model, width * covariance, float(np.exp(shares.sum(axis=0) @ np.log(noises))))
-
-
-def _learn_alone_exactly(own: PseudoRows, mean: Vec, relative_covariance: Mat, typical_noise: float) -> _Candidate:
-    """Return the evidence of a prior that scales with the noise, whose logarithm is uniform over a wide range."""
-    values, vectors = np.linalg.eigh(own.x @ relative_covariance @ own.x.T)
-    residuals = (own.y - own.x @ mean) @ vectors
-    stretches = 1 + np.maximum(values, 0.0)
-    squares = float((residuals**2 / stretches).sum()) + own.residual
-    best = max(squares / own.rows, typical_noise * (1e-30 if own.rows > 5 else 0.1))
-    noises = best * np.exp(np.arange(-3.0, 3.0, 0.15))
-    log_evidence = _score_rows(own, residuals, noises[:, None] * stretches, noises) + np.log(0.15 / 6)
-    noise = max(squares / max(own.rows - 1, 1), best)
-    return _Candidate(float(np.logaddexp.reduce(log_evidence)), mean, noise * relative_covariance, noise)
-
-
-def _list_noises(prior: Prior, design: Design) -> tuple[Vec, Vec]:
-    """Return residual variances and the logarithms of their prior probabilities."""
-    if design.is_classical:
-        return np.array([prior.noise]), np.zeros(1)
-    intervals = np.gradient(NOISE_STEPS)
-    usual = np.exp(-prior.noise_freedom / 2 * (NOISE_STEPS + np.exp(-NOISE_STEPS) - 1)) * intervals
-    probabilities = (1 - STRANGE_NOISE) * usual / usual.sum() + STRANGE_NOISE * intervals / intervals.sum()
-    return prior.noise * np.exp(NOISE_STEPS), np.log(probabilities)
-
-
-def _score_rows(own: PseudoRows, residuals: Vec, variances: Mat, noises: Vec) -> Mat:
-    """Return the log-density of all rows, for independent ``residuals`` (r,) with ``variances`` (..., noises, r)."""
-    unexplained = (own.rows - len(residuals)) * np.log(noises) + own.residual / noises
-    log_density: Mat = -((np.log(variances) + residuals**2 / variances).sum(axis=-1) + unexplained) / 2
-    return log_density
 
 
 def _cooperate_by_laplace(rows: Observations, prior: Prior, design: Design) -> _Candidate:
@@ -192,4 +135,4 @@ def _find_mode(rows: Observations, mean: Vec, covariance: Mat, start: Vec) -> _C
             step /= 2
         if gain < 1e-4:
             break
-    return _Candidate(-value - float(np.linalg.slogdet(system)[1]) / 2, mean + covariance @ dual, covariance, 1.0)
+    return _Candidate(-value - float(np.linalg.slogdet(system)[1]) / 2, mean + covariance @ dual, covariance)

@@ -2,22 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import cached_property
+from typing import cast
 
 import numpy as np
 
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.likelihoods import class_contrasts, expand
+from dmtl._mixed.own_least_squares import fit_least_squares, fit_ridges
 from dmtl._mixed.own_model import Alone, OwnModel, fit_own_model
 from dmtl._mixed.propagation import propagate
-from dmtl._mixed.summary import Design, factorise
+from dmtl._mixed.summary import Design, PseudoRows, factorise_all
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.likelihood import Likelihood
 
-__all__ = ["OwnTask", "to_classes"]
+__all__ = ["OwnTask", "fit_own_tasks", "make_own_tasks", "make_tasks_from_sums", "summarise_numbers", "to_classes"]
 
 ALONE = 0.02
 """The prior probability that a task has nothing in common with the others."""
@@ -27,39 +31,47 @@ FIRST_LEVEL_VARIANCE = 4.0
 """Of an intercept of classes, before anything is known of the other tasks."""
 
 
+@dataclass(eq=False)
 class OwnTask:
     """What a rank computes from its own rows. Models are in the coordinates of ``likelihoods``."""
 
-    def __init__(self, task: Likelihood, rows: Observations, design: Design) -> None:
-        self.rows = rows
-        self.design = design
-        model, self._variance = task.alone()
-        self.alone: Vec = model @ to_classes(design) if design.family == "categorical" else model
-        # The prior before anything is known of the other tasks; its variances are in units of the noise.
-        self._first_mean = np.where(design.is_slope, 0.0, self.alone)
-        self._first_variances = np.where(design.is_slope, self._variance, FIRST_LEVEL_VARIANCE)
+    design: Design
+    rows: Observations | Summary
+    """Least squares needs only the summary of its rows."""
+    alone: Vec
+    """(d,) The model of learning alone."""
+    variance: float
+    """The prior variance of a slope under which that is the posterior mode, in units of the noise."""
+    pseudo_rows: PseudoRows | None = None
+    """Those of the summary, for least squares."""
 
     @cached_property
     def first_summary(self) -> Summary:
         """The summary before anything is known of the other tasks."""
+        if isinstance(self.rows, Summary):
+            return self.rows
         return self._summarise(self.alone, self._first_mean, np.diag(self._first_variances), None)
 
-    def fit(self, prior: Prior, arrived_share: float) -> OwnModel:
-        """Return the rank's posterior under a prior that rests on the ``arrived_share`` of the expected tasks."""
-        # Where few summaries have arrived, those who dropped the others may be too many of them.
-        probability = 0.0 if self.design.is_classical else ALONE if arrived_share > ENOUGH_ARRIVED else 0.5
-        exact = factorise(self.first_summary, self.design) if self.design.has_noise else None
-        alone = Alone(self.alone, self._variance, probability)
-        with suppress(np.linalg.LinAlgError):
-            posterior = fit_own_model(self.rows, exact, prior, alone, self.design)
-            if np.isfinite(posterior.model).all() and np.isfinite(posterior.covariance).all():
-                return self._hedge(posterior) if probability > ALONE else posterior
+    @property
+    def _first_mean(self) -> Vec:
+        """With ``_first_variances``, in units of the noise, the prior before anything is known of the other tasks."""
+        return np.where(self.design.is_slope, 0.0, self.alone)
+
+    @property
+    def _first_variances(self) -> Vec:
+        return np.where(self.design.is_slope, self.variance, FIRST_LEVEL_VARIANCE)
+
+    def settle(self, posterior: OwnModel | None, prior: Prior, probability: float) -> OwnModel:
+        """Return what the rank takes of a ``posterior``, which is None if computing it among others has failed."""
+        if posterior is None:
+            with suppress(np.linalg.LinAlgError):
+                (posterior,) = _find_posteriors([self], [prior], probability)
+        if posterior and np.isfinite(posterior.model.sum() + posterior.covariance.sum()):
+            return self._hedge(posterior) if probability > ALONE else posterior
         # A majority of liars can make a prior so extreme that the arithmetic breaks down. It is then of no use.
         between = prior.noise * np.diag(self._first_variances)
         own_prior = prior._replace(mean=self._first_mean, between=between, uncertainty=0 * between)
-        return fit_own_model(self.rows, exact, own_prior, alone, self.design)._replace(
-            model=self.alone, cooperation=0.0
-        )
+        return _find_posteriors([self], [own_prior], probability)[0]._replace(model=self.alone, cooperation=0.0)
 
     def _hedge(self, posterior: OwnModel) -> OwnModel:
         """Go half the way from learning alone, and no farther than the error that is expected of learning alone.
@@ -81,14 +93,64 @@ class OwnTask:
 
     def _summarise(self, model: Vec, mean: Vec, covariance: Mat, between: Mat | None) -> Summary:
         rows = self.rows
+        assert isinstance(rows, Observations), "least squares has a single pass"
         if rows.family in ("bernoulli", "categorical") and not self.design.is_classical:
             return Summary(*propagate(rows, mean, covariance, model), 0.0, len(rows.y))
         quadratic = expand(rows, model)
         if between is not None:
             conditional = np.linalg.solve(np.eye(len(model)) + between @ quadratic.curvature, between)
             quadratic = expand(rows, model, conditional)
-        squares = float(rows.weights @ rows.y**2) if self.design.has_noise else 0.0
-        return Summary(*quadratic, squares, len(rows.y))
+        return Summary(*quadratic, 0.0, len(rows.y))
+
+
+def make_own_tasks(tasks: Sequence[Likelihood], design: Design) -> list[OwnTask]:
+    """Return what the ranks with these tasks compute from their rows."""
+    observations = (cast(Observations, task._observations()) for task in tasks)
+    if design.has_noise:
+        return make_tasks_from_sums([summarise_numbers(rows) for rows in observations], design)
+    own_tasks = []
+    for task, rows in zip(tasks, observations, strict=True):
+        model, variance = task.alone()
+        own_tasks.append(OwnTask(design, rows, model @ to_classes(design), variance))
+    return own_tasks
+
+
+def summarise_numbers(rows: Observations) -> Summary:
+    """Return the summary of least squares. That of several sets of rows is the sum of theirs."""
+    weighted = rows.x.T * rows.weights
+    return Summary(weighted @ rows.x, weighted @ rows.y, float(rows.weights @ rows.y**2), len(rows.y))
+
+
+def make_tasks_from_sums(summaries: Sequence[Summary], design: Design) -> list[OwnTask]:
+    """Return the tasks of least squares with these summaries."""
+    ridges = fit_ridges(summaries, design.has_intercept)
+    own_tasks = []
+    for summary, (model, variance), rows in zip(summaries, ridges, factorise_all(summaries, design), strict=True):
+        # Rows whose features are all zero have no pseudo-rows.
+        rows = rows or PseudoRows(np.zeros((1, design.parameters)), np.zeros(1), summary.squares, summary.rows)
+        own_tasks.append(OwnTask(design, summary, model, variance, rows))
+    return own_tasks
+
+
+def fit_own_tasks(tasks: Sequence[OwnTask], priors: Sequence[Prior], arrived_share: float) -> list[OwnModel]:
+    """Return the posterior of each task, under priors of one fit that has the ``arrived_share`` of the summaries."""
+    # Where few summaries have arrived, those who dropped the others may be too many of them.
+    probability = 0.0 if tasks[0].design.is_classical else ALONE if arrived_share > ENOUGH_ARRIVED else 0.5
+    posteriors: Sequence[OwnModel | None] = [None] * len(tasks)
+    with suppress(np.linalg.LinAlgError):
+        posteriors = _find_posteriors(tasks, priors, probability)
+    parts = zip(tasks, posteriors, priors, strict=True)
+    return [task.settle(posterior, prior, probability) for task, posterior, prior in parts]
+
+
+def _find_posteriors(tasks: Sequence[OwnTask], priors: Sequence[Prior], probability: float) -> list[OwnModel]:
+    """Return the posteriors, given the prior ``probability`` that a task has nothing in common with the others."""
+    design = tasks[0].design
+    alone = [Alone(task.alone, task.variance, probability) for task in tasks]
+    if design.has_noise:
+        return fit_least_squares([cast(PseudoRows, task.pseudo_rows) for task in tasks], priors, alone, design)
+    parts = zip(tasks, priors, alone, strict=True)
+    return [fit_own_model(cast(Observations, task.rows), prior, own, design) for task, prior, own in parts]
 
 
 def to_classes(design: Design) -> Mat:

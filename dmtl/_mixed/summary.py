@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -12,7 +12,9 @@ from dmtl.core._observations import Family
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-__all__ = ["Design", "PseudoRows", "Tasks", "factorise", "stack_tasks"]
+__all__ = ["Design", "PseudoRows", "Tasks", "factorise", "factorise_all", "split_into_batches", "stack_tasks"]
+
+T = TypeVar("T")
 
 LARGEST_NUMBER = 1e60
 """Products of a few numbers of a summary must stay finite."""
@@ -21,6 +23,8 @@ ROUNDING = 1e-10
 """Relative size below which an eigenvalue is zero."""
 TOLERANCE = 1e-6
 """Relative size of a negative eigenvalue that rounding cannot explain."""
+BATCH_NUMBERS = 2**17
+"""Of the largest array of a batch."""
 
 
 class Design(NamedTuple):
@@ -93,27 +97,53 @@ class Tasks(NamedTuple):
         return Tasks(self.x[chosen], self.y[chosen], self.residuals[chosen], self.rows[chosen], self.ranks[chosen])
 
 
+def split_into_batches(items: Sequence[T], numbers: int) -> Iterator[Sequence[T]]:
+    """Yield the items in order, in batches whose arrays fit into the processor's cache; each item needs ``numbers``."""
+    size = max(BATCH_NUMBERS // numbers, 1)
+    for start in range(0, len(items), size):
+        yield items[start : start + size]
+
+
 def factorise(summary: Summary, design: Design) -> PseudoRows | None:
     """Return the pseudo-rows of a summary, or None if no real rows can have that summary."""
-    numbers = np.concatenate((summary.curvature.ravel(), summary.linear, [summary.squares]))
-    diagonal = np.diagonal(summary.curvature)
-    if not (1 <= summary.rows <= MOST_ROWS and np.abs(numbers).max() <= LARGEST_NUMBER and diagonal.min() >= 0):
-        return None
+    return factorise_all([summary], design)[0]
+
+
+def factorise_all(summaries: Sequence[Summary], design: Design) -> list[PseudoRows | None]:
+    """Return what ``factorise`` returns for each summary, with the same bits."""
+    batches = split_into_batches(summaries, design.parameters**2)
+    return [rows for batch in batches for rows in _factorise_batch(batch, design)]
+
+
+def _factorise_batch(summaries: Sequence[Summary], design: Design) -> Iterator[PseudoRows | None]:
+    """With H = D V L V' D for the diagonal D of scales, the pseudo-rows are L^(1/2) V' D and L^(-1/2) V' D^-1 h."""
+    curvatures = np.array([summary.curvature for summary in summaries])
+    linear = np.array([summary.linear for summary in summaries])
+    is_possible = (np.abs(curvatures).max(axis=(1, 2)) <= LARGEST_NUMBER) & (np.abs(linear) <= LARGEST_NUMBER).all(
+        axis=1
+    )
+    curvatures[~is_possible] = 0.0
+    linear[~is_possible] = 0.0
+    diagonals = np.diagonal(curvatures, axis1=1, axis2=2)
+    negligible = ROUNDING**2 * diagonals.max(axis=1, keepdims=True)
     # The rank must not depend on the units of the features.
-    scales = np.sqrt(np.maximum(diagonal, max(ROUNDING**2 * diagonal.max(), 1 / LARGEST_NUMBER)))
-    values, vectors = np.linalg.eigh(summary.curvature / np.outer(scales, scales))
-    kept = values > ROUNDING * max(values[-1], 1.0)
-    if values[0] < -TOLERANCE * max(values[-1], 1.0) or not 0 < kept.sum() <= summary.rows * design.scores:
-        return None
-    roots = np.sqrt(values[kept])
-    targets = (summary.linear / scales) @ vectors[:, kept] / roots
-    residual = 0.0
-    if design.has_noise:
-        residual = summary.squares - float(targets @ targets)
-        if residual < -1e3 * TOLERANCE * abs(summary.squares):
-            return None
-    x = (vectors[:, kept] * roots).T * scales * (diagonal > ROUNDING**2 * diagonal.max())
-    return PseudoRows(x, targets, max(residual, 0.0), int(summary.rows))
+    scales = np.sqrt(np.maximum(diagonals, np.maximum(negligible, 1 / LARGEST_NUMBER)))
+    values, vectors = np.linalg.eigh(curvatures / (scales[:, :, None] * scales[:, None, :]))
+    largest = np.maximum(values[:, -1], 1.0)
+    is_possible &= (diagonals.min(axis=1) >= 0) & (values[:, 0] >= -TOLERANCE * largest)
+    is_kept = values > ROUNDING * largest[:, None]
+    roots = np.sqrt(np.where(is_kept, values, 1.0))
+    targets = np.vecdot(vectors.mT, (linear / scales)[:, None, :]) / roots * is_kept
+    x = vectors.mT * roots[:, :, None] * (scales * (diagonals > negligible))[:, None, :]
+    ranks = (is_kept.sum(axis=1) * is_possible).tolist()
+    explained = np.vecdot(targets, targets).tolist()
+    for index, (summary, rank) in enumerate(zip(summaries, ranks, strict=True)):
+        residual = summary.squares - explained[index] if design.has_noise else 0.0
+        has_rows = 0 < rank <= summary.rows * design.scores and summary.rows <= MOST_ROWS
+        if has_rows and abs(summary.squares) <= LARGEST_NUMBER and residual >= -1e3 * TOLERANCE * abs(summary.squares):
+            yield PseudoRows(x[index, -rank:].copy(), targets[index, -rank:], max(residual, 0.0), int(summary.rows))
+        else:
+            yield None
 
 
 def stack_tasks(tasks: Sequence[PseudoRows]) -> Tasks:

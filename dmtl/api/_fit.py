@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
@@ -16,6 +15,7 @@ from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment.plan import Plan
 from dmtl.results._flagged import describe_flagged
 from dmtl.results.trained import Trained
+from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.observers import Outcome, warn
 from dmtl.runtime.run_files import RunFiles
@@ -73,7 +73,7 @@ def fit(
     robust : bool, default=True
         Screen out tasks that do not fit. With False and ``random`` this is the classical mixed model.
     folds : int, default=5
-        Folds of the cross-validation, each of which takes as long as the fit; 0 for none.
+        Folds of the cross-validation; 0 for none.
     calibration : float, default=0
         The share of each task's rows that is kept out of the fit, for conformal intervals.
     out : str or pathlib.Path, optional
@@ -135,20 +135,13 @@ def fit(
         options={**options, "out": out},
     )
 
-    def track(numbers: range) -> Iterable[int]:
-        if not (progress and sys.stderr.isatty()):
-            return numbers
-        from rich.console import Console
-        from rich.progress import track
-
-        return track(numbers, "cross-validation", console=Console(stderr=True), transient=True)
-
     def run(job: Plan, backend: Backend) -> Outcome:
         files = RunFiles(job) if job.config.out else None
-        return Runner(job, backend, files=files, history=True, progress=progress).run()
+        return Runner(job, backend, files=files, history=True, progress=False).run()
 
     try:
-        fitted = Fitter(request, track).fit(run)
+        with Stages(progress) as stages:
+            fitted = Fitter(request, stages).fit(run)
     except AgreedError as error:
         error.exit()
     warn(warn_of_cuts(fitted.job, is_fit=True))

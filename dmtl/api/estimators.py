@@ -24,7 +24,7 @@ from dmtl.api._history import list_evaluations
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.tables.table import Text
 from dmtl.experiment.config import Config, load
-from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.settings import gathered, overridden
 from dmtl.experiment.specs import Given, make, make_screen
 from dmtl.experiment.stages.data import NATURAL
@@ -138,7 +138,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
     @entry_point("frame")
     def _fit(self, data: Arrays) -> None:
         """Run the network on these rows and keep its models."""
-        runner, outcome = self._run_on_mpi(data) if self._is_rank() else _run(plan(self._configure(data)))
+        runner, outcome = self._run_on_mpi(data) if self._is_rank() else _run(plan_for_runner(self._configure(data)))
         job = runner.job
         trained = (model_of(job, node, state) for node, state in zip(runner.nodes, outcome.states, strict=True))
         models = {model.facts.label: model for model in trained if model}

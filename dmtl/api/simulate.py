@@ -17,7 +17,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
 from dmtl.experiment.config import load
-from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.generators.common import GraphGenerator
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import Warner, warn
@@ -185,7 +185,7 @@ def simulate(
         "eval_every": every,
         "force": force,
     }
-    job = plan(load(settings), tasks=list(tasks))
+    job = plan_for_runner(load(settings), tasks=list(tasks))
     nodes = [job.node(rank) for rank in job.held]
     if states and len(states) != len(nodes):
         raise ConfigError(f"there are {len(states)} states and {len(nodes)} tasks. Give those of the same network.")

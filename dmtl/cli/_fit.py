@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from shlex import quote
-from time import monotonic
 from typing import Any
 
 import msgspec
@@ -15,7 +14,7 @@ from dmtl._inputs.advice import entry_point
 from dmtl._inputs.text import name_list
 from dmtl.api._fitting.request import Request
 from dmtl.api._fitting.runs import Fitted, Fitter
-from dmtl.cli.start import SECONDS, Console, describe_method, say
+from dmtl.cli.start import Console, describe_method, say
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment._powerless import warn_of_powerless
@@ -23,9 +22,12 @@ from dmtl.experiment.plan import Plan
 from dmtl.results._adapt import adapt_to_rows, write_adapted
 from dmtl.results._defence import read_defence
 from dmtl.results._flagged import describe_flagged
+from dmtl.results._summarise import summarise
 from dmtl.results._summary_display import format_summary
 from dmtl.results.trained import Trained
+from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend
+from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.memory import keep_pages
 from dmtl.runtime.observers import Message, Outcome
 from dmtl.runtime.run_files import RunFiles
@@ -51,6 +53,9 @@ class _BriefConsole(Console):
             for warning in (*warn_of_cuts(self._job, is_fit=True), *self._powerless):
                 say(warning, warning=True)
 
+    def evaluated(self, evaluation: Evaluation) -> None:
+        """Leave the progress to the stages of the fit."""
+
     def told(self, message: Message) -> None:
         # The summary has the notes on the data.
         is_note = message.text in (*self._job.pool.notes, describe_target(self._job), *self._powerless)
@@ -68,24 +73,19 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
     options = {**options, "gaps": _column_names(options["gaps"]), "name": "fit"}
     request = Request(**{**arguments, **lists}, options=options)
 
-    began = monotonic()
     held = list[Message]()
-
-    def track(folds: range) -> Iterator[int]:
-        for fold in folds:
-            if not quiet and monotonic() - began > SECONDS:
-                say(f"cross-validation: fold {fold + 1} of {len(folds)}")
-            yield fold
 
     def run(job: Plan, backend: Backend) -> Outcome:
         console = _BriefConsole(job, backend, quiet, held)
-        return Runner(job, backend, [console], files=RunFiles(job), signals=True, progress=not quiet).run(not quiet)
+        return Runner(job, backend, [console], files=RunFiles(job), signals=True, progress=False).run(not quiet)
 
-    fitter = Fitter(request, track, finalise=True)
+    stages = Stages(not quiet, say)
+    fitter = Fitter(request, stages, finalise=True)
     try:
-        fitted = fitter.fit(run)
+        with stages:
+            fitted = fitter.fit(run)
         code = fitted.outcome.exit_code
-        has_result = fitted.models and fitter.backend.first
+        has_result = fitted.models and fitter.backend.speaks()
         if has_result:
             _print_result(fitted, quiet)
         for message in held:
@@ -111,7 +111,8 @@ def _print_result(fitted: Fitted, quiet: bool) -> None:
     """Print the summary without what the run has said already."""
     folder = fitted.outcome.folder
     assert folder is not None
-    summary = Trained(folder).summary()
+    # Other processes have written their errors and models into the folder, if they share it.
+    summary = Trained(folder).summary() if fitted.job.seat else summarise(fitted.models, fitted.record)
     if quiet:
         for sentence in describe_flagged(summary):
             say(sentence, warning=True)

@@ -15,7 +15,7 @@ from dmtl.core.errors import DmtlError
 from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment._safeguard import name_defence
 from dmtl.experiment.config import load
-from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.specs import make
 from dmtl.results._flagged import describe_flagged, read_model_summary
 from dmtl.results._summary import Summary
@@ -120,7 +120,7 @@ def start(settings: Settings, quiet: bool = False, resume: str = "") -> int:
     else:
         transport = raw.get("transport")
         if not (is_rank(transport) or transport in ("sync", "async")):
-            job = plan(load(settings()))
+            job = plan_for_runner(load(settings()))
             processes = processes_for(job)
             return _run(job, Forked(processes) if processes > 1 else Local(), quiet, resume, default_method)
         backend = MpiBackend(True, raw)

@@ -16,6 +16,7 @@ from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast
 import numpy as np
 
 from dmtl.core._inference import Inference
+from dmtl.core._joint import GatherHashes, JointRounds
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.core.messages import Inbox, View
 from dmtl.core.piece import Piece, default
@@ -598,6 +599,17 @@ class Algorithm(Method, Generic[S]):
             The weight of each model in the mean prediction.
         """
         return state.x[None], np.ones(1)
+
+    def _joint_rounds(self) -> type[JointRounds] | None:
+        """Return what takes the rounds of all nodes of a process at once, or None if each node takes its own."""
+        return None
+
+    def _count_messages(self, rounds: int) -> int:
+        """Return how many messages a link that is always active carries in so many rounds."""
+        return rounds
+
+    def _resume(self, states: Mapping[int, S], gather: GatherHashes) -> None:
+        """Take note of the saved states of the ranks of this process. All processes call it before they go on."""
 
     def _inference(self, state: S, task: Task) -> Inference | None:
         """Return population effects and uncertainties, or None if the method estimates none."""

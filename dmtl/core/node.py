@@ -191,8 +191,9 @@ class Node:
             The total size of its messages.
         """
         schedule = self.channel.schedule if self.channel else None
-        messages = schedule.messages(self.view.rank, rounds) if schedule else len(self.view.targets) * rounds
-        return self.message_bytes * messages
+        if schedule:
+            return self.message_bytes * schedule.messages(self.view.rank, rounds)
+        return self.message_bytes * len(self.view.targets) * self.algorithm._count_messages(rounds)
 
     def active(self, round: int) -> tuple[list[int], list[int]]:
         """List the neighbours whose links are active in a round.

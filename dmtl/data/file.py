@@ -67,8 +67,9 @@ class File(Data):
     """column or array with 1 for test rows and 0 for others; empty: ``test``, if there is one; none: they are drawn"""
     drop: str = ""
     """columns to leave out, joined by +; in all such lists a name with a + is in brackets: age+[Na+]"""
-    target_kind: Literal["auto", "classes", "numbers"] = "auto"
-    """whether targets are classes or quantities; auto: by their values"""
+    target_kind: Literal["auto", "classes", "numbers", "scales"] = "auto"
+    """whether targets are classes or quantities; auto: by their values; scales: the same, but a few whole numbers such
+    as 60, 70, 80 or ratings from 1 to 5 are quantities"""
     classes: int = -1
     """-1: as many as there are; 0: as target_kind=numbers; c >= 2: 0 .. c-1, or up to c different values in order"""
     categories: Literal["refuse", "onehot"] = "refuse"
@@ -238,7 +239,7 @@ class File(Data):
 
     @property
     def _auto_kind(self) -> bool:
-        return self.target_kind == "auto" and self.classes < 0
+        return self.target_kind in ("auto", "scales") and self.classes < 0
 
     @property
     def _asked(self) -> Asked:

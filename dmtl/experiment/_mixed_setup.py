@@ -10,26 +10,26 @@ from typing import TypeVar
 import msgspec
 import numpy as np
 
+from dmtl._inputs.advice import advise
+from dmtl._mixed.own_task import OwnTask
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed.byzantine import ByzantineGossip, FitRehearsal, falsify
 from dmtl.algorithms._mixed.gossip import Gossip
 from dmtl.algorithms._mixed.method import MixedModel
 from dmtl.algorithms._mixed.records import Codec
-from dmtl.algorithms._mixed.schedule import count_nearest, plan_schedule
+from dmtl.algorithms._mixed.schedule import Schedule, count_passes, plan_schedule
+from dmtl.algorithms._mixed.selection import Selection, count_affordable, count_former_nearest, make_tie_breaker
 from dmtl.algorithms._mixed.session import Session
 from dmtl.core._summary import Conduct, Summary
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Attack
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
-from dmtl.experiment._rank_tasks import RankTasks
+from dmtl.data.collective import Collective, OwnRanks
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.stages.method import describe_unfinished
-from dmtl.network.conditions import Conditions
-from dmtl.network.topology import Topology
 
-__all__ = ["SITE_SECRET", "plan_mixed_model", "try_mixed_model"]
+__all__ = ["SITE_SECRET", "may_share", "plan_fold", "plan_mixed_model", "try_mixed_model"]
 
 T = TypeVar("T")
 
@@ -41,46 +41,51 @@ AUTO_WORK = 3e10
 """The most that ``auto`` spends on ranks that share no fit: ranks times kept tasks times parameters cubed."""
 PACED_ROUNDS = 60
 """The least rounds with ``--pace``, which is given so that ranks have time to return."""
+FEW_RANKS = 32
+"""Up to so many, each rank relays for itself. That costs little, and a rank that has died can return within a pass."""
+FIRST_FORMAT_WITH_SAMPLES = 5
 
 
 def plan_mixed_model(method: MixedModel, draft: Draft) -> Plan:
     """Return the plan of a run that asks for the mixed model; raise CompatibilityError if that cannot run."""
     plan = draft.assemble(method)
     _check_settings(plan.config)
-    setup = MixedSetup(method, plan._tasks, plan.topology)
-    if obstacle := setup.find_obstacle(is_chosen_by_auto=False):
+    if obstacle := _find_obstacle(plan, method, is_chosen_by_auto=False):
         raise CompatibilityError(f"'mixed-model' cannot run, because {obstacle}. Use 'auto'.")
-    return _schedule(plan, setup, draft)[0]
+    return _add_gossip(plan, method, draft)[0]
 
 
 def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
     """Return the plan for ``auto``, and a clause that says why another method suits better; empty if none does."""
     plan = draft.assemble(method)
-    setup = MixedSetup(method, plan._tasks, plan.topology)
-    if obstacle := setup.find_obstacle(is_chosen_by_auto=True):
+    if obstacle := _find_obstacle(plan, method, is_chosen_by_auto=True):
         return plan, obstacle
-    plan, needed = _schedule(plan, setup, draft)
+    plan, needed = _add_gossip(plan, method, draft)
     if needed > plan.config.rounds:
         return plan, f"summaries need {needed} rounds on this graph and --rounds gives fewer"
     return plan, ""
 
 
-def _schedule(plan: Plan, setup: MixedSetup, draft: Draft) -> tuple[Plan, int]:
-    """Return the plan with its algorithm, and the rounds that this needs on the graph."""
-    least_rounds = draft.given_rounds or (PACED_ROUNDS if plan.config.pace else 0)
-    algorithm = setup.make_algorithm(plan.conditions, plan.changing is not None, least_rounds)
-    needed = algorithm.session.schedule.rounds
-    config = msgspec.structs.replace(plan.config, rounds=draft.given_rounds or needed)
-    warnings = (*plan.warnings, *filter(None, [describe_unfinished(plan.method, config, needed)]))
-    return plan._replace(config=config, algorithm=algorithm, warnings=warnings, setup=_seal), needed
+def plan_fold(plan: Plan, fold: int, own_tasks: Mapping[int, OwnTask], seat: Collective | None) -> Plan:
+    """Return the plan of a finished run for other rows, on the new ``seat`` of its process."""
+    assert isinstance(plan.algorithm, Gossip)
+    assert isinstance(plan.method, MixedModel)
+    session = plan.algorithm.session
+    schedule = session.schedule
+    if not _find_obstacle_to_joint_rounds(plan, plan.method):
+        schedule = _make_joint_schedule(session.design)
+    rounds = schedule.rounds
+    config = msgspec.structs.replace(
+        plan.config, rounds=rounds, eval_every=rounds, checkpoint_every=0, trace=False, timeline=False
+    )
+    algorithm = Gossip(session.for_fold(fold, own_tasks, schedule))
+    own = OwnRanks(seat, plan.process) if seat else None
+    return plan._replace(config=config, algorithm=algorithm, seat=seat, setup=partial(_seal, own=own))
 
 
-def _seal(plan: Plan) -> Mapping[int, Gossip]:
-    """Announce the seals of all ranks; return the algorithms of the Byzantine ranks that forge summaries."""
-    if not (isinstance(plan.method, MixedModel) and isinstance(plan.algorithm, Gossip)):
-        return {}
-    attacks = {rank: byzantine.attack for rank, byzantine in plan.byzantine.items()}
-    return MixedSetup(plan.method, plan._tasks, plan.topology).seal(plan.algorithm, attacks)
+def may_share(plan: Plan, rank: int, design: Design) -> bool:
+    """Return whether a rank of this process has enough rows for a summary."""
+    return plan._data.may_disclose(rank, design.features)
 
 
 def _check_settings(config: Config) -> None:
@@ -98,135 +103,189 @@ def _check_settings(config: Config) -> None:
             )
 
 
-class MixedSetup:
-    """The preparation of one run. In a job of several processes all of them make the same calls."""
-
-    def __init__(self, method: MixedModel, tasks: RankTasks, topology: Topology) -> None:
-        self._method = method
-        self._tasks = tasks
-        self._topology = topology
-        self._task = tasks.get(tasks.data.ranks[0])
-
-    def find_obstacle(self, is_chosen_by_auto: bool) -> str:
-        """Return a clause that says why the tasks call for another method; empty if they do not."""
-        task = self._task
-        most = AUTO_PARAMETERS if is_chosen_by_auto else MOST_PARAMETERS
-        if task.dim > 2 * most:  # Even without the scores of the first class, at least half of them are free.
-            return f"a summary of {task.dim:,} parameters is too large (at most {most:,})"
-        if not isinstance(task, Likelihood) or task._observations() is None:
-            return "the loss is none of least-squares, logistic, softmax and poisson"
-        design = self._describe_design()
-        parameters = design.parameters
-        if parameters > most:
-            return f"a summary of {parameters:,} parameters is too large (at most {most:,})"
-        ranks = self._topology.size
-        withholding = ranks - sum(self._gather("shares a summary", self._may_share, bool))
-        if withholding > ranks / 2 if is_chosen_by_auto else withholding == ranks:
-            return (
-                f"{withholding} of {ranks} sites have too few rows to share a summary of {parameters} parameters (each "
-                f"needs {ROWS_PER_PARAMETER * design.features}; min_count=1 in --data lifts this protection)"
-            )
-        nearest = count_nearest(self._method.nearest, ranks, design)
-        if is_chosen_by_auto and nearest < ranks and ranks * nearest * parameters**3 > AUTO_WORK:
-            return f"{ranks:,} ranks would each need a fit of their own with {parameters} parameters"
-        return ""
-
-    def make_algorithm(self, conditions: Conditions, changing: bool, rounds: int) -> Gossip:
-        """Return the algorithm of honest ranks, which cannot run before ``seal`` has been called.
-
-        It takes as many ``rounds`` as it needs, and more if more are given.
-        """
-        design = self._describe_design()
-        codec = Codec(design, self._tasks.config.dtype)
-        links = self._topology.mixing.links
-        nearest = count_nearest(self._method.nearest, links.size, design)
-        schedule = plan_schedule(
-            links, nearest, design, codec.record_words * codec.dtype.itemsize, conditions, changing
+def _find_obstacle(plan: Plan, method: MixedModel, is_chosen_by_auto: bool) -> str:
+    """Return a clause that says why the tasks call for another method; empty if they do not. It is collective."""
+    task = plan._tasks.get(plan._data.ranks[0])
+    most = AUTO_PARAMETERS if is_chosen_by_auto else MOST_PARAMETERS
+    if task.dim > 2 * most:  # Even without the scores of the first class, at least half of them are free.
+        return f"a summary of {task.dim:,} parameters is too large (at most {most:,})"
+    if not isinstance(task, Likelihood) or task._observations() is None:
+        return "the loss is none of least-squares, logistic, softmax and poisson"
+    design = _describe_design(plan, method)
+    parameters = design.parameters
+    if parameters > most:
+        return f"a summary of {parameters:,} parameters is too large (at most {most:,})"
+    ranks = plan.topology.size
+    withholding = ranks - sum(
+        _gather(plan, plan.own, "shares a summary", partial(may_share, plan, design=design), bool)
+    )
+    if withholding > ranks / 2 if is_chosen_by_auto else withholding == ranks:
+        return (
+            f"{withholding} of {ranks} sites have too few rows to share a summary of {parameters} parameters (each "
+            f"needs {ROWS_PER_PARAMETER * design.features}"
+            + advise("data.min_count", 1, "; {} lifts this protection")
+            + ")"
         )
-        return Gossip(Session(codec, schedule.stretch(rounds), links, os.environb.get(SITE_SECRET.encode(), b"")))
+    if is_chosen_by_auto and method.nearest < ranks and ranks * method.nearest * parameters**3 > AUTO_WORK:
+        return f"{ranks:,} ranks would each need a fit of their own with {parameters} parameters"
+    return ""
 
-    def seal(self, honest: Gossip, attacks: Mapping[int, Attack | None]) -> dict[int, Gossip]:
-        """Announce the seals of all ranks; return the algorithms of the Byzantine ranks that forge summaries."""
-        session = honest.session
-        conducts = {rank: attack._conduct_with_summaries() for rank, attack in attacks.items() if attack}
-        forgers = self._prepare_forgers(session, {rank: conduct for rank, conduct in conducts.items() if conduct})
 
-        def announce(rank: int) -> bytes:
-            if not self._may_share(rank):
-                return b""
-            return session.announce(rank, self._tasks.get(rank), forgers[rank][1] if rank in forgers else None)
+def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int]:
+    """Return the plan with the algorithm of honest ranks, and the rounds that this needs on the graph."""
+    config = plan.config
+    design = _describe_design(plan, method)
+    codec = Codec(design, config.dtype)
+    is_joint = _choose_joint_rounds(plan, method, draft)
+    is_former = config._format < FIRST_FORMAT_WITH_SAMPLES
+    links = plan.topology.mixing.links
+    if is_former:
+        selection = Selection(links, min(method.nearest, links.size) or count_former_nearest(links.size, design))
+    else:
+        count = min(method.nearest, links.size) or count_affordable(links.size, design, has_own_stores=not is_joint)
+        tie_breaker = make_tie_breaker(config.seed, links.size) if count < links.size else None
+        selection = Selection(links, count, not method.nearest, tie_breaker)
+    if is_joint:
+        schedule = _make_joint_schedule(design)
+    else:
+        changing = plan.changing is not None
+        schedule = plan_schedule(selection, design, codec.record_bytes, plan.conditions, changing, is_former)
+    schedule = schedule.stretch(draft.given_rounds or (PACED_ROUNDS if config.pace else 0))
+    spec = config.algorithm | {"flooding": "processes" if is_joint else "ranks"}
+    config = msgspec.structs.replace(config, rounds=draft.given_rounds or schedule.rounds, algorithm=spec)
+    warnings = (*plan.warnings, *filter(None, [describe_unfinished(method, config, schedule.rounds)]))
+    algorithm = Gossip(Session(codec, schedule, selection))
+    return plan._replace(config=config, algorithm=algorithm, warnings=warnings, setup=_prepare), schedule.rounds
 
-        session.accept(self._gather("seal of the summary", announce, bytes))
-        return {rank: algorithm for rank, (algorithm, _) in forgers.items()}
 
-    def _prepare_forgers(
-        self, session: Session, conducts: Mapping[int, Conduct]
-    ) -> dict[int, tuple[Gossip, Callable[[Summary], Summary]]]:
-        """Return the algorithm and the first forgery of each forging rank of this process."""
-        if not conducts:
-            return {}
+def _make_joint_schedule(design: Design) -> Schedule:
+    return Schedule(slots=1, passes=count_passes(design), period=1, delay=0, is_joint=True)
 
-        def flatten(rank: int) -> bytes:
-            if not self._may_share(rank):
-                return b""
-            summary = session.prepare(rank, self._tasks.get(rank)).first_summary
-            return np.concatenate((summary.curvature.ravel(), summary.linear, summary[2:])).tobytes()
 
-        size = session.design.parameters
-        summaries = {}
-        for rank, data in enumerate(self._gather("summary for a simulated attacker", flatten, bytes)):
-            if len(data) == 8 * (size * size + size + 2):
-                curvature, linear, (squares, rows) = np.split(np.frombuffer(data), [size * size, -2])
-                summaries[rank] = Summary(curvature.reshape(size, size), linear, float(squares), int(rows))
-        colluders = tuple(sorted(conducts.keys() & summaries.keys()))
-        own_colluders = [rank for rank in colluders if rank in self._tasks.data.ranks]
-        if not own_colluders:
-            return {}
-        rehearsal = FitRehearsal(summaries, colluders, session.design)
-        distinct = dict.fromkeys(conducts[rank] for rank in own_colluders)
-        forgeries = {conduct: conduct.forge(rehearsal, self._tasks.config.seed) for conduct in distinct}
-        forgers: dict[int, tuple[Gossip, Callable[[Summary], Summary]]] = {}
-        for rank in own_colluders:
-            forgery = forgeries[conducts[rank]][rank]
-            forge = partial(falsify, forgery=forgery, mean=rehearsal.mean, noise=rehearsal.noise, design=session.design)
-            forgers[rank] = (ByzantineGossip(session, conducts[rank], forgery), forge)
-        return forgers
+def _choose_joint_rounds(plan: Plan, method: MixedModel, draft: Draft) -> bool:
+    """Return whether processes relay for their ranks; raise CompatibilityError if they are asked to and cannot."""
+    obstacle = _find_obstacle_to_joint_rounds(plan, method)
+    if method.flooding == "processes" and obstacle:
+        raise CompatibilityError(f"'mixed-model' has flooding=processes, and {obstacle}. Give flooding=ranks.")
+    if method.flooding != "auto":
+        return method.flooding == "processes"
+    # Where each rank has a process, it holds and checks each record once anyway.
+    shares_processes = plan.topology.size > (plan.seat.size if plan.seat else 1)
+    return draft.has_runner and shares_processes and plan.topology.size > FEW_RANKS and not obstacle
 
-    def _may_share(self, rank: int) -> bool:
-        return self._tasks.data.may_disclose(rank, self._task.dim // max(self._task.intercepts, 1))
 
-    def _gather(self, topic: str, fact: Callable[[int], T], kind: type[T]) -> Sequence[T]:
-        own = self._tasks.data.own
-        return own.ask(topic, fact, kind) if own else [fact(rank) for rank in range(self._topology.size)]
+def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
+    """Return a clause that says why it matters which way a record takes; empty if it does not."""
+    conditions = plan.conditions
+    conducts = [one.attack._conduct_with_summaries() for one in plan.byzantine.values() if one.attack]
+    obstacles = {
+        "with nearest each rank keeps other tasks": 0 < method.nearest < plan.topology.size,
+        "links lose or delay messages, or change": conditions.unreliable or conditions.timed or plan.changing,
+        "ranks join late": conditions.later,
+        "an attack alters single messages": any(not conduct or conduct.relay == "equivocate" for conduct in conducts),
+    }
+    return next((clause for clause, is_present in obstacles.items() if is_present), "")
 
-    def _describe_design(self) -> Design:
-        task = self._task
-        rows = task._observations() if isinstance(task, Likelihood) else None
-        assert rows is not None
-        features = rows.x.shape[1]
-        scores = task.dim // features - (rows.family == "categorical")
-        random = self._find_random_features(features - bool(task.intercepts))
-        has_levels = self._method.random.strip() != "0"
-        dictionary = self._tasks.data.dictionary
-        groups = dictionary.groups if dictionary else ()
-        has_intercept = bool(task.intercepts)
-        return Design(rows.family, features, scores, has_intercept, random, self._method.robust, has_levels, groups)
 
-    def _find_random_features(self, count: int) -> tuple[int, ...] | None:
-        """Return the features that the setting ``random`` names; a categorical column stands for all its levels."""
-        text = self._method.random.strip()
-        if not text:
-            return None
-        if text in ("0", "1"):
-            return ()
-        if self._tasks.config.features:
-            raise ConfigError(f"random={text} names columns, and --features replaces them. Leave out one of the two.")
-        names = self._tasks.data.pool.features or [f"x{feature}" for feature in range(count)]
-        columns = [name.partition("=")[0] for name in names]
-        features: set[int] = set()
-        for name in [text] if text in names else map(str.strip, text.replace(",", "+").split("+")):
-            matches = {feature for feature in range(count) if name in (names[feature], columns[feature])}
-            if not matches and name != "1":
-                raise unknown("column in random:", name, dict.fromkeys(columns))
-            features |= matches
-        return tuple(sorted(features))
+def _prepare(plan: Plan) -> Mapping[int, Gossip]:
+    """Summarise the rows of the ranks of this process, and ``_seal`` the summaries."""
+    if not isinstance(plan.algorithm, Gossip):  # The survivors of a failure announce nothing anew.
+        return {}
+    tasks = {rank: plan._tasks.get(rank) for rank in plan._data.ranks}
+    site_secret = os.environb.get(SITE_SECRET.encode(), b"")
+    plan.algorithm.session.prepare(tasks, site_secret, plan.config._format < FIRST_FORMAT_WITH_SAMPLES)
+    return _seal(plan, plan.own)
+
+
+def _seal(plan: Plan, own: OwnRanks | None) -> Mapping[int, Gossip]:
+    """Announce the seals of all ranks; return the algorithms of the Byzantine ranks that forge summaries."""
+    assert isinstance(plan.algorithm, Gossip)
+    session = plan.algorithm.session
+    attacks = {rank: byzantine.attack for rank, byzantine in plan.byzantine.items() if byzantine.attack}
+    conducts = {rank: conduct for rank, attack in attacks.items() if (conduct := attack._conduct_with_summaries())}
+    session.byzantine = frozenset(plan.byzantine)
+    session.droppers = frozenset(rank for rank, conduct in conducts.items() if conduct.relay == "drop")
+    senders = {
+        rank for rank in session.selection.senders & session.own_tasks.keys() if may_share(plan, rank, session.design)
+    }
+    forgers = _prepare_forgers(plan, own, session, conducts, senders) if conducts else {}
+
+    def announce(rank: int) -> bytes:
+        return session.announce(rank, forgers[rank][1] if rank in forgers else None) if rank in senders else b""
+
+    session.accept(_gather(plan, own, "seal of the summary", announce, bytes))
+    return {rank: algorithm for rank, (algorithm, _) in forgers.items()}
+
+
+def _prepare_forgers(
+    plan: Plan, own: OwnRanks | None, session: Session, conducts: Mapping[int, Conduct], senders: set[int]
+) -> dict[int, tuple[Gossip, Callable[[Summary], Summary]]]:
+    """Return the algorithm and the first forgery of each forging rank among the ``senders`` of this process."""
+
+    def flatten(rank: int) -> bytes:
+        if rank not in senders:
+            return b""
+        summary = session.own_tasks[rank].first_summary
+        return np.concatenate((summary.curvature.ravel(), summary.linear, summary[2:])).tobytes()
+
+    size = session.design.parameters
+    summaries = {}
+    for rank, data in enumerate(_gather(plan, own, "summary for a simulated attacker", flatten, bytes)):
+        if len(data) == 8 * (size * size + size + 2):
+            curvature, linear, (squares, rows) = np.split(np.frombuffer(data), [size * size, -2])
+            summaries[rank] = Summary(curvature.reshape(size, size), linear, float(squares), int(rows))
+    colluders = tuple(sorted(conducts.keys() & summaries.keys()))
+    own_colluders = [rank for rank in colluders if rank in senders]
+    if not own_colluders:
+        return {}
+    rehearsal = FitRehearsal(summaries, colluders, session.design)
+    distinct = dict.fromkeys(conducts[rank] for rank in own_colluders)
+    forgeries = {conduct: conduct.forge(rehearsal, plan.config.seed) for conduct in distinct}
+    forgers: dict[int, tuple[Gossip, Callable[[Summary], Summary]]] = {}
+    for rank in own_colluders:
+        forgery = forgeries[conducts[rank]][rank]
+        forge = partial(falsify, forgery=forgery, mean=rehearsal.mean, noise=rehearsal.noise, design=session.design)
+        forgers[rank] = (ByzantineGossip(session, conducts[rank], forgery), forge)
+    return forgers
+
+
+def _gather(plan: Plan, own: OwnRanks | None, topic: str, fact: Callable[[int], T], kind: type[T]) -> Sequence[T]:
+    return own.ask(topic, fact, kind) if own else [fact(rank) for rank in range(plan.topology.size)]
+
+
+def _describe_design(plan: Plan, method: MixedModel) -> Design:
+    task = plan._tasks.get(plan._data.ranks[0])
+    rows = task._observations() if isinstance(task, Likelihood) else None
+    assert rows is not None
+    features = rows.x.shape[1]
+    scores = task.dim // features - (rows.family == "categorical")
+    has_intercept = bool(task.intercepts)
+    random = _find_random_features(plan, method.random.strip(), features - has_intercept)
+    has_levels = method.random.strip() != "0"
+    dictionary = plan._data.dictionary
+    groups = dictionary.groups if dictionary else ()
+    return Design(rows.family, features, scores, has_intercept, random, method.robust, has_levels, groups)
+
+
+def _find_random_features(plan: Plan, text: str, count: int) -> tuple[int, ...] | None:
+    """Return the features that the setting ``random`` names; a categorical column stands for all its levels."""
+    if not text:
+        return None
+    if text in ("0", "1"):
+        return ()
+    if text == "formula" and (schema := plan.pool.schema) and schema.formula:
+        return schema.formula.random_features
+    if plan.config.features:
+        raise ConfigError(f"random={text} names columns, and --features replaces them. Leave out one of the two.")
+    numbered = [f"x{feature}" for feature in range(count)]
+    names = plan.pool.features or numbered
+    columns = [name.partition("=")[0] for name in names]
+    # The features of the data that come with dmtl also go by their numbers.
+    spellings = list(zip(names, columns, names if plan.pool.schema else numbered, strict=True))
+    features: set[int] = set()
+    for name in [text] if text in names else map(str.strip, text.replace(",", "+").split("+")):
+        matches = {feature for feature in range(count) if name in spellings[feature]}
+        if not matches and name != "1":
+            raise unknown("column in random:", name, dict.fromkeys(columns))
+        features |= matches
+    return tuple(sorted(features))

@@ -242,6 +242,11 @@ class Plan:
         """Whether the ranks have different tasks, and not parts of the same one."""
         return self.config.partition == NATURAL and self.pool.task_count > 1
 
+    @property
+    def steps_jointly(self) -> bool:
+        """Whether all nodes of a process take their rounds at once, so that none can be driven by itself."""
+        return isinstance(self.algorithm, Algorithm) and self.algorithm._joint_rounds() is not None
+
     def label(self, rank: int) -> str:
         """Return the name of a rank's task.
 

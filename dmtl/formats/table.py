@@ -61,6 +61,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "attack forge": {"relay": "drop"},
     },
     5: {
+        "algorithm mixed-model": {"flooding": "ranks"},
         "algorithm drom": {"significance": 0.0},
         "data file": {"trials": "", "formula": "", "outvote": False},
     },

@@ -12,7 +12,7 @@ import msgspec
 import numpy as np
 
 from dmtl._mixed.fit import WIDTH_COUNTS, Prior
-from dmtl._mixed.own_task import OwnTask, to_classes
+from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks, to_classes
 from dmtl._mixed.summary import Design
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.data._frame import Frame
@@ -77,17 +77,15 @@ def _adapt(prior: Model, population: Population, name: str, data: Dataset) -> Mo
     design = Design(rows.family, features, task.dim // features - (rows.family == "categorical"), bool(task.intercepts))
     expansion = to_classes(design)
     noise_freedom = min(population.noise_freedom, _MOST_FREEDOM)
-    posterior = OwnTask(task, rows, design).fit(
-        Prior(
-            mean=population.mean @ expansion,
-            between=expansion.T @ population.between @ expansion,
-            uncertainty=expansion.T @ population.mean_covariance @ expansion,
-            width_shares=WIDTH_COUNTS / WIDTH_COUNTS.sum(),
-            noise=population.noise,
-            noise_freedom=noise_freedom,
-        ),
-        arrived_share=1.0,
+    population_prior = Prior(
+        mean=population.mean @ expansion,
+        between=expansion.T @ population.between @ expansion,
+        uncertainty=expansion.T @ population.mean_covariance @ expansion,
+        width_shares=WIDTH_COUNTS / WIDTH_COUNTS.sum(),
+        noise=population.noise,
+        noise_freedom=noise_freedom,
     )
+    (posterior,) = fit_own_tasks(make_own_tasks([task], design), [population_prior], arrived_share=1.0)
     own = OwnPosterior(expansion @ posterior.covariance @ expansion.T, posterior.noise, noise_freedom + len(rows.y) - 1)
     facts = msgspec.structs.replace(prior.facts, label=name)
     return prior._replace(facts=facts, models=(expansion @ posterior.model)[None], own=own)

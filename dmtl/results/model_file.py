@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import islice
-
 import msgspec
 import numpy as np
 
@@ -17,11 +15,6 @@ from dmtl.formats.table import FORMAT
 from dmtl.results._model_choice import trains_one_model
 
 __all__ = ["model_of", "packed_model", "packed_predictors"]
-
-_POPULATION_BYTES = 2**22
-"""Every rank stores the population while the copies of one process stay below this size."""
-_COPIES = 3
-"""Beyond it, so many honest ranks of each process do: the population grows with the number of tasks."""
 
 
 def model_of(plan: Plan, node: Node, state: NodeState) -> Model | None:
@@ -82,20 +75,13 @@ def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inferenc
     )
     metadata = {"dmtl": msgspec.json.encode(facts).decode(), "dmtl.format": str(FORMAT)}
     if inference is not None:
-        verdict = verdict_at(inference, int(np.searchsorted(inference.ranks, rank)))
+        index = int(inference.ranks.searchsorted(rank))
+        verdict = verdict_at(inference, index) if rank in inference.ranks[index : index + 1] else None
         arrays |= own_arrays(
             OwnPosterior(inference.own_covariance, inference.own_noise, inference.own_freedom, verdict)
         )
-        population = population_arrays(inference)
-        if _stores_population(plan, rank, sum(array.nbytes for array in population.values())):
-            arrays |= population
+        if len(inference.effects):
+            arrays |= population_arrays(inference)
             metadata["dmtl.tasks"] = msgspec.json.encode([*map(plan.label, inference.ranks.tolist())]).decode()
     contents = {name: np.ascontiguousarray(array) for name, array in arrays.items()}
     return save(contents, metadata)
-
-
-def _stores_population(plan: Plan, rank: int, size: int) -> bool:
-    """Return whether a rank stores a population of ``size`` bytes; the folder of every process gets one."""
-    ranks = plan.own.ranks if plan.own else range(plan.topology.size)
-    honest = (other for other in ranks if other not in plan.byzantine)
-    return len(ranks) * size <= _POPULATION_BYTES or rank in islice(honest, _COPIES)

@@ -19,10 +19,12 @@ from __future__ import annotations
 
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack
 from signal import Signals
 from typing import Any, NoReturn, Protocol, TypeVar
+
+import numpy as np
 
 from dmtl.core.errors import DmtlError
 from dmtl.core.loop import Stop
@@ -38,6 +40,8 @@ __all__ = ["AgreedError", "Backend", "Run", "States", "disagreement", "minimises
 T = TypeVar("T")
 States = Sequence[NodeState]
 """one for each node of a process"""
+_HASHES_AT_ONCE = 28
+"""A hash with its rank is nine numbers, and ``Backend.gather`` carries 256."""
 
 
 class AgreedError(DmtlError):
@@ -127,6 +131,20 @@ class Backend(ABC):
         """Return the ``numbers`` of each process, which are at least 0."""
         return [list(numbers)]
 
+    def gather_hashes(self, own: Mapping[int, bytes]) -> Mapping[int, bytes]:
+        """Return the SHA-256 hashes that the processes announce for some of their own ranks; collective."""
+        entries = [[rank, *np.frombuffer(digest, "<u4").tolist()] for rank, digest in own.items()]
+        process_of = self.job.process.tolist()
+        most = min(max(sum(count) for count in self.gather([len(entries)])), len(process_of))
+        hashes = {}
+        for start in range(0, most, _HASHES_AT_ONCE):
+            numbers = [number for entry in entries[start : start + _HASHES_AT_ONCE] for number in entry]
+            for process, answer in enumerate(self.gather(numbers)):
+                for rank, *words in np.reshape(answer[: len(answer) // 9 * 9], (-1, 9)).tolist():
+                    if rank < len(process_of) and process_of[rank] == process:
+                        hashes[rank] = np.array(words).astype("<u4").tobytes()
+        return hashes
+
     def launch(self, run: Run, work: Callable[[], T]) -> T:
         """Return the result of ``work``, which is the whole run of a process."""
         return work()
@@ -162,6 +180,10 @@ class Backend(ABC):
     def stop_together(self, states: States) -> States:
         """Play on after a signal to the round at which all processes stop."""
         return states
+
+    def speaks(self) -> bool:
+        """Return whether this process tells the result: the first one, or after its death one survivor."""
+        return self.first
 
     def describe_stop(self, round: int) -> str:
         """Return how to resume a run that a signal has stopped."""

@@ -17,7 +17,7 @@ from dmtl.core.node import Node
 from dmtl.core.types import Exchange
 from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config
-from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.conditions import ANY_TIME
 from dmtl.results.checkpoints import guaranteed_round
 from dmtl.results.folder import EventLog, run_folder
@@ -55,7 +55,9 @@ class Connected(Backend):
         """``place`` is the number of this process on its machine."""
         self.collective, self.first, self._place = collective, collective.rank == 0, place
 
-    def plan(self, settings: Callable[[], Config], planner: Planner = plan, ways: Sequence[Way] = ()) -> Plan:
+    def plan(
+        self, settings: Callable[[], Config], planner: Planner = plan_for_runner, ways: Sequence[Way] = ()
+    ) -> Plan:
         """Plan the run together with the other processes, and make the nodes of this one.
 
         ``settings`` is called where its errors reach all processes. Raises AgreedError.
@@ -117,7 +119,8 @@ class Connected(Backend):
 
     def grouped(self, job: Plan) -> bool:
         """Return whether a process may have other ranks than the one with its number."""
-        return job.topology.size > self.collective.size + len(job.conditions.later) or job.config.place
+        has_more_ranks = job.topology.size > self.collective.size + len(job.conditions.later)
+        return has_more_ranks or job.config.place or job.steps_jointly
 
     def end_questions(self) -> None:
         """Tell the other processes that this one has no more questions about their data."""

@@ -31,6 +31,7 @@ from dmtl.core.types import Block, Exchange, Mat, Outbox, View
 from dmtl.data.collective import Collective
 from dmtl.experiment.plan import Plan
 from dmtl.network.weights import Links
+from dmtl.runtime._joint import JointNodes
 from dmtl.runtime.simulated import LocalRound, terminated
 from dmtl.runtime.stacks import round_of
 
@@ -74,6 +75,8 @@ class Places(NamedTuple):
 def places_of(job: Plan, processes: int, seat: Collective | None = None) -> Places:
     """Return the places of a run's ranks: with a ``seat`` those of the plan, else among so many new ``processes``."""
     links, byzantine = job.topology.mixing.links, job.byzantine
+    if job.steps_jointly:
+        return Places(job.process, links, (), ())
     attacking = [rank for rank, parts in byzantine.items() if parts.attack]
     node = next((job.node(rank) for rank in job.held if rank not in attacking), None)
     by_edge = node is not None and node.send(node.start())[0].edges is not None
@@ -124,6 +127,9 @@ class Group:
         """what the transport asks for: neighbours, and no weights"""
         self.algorithm = self
         self._network: LocalRound | None = None
+        self._joint = JointNodes(nodes, places.process) if nodes[0].algorithm._joint_rounds() else None
+        if self._joint:
+            self.message_shape = self._joint.message_shape
 
     @property
     def message_format(self) -> tuple[tuple[int, int], np.dtype[Any]]:
@@ -165,6 +171,8 @@ class Group:
     def play(self, _: object, exchange: Exchange, state: GroupState) -> GroupState:
         """Play one round; see ``loop.Play``."""
         states = state.nodes
+        if self._joint:
+            return self.state(self._joint.play(states, exchange))
         if self._network is None:
             border = _Border(self, exchange) if self.into or self.out else None
             self._network = LocalRound(self.nodes, dict(zip(self.nodes, states, strict=True)), border)

@@ -148,6 +148,9 @@ class Runner:
         job, backend, files = self.job, self.backend, self.files
         given = self.states or (backend.together(lambda: files.load(self.nodes)) if files else ())
         self._nodes = {node.view.rank: node for node in self.nodes}
+        if files and files.resume:
+            saved = {state.view.rank: state.model for state in given}
+            self.nodes[0].algorithm._resume(saved, backend.gather_hashes)
         if files:
             self._open(files)
         for observer in self._observers:

@@ -19,6 +19,7 @@ from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Inbox, Mat
 from dmtl.legacy import former_names
+from dmtl.runtime._joint import JointNodes
 from dmtl.runtime.board import Board
 from dmtl.runtime.stacks import Stack, StackStates, States, stacks_of
 
@@ -55,7 +56,11 @@ def run_nodes(
     over = terminated(nodes, states)
     if round >= stop.round or over:
         return list(states)
-    network = LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
+    network: JointNodes | LocalRound
+    if nodes[0].algorithm._joint_rounds():
+        network = JointNodes(nodes, np.zeros(len(nodes), np.int64))
+    else:
+        network = LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
     while round < stop.round and not over:
         states = network.play(states)
         round += 1

@@ -14,6 +14,7 @@ from dmtl.algorithms._mixed.gossip import Gossip
 from dmtl.algorithms._mixed.method import MixedModel
 from dmtl.algorithms._mixed.records import Codec
 from dmtl.algorithms._mixed.schedule import plan_schedule
+from dmtl.algorithms._mixed.selection import Selection
 from dmtl.algorithms._mixed.session import Session
 from dmtl.algorithms.common.slopes import in_numbers
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphMethod, graph_info
@@ -143,10 +144,12 @@ def sealed_gossip(topology: Topology, tasks: Sequence, dtype=np.float64) -> Goss
     design = Design("gaussian", tasks[0].dim, 1, bool(tasks[0].intercepts))
     codec = Codec(design, dtype)
     links = topology.mixing.links
+    selection = Selection(links, links.size)
     session = Session(
-        codec, plan_schedule(links, links.size, design, 8 * codec.record_words, Conditions(), False), links
+        codec, plan_schedule(selection, design, codec.record_bytes, Conditions(), False, False), selection
     )
-    session.accept([session.announce(rank, task) for rank, task in enumerate(tasks)])
+    session.prepare(dict(enumerate(tasks)))
+    session.accept([session.announce(rank) for rank in range(len(tasks))])
     return Gossip(session)
 
 

@@ -9,8 +9,9 @@ import numpy as np
 
 from dmtl._mixed.fit import Fit, Prior
 from dmtl._mixed.summary import Design, PseudoRows, factorise
-from dmtl.algorithms._mixed.gossip import Gossip, State
+from dmtl.algorithms._mixed.gossip import Gossip
 from dmtl.algorithms._mixed.records import Record
+from dmtl.algorithms._mixed.state import State
 from dmtl.algorithms._mixed.store import Store
 from dmtl.core._summary import Conduct, Forgery, Rehearsal, Summary
 from dmtl.core.types import Block, Mat, Task, Vec, View
@@ -96,8 +97,8 @@ class ByzantineGossip(Gossip):
         state = super().init(x0, task, view)
         if self.conduct.relay != "equivocate":
             return state
-        true_summary = self.session.prepare(view.rank, task).first_summary
-        return state._replace(store=state.store.add(self.session.issue(view.rank, task, true_summary, 0)))
+        true_summary = self.session.own_tasks[view.rank].first_summary
+        return state._replace(store=state.store.add(self.session.issue(view.rank, true_summary, 0)))
 
     def send(self, state: State, view: View) -> Block:
         """Send each neighbour what the conduct allows it to see."""
@@ -117,12 +118,12 @@ class ByzantineGossip(Gossip):
             messages[index] = self.pack([record for record in chosen if record not in hidden], width)
         return messages
 
-    def issue_next(self, rank: int, task: Task, prior: Prior, model: Vec, pass_number: int) -> list[Record]:
+    def issue_next(self, rank: int, prior: Prior, model: Vec, pass_number: int) -> list[Record]:
         """Forge the summary anew around the current population."""
         session = self.session
-        true_summary = session.prepare(rank, task).summarise(prior, model)
+        true_summary = session.own_tasks[rank].summarise(prior, model)
         forged = falsify(true_summary, self.forgery, prior.mean, prior.noise, session.design)
-        records = session.issue(rank, task, forged, pass_number)
+        records = session.issue(rank, forged, pass_number)
         if self.conduct.relay == "equivocate":
-            records += session.issue(rank, task, true_summary, pass_number)
+            records += session.issue(rank, true_summary, pass_number)
         return records

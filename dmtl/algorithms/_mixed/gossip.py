@@ -4,64 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from math import ceil, log, nan
-from typing import Any, ClassVar, NamedTuple
+from math import ceil
+from typing import Any, ClassVar
 
 import numpy as np
 
 from dmtl._mixed.fit import Prior
-from dmtl._mixed.own_task import to_classes
+from dmtl._mixed.own_model import OwnModel
+from dmtl.algorithms._mixed.conclusions import Conclusions
+from dmtl.algorithms._mixed.flooding import ProcessFlooding
 from dmtl.algorithms._mixed.records import Record
 from dmtl.algorithms._mixed.session import Session
+from dmtl.algorithms._mixed.state import NO_INFERENCE, State, keep_own_part
 from dmtl.algorithms._mixed.store import Store
 from dmtl.core._inference import Inference
+from dmtl.core._joint import GatherHashes, JointRounds
 from dmtl.core.types import Algorithm, Block, Inbox, Mix, Needs, Task, Vec, View
 
-__all__ = ["NEEDS", "Gossip", "State"]
+__all__ = ["NEEDS", "Gossip"]
 
 NEEDS = Needs.UNDIRECTED | Needs.UNSCREENED | Needs.LIKELIHOOD
-
-
-class State(NamedTuple):
-    """The state of one rank."""
-
-    x: Vec
-    """(d,) Its model; that of learning alone until the first pass has ended."""
-    store: Store
-    """The records that it holds; none after the last pass."""
-    sent: int
-    """How many of them it has relayed."""
-    passes: int
-    """The number of passes that have ended."""
-    trust: Vec
-    """(k,) The weight of each neighbour's summary in the last fit."""
-    cooperation: float
-    """The probability that the task is like the others."""
-    inference: Inference
-    """Its arrays are empty until the last pass has ended."""
-
-    @property
-    def relation(self) -> Vec:
-        """(8,) The hyperparameters in the order of ``empirical-bayes``, which programs read from states of ``auto``.
-
-        They are the logarithms of the variances of a slope and of the intercept over the noise, and at index 4 that of
-        the noise. The others have no counterpart here and are NaN.
-        """
-        values = np.full(8, nan)
-        variances = np.diagonal(self.inference.between) / self.inference.noise
-        if len(variances) > 1:
-            values[:2] = np.log(np.maximum([variances[:-1].mean(), variances[-1]], 1e-300))
-            values[4] = log(self.inference.noise)
-        return values
-
-
-def _make_empty_inference() -> Inference:
-    vector = np.zeros(0)
-    matrix = np.zeros((0, 0))
-    numbers = np.zeros(0, np.int64)
-    table = np.zeros((0, 0), np.float32)
-    population = (vector, matrix, vector, vector, matrix, matrix, 1.0, 1.0, matrix, 1.0, 1.0)
-    return Inference(*population, numbers, numbers, table, table, table.ravel(), numbers, numbers.reshape(0, 0))
 
 
 @dataclass(frozen=True, eq=False)
@@ -86,9 +48,9 @@ class Gossip(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at the model of learning alone, with the rank's own first summary."""
         session = self.session
-        model = to_classes(session.design) @ session.prepare(view.rank, task).alone
-        store = Store(session.codec).add(session.issue_first(view.rank, task))
-        return State(model.astype(x0.dtype), store, 0, 0, np.ones(len(view.sources)), 0.0, _make_empty_inference())
+        model = session.to_classes @ session.own_tasks[view.rank].alone
+        store = Store(session.codec, tuple(session.issue_first(view.rank)))
+        return State(model.astype(x0.dtype), store, 0, 0, np.ones(len(view.sources)), 0.0, NO_INFERENCE)
 
     def send(self, state: State, view: View) -> Block:
         """Send the same records to all neighbours."""
@@ -106,46 +68,73 @@ class Gossip(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Keep the new authentic records; at the end of a pass, fit."""
-        schedule = self.session.schedule
+        session = self.session
+        schedule = session.schedule
         if state.passes == schedule.passes:
             return state
         sent = min(state.sent + schedule.slots, len(state.store.records))
-        arrived = self.session.receive(view.rank, inbox, state.store.headers)
+        arrived = session.receive(view.rank, inbox, state.store.headers)
         state = state._replace(store=state.store.add(arrived) if arrived else state.store, sent=sent)
         # A rank that returns after its death skips the passes that it has missed.
-        ended, rest = divmod(view.round + 1 - schedule.delay, schedule.period)
-        if ended > state.passes and not rest:
-            return self._end_pass(state._replace(passes=min(ended, schedule.passes)), task, view)
-        return state
+        passes = schedule.count_passes_ending(view.round)
+        if passes <= state.passes:
+            return state
+        conclusions = session.conclude(view.rank, state.store.records, passes)
+        (posterior,) = session.fit_own(conclusions, [view.rank])
+        return self.end_pass(state, passes, conclusions, posterior, task, view)
 
-    def _end_pass(self, state: State, task: Task, view: View) -> State:
+    def end_pass(
+        self,
+        state: State,
+        passes: int,
+        conclusions: Conclusions,
+        posterior: tuple[Prior, OwnModel] | None,
+        task: Task,
+        view: View,
+    ) -> State:
+        """Return the state after so many ``passes``, with what ``Session.fit_own`` has made of the conclusions."""
         session = self.session
-        is_last = state.passes == session.schedule.passes
-        conclusions = session.conclude(view.rank, state.store.records, state.passes)
-        if is_last:
-            state = state._replace(store=Store(session.codec), sent=0)
-        if conclusions.fit is None:
-            return state._replace(trust=np.zeros(len(view.sources)))
-        own_task = session.prepare(view.rank, task)
-        prior = conclusions.prior_for(view.rank)
-        own = own_task.fit(prior, conclusions.arrived_share)
+        is_last = passes == session.schedule.passes
+        store = Store(session.codec) if is_last else state.store
+        sent = 0 if is_last else state.sent
         trust = np.array([conclusions.weight_of(source) for source in view.sources])
-        if trust.any() or len(conclusions.fit.used) > 1 or session.design.is_classical:
-            model = to_classes(session.design) @ own.model
-            state = state._replace(x=model.astype(state.x.dtype), cooperation=own.cooperation)
-        if is_last:
-            return state._replace(trust=trust, inference=conclusions.report(view.rank, own))
-        records = self.issue_next(view.rank, task, prior, own.model, state.passes)
-        return state._replace(trust=trust, store=state.store.add(records))
+        if posterior is None or conclusions.fit is None:
+            return state._replace(store=store, sent=sent, passes=passes, trust=trust)
+        prior, own = posterior
+        model = state.x
+        cooperation = state.cooperation
+        inference = state.inference
+        if len(conclusions.fit.used) > 1 or trust.any() or session.design.is_classical:
+            model = (session.to_classes @ own.model).astype(state.x.dtype)
+            cooperation = own.cooperation
+        if not is_last:
+            store = store.add(self.issue_next(view.rank, prior, own.model, passes))
+        elif session.reports:
+            inference = conclusions.report(view.rank, own)
+            if not session.keeps_population(view.rank, conclusions):
+                inference = keep_own_part(inference, view.rank)
+        return State(model, store, sent, passes, trust, cooperation, inference)
 
-    def issue_next(self, rank: int, task: Task, prior: Prior, model: Vec, pass_number: int) -> list[Record]:
+    def issue_next(self, rank: int, prior: Prior, model: Vec, pass_number: int) -> list[Record]:
         """Return the rank's records of a later pass."""
-        summary = self.session.prepare(rank, task).summarise(prior, model)
-        return self.session.issue(rank, task, summary, pass_number)
+        return self.session.issue(rank, self.session.own_tasks[rank].summarise(prior, model), pass_number)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the weight of each neighbour's summary, and the probability that the task is like the others."""
         return {"trust": state.trust, "cooperation": state.cooperation}
 
     def _inference(self, state: State, task: Task) -> Inference | None:
-        return state.inference if len(state.inference.ranks) else None
+        return state.inference if len(state.inference.own_covariance) else None
+
+    def _joint_rounds(self) -> type[JointRounds] | None:
+        return ProcessFlooding if self.session.schedule.is_joint else None
+
+    def _count_messages(self, rounds: int) -> int:
+        """Where processes relay, a link stands for one message for each summary and pass."""
+        schedule = self.session.schedule
+        if not schedule.is_joint:
+            return rounds
+        return min(max(rounds - schedule.delay, 0) // schedule.period, schedule.passes) * self.session.selection.count
+
+    def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
+        self.session.restore_seals({rank: state.store.records for rank, state in states.items()}, gather)

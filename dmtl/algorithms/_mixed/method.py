@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import ClassVar
+from typing import ClassVar, Literal
 
 from dmtl.algorithms._mixed.gossip import NEEDS
 from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
@@ -18,7 +18,7 @@ class MixedModel(Method):
     r"""Mixed model: ranks gossip summaries of their rows, screen them, and each fits population and task; no settings.
 
     Model: x_k = m + b_k, b_k ~ N(0, S). A summary is the quadratic form of a task's likelihood: exact for least
-    squares, and refined in three passes for classes and counts. Ranks relay the summaries of their nearest tasks to
+    squares, and refined in three passes for classes and counts. Ranks relay the summaries of all tasks to
     their neighbours. A summary is sealed by a hash or signed, so a relay can drop it but not alter it. Each rank
     screens what it holds, fits m and S by restricted maximum likelihood, and then its own model under that prior. It
     falls back on learning alone where its rows contradict the prior. S is a variance for each column plus the principal
@@ -41,7 +41,9 @@ class MixedModel(Method):
     robust: bool = True
     """whether summaries are screened"""
     nearest: int = 0
-    """tasks that a rank keeps; 0: all up to 600, else the nearest 128"""
+    """tasks that a rank keeps, by their distance; 0: all, or beyond 128 MB of summaries a common random sample"""
+    flooding: Literal["auto", "ranks", "processes"] = "auto"
+    """who relays; 'processes' needs reliable links and one round a pass, and is the choice of auto above 32 ranks"""
 
     needs: ClassVar[Needs] = NEEDS
     planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph

@@ -8,7 +8,7 @@ of later passes, which classes and counts need, are signed. Two different signed
 author equivocates.
 
 A rank's secrets are derived from its rows and from a secret of its site, so that a resumed or returning rank has them
-again without a file of keys.
+again without a file of keys. The rows enter rounded, because their last bits differ between processors.
 
 Messages are arrays of floating-point numbers. A record is written into them as whole numbers of three or six bytes,
 which single and double precision hold exactly:
@@ -21,7 +21,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 import struct
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import numpy as np
 from numpy.typing import DTypeLike
 
-from dmtl._mixed.summary import Design, PseudoRows, factorise
+from dmtl._mixed.summary import Design, PseudoRows, factorise, factorise_all
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Vec
@@ -37,10 +37,13 @@ from dmtl.core.arrays import Vec
 if TYPE_CHECKING:  # the planner imports this module for every method
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-__all__ = ["Author", "Codec", "Record", "Seal"]
+__all__ = ["Author", "Codec", "Record", "Seal", "digest_rows", "factorise_records"]
 
 HASH_BYTES = 32
 SIGNATURE_BYTES = 64
+SECRET_ROWS = 1000
+"""About so many rows enter the secrets of a rank."""
+SECRET_DECIMALS = 6
 _TRAILER = struct.Struct("<qq32s")
 
 
@@ -93,12 +96,36 @@ class Record:
         return factorise(self.summary, self.design)
 
 
+def factorise_records(records: Iterable[Record]) -> None:
+    """Compute the ``pseudo_rows`` of many records at once, which is several times faster."""
+    lacking = [record for record in records if "pseudo_rows" not in vars(record)]
+    if lacking:
+        summaries = [record.summary for record in lacking]
+        for record, rows in zip(lacking, factorise_all(summaries, lacking[0].design), strict=True):
+            vars(record)["pseudo_rows"] = rows
+
+
+def digest_rows(rows: Observations, is_exact: bool) -> bytes:
+    """Return what the secrets of a rank take from its rows. With ``is_exact`` all bits, as in format 4."""
+    if is_exact:
+        return rows.x.tobytes() + rows.y.tobytes()
+    step = len(rows.y) // SECRET_ROWS + 1
+    numbers = np.concatenate((rows.x[::step].ravel(), rows.y[::step]))
+    return (numbers.round(SECRET_DECIMALS) + 0.0).tobytes()  # Adding 0 makes -0 and 0 the same.
+
+
 class Author:
     """The secrets with which one rank seals and signs."""
 
-    def __init__(self, rank: int, rows: Observations, site_secret: bytes) -> None:
+    def __init__(self, rank: int, rows: bytes, site_secret: bytes) -> None:
+        """``rows`` is the result of ``digest_rows``."""
         self.rank = rank
-        self._seed = hmac.digest(site_secret, rows.x.tobytes() + rows.y.tobytes() + str(rank).encode(), "sha256")
+        self._seed = hmac.digest(site_secret, rows + str(rank).encode(), "sha256")
+        self._nonce = hmac.digest(self._seed, b"nonce", "sha256")
+
+    def for_fold(self, fold: int) -> Author:
+        """Return other secrets for a fold of a cross-validation."""
+        return Author(self.rank, f"fold {fold} of rank ".encode(), self._seed)
 
     @cached_property
     def _key(self) -> Ed25519PrivateKey:
@@ -110,11 +137,12 @@ class Author:
         """Return the content of a record. Its nonce keeps the announced hash from giving the summary away."""
         upper = summary.curvature[_index_upper_triangle(len(summary.linear))]
         numbers = np.concatenate((upper, summary.linear, [summary.squares, summary.rows])).astype("<f8")
-        return numbers.tobytes() + _TRAILER.pack(self.rank, pass_number, hmac.digest(self._seed, b"nonce", "sha256"))
+        return numbers.tobytes() + _TRAILER.pack(self.rank, pass_number, self._nonce)
 
-    def announce(self, first: Summary) -> bytes:
-        """Return the seal of the ``first`` summary as bytes."""
-        return hashlib.sha256(self.write(first, 0)).digest() + self._key.public_key().public_bytes_raw()
+    def announce(self, first: Summary, signs: bool = True) -> bytes:
+        """Return the seal of the ``first`` summary as bytes. Only a rank that ``signs`` later ones needs a key."""
+        key = self._key.public_key().public_bytes_raw() if signs else bytes(HASH_BYTES)
+        return hashlib.sha256(self.write(first, 0)).digest() + key
 
     def sign(self, message: bytes) -> bytes:
         """Return the signature of a message."""
@@ -132,6 +160,11 @@ class Codec:
         self._content_bytes = 8 * (parameters * (parameters + 3) // 2 + 2) + _TRAILER.size
         self.header_words = 2 + -(-HASH_BYTES // self._word_bytes)
         self.record_words = self.header_words + -(-(self._content_bytes + SIGNATURE_BYTES) // self._word_bytes)
+        self.record_bytes = self.record_words * self.dtype.itemsize
+
+    def read_hash(self, record: Record) -> bytes:
+        """Return the hash of a record's content, which for a first summary is that of its seal."""
+        return (self._decode(record.words[2 : self.header_words]) or b"")[:HASH_BYTES]
 
     def issue(self, author: Author, summary: Summary, pass_number: int, run: bytes) -> Record:
         """Return a record of the rank's own; ``run`` identifies the run, so that no other can replay it."""

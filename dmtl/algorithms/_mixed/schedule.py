@@ -1,4 +1,4 @@
-"""Which tasks a rank keeps, how many summaries a message holds, and how many rounds a pass takes."""
+"""How many summaries a message holds, and how many rounds a pass takes."""
 
 from __future__ import annotations
 
@@ -9,19 +9,19 @@ import numpy as np
 
 from dmtl._mixed.population import MANY_PARAMETERS
 from dmtl._mixed.summary import Design
+from dmtl.algorithms._mixed.selection import Selection, find_nearest
 from dmtl.network.conditions import Conditions
 from dmtl.network.weights import Links
 
-__all__ = ["Schedule", "count_nearest", "find_nearest", "plan_schedule"]
+__all__ = ["TURNS", "Schedule", "count_hops", "count_passes", "plan_schedule"]
 
-ALL_UP_TO = 600
-ALL_CLASSICAL_UP_TO = 2000
-NEAREST = 128
-"""Tasks that a rank keeps in a larger network, where no two ranks can share a fit."""
-KEPT_NUMBERS = 4_000_000
-"""Most entries of all the curvatures that a rank keeps by default."""
 INBOX_BYTES = 2**21
 """Beyond this size of all messages of a round, a rank takes more rounds instead."""
+ALL_INBOX_BYTES = 2**28
+"""The same for all ranks together, which one process may have to run."""
+TURNS = 6
+"""The messages over which all records are spread, where links are reliable."""
+LONGEST_DETOUR = 10
 PASSES = 3
 CLASSICAL_PASSES = 6
 SAMPLED_RANKS = 16
@@ -32,8 +32,6 @@ INACTIVE_SHARE = 0.8
 class Schedule(NamedTuple):
     """The same on all ranks."""
 
-    nearest: int
-    """The most tasks that a rank keeps, its own included."""
     slots: int
     """Summaries in one message."""
     passes: int
@@ -41,6 +39,8 @@ class Schedule(NamedTuple):
     """Rounds of a pass."""
     delay: int
     """Further rounds of the first pass, until all ranks have joined and all splits have healed."""
+    is_joint: bool = False
+    """Whether a process relays for all its ranks; see ``flooding``."""
 
     @property
     def rounds(self) -> int:
@@ -52,56 +52,48 @@ class Schedule(NamedTuple):
         spare = max(rounds - self.rounds, 0)
         return self._replace(period=self.period + spare // self.passes, delay=self.delay + spare % self.passes)
 
-
-def count_nearest(given: int, ranks: int, design: Design) -> int:
-    """Return how many tasks a rank keeps; ``given`` is the setting, in which 0 asks for the default."""
-    if given:
-        return min(given, ranks)
-    affordable = max(KEPT_NUMBERS // design.parameters**2, 16)
-    if ranks <= min(ALL_CLASSICAL_UP_TO if design.is_classical else ALL_UP_TO, affordable):
-        return ranks
-    return min(NEAREST, affordable)
+    def count_passes_ending(self, round: int) -> int:
+        """Return the number of passes that are over if one ends with this round, and otherwise 0."""
+        ended, rest = divmod(round + 1 - self.delay, self.period)
+        return 0 if rest else max(min(ended, self.passes), 0)
 
 
-def find_nearest(links: Links, rank: int, count: int) -> tuple[list[int], int]:
-    """Return the ``count`` nearest ranks by distance, and the distance of the last.
+def count_passes(design: Design) -> int:
+    """Return how often the ranks summarise their rows."""
+    if design.has_noise:
+        return 1
+    if design.is_classical:
+        return CLASSICAL_PASSES
+    return PASSES - 1 if design.parameters > MANY_PARAMETERS else PASSES  # the last pass gains least
 
-    Ties go to the lower number. With such a common rule, whatever a rank wants is also wanted by the next rank on a
-    shortest path to it, so that no rank has to relay a summary that it does not keep.
-    """
-    nearest = [rank]
-    reached = {rank}
-    frontier = [rank]
-    distance = 0
-    while len(nearest) < count:
-        neighbours = np.concatenate([links.source[links.start[one] : links.start[one + 1]] for one in frontier])
-        frontier = sorted(set(neighbours.tolist()) - reached)[: count - len(nearest)]
-        if not frontier:
-            break
-        distance += 1
-        nearest += frontier
-        reached.update(frontier)
-    return nearest, distance
+
+def count_hops(depth: int) -> int:
+    """Return the links that a record may need for that distance, with detours around ranks that are dead or drop it."""
+    return depth + min(depth, LONGEST_DETOUR)
 
 
 def plan_schedule(
-    links: Links, nearest: int, design: Design, record_bytes: int, conditions: Conditions, changing: bool
+    selection: Selection, design: Design, record_bytes: int, conditions: Conditions, changing: bool, is_former: bool
 ) -> Schedule:
-    """Return the schedule for a graph whose links may be unreliable, or ``changing`` from round to round."""
-    depth = _estimate_depth(links, nearest)
+    """Return the schedule of ranks with stores of their own, on links that may be unreliable or ``changing``.
+
+    A run of format 4 ``is_former``, and has no limit on the messages of all ranks together.
+    """
+    links = selection.links
+    nearest = selection.count
+    inbox_bytes = INBOX_BYTES if is_former else min(INBOX_BYTES, ALL_INBOX_BYTES // links.size)
+    depth = _estimate_depth(links, selection.reach)
     loss = max(conditions.link.drop, INACTIVE_SHARE * changing, conditions.link.age / (conditions.link.age + 1))
-    wanted_slots = ceil(nearest / (2 if loss else 6))
-    slots = max(min(wanted_slots, INBOX_BYTES // (record_bytes * max(int(np.median(links.degree)), 1))), 1)
+    wanted_slots = ceil(nearest / (2 if loss else TURNS))
+    slots = max(min(wanted_slots, inbox_bytes // (record_bytes * max(int(np.median(links.degree)), 1))), 1)
     turns = ceil(nearest / slots)
     if links.degree.max(initial=0) <= 2 and not loss and not conditions.unreliable:
         slots = min(slots, 3)  # on a ring two new summaries arrive in a round, so none has to wait
         turns = 2 if slots > 1 else 1 + 2 * depth
     elif depth <= 1 and not loss:  # every summary comes straight from its author, and is relayed only to expose lies
         turns = min(turns, 8)
-    hops = depth + min(depth, 10)  # with detours around dead ranks and relays that drop summaries
-    passes = 1 if design.has_noise else CLASSICAL_PASSES if design.is_classical else PASSES
-    if passes == PASSES and design.parameters > MANY_PARAMETERS:
-        passes -= 1  # the last pass gains least
+    hops = count_hops(depth)
+    passes = count_passes(design)
     period = hops + turns
     if loss:
         loss = min(loss, 0.95)
@@ -110,7 +102,7 @@ def plan_schedule(
     delay = max([*conditions.joins.values(), *(split.end for split in conditions.splits)], default=0)
     if delay:
         delay += turns * depth
-    return Schedule(nearest, slots, passes, period, delay)
+    return Schedule(slots, passes, period, delay)
 
 
 def _estimate_depth(links: Links, nearest: int) -> int:

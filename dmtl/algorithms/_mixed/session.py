@@ -1,135 +1,199 @@
 """What the ranks of one process have in common during a run of ``mixed-model``.
 
-Everything here is a cache of a pure function. A record is checked and factorised once in a process, and ranks that hold
-the same records share one fit, with the bits that each would get alone.
+Everything here is agreed before round 0, or is a cache of a pure function. A record is checked and factorised once in a
+process, and ranks that hold the same records share one fit, with the bits that each would get alone.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import cast
 
 import numpy as np
 
-from dmtl._mixed.own_task import OwnTask
+from dmtl._mixed.fit import Prior
+from dmtl._mixed.own_model import OwnModel
+from dmtl._mixed.own_task import OwnTask, fit_own_tasks, make_own_tasks, to_classes
 from dmtl.algorithms._mixed.conclusions import Conclusions
-from dmtl.algorithms._mixed.records import Author, Codec, Record, Seal
-from dmtl.algorithms._mixed.schedule import Schedule, find_nearest
+from dmtl.algorithms._mixed.records import Author, Codec, Record, Seal, digest_rows, factorise_records
+from dmtl.algorithms._mixed.schedule import Schedule
+from dmtl.algorithms._mixed.selection import Selection
+from dmtl.core._joint import GatherHashes
 from dmtl.core._summary import Summary
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Inbox, Task
-from dmtl.network.weights import Links
+from dmtl.core.types import Inbox, Mat, Task
 
 __all__ = ["Session"]
 
 REMEMBERED_FITS = 3
+POPULATION_BYTES = 2**20
+"""Every rank keeps the population while the copies of one process stay below this size."""
 
 
 class Session:
     """The design, the schedule and the seals of a run, and the caches of a process."""
 
-    def __init__(self, codec: Codec, schedule: Schedule, links: Links, site_secret: bytes = b"") -> None:
+    def __init__(self, codec: Codec, schedule: Schedule, selection: Selection) -> None:
         self.codec = codec
         self.design = codec.design
+        self.to_classes = to_classes(codec.design)
         self.schedule = schedule
-        self._links = links
-        self._site_secret = site_secret
-        self._seals: dict[int, Seal] = {}
-        self._run = b""
-        self._tasks: dict[int, OwnTask] = {}
+        self.selection = selection
+        self.reports = True
+        """Whether the ranks end with effects and flags. A fold of a cross-validation needs only their models."""
+        self.own_tasks: dict[int, OwnTask] = {}
+        """What the ranks of this process compute from their rows."""
+        self.byzantine: frozenset[int] = frozenset()
+        self.droppers: frozenset[int] = frozenset()
+        """The simulated Byzantine ranks that relay only the records of their kind."""
         self._authors: dict[int, Author] = {}
         self._first_summaries: dict[int, Summary] = {}
+        self._announcements: list[bytes] = []
+        self._seals: dict[int, Seal] = {}
+        self._run = b""
         self._records: dict[bytes, Record] = {}
-        self._wanted: dict[int, frozenset[int]] = {}
-        self._distinct_wanted: dict[frozenset[int], frozenset[int]] = {}
+        self._reachable: dict[int, frozenset[int]] = {}
         self._conclusions: dict[tuple[frozenset[bytes], frozenset[int]], Conclusions] = {}
+        self._best_informed = (0.0, 0)
+        """The arrived share and the negated number of the last rank that has kept the population."""
 
-    def prepare(self, rank: int, task: Task) -> OwnTask:
-        """Return what a rank of this process computes from its rows."""
-        if rank not in self._tasks:
-            likelihood = cast(Likelihood, task)
-            rows = likelihood._observations() if isinstance(task, Likelihood) else None
+    def prepare(self, tasks: Mapping[int, Task], site_secret: bytes = b"", has_exact_secrets: bool = False) -> None:
+        """Take the tasks of the ranks of this process; ``has_exact_secrets`` is explained by ``digest_rows``."""
+        for rank, task in tasks.items():
+            rows = task._observations() if isinstance(task, Likelihood) else None
             if rows is None or (rows.family, rows.x.shape[1]) != (self.design.family, self.design.features):
                 raise CompatibilityError(
                     f"'mixed-model' needs the same loss and features on all ranks, and rank {rank} has others. "
                     f"Give all ranks the same."
                 )
-            self._tasks[rank] = OwnTask(likelihood, rows, self.design)
-            self._authors[rank] = Author(rank, rows, self._site_secret)
-        return self._tasks[rank]
+            self._authors[rank] = Author(rank, digest_rows(rows, has_exact_secrets), site_secret)
+        likelihoods = cast(list[Likelihood], list(tasks.values()))
+        self.own_tasks = dict(zip(tasks, make_own_tasks(likelihoods, self.design), strict=True))
 
-    def announce(self, rank: int, task: Task, forge: Callable[[Summary], Summary] | None = None) -> bytes:
+    def for_fold(self, fold: int, own_tasks: Mapping[int, OwnTask], schedule: Schedule) -> Session:
+        """Return the session of a fold of a cross-validation, in which the ranks of this process have other rows."""
+        session = Session(self.codec, schedule, self.selection)
+        session.reports = False
+        session.own_tasks = dict(own_tasks)
+        session._authors = {rank: author.for_fold(fold) for rank, author in self._authors.items()}
+        return session
+
+    def announce(self, rank: int, forge: Callable[[Summary], Summary] | None = None) -> bytes:
         """Return the seal of a rank's first summary, which a Byzantine rank may ``forge``."""
-        summary = self.prepare(rank, task).first_summary
+        summary = self.own_tasks[rank].first_summary
         self._first_summaries[rank] = forge(summary) if forge else summary
-        return self._authors[rank].announce(self._first_summaries[rank])
+        return self._authors[rank].announce(self._first_summaries[rank], signs=self.schedule.passes > 1)
 
     def accept(self, announcements: Sequence[bytes]) -> None:
         """Keep what all ranks have announced before round 0."""
+        self._announcements = list(announcements)
         seals = {rank: Seal.parse(announcement) for rank, announcement in enumerate(announcements)}
         self._seals = {rank: seal for rank, seal in seals.items() if seal}
         self._run = hashlib.sha256(b"dmtl mixed-model" + b"".join(announcements)).digest()
 
-    def issue_first(self, rank: int, task: Task) -> list[Record]:
-        """Return the record of the summary that a rank has sealed."""
-        return self.issue(rank, task, self._first_summaries.get(rank) or self.prepare(rank, task).first_summary, 0)
+    def restore_seals(self, saved: Mapping[int, Sequence[Record]], gather: GatherHashes) -> None:
+        """Let the ranks of a resumed run announce the first summaries that they have ``saved``; collective.
 
-    def issue(self, rank: int, task: Task, summary: Summary, pass_number: int) -> list[Record]:
+        On another processor a summary that is computed anew has other last bits, and so another hash.
+        """
+        changed = {}
+        for rank, records in saved.items():
+            first = next((record for record in records if (record.origin, record.pass_number) == (rank, 0)), None)
+            if first and rank in self._seals and self.codec.read_hash(first) != self._seals[rank].first_hash:
+                changed[rank] = self.codec.read_hash(first)
+        for rank, first_hash in gather(changed).items():
+            if rank in self._seals:
+                self._announcements[rank] = first_hash + self._seals[rank].public_key
+        self.accept(self._announcements)
+
+    def issue_first(self, rank: int) -> list[Record]:
+        """Return the record of the summary that a rank has sealed."""
+        return self.issue(rank, self._first_summaries.get(rank) or self.own_tasks[rank].first_summary, 0)
+
+    def issue(self, rank: int, summary: Summary, pass_number: int) -> list[Record]:
         """Return a record of a rank of this process; none if the rank has announced that it shares nothing."""
         if rank not in self._seals:
             return []
-        self.prepare(rank, task)
         record = self.codec.issue(self._authors[rank], summary, pass_number, self._run)
         return [self._records.get(record.header, record)]
 
     def receive(self, rank: int, inbox: Inbox, known: Collection[bytes]) -> list[Record]:
-        """Return the authentic records in a rank's messages that it wants and whose headers are not ``known``."""
-        codec = self.codec
-        slots = self.schedule.slots
+        """Return the authentic records in a rank's messages that it keeps and whose headers are not ``known``."""
         if not len(inbox.age):
             return []
-        words = inbox.messages.reshape(len(inbox.age), -1)[:, : slots * codec.record_words]
-        words = words.reshape(len(inbox.age), slots, codec.record_words)
-        headers = np.ascontiguousarray(words[:, :, : codec.header_words]).reshape(-1, codec.header_words)
-        keys = headers.view(f"V{headers[0].nbytes}").ravel().tolist()
-        unknown = [index for index, key in enumerate(keys) if key not in known]
+        words = inbox.messages.reshape(len(inbox.age), -1)[:, : self.schedule.slots * self.codec.record_words]
+        slots = words[inbox.age >= 0].reshape(-1, self.codec.record_words)
+        return self.read(slots, self.selection.find_kept(rank), self.schedule.passes, known)
+
+    def read(self, slots: Mat, kept: Collection[int], passes: int, known: Collection[bytes]) -> list[Record]:
+        """Return the new authentic records in ``slots`` (count, words) of the ``kept`` tasks and first ``passes``."""
+        headers = np.ascontiguousarray(slots[:, : self.codec.header_words])
+        keys = headers.view(f"V{headers.shape[1] * headers.itemsize}").ravel().tolist()
         arrived: dict[bytes, Record] = {}
-        wanted = self.find_wanted(rank)
-        for index in unknown:
+        for index in [index for index, key in enumerate(keys) if key not in known]:
             origin, pass_number = headers[index, :2].tolist()
-            source, slot = divmod(index, slots)
-            if origin - 1 not in wanted or not pass_number < self.schedule.passes or keys[index] in arrived:
-                continue
-            if inbox.age[source] < 0:
+            if origin - 1 not in kept or not pass_number < passes or keys[index] in arrived:
                 continue
             record = self._records.get(keys[index])
-            if record is None or record.words.tobytes() != words[source, slot].tobytes():
-                record = codec.read(words[source, slot], self._seals, self._run)
+            if record is None or record.words.tobytes() != slots[index].tobytes():
+                record = self.codec.read(slots[index], self._seals, self._run)
             if record is not None:
                 arrived[record.header] = record
                 if len(self._records) < 4 * self.schedule.passes * len(self._seals):  # a liar can sign without end
                     self._records.setdefault(record.header, record)
         return list(arrived.values())
 
-    def find_wanted(self, rank: int) -> frozenset[int]:
-        """Return the ranks whose summaries a rank keeps."""
-        if rank not in self._wanted:
-            nearest = frozenset(find_nearest(self._links, rank, self.schedule.nearest)[0])
-            shared = self._distinct_wanted.setdefault(nearest, nearest)
-            # A set that is not full is a whole component of the graph, and the same for all its members.
-            is_whole = len(nearest) < self.schedule.nearest or len(nearest) == self._links.size
-            self._wanted.update(dict.fromkeys(nearest if is_whole else [rank], shared))
-        return self._wanted[rank]
+    def find_reachable(self, rank: int) -> frozenset[int]:
+        """Return the tasks that a rank keeps and whose records get to it around the ``droppers``."""
+        kept = self.selection.find_kept(rank)
+        if not self.droppers:
+            return kept
+        if rank not in self._reachable:
+            links = self.selection.links
+            relays = {rank}
+            frontier = [rank]
+            while frontier:
+                one = frontier.pop()
+                new = set(links.source[links.start[one] : links.start[one + 1]].tolist()) - relays - self.droppers
+                relays |= new
+                frontier += new
+                if one in self.droppers:  # It hears all that its neighbours hear, which may be known already.
+                    return frozenset().union(kept & self.byzantine, *map(self.find_reachable, new))
+            self._reachable.update(dict.fromkeys(relays, kept & (relays | self.byzantine)))
+        return self._reachable[rank]
 
     def conclude(self, rank: int, records: Sequence[Record], passes: int) -> Conclusions:
         """Return the conclusions from the records of the first ``passes``."""
         records = [record for record in records if record.pass_number < passes]
-        wanted = self.find_wanted(rank)
-        key = (frozenset(record.header for record in records), wanted)
-        conclusions = self._conclusions.pop(key, None) or Conclusions(records, sorted(wanted), self.design)
+        factorise_records(records)
+        kept = self.selection.find_kept(rank)
+        key = (frozenset(record.header for record in records), kept)
+        conclusions = self._conclusions.pop(key, None) or Conclusions(records, sorted(kept), self.design)
         self._conclusions[key] = conclusions
         if len(self._conclusions) > REMEMBERED_FITS:
             del self._conclusions[next(iter(self._conclusions))]
         return conclusions
+
+    def fit_own(self, conclusions: Conclusions, ranks: Sequence[int]) -> Sequence[tuple[Prior, OwnModel] | None]:
+        """Return the prior and the posterior of each of these ranks; None where there is no population."""
+        if conclusions.fit is None:
+            return [None] * len(ranks)
+        priors = [conclusions.prior_for(rank) for rank in ranks]
+        posteriors = fit_own_tasks([self.own_tasks[rank] for rank in ranks], priors, conclusions.arrived_share)
+        return list(zip(priors, posteriors, strict=True))
+
+    def keeps_population(self, rank: int, conclusions: Conclusions) -> bool:
+        """Return whether a rank keeps what it knows about all tasks, which grows with their number.
+
+        In a large run only those honest ranks of a process do that know more than all before them.
+        """
+        size = self.to_classes.shape[0]
+        population_bytes = 24 * size**2 + (8 * size + 44) * self.selection.count
+        if len(self.own_tasks) == 1 or len(self.own_tasks) * population_bytes <= POPULATION_BYTES:
+            return True
+        if rank in self.byzantine or (conclusions.arrived_share, -rank) < self._best_informed:
+            return False
+        self._best_informed = (conclusions.arrived_share, -rank)
+        return True

@@ -26,7 +26,16 @@ from dmtl.results._fit_record import TaskRecord
 from dmtl.results._summary import Score
 from dmtl.results.baseline import LINEAR_LOSSES
 
-__all__ = ["FoldRows", "HeldOut", "assign_folds", "predict_alone", "predict_pooled", "true_targets", "with_scores"]
+__all__ = [
+    "FoldRows",
+    "HeldOut",
+    "assign_folds",
+    "list_training_folds",
+    "predict_alone",
+    "predict_pooled",
+    "true_targets",
+    "with_scores",
+]
 
 _SMALLEST = 1e-12
 """Least probability or expected count in a logarithm."""
@@ -93,6 +102,12 @@ def assign_folds(job: Plan, count: int) -> NDArray[np.int64]:
         part[order] = np.arange(len(first)) * parts // len(first)
         folds[rows] = rng.permutation(count)[part[group]]
     return folds
+
+
+def list_training_folds(job: Plan, folds: NDArray[np.int64], rank: int) -> NDArray[np.int64]:
+    """Return the fold of each training row of a rank, from the ``folds`` of all rows."""
+    own: NDArray[np.int64] = folds[job.rows[rank]]
+    return own[own != _CALIBRATION]
 
 
 def true_targets(data: Dataset) -> Vec:

@@ -9,24 +9,22 @@ from typing import Any
 
 from dmtl._inputs.advice import FIT_TABLE_OPTIONS, NOT_FOR_FIT, advise, join_names
 from dmtl._inputs.text import name_list
-from dmtl.algorithms._mixed.schedule import ALL_UP_TO, KEPT_NUMBERS
 from dmtl.api._fitting.formula import read_arguments
 from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
 from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config, load
-from dmtl.experiment.plan import plan
+from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.registry import names
 from dmtl.experiment.settings import gathered, piece
 from dmtl.experiment.specs import Given, Spec
+from dmtl.network.generators.common import MOST_RANKS
 from dmtl.results.new_rows import file_spec
 
 __all__ = ["FOLDS", "Request"]
 
 FOLDS = 5
 _NEIGHBOURS = 6
-_MOST_NEAREST = 2000
-"""Up to so many tasks, every rank keeps the summaries of all, if they fit into its memory."""
 _TABLE_DEFAULTS = {"categories": "onehot", "missing": "shrunk", "group": "none", "test": "none", "outvote": True}
 _TARGET_KINDS = {"least-squares": "numbers", "poisson": "numbers", "logistic": "classes", "softmax": "classes"}
 
@@ -72,27 +70,24 @@ class Request:
         source = Frame(**table).holding(self.data)
         return load({**settings, "data": Given({"name": "frame", **table}, source)})
 
-    def complete(self, settings: Mapping[str, Any], seat: Collective | None) -> dict[str, Any]:
-        """Return the settings with the defaults that depend on the data. All processes of a job call it together."""
-        keys = "data", "partition", "tasks", "ranks", "topology", "transport"
-        shared = {key: settings[key] for key in keys if key in settings}
-        probe = plan(self.configure({**shared, "algorithm": "local", "test": 0.0, "rounds": 1}), 0, seat)
-        if seat:  # the process of each rank follows from the graph, which was another one here
-            seat._known.clear()
-        if probe.pool.undivided:
-            raise ConfigError(probe.pool.undivided)
-        tasks = probe.topology.size
-        completed = dict(settings)
-        completed.setdefault("topology", f"random-regular:d={_NEIGHBOURS}" if tasks > _NEIGHBOURS + 1 else "complete")
-        method = piece("algorithm", settings["algorithm"], "algorithm")
-        parameters = (probe.pool.x.shape[1] + 1) * max(probe.pool.classes - 1, 1)
-        affordable = tasks * parameters**2 <= KEPT_NUMBERS and not settings.get("features")
-        mixed = method["name"] in ("auto", "mixed-model") and not isinstance(method, Given)
-        if mixed and affordable and ALL_UP_TO < tasks <= _MOST_NEAREST:
-            completed["algorithm"] = {"nearest": tasks, **method}
-        if _are_measurements(probe.pool.kinds) and not {"target_kind", "classes"} & settings["data"].keys():
-            completed["data"] = {**settings["data"], "target_kind": "numbers"}
-        return completed
+    def plan(self, settings: Mapping[str, Any], seat: Collective | None) -> Plan:
+        """Read the table, and return the plan of the run on all rows. All processes of a job call it together."""
+        config = self.configure(settings)
+
+        def choose_topology(tasks: int) -> Spec:
+            if tasks > MOST_RANKS:
+                raise ConfigError(
+                    f"{config.data['path']!r} has {tasks:,} tasks, and a fit can have at most {MOST_RANKS:,}. Name a "
+                    "column with larger groups as the task, or fit a sample of the tasks."
+                )
+            if "topology" in settings:
+                return config.topology
+            return {"name": "random-regular", "d": _NEIGHBOURS} if tasks > _NEIGHBOURS + 1 else {"name": "complete"}
+
+        plan = plan_for_runner(config, 0, seat, choose_topology=choose_topology)
+        if plan.pool.undivided:
+            raise ConfigError(plan.pool.undivided)
+        return plan
 
     @property
     def _is_path(self) -> bool:
@@ -138,6 +133,8 @@ class Request:
             )
         if loss and (kind := _TARGET_KINDS.get(piece("task", loss, "loss")["name"])):
             spec.setdefault("target_kind", kind)
+        if "classes" not in spec:
+            spec.setdefault("target_kind", "scales")
         return spec
 
     def _method_spec(self) -> Spec:
@@ -148,12 +145,3 @@ class Request:
         if changes and isinstance(method, Given):
             raise ConfigError("random and robust are settings of the method. Give them to the object in 'algorithm'.")
         return method | changes if changes else method
-
-
-def _are_measurements(classes: Sequence[str]) -> bool:
-    """Return whether more than two whole numbers are values such as 60, 70, 80 or ratings from 1 to 5, and no codes."""
-    if len(classes) <= 2 or not all(name.removeprefix("-").isdecimal() for name in classes):
-        return False
-    values = sorted(map(int, classes))
-    is_rating = values[0] == 1 and len(values) >= 5
-    return is_rating or values[0] not in (0, 1) or values[-1] - values[0] >= len(values)

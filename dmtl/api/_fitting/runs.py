@@ -2,21 +2,25 @@
 
 Theory of operation
 -------------------
-The run on all rows comes first and writes its files, so that nothing which happens later can cost the model. Each fold
-is a whole run of its own, from the agreed scale to the last round: its held-out rows enter nothing that predicts them.
-Under MPI all processes make these runs together, and each scores its own tasks.
+The table is read once, by the plan of the run on all rows. That run comes first and writes its files, so that nothing
+which happens later can cost the model. Each fold is a run of its own on rows that this plan holds: for the mixed model
+see ``summary_folds``; with any other method it has a plan of its own, from the agreed scale on. Under MPI all processes
+make these runs together, and each scores its own tasks.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
+from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise, store
+from dmtl.algorithms._mixed.gossip import Gossip
 from dmtl.api._fitting.held_out import (
     FoldRows,
     HeldOut,
@@ -27,6 +31,7 @@ from dmtl.api._fitting.held_out import (
     with_scores,
 )
 from dmtl.api._fitting.request import Request
+from dmtl.api._fitting.summary_folds import SummaryFolds
 from dmtl.attacks.omniscient import parts
 from dmtl.core.arrays import Mat
 from dmtl.core.attack import ProtocolAttack
@@ -35,14 +40,13 @@ from dmtl.core.node import Node, NodeState
 from dmtl.data.collective import Collective
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import is_sparse
-from dmtl.experiment.config import Config
-from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.saved_models import Model
-from dmtl.experiment.settings import piece
 from dmtl.experiment.specs import Given
 from dmtl.results._fit_record import FitRecord, TaskRecord, digest_model, write_fit_record
 from dmtl.results._intervals import conformity_scores
 from dmtl.results.model_file import model_of
+from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.links.failures import fault_tolerant
 from dmtl.runtime.local.backend import Local
@@ -56,9 +60,6 @@ __all__ = ["Fitted", "Fitter"]
 
 _FIRST_ROWS = 10
 """A column that numbers the rows counts without a gap for so many; later rows may lack a target."""
-_FEW_NUMBERS = "the few whole numbers of the target are taken as quantities; the loss softmax takes them as classes."
-_POOLED = {"name": "mixed-model", "random": "0", "robust": False}
-"""One model for all rows, where no process has them all."""
 
 
 class Fitted(NamedTuple):
@@ -74,13 +75,13 @@ class Fitted(NamedTuple):
 class Fitter:
     """Plans and runs a request, alone or as one process of an MPI job."""
 
-    def __init__(self, request: Request, track: Callable[[range], Iterable[int]], finalise: bool | None = None) -> None:
-        """``track`` iterates over the folds and may show the progress, and ``finalise`` is that of ``MpiBackend``.
+    def __init__(self, request: Request, stages: Stages, finalise: bool | None = None) -> None:
+        """``stages`` shows the progress, and ``finalise`` is that of ``MpiBackend``.
 
         Raises ConfigError for a wrong argument.
         """
         self._request = request
-        self._track = track
+        self._stages = stages
         self._finalise = finalise
         self._settings = request.read_settings()
         transport = self._settings.get("transport")
@@ -93,7 +94,9 @@ class Fitter:
 
         Under MPI, errors before round 0 are an AgreedError in all processes.
         """
-        job = self._plan(self._complete)
+        self._stages.begin(f"reading {self._settings['data']['path']}")
+        job = self._plan(self._plan_fit, is_first=True)
+        self._stages.begin(f"fitting {job.topology.size:,} tasks")
         outcome = run(job, self.backend)
         if outcome.stopped:
             return Fitted(job, outcome, {}, FitRecord())
@@ -123,26 +126,18 @@ class Fitter:
             self.backend.together(save)
         return Fitted(job, outcome, models, record)
 
-    def _complete(self, seat: Collective | None) -> Config:
-        self._config = self._request.configure(self._request.complete(self._settings, seat))
-        return self._config
+    def _plan_fit(self, seat: Collective | None) -> Plan:
+        job = self._request.plan(self._settings, seat)
+        return job._replace(warnings=(*job.warnings, *_warn_of_row_numbers(job.pool), *_warn_of_names(job.pool)))
 
-    def _plan(self, configure: Callable[[Collective | None], Config]) -> Plan:
+    def _plan(self, make_plan: Callable[[Collective | None], Plan], is_first: bool = False) -> Plan:
         """Make a new backend, and return the plan for it."""
-
-        def make_plan(ranks: int = 0, seat: Collective | None = None) -> Plan:
-            job = plan(configure(seat), ranks, seat)
-            if job.config.data.get("target_kind") == "numbers" and "target_kind" not in self._settings["data"]:
-                job = job._replace(notes=(*job.notes, _FEW_NUMBERS))
-            return job._replace(warnings=(*job.warnings, *_warn_of_row_numbers(job.pool), *_warn_of_names(job.pool)))
-
-        if not self._on_mpi:
-            self.backend = Local()
-            return make_plan()
-        self.backend = backend = MpiBackend(self._finalise, self._settings)
-        return backend.plan(
-            lambda: self._request.configure(self._settings), lambda _, ranks, seat: make_plan(ranks, seat)
-        )
+        self.backend = MpiBackend(self._finalise, self._settings) if self._on_mpi else Local()
+        if is_first and self.backend.first:
+            self._stages.show()
+        if not isinstance(self.backend, MpiBackend):
+            return make_plan(None)
+        return self.backend.plan(lambda: self._request.configure(self._settings), lambda _, __, seat: make_plan(seat))
 
     def _obstacle(self, job: Plan) -> str:
         """Return why the processes cannot make further runs together; the same in all of them."""
@@ -161,11 +156,13 @@ class Fitter:
         folds = assign_folds(job, count)
         held_out = defaultdict[int, list[HeldOut]](list)
         used = {fold for own in self.backend.gather(np.unique(folds[folds >= 0]).tolist()) for fold in own}
+        run_fold = partial(self._run_planned_fold, job, folds)
+        if isinstance(job.algorithm, Gossip):
+            run_fold = partial(self._run_summary_fold, SummaryFolds(job, self.backend.nodes, folds, count))
         try:
-            for fold in self._track(range(count)) if self.backend.first else range(count):
-                if fold not in used:
-                    continue
-                for rank, rows in self._run_fold(job, FoldRows(job, folds, fold)).items():
+            for fold in sorted(used & set(range(count))):
+                self._stages.begin(f"cross-validation: fold {fold + 1} of {count}", fold, count)
+                for rank, rows in run_fold(fold).items():
                     held_out[rank].append(rows)
         except DmtlError as error:
             if self._on_mpi and not isinstance(error, AgreedError):  # the others may be anywhere in that run
@@ -180,13 +177,16 @@ class Fitter:
             notes = (*notes, "There is no cross-validated error: no task here has enough rows to hold some out.")
         return replace(record, folds=count, tasks=tasks, notes=notes)
 
-    def _run_fold(self, whole: Plan, rows: FoldRows) -> dict[int, HeldOut]:
-        """Return the predictions for the test rows of each rank of this process that has some."""
+    def _run_summary_fold(self, folds: SummaryFolds, fold: int) -> dict[int, HeldOut]:
+        """Return the predictions for the rows of a fold, of each rank of this process that has some."""
+        return folds.predict(self._run_quietly(self._plan(partial(folds.plan, fold))))
+
+    def _run_planned_fold(self, whole: Plan, folds: NDArray[np.int64], fold: int) -> dict[int, HeldOut]:
+        """Return the same for a method without summaries."""
         config = replace(
-            self._config,
-            data=Given(dict(whole.config.data), rows),
-            # Only the effects need the summaries of all tasks; those of the nearest predict as well.
-            algorithm=piece("algorithm", self._settings["algorithm"], "algorithm"),
+            self._request.configure(self._settings),
+            data=Given(dict(whole.config.data), FoldRows(whole, folds, fold)),
+            topology=whole.config.topology,
             tasks="",
             test=1 / self._request.folds,  # only says that there are test rows: the pool fixes which
             ranks=whole.topology.size,
@@ -195,17 +195,17 @@ class Fitter:
             trace=False,
             timeline=False,
         )
-        job, nodes, states = self._run_quietly(config)
-        predictions = _predict_all(nodes, states)
+        job = self._plan(lambda seat: plan_for_runner(config, 0, seat))
+        states = self._run_quietly(job)
+        predictions = {
+            node.view.rank: _predict(node, state) for node, state in zip(self.backend.nodes, states, strict=True)
+        }
         datasets = {rank: job.dataset(rank) for rank in predictions}
         pooled: Mapping[int, Mat] = {}
         if not job.apart:
             pooled = predict_pooled(
                 job, {rank: datasets.get(rank) or job.dataset(rank) for rank in range(config.ranks)}
             )
-        elif self._summaries_travel(nodes[0], states[0]):
-            poisoned = [replace(group, attack=None) for group in config.byzantine if group.poison]
-            pooled = _predict_all(*self._run_quietly(replace(config, algorithm=_POOLED, byzantine=poisoned))[1:])
         held_out = dict[int, HeldOut]()
         for rank, data in datasets.items():
             if len(data.test_y):
@@ -214,17 +214,11 @@ class Fitter:
                 held_out[rank] = HeldOut(true_targets(data), weights, predictions[rank], alone, pooled.get(rank))
         return held_out
 
-    def _summaries_travel(self, node: Node, state: NodeState) -> bool:
-        """Return whether the method has exchanged summaries, so that a pooled model discloses nothing more."""
-        has_inference = node.algorithm._inference(state.model, node.task) is not None
-        return any(answer for (answer,) in self.backend.gather([int(has_inference)]))
-
-    def _run_quietly(self, config: Config) -> tuple[Plan, Sequence[Node], Sequence[NodeState]]:
-        job = self._plan(lambda _: config)
+    def _run_quietly(self, job: Plan) -> Sequence[NodeState]:
         outcome = Runner(job, self.backend, progress=False).run(judge=False)
         if outcome.stopped:
             raise TransportError("a run of the cross-validation has lost a rank. The fitted models are complete.")
-        return job, self.backend.nodes, outcome.states
+        return outcome.states
 
 
 def _warn_of_row_numbers(pool: Pool) -> list[str]:
@@ -260,10 +254,6 @@ def _predict(node: Node, state: NodeState) -> Mat:
     models, shares = node.algorithm.predictors(state.model)
     task: Any = node.task
     return weighted_sum(shares, [task.predictions(model) for model in models])
-
-
-def _predict_all(nodes: Sequence[Node], states: Sequence[NodeState]) -> dict[int, Mat]:
-    return {node.view.rank: _predict(node, state) for node, state in zip(nodes, states, strict=True)}
 
 
 def _calibrate(job: Plan, node: Node, state: NodeState) -> tuple[float, ...]:

@@ -154,6 +154,9 @@ class _TargetReader:
             return self._as_quantities("has a type with decimals: quantities, not classes")
         if len(values) < 2 and not self._asked.by_type:
             return self._as_quantities("has one value: quantities, not classes")
+        if self._asked.kind == "scales" and _are_on_a_scale(values):
+            as_classes = advise("loss", "softmax", " ({} takes them as classes)")
+            return self._as_quantities("has a few whole numbers that are taken as quantities" + as_classes)
         return self._as_classes(values)
 
     def _count_values(self, table: Table) -> tuple[list[Any], list[int]]:
@@ -257,7 +260,7 @@ class _TargetReader:
         )
 
     def _as_quantities(self, reason: str) -> Targets:
-        return Targets([*self._columns.values()], (), [f"{'+'.join(self._how.targets)!r} {reason}"])
+        return Targets([*self._columns.values()], (), [f"{'+'.join(self._how.targets)!r} " + reason])
 
     def _as_classes(self, values: Sequence[float] | None) -> Targets:
         """Return whole numbers as classes; ``values`` are the different ones, or None for too many."""
@@ -288,6 +291,12 @@ def _are_texts(counts: Sequence[Seen], how: Reading, asked: Asked) -> bool:
     if any(textual) != all(textual) and not has_mistakes:
         raise SharedError(f"{asked.place}: some targets are text and others numbers. Give targets of one kind.")
     return all(textual) and not (asked.numbers and any(count.numbers for count in counts))
+
+
+def _are_on_a_scale(values: Sequence[float]) -> bool:
+    """Return whether more than two ascending whole numbers are such as 60, 70, 80 or ratings 1 to 5, and no codes."""
+    is_rating = values[0] == 1 and len(values) >= 5
+    return len(values) > 2 and (is_rating or values[0] not in (0, 1) or values[-1] - values[0] >= len(values))
 
 
 def _most_classes(is_text: bool, asked: Asked) -> int:

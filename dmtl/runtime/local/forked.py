@@ -50,6 +50,8 @@ def processes_for(job: Plan) -> int:
     """Return the number of processes for a simulation: as many as there are cores if there are many ranks."""
     if job.topology.size < MANY or job.config.asynchronous or job.conditions.timed or job.task.uses_device:
         return 1
+    if job.setup:  # Its ranks share their work within a process, and each process would repeat it.
+        return 1
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") and hasattr(os, "fork") else 1
 
 

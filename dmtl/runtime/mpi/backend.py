@@ -189,6 +189,14 @@ class MpiBackend(Connected):
                 self._tell_stop(states[0].view.round)
         return states
 
+    def speaks(self) -> bool:
+        """Return whether this is rank 0, or the first of those that have lost it."""
+        if self.first or not fault_tolerant():
+            return self.first
+        loss = self.exchange.lost.get(0)
+        is_dead = loss.why == DIED if loss else 0 in self.notices.dead()
+        return is_dead and is_first(self.folder, ".rank-0000.replaced")
+
     def fail(self, error: BaseException) -> None:
         """Leave by an exception, at any time; no rank waits for this one, whoever catches the exception.
 

@@ -11,9 +11,8 @@ from dmtl._mixed.summary import Design, factorise
 from dmtl.algorithms._mixed import conclusions
 from dmtl.algorithms._mixed.gossip import Gossip
 from dmtl.algorithms._mixed.records import Author, Codec, Seal
-from dmtl.algorithms._mixed.schedule import find_nearest
+from dmtl.algorithms._mixed.selection import find_nearest, make_tie_breaker
 from dmtl.core._inference import Flag
-from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.network.weights import links_of
 from dmtl.results.checkpoints import checkpoint, flatten, unflatten
@@ -29,7 +28,7 @@ HONEST = [rank for rank in range(20) if rank not in BYZANTINE]
 
 
 def make_author(rank, secret=b""):
-    return Author(rank, Observations("gaussian", np.eye(2), np.ones(2), np.ones(2), np.zeros(2)), secret)
+    return Author(rank, b"its rows", secret)
 
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
@@ -99,10 +98,11 @@ def test_ranks_with_the_same_summaries_share_one_fit(monkeypatch):
 def test_a_rank_gets_exactly_its_nearest_tasks_in_a_number_of_rounds_that_the_size_of_the_network_does_not_change():
     graph = nx.random_regular_graph(3, 30, seed=1)
     result = run(build(draw_rows(30, features=1)), graph, "mixed-model:nearest=8")
+    tie_breaker = make_tie_breaker(0, 30)
     for rank in range(30):
         distances = nx.single_source_shortest_path_length(graph, rank)
-        nearest = sorted(graph, key=lambda other: (distances[other], other))[:8]
-        assert find_nearest(links_of(graph), rank, 8)[0] == nearest
+        nearest = sorted(graph, key=lambda other: (distances[other], tie_breaker(other)))[:8]
+        assert find_nearest(links_of(graph), rank, 8, tie_breaker)[0] == nearest
         assert inference_of(result, rank).ranks.tolist() == sorted(nearest)
         assert inference_of(result, rank).rows.all()
     settings = {"algorithm": "mixed-model:nearest=8", "data": "synthetic:rows=10,features=2"}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from dmtl._mixed.own_task import OwnTask
+from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed.conclusions import Conclusions
 from dmtl.algorithms._mixed.records import Record
@@ -31,7 +31,7 @@ def draw_extreme_summary(rng, parameters):
 def test_extreme_summaries(loss, honest, hostile):
     tasks = build(draw_rows(honest, features=3, loss=loss), loss)
     design = Design(FAMILIES[loss], 4, 1, True)
-    own_tasks = [OwnTask(task, task._observations(), design) for task in tasks]
+    own_tasks = make_own_tasks(tasks, design)
     for seed in range(8):
         rng = np.random.default_rng(seed)
         summaries = [own.first_summary for own in own_tasks] + [draw_extreme_summary(rng, 4) for _ in range(hostile)]
@@ -41,7 +41,7 @@ def test_extreme_summaries(loss, honest, hostile):
             if conclusions.fit is None:
                 assert hostile > honest
                 continue
-            posteriors = [own.fit(conclusions.prior_for(rank), 1.0) for rank, own in enumerate(own_tasks)]
+            posteriors = fit_own_tasks(own_tasks, [conclusions.prior_for(rank) for rank in range(honest)], 1.0)
             report = conclusions.report(0, posteriors[0])
         assert all(np.isfinite(part).all() for part in report), seed
         models = [posterior.model for posterior in posteriors]
