@@ -71,6 +71,7 @@ def _recommend_graph(plan: Plan, removed: Collection[int]) -> str:
                     continue
         except ConfigError:
             continue
+        stays = "stays" if size <= _MOST_TRIED else "very likely stays"
         which = "the same degree" if degree == own_degree else f"degree {degree} instead of {own_degree}"
-        return f"The topology random-regular:d={degree}, with {which}, stays connected without these ranks."
+        return f"The topology random-regular:d={degree}, with {which}, {stays} connected without these ranks."
     return "The topology 'complete' cannot be cut."
