@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import Literal, NamedTuple
 
+import numpy as np
+from numpy.typing import NDArray
+
 from dmtl.core.arrays import Mat, Vec
 
 __all__ = ["COUNT_LOSSES", "Family", "Observations"]
@@ -29,3 +32,5 @@ class Observations(NamedTuple):
     """Counts with the mean mu have the variance mu + dispersion mu^2."""
     is_dispersion_given: bool = False
     """Otherwise it is the rank's own estimate, or Poisson's 0."""
+    groups: NDArray[np.int64] | None = None
+    """(m,) The group of each row, if the rows of a group share a random intercept."""

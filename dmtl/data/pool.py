@@ -81,6 +81,11 @@ class Pool:
         columns = {name: getattr(self, name) for name in ("x", "y", "task", "group", "test", "weights", "exposure")}
         return replace(self, **{name: column[rows] for name, column in columns.items() if column is not None})
 
+    @property
+    def is_nested(self) -> bool:
+        """Whether the rows of each group share a random intercept, as a formula has asked."""
+        return bool(self.schema and self.schema.formula and self.schema.formula.level)
+
     @cached_property
     def task_count(self) -> int:
         """The number T of natural tasks."""
@@ -150,6 +155,8 @@ class Dataset:
     """the factor of each row's loss, at least 0; None: 1"""
     exposure: RowValues | None = None
     """the time or size over which each row's events were counted, above 0; None: 1"""
+    groups: NDArray[np.int64] | None = None
+    """(m,) the group of each training row, if the rows of a group share a random intercept"""
 
 
 class Data(Piece, ABC):

@@ -137,6 +137,7 @@ def divided(pool: Pool, rows: Rows, part: Rows) -> Dataset:
         origin=Origin(pool.task[train], pool.task[held], pool.task[tested], count) if count > 1 else None,
         weights=_row_values(pool.weights, train, held, tested),
         exposure=_row_values(pool.exposure, train, held, tested),
+        groups=pool.group[train] if pool.is_nested else None,
     )
 
 
@@ -217,7 +218,8 @@ def with_training_rows(data: Dataset, other: Dataset) -> Dataset:
     origin = data.origin._replace(train=other.origin.train) if data.origin and other.origin else None
     weights = data.weights._replace(train=other.weights.train) if data.weights and other.weights else None
     exposure = data.exposure._replace(train=other.exposure.train) if data.exposure and other.exposure else None
-    return replace(data, x=other.x, y=other.y, half=other.half, origin=origin, weights=weights, exposure=exposure)
+    data = replace(data, x=other.x, y=other.y, half=other.half, groups=other.groups)
+    return replace(data, origin=origin, weights=weights, exposure=exposure)
 
 
 def choose_tasks(pool: Pool, spec: str) -> Pool:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl.core._batched.stacked import number
 from dmtl.core._observations import Observations
@@ -68,6 +69,13 @@ class LeastSquares(RidgeSettings, Rescalable):
 
     def build(self, data: Dataset) -> LeastSquaresTask:
         """Return the task of a rank with these ``data``."""
+        task = self._build(data)
+        if data.groups is None:
+            return task
+        groups = np.resize(data.groups, len(data.y))  # A poison may have changed the number of rows.
+        return replace(task, groups=groups if data.weights is None else groups[data.weights.train > 0])
+
+    def _build(self, data: Dataset) -> LeastSquaresTask:
         if data.classes not in (0, 2):
             raise misfit("least-squares", "numbers or two classes", data.classes)
         parts = prepare("least-squares", data, self.bias, signs if data.classes else lambda y: y, takes_weights=True)
@@ -114,6 +122,8 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
     """Ridge regression bound to data; see ``LeastSquares``."""
 
     classes: int
+    groups: NDArray[np.int64] | None = field(default=None, kw_only=True)
+    """(m,) the groups of the training rows, to which only the mixed model gives intercepts"""
     has_noise: ClassVar[bool] = True
 
     def misfit(self, w: Vec) -> float:
@@ -132,7 +142,7 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         return w, 1 / (l2 * self.training_rows)
 
     def _observations(self) -> Observations:
-        return self._training_observations("gaussian", self.parts.train.y)
+        return self._training_observations("gaussian", self.parts.train.y)._replace(groups=self.groups)
 
     def curvature(self, w: Vec) -> Mat:
         """Return X'X/m + l2 I, (d, d)."""

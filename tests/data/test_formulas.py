@@ -139,6 +139,8 @@ def test_higher_moments_need_more_rows(tmp_path):
         ("y ~ (1 | site) + (1 | a)", r"crossed groups.*\(1 \| site/patient\).*C\(item\)"),
         ("y ~ (1 | site/a/b)", "more than one level"),
         ("y ~ x + (x | site/a)", "slope at the level within"),
+        ("y ~ (1 | site/x)", "each 'x' has a single row"),
+        ("y ~ (1 | site/`visit date`)", "is the only one of its task"),
         ("b ~ offset(x)", "offset, which is for numbers and counts"),
         ("cbind(z, k - z) ~ x", "row 1 is no whole number from 0 to"),
     ],

@@ -51,7 +51,7 @@ class SummaryFolds:
         labels = [list_training_folds(plan, folds, rank) for rank in self._ranks]
         self._sums: list[_FoldSums] = []
         self._datasets: list[tuple[Dataset, NDArray[np.int64]]] = []
-        if self._session.design.has_noise and not plan.pool.classes:
+        if self._session.design.has_noise and not (plan.pool.classes or plan.pool.is_nested):
             self._sums = [_FoldSums(plan, node, own, count) for node, own in zip(nodes, labels, strict=True)]
         else:
             self._datasets = list(zip(map(plan.dataset, self._ranks), labels, strict=True))
@@ -158,6 +158,7 @@ def _hold_out(data: Dataset, is_test: Mask) -> Dataset:
         origin=None,
         weights=divide(data.weights),
         exposure=divide(data.exposure),
+        groups=None if data.groups is None else np.resize(data.groups, len(is_test))[~is_test],
     )
 
 

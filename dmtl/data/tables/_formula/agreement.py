@@ -11,6 +11,7 @@ from math import prod
 
 import numpy as np
 from msgspec.structs import replace
+from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import NUMBERS, kind_of
@@ -128,6 +129,8 @@ def _agree_on_terms(sources: Sources, agreement: Agreed, how: Reading, notes: li
     assert how.formula
     schema = agreement.schema
     formula = parse_formula(how.formula.text, schema.columns) if how.formula.has_dot else how.formula
+    if formula.level:
+        _check_level(sources, agreement.tables, how, formula)
     factors = [*dict.fromkeys(factor for term in formula.terms for factor in term)]
     named = {name: levels for name, levels in schema.categories.items() if name in formula.predictors}
     orders = _ask_orders(sources, agreement.tables, "categories", named)
@@ -160,6 +163,28 @@ def _agree_on_terms(sources: Sources, agreement: Agreed, how: Reading, notes: li
     return replace(
         schema, formula=Terms(formula.text, tuple(terms), learnt, formula.offset, is_exposure, formula.level)
     )
+
+
+def _check_level(sources: Sources, tables: Sequence[Table], how: Reading, formula: Formula) -> None:
+    """Raise ConfigError if the groups within the tasks are the rows or the tasks themselves."""
+
+    def answer(table: Table) -> tuple[bool, bool]:
+        tasks = _number_tasks(table, how)
+        count = len(np.unique(tasks * len(tasks) + table.text(how.group).codes))
+        return count < len(tasks), count > len(np.unique(tasks))
+
+    has_repeats, has_several = np.any(sources.ask("level", tables, answer, tuple[bool, bool]), axis=0)
+    if not (has_repeats and has_several):
+        fault = "is the only one of its task" if has_repeats else "has a single row"
+        raise SharedError(
+            visible(f"each {formula.level!r} {fault}, so its variance cannot be told from the others. ")
+            + visible(f"Leave that level out: (1 | {formula.task}).")
+        )
+
+
+def _number_tasks(table: Table, how: Reading) -> NDArray[np.int64]:
+    rows = len(table.columns[how.targets[0]])
+    return table.text(how.task).codes if how.task in table.columns else np.zeros(rows, np.int64)
 
 
 def _ask_orders(
@@ -200,7 +225,7 @@ def _learn(
 
         def divide_values(table: Table, learner: Learner = learner) -> list[Vec]:
             values = read_cells(table, agreement.schema, how, []).evaluate(learner.text, learnt, learner.argument)[:, 0]
-            tasks = table.text(how.task).codes if how.task in table.columns else np.zeros(len(values), np.int64)
+            tasks = _number_tasks(table, how)
             known = ~np.isnan(values)
             ordered = values[known][np.argsort(tasks[known], kind="stable")]
             return np.split(ordered, np.cumsum(np.bincount(tasks[known])))
