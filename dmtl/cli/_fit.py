@@ -26,7 +26,7 @@ from dmtl.results._summarise import summarise
 from dmtl.results._summary_display import format_summary
 from dmtl.results.trained import Trained
 from dmtl.runtime._stages import Stages
-from dmtl.runtime.backend import AgreedError, Backend
+from dmtl.runtime.backend import AgreedError, Backend, minimises
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.memory import keep_pages
 from dmtl.runtime.observers import Message, Outcome
@@ -77,7 +77,9 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
 
     def run(job: Plan, backend: Backend) -> Outcome:
         console = _BriefConsole(job, backend, quiet, held)
-        return Runner(job, backend, [console], files=RunFiles(job), signals=True, progress=False).run(not quiet)
+        runner = Runner(job, backend, [console], files=RunFiles(job), signals=True, progress=False)
+        # The judgement reads the files back. It can find only test errors, losses that should fall, and lost sites.
+        return runner.run(judge=not quiet and bool(job.config.test or minimises(job) or job.seat))
 
     stages = Stages(not quiet, say)
     fitter = Fitter(request, stages, finalise=True)

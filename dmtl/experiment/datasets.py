@@ -276,7 +276,7 @@ class Datasets:
         data = self.unscaled(rank)
         _ = self._population  # A process without gaps must join the collective call too.
         if not self._complete and _has_gaps(data):
-            data = filled(data, self._filling(data))
+            data = filled(data, self._filling(rank))
         return self.shift.shifted(data, rank, len(self.rows), self.config.seed) if self.shift else data
 
     def unscaled(self, rank: int) -> Dataset:
@@ -305,23 +305,49 @@ class Datasets:
     def _blocks(self) -> tuple[Sequence[int], int]:
         return self.ranks, self.block
 
-    def _filling(self, data: Dataset) -> Vec:
+    def _filling(self, rank: int) -> Vec:
         """Return the (p,) values that replace a rank's missing features. Raises ConfigError if a column has none."""
-        known = describe_known(data.x)
-        if self._population:
-            # The mean of too few values would put them into the file of the model.
-            known = known.where((known.count >= self.pool.min_count) | np.isnan(self._population.mean))
-            row = self._population.filling(known, shrink=self.pool.missing == "shrunk")
-        else:
-            row = np.where(known.count > 0, known.mean, np.nan)
+        row: Vec = self._fillings[rank]
         if np.isnan(row).any():
             column = column_name(self.pool, int(np.isnan(row).argmax()))
-            task = f" of {data.label!r}" if data.label else ""
+            label = self.unscaled(rank).label
+            task = f" of {label!r}" if label else ""
             raise ConfigError(
                 f"{column!r} has no value in the training rows{task}, and no other task tells a mean of it. Leave it "
                 "out" + advise("data.drop", (column,), ": {}") + "."
             )
         return row
+
+    @cached_property
+    def _fillings(self) -> dict[int, Vec]:
+        """The result of ``_filling`` for each rank whose rows are here, with NaN where a column has no value."""
+        ranks = self.ranks if self.apart else range(len(self.rows))
+        known = KnownValues(*map(np.array, zip(*map(self._describe_known, ranks), strict=True)))
+        if self._population:
+            # The mean of too few values would put them into the file of the model.
+            known = known.where((known.count >= self.pool.min_count) | np.isnan(self._population.mean))
+            rows = self._population.filling(known, shrink=self.pool.missing == "shrunk")
+        else:
+            rows = np.where(known.count > 0, known.mean, np.nan)
+        return dict(zip(ranks, rows, strict=True))
+
+    @cached_property
+    def _describe_known(self) -> Callable[[int], KnownValues]:
+        """A cached function from a rank to the known values of its training rows."""
+
+        def describe(rank: int) -> KnownValues:
+            if not self._complete:
+                return describe_known(self.unscaled(rank).x)
+            mean, variance = self._unscaled_statistics(rank)
+            count = np.full(len(mean), np.count_nonzero(self._division(rank) % 3 == 0), np.float64)
+            return KnownValues(mean, variance * count / count, count)
+
+        return cache(describe)
+
+    @cached_property
+    def _unscaled_statistics(self) -> Callable[[int], Statistics]:
+        """A cached function from a rank to the statistics of its features as they were read."""
+        return cache(self._measure(self.unscaled, lambda data: data.x))
 
     @property
     def _has_population(self) -> bool:
@@ -337,7 +363,9 @@ class Datasets:
         def describe(rank: int) -> KnownValues:
             if self.attacks(rank):
                 return KnownValues(*np.full((3, self.pool.x.shape[1]), np.inf))
-            known = describe_known(self.unscaled(rank).x)
+            known = self._describe_known(rank)
+            if not self._gate.active:
+                return known
             return known.where((known.count >= self.pool.min_count) & self.may_disclose(rank))
 
         return [KnownValues(*answer) for answer in self.told("known values", describe)]
@@ -349,17 +377,18 @@ class Datasets:
 
     def scaling(self, rank: int) -> tuple[Scale, Vec | None]:
         """Return the scale of a rank's features, and the values that replace missing ones; see ``Plan.scaling``."""
-        if self._complete and not (self.pool.missing or self.config.start_from) and self._scale:
-            return self._scale, None
-        data = self.unscaled(rank)
-        row = self._filling(data) if self.pool.missing or _has_gaps(data) else None
+        is_filled = self.pool.missing or (not self._complete and _has_gaps(self.unscaled(rank)))
+        row = self._filling(rank) if is_filled else None
         if self.config.start_from:
             scale = self._earlier_scale(rank)
         elif self.config.standardise == "none":
-            scale = Scale(np.zeros(data.x.shape[1]), np.ones(data.x.shape[1]))
+            scale = Scale(np.zeros(self.pool.x.shape[1]), np.ones(self.pool.x.shape[1]))
         else:
             scale = self._scale
-        return scale or own_scale((filled(data, row) if row is not None and _has_gaps(data) else data).x), row
+        if scale:
+            return scale, row
+        data = self.unscaled(rank)
+        return own_scale((filled(data, row) if row is not None and _has_gaps(data) else data).x), row
 
     def units(self, rank: int, y: Vec | None = None) -> tuple[float, float]:
         """Return the offset and the unit of a rank's targets; see ``Plan.units``.
@@ -390,33 +419,39 @@ class Datasets:
         known = self._known_values if self._has_population else None
 
         def measured(rank: int) -> Mask | bool:
-            return known[rank].count > 0 if known else True
+            return True if not known or known[rank].count.all() else known[rank].count > 0
 
-        return self._gather("features", self.pool.x.shape[1], self._raw_data, lambda data: data.x, measured)
+        is_unchanged = self._complete and not self.shift
+        local = self._unscaled_statistics if is_unchanged else self._measure(self._raw_data, lambda data: data.x)
+        return self._gather("features", self.pool.x.shape[1], local, measured)
 
     @cached_property
     def _target_scale(self) -> Scale | None:
         """The scale of the targets on which all ranks agree, or None if there is no common one."""
         if self.config.targets != "common":
             return None
-        by_rank = self._gather("targets", 1, self.unscaled, lambda data: data.y[:, None].astype(np.float64))
+        by_rank = self._gather(
+            "targets", 1, self._measure(self.unscaled, lambda data: data.y[:, None].astype(np.float64))
+        )
         return common_scale(by_rank, self.config.preprocessing == "robust")
 
-    def _gather(
-        self,
-        topic: str,
-        count: int,
-        data: Callable[[int], Dataset],
-        columns: Callable[[Dataset], Mat],
-        measured: Callable[[int], Mask | bool] = lambda rank: True,
-    ) -> list[Statistics]:
-        """Gather the statistics of ``count`` columns from all ranks. Each sends those of its ``measured`` columns."""
+    def _measure(self, data: Callable[[int], Dataset], columns: Callable[[Dataset], Mat]) -> BatchedCache[Statistics]:
+        """Return a function from a rank to the statistics of some ``columns`` of its ``data``."""
 
         def compute_many(block: Sequence[int]) -> Iterator[tuple[int, Statistics]]:
             for ranks, together in self._raw_stacks(block):
                 yield from zip(ranks, unstacked(statistics(columns(together)), len(ranks)), strict=True)
 
-        local = BatchedCache(lambda rank: statistics(columns(data(rank))), compute_many, *self._blocks)
+        return BatchedCache(lambda rank: statistics(columns(data(rank))), compute_many, *self._blocks)
+
+    def _gather(
+        self,
+        topic: str,
+        count: int,
+        local: Callable[[int], Statistics],
+        measured: Callable[[int], Mask | bool] = lambda rank: True,
+    ) -> list[Statistics]:
+        """Gather the statistics of ``count`` columns from all ranks. Each sends those of its ``measured`` columns."""
 
         def describe(rank: int) -> Statistics:
             if self.attacks(rank):

@@ -108,13 +108,18 @@ def checkpoint(state: NodeState) -> Checkpoint:
 
 def flatten(state: Any, path: str = "") -> dict[str, Any]:
     """Return a nested tuple of arrays and numbers as arrays by dotted path; None and () add nothing."""
-    if state is None:
-        return {}
-    if isinstance(state, tuple):
-        keys = getattr(state, "_fields", range(len(state)))
-        parts = (flatten(part, f"{path}.{key}" if path else str(key)) for key, part in zip(keys, state, strict=True))
-        return {key: value for part in parts for key, value in part.items()}
-    return {path: np.asarray(state)}
+    arrays: dict[str, Any] = {}
+
+    def add(part: Any, path: str) -> None:
+        if isinstance(part, tuple):
+            prefix = f"{path}." if path else ""
+            for key, inner in zip(getattr(part, "_fields", range(len(part))), part, strict=True):
+                add(inner, f"{prefix}{key}")
+        elif part is not None:
+            arrays[path] = np.asarray(part)
+
+    add(state, path)
+    return arrays
 
 
 def unflatten(like: Any, arrays: Mapping[str, Any], path: str = "") -> Any:

@@ -8,9 +8,9 @@ import numpy as np
 from dmtl.core._inference import Inference
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
-from dmtl.experiment._stored_inference import OwnPosterior, own_arrays, population_arrays, verdict_at
+from dmtl.experiment._stored_inference import OwnPosterior, own_arrays, population_arrays, read_population, verdict_at
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.saved_models import Facts, Model, unpacked_model
+from dmtl.experiment.saved_models import Facts, Model
 from dmtl.formats.table import FORMAT
 from dmtl.results._model_choice import trains_one_model
 
@@ -18,39 +18,32 @@ __all__ = ["model_of", "packed_model", "packed_predictors"]
 
 
 def model_of(plan: Plan, node: Node, state: NodeState) -> Model | None:
-    """Return a rank's model as it would be read from its file; None where it has no file."""
-    content = packed_model(plan, node, state)
-    return unpacked_model(content, f"rank {node.view.rank}") if content else None
+    """Return a rank's model; None if each rank's features are shifted in a way that new rows are not."""
+    if plan.config.shift:
+        return None
+    models, shares = node.algorithm.predictors(state.model)
+    return _describe_model(plan, node, models, shares, node.algorithm._inference(state.model, node.task))
 
 
 def packed_model(plan: Plan, node: Node, state: NodeState) -> bytes:
-    """Return a rank's model as a file; empty if each rank's features are shifted in a way that new rows are not."""
-    if plan.config.shift:
-        return b""
-    models, shares = node.algorithm.predictors(state.model)
-    return packed_predictors(plan, node, models, shares, node.algorithm._inference(state.model, node.task))
+    """Return a rank's model as a file; empty where it has none."""
+    model = model_of(plan, node, state)
+    return _pack(model, node) if model else b""
 
 
-def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None = None) -> bytes:
+def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec) -> bytes:
     """Return the file of a rank that predicts by ``models`` (k, d), with these ``shares`` (k,)."""
-    from safetensors.numpy import save
+    return _pack(_describe_model(plan, node, models, shares, None), node)
 
-    rank, config = node.view.rank, plan.config
+
+def _describe_model(plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None) -> Model:
+    rank = node.view.rank
+    config = plan.config
     layers = node.task.layers
     if len(models[0]) != sum(layer.where.stop - layer.where.start for layer in layers.values()):
         layers = {}
     scale, filling = plan.scaling(rank)
-    arrays = {"shares": np.asarray(shares, np.float64), "mean": scale.mean, "deviation": scale.deviation}
-    if filling is not None:
-        arrays["filling"] = filling
     data = plan._final._data
-    if data.dictionary:
-        arrays["marginals"] = data.dictionary.marginals
-    for number, model in enumerate(models):
-        parts = {f".{name}": model[layer.where] for name, layer in layers.items()} or {"": model}
-        arrays |= {f"model.{number}{name}": part for name, part in parts.items()}
-        if len(statistics := node.task.statistics(model)):
-            arrays[f"statistics.{number}"] = statistics
     level, unit = plan.units(rank)
     facts = Facts(
         label=plan.label(rank),
@@ -73,15 +66,38 @@ def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inferenc
         ranks=plan.topology.size,
         one_model=trains_one_model(config.algorithm["name"], config.private),
     )
-    metadata = {"dmtl": msgspec.json.encode(facts).decode(), "dmtl.format": str(FORMAT)}
+    own = None
+    population = None
     if inference is not None:
         index = int(inference.ranks.searchsorted(rank))
-        verdict = verdict_at(inference, index) if rank in inference.ranks[index : index + 1] else None
-        arrays |= own_arrays(
-            OwnPosterior(inference.own_covariance, inference.own_noise, inference.own_freedom, verdict)
-        )
+        verdict = verdict_at(inference, index) if rank in inference.ranks[index : index + 1].tolist() else None
+        own = OwnPosterior(inference.own_covariance, inference.own_noise, inference.own_freedom, verdict)
         if len(inference.effects):
-            arrays |= population_arrays(inference)
-            metadata["dmtl.tasks"] = msgspec.json.encode([*map(plan.label, inference.ranks.tolist())]).decode()
-    contents = {name: np.ascontiguousarray(array) for name, array in arrays.items()}
-    return save(contents, metadata)
+            names = [*map(plan.label, inference.ranks.tolist())]
+            population = read_population(population_arrays(inference), len(models[0]), names)
+    statistics = np.array([node.task.statistics(model) for model in models])
+    marginals = data.dictionary.marginals if data.dictionary else None
+    shares = np.asarray(shares, np.float64)
+    return Model(facts, np.asarray(models), shares, *scale, filling, statistics, own, population, marginals)
+
+
+def _pack(model: Model, node: Node) -> bytes:
+    from safetensors.numpy import save
+
+    arrays = {"shares": model.shares, "mean": model.mean, "deviation": model.deviation}
+    metadata = {"dmtl": msgspec.json.encode(model.facts).decode(), "dmtl.format": str(FORMAT)}
+    if model.filling is not None:
+        arrays["filling"] = model.filling
+    if model.marginals is not None:
+        arrays["marginals"] = model.marginals
+    layers = {f".{name}": node.task.layers[name].where for name in model.facts.layers} or {"": slice(None)}
+    for number, parameters in enumerate(model.models):
+        arrays |= {f"model.{number}{name}": parameters[where] for name, where in layers.items()}
+        if model.statistics.size:
+            arrays[f"statistics.{number}"] = model.statistics[number]
+    if model.own:
+        arrays |= own_arrays(model.own)
+    if model.population:
+        arrays |= population_arrays(model.population)
+        metadata["dmtl.tasks"] = msgspec.json.encode(model.population.names).decode()
+    return save({name: np.ascontiguousarray(array) for name, array in arrays.items()}, metadata)
