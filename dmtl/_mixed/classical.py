@@ -18,20 +18,20 @@ from dmtl.core.arrays import Mat, Vec
 
 __all__ = ["estimate_classical"]
 
-LARGEST_LOGARITHM = 14.0
+MOST_STARTS = 6
+CONVERGED = 1e-3
+"""The gain of the deviance that may be left. A gain of 1 is a change by one standard error."""
+STATIONARY = 0.01
+"""The slope of the deviance by the logarithm of a variance that may be left, in about its standard deviations."""
+LARGEST_ENTRY = 15.0
+"""Of the optimiser's variables: a deviation between tasks of a million times the noise."""
 
 
 def estimate_classical(tasks: Tasks, design: Design, scales: Scales) -> Estimate:
     """Return the estimate that maximises the likelihood."""
-    from scipy.optimize import minimize
-
     criterion = _Criterion(tasks, design, scales)
     size = criterion.random.shape[2]
-    factor: Mat = np.zeros((size, size))
-    if size:
-        start = np.zeros(size * (size + 1) // 2)
-        result = minimize(criterion, start, jac=True, method="L-BFGS-B", options={"ftol": 1e-14, "gtol": 1e-7})
-        factor = _make_factor(result.x, size)
+    factor, converged = _minimise(criterion, size) if size else (np.zeros((0, 0)), True)
     noise = criterion.evaluate(factor)[2]
     axes = np.zeros((design.parameters, size))
     axes[scales.varying] = factor * np.sqrt(noise)
@@ -48,18 +48,48 @@ def estimate_classical(tasks: Tasks, design: Design, scales: Scales) -> Estimate
         diagonal=np.zeros(design.parameters),
         axes=axes[None],
         noise=noise,
-        noise_freedom=criterion.freedom,
+        noise_dof=criterion.dof,
         noises=noises,
-        residual_freedom=tasks.rows * criterion.freedom / tasks.rows.sum(),
+        residual_dof=tasks.rows * criterion.dof / tasks.rows.sum(),
         collusion=np.ones(count),
+        converged=converged,
     )
 
 
+def _minimise(criterion: _Criterion, size: int) -> tuple[Mat, bool]:
+    """Return the factor L (size, size) with the least deviance, and whether the optimiser has converged.
+
+    The gradient by L vanishes wherever a variance does, also where the deviance would fall if that variance grew. So
+    each end is checked by the gradient G by the covariance, which at a minimum is positive semidefinite with G L = 0.
+    """
+    from scipy.optimize import minimize
+
+    factor: Mat = np.eye(size)
+    for _ in range(MOST_STARTS):
+        start = np.arcsinh(factor[np.tril_indices(size)])
+        result = minimize(criterion, start, jac=True, method="L-BFGS-B", options={"ftol": 1e-14, "gtol": 1e-7})
+        factor = _make_factor(result.x, size)
+        deviance, gradient, _ = criterion.evaluate(factor)
+        # Try to add variance along the steepest direction, by steps of many lengths.
+        values, vectors = np.linalg.eigh(gradient)
+        best = factor
+        least = deviance - CONVERGED
+        for step in np.logspace(-6, 1, 8) if values[0] < -CONVERGED else ():
+            trial = factor @ factor.T + step * np.outer(vectors[:, 0], vectors[:, 0])
+            root = np.linalg.cholesky(trial + 1e-12 * np.trace(trial) * np.eye(size))
+            if (value := criterion.evaluate(root)[0]) < least:
+                best = root
+                least = value
+        if best is factor and np.abs(factor.T @ gradient @ factor).max() < STATIONARY * np.sqrt(len(criterion.random)):
+            return factor, True
+        factor = best
+    return factor, False
+
+
 def _make_factor(entries: Vec, size: int) -> Mat:
-    """Return L from its lower triangle, with logarithms on the diagonal: L = 0 is a false stationary point."""
+    """Return L from its lower triangle. The hyperbolic sine is linear near zero, and reaches large variances soon."""
     factor = np.zeros((size, size))
-    factor[np.tril_indices(size)] = entries
-    factor[np.diag_indices(size)] = np.exp(np.minimum(np.diagonal(factor), LARGEST_LOGARITHM))
+    factor[np.tril_indices(size)] = np.sinh(np.clip(entries, -LARGEST_ENTRY, LARGEST_ENTRY))
     return factor
 
 
@@ -77,19 +107,19 @@ class _Criterion:
         self.cross = self.random.mT @ self.columns
         self.gram = np.einsum("nri,nrj->ij", self.columns, self.columns)
         self.gram[-1, -1] += tasks.residuals.sum()
-        self.freedom = max(float(tasks.rows.sum() - kept.sum()), 1.0)
+        self.dof = max(float(tasks.rows.sum() - kept.sum()), 1.0)
         self.has_noise = design.has_noise
-        self.least_squares = 1e-12 * scales.target_variance * self.freedom
+        self.least_squares = 1e-12 * scales.target_variance * self.dof
 
     def __call__(self, entries: Vec) -> tuple[float, Vec]:
         size = self.random.shape[2]
         factor = _make_factor(entries, size)
         deviance, gradient, _ = self.evaluate(factor)
-        gradient[np.diag_indices(size)] *= np.diagonal(factor)
-        return deviance, gradient[np.tril_indices(size)]
+        by_entries = 2 * gradient @ factor * np.hypot(1.0, factor)
+        return deviance, by_entries[np.tril_indices(size)] * (np.abs(entries) < LARGEST_ENTRY)
 
     def evaluate(self, factor: Mat) -> tuple[float, Mat, float]:
-        """Return the deviance, its gradient by the ``factor`` L, and the residual variance."""
+        """Return the deviance, its gradient by the covariance L L' of the ``factor`` L, and the residual variance."""
         inner = np.eye(len(factor)) + factor.T @ self.random_gram @ factor
         posterior = factor @ np.linalg.solve(inner, np.broadcast_to(factor.T, inner.shape))
         deviations = posterior @ self.cross
@@ -97,14 +127,14 @@ class _Criterion:
         covariance = np.linalg.inv(marginal[:-1, :-1])
         contrast = np.append(-covariance @ marginal[:-1, -1], 1.0)
         squares = max(float(contrast @ marginal @ contrast), self.least_squares)
-        noise = squares / self.freedom if self.has_noise else 1.0
+        noise = squares / self.dof if self.has_noise else 1.0
         remainders = self.cross - self.random_gram @ deviations
         scores = remainders @ contrast
         information = (self.random_gram - self.random_gram @ posterior @ self.random_gram).sum(axis=0)
         deviance = float(np.linalg.slogdet(inner)[1].sum())
         if self.has_noise:
-            deviance += float(np.linalg.slogdet(marginal[:-1, :-1])[1] + self.freedom * np.log(squares))
+            deviance += float(np.linalg.slogdet(marginal[:-1, :-1])[1] + self.dof * np.log(squares))
             information -= (remainders[:, :, :-1] @ covariance @ remainders[:, :, :-1].mT).sum(axis=0)
         else:
             deviance += squares
-        return deviance, 2 * (information - scores.T @ scores / noise) @ factor, noise
+        return deviance, information - scores.T @ scores / noise, noise

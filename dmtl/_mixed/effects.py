@@ -2,27 +2,39 @@
 
 Theory of operation
 -------------------
-The classical model has the covariance that its fitted variances imply, as in lme4. The learnt model shrinks the
-variances of the columns towards each other, which helps predictions and would make the intervals of the slopes that
-differ most too narrow. So its covariance is a cluster-robust (sandwich) estimate from the scatter of the tasks' scores.
+An effect is a difference of means, so the weight of a task must not depend on its outcomes. With skewed targets the
+tasks with high means are also the noisy ones, and the weights that suit predictions would lower every effect. Here all
+tasks have the same noise, a task's weight is cut by its leverage alone, and only flagged tasks are left out.
 
-Each task has pulled the mean towards itself, so that its score shows only a part of its variance. The other part is
-taken from the model. An effect that rests on one task alone thus has the model's variance, and not zero.
+The classical model has the covariance that its fitted variances imply, as in lme4. Otherwise these variances only set
+the weights, and the covariance is a cluster-robust (sandwich) estimate. In coordinates in which the information
+G_k = X_k'X_k of all tasks adds up to the identity, with scores s_k = X_k'(y_k - X_k b) and weights w_k, it is
+
+    Cov(b) = sum_k s_k s_k' + sum_k w_k G_k G_k.
+
+Each task has pulled the mean towards itself, so that its score shows only a part of its variance. The second sum is the
+other part, taken from the model. An effect that rests on one task alone thus has the model's variance, and not zero.
 """
 
 from __future__ import annotations
 
+from copy import copy
 from typing import NamedTuple
 
 import numpy as np
 
 from dmtl._mixed import screen
-from dmtl._mixed.marginal import estimate_mean, whiten
-from dmtl._mixed.population import FLAT, UNDETERMINED, Estimate
+from dmtl._mixed.marginal import Whitened, find_determined, invert, whiten
+from dmtl._mixed.population import UNDETERMINED, Estimate
 from dmtl._mixed.summary import Design, Tasks
-from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.core.arrays import Mask, Mat, Vec
 
-__all__ = ["Effects", "estimate_effects"]
+__all__ = ["Effects", "Errors", "Regression", "combine_dof"]
+
+UNLIMITED_DOF = 1e6
+"""Of the noise of classes and counts, which is known."""
+OUTSIDE = 1e-4
+"""The share of a combination's length that rounding may leave in directions which no row determines."""
 
 
 class Effects(NamedTuple):
@@ -32,60 +44,125 @@ class Effects(NamedTuple):
     """(d,)"""
     covariance: Mat
     """(d, d)"""
-    freedom: Vec
+    dof: Vec
     """(d,) The degrees of freedom of Student's t."""
 
 
-def estimate_effects(
-    tasks: Tasks, estimate: Estimate, design: Design, target_variance: float, to_model: Mat
-) -> Effects:
-    """Return the effects, in the coordinates to which ``to_model`` (d, d) takes those of the ``estimate``."""
-    weights = estimate.weights
-    roots = np.sqrt(weights)
-    between = estimate.covariance()
-    rows = whiten(tasks, estimate.noises, tasks.x @ between @ tasks.x.mT)
-    mean = estimate_mean(rows, weights, np.full(design.parameters, UNDETERMINED * target_variance))
-    covariance = to_model @ mean.covariance @ to_model.T
-    # Where columns add up to the constant, only the part that the rows determine says how a variance comes about.
-    bounded = estimate_mean(rows, weights, np.full(design.parameters, FLAT * target_variance)).covariance
-    weighted_rows = rows.x * roots[:, None, None]
-    influences = weighted_rows @ bounded @ to_model.T
-    variance_parts = np.square(influences).sum(axis=1)
-    variances = variance_parts.sum(axis=0) + screen.TINY
-    between_shares = _sum_variance_between(rows.x, between, influences) / variances
-    if design.is_classical:
-        # A variance that is estimated freely is known only from the scatter of the tasks, noise included.
-        freedom = _count_freedom(tasks, estimate, design, 2 * between_shares)
-        return Effects(to_model @ mean.value, covariance, freedom)
+class Errors(NamedTuple):
+    """The uncertainty of m combinations of parameters; all arrays are (m,)."""
 
-    residual_influences = influences - weighted_rows @ bounded @ weighted_rows.mT @ influences
-    expected_scatter = np.tensordot(influences, residual_influences, axes=((0, 1), (0, 1)))
-    pulls = (mean.residuals[:, None, :] @ influences)[:, 0]
-    # The screen shortens honest tails too. Tasks that it has all but excluded do not count.
-    screening = np.minimum(10 * weights, 1.0).sum() / np.square(weights).sum()
-    covariance += screening**1.5 * pulls.T @ pulls - (expected_scatter + expected_scatter.T) / 2
-    observed_shares = np.clip(np.diagonal(expected_scatter) / variances, 0.0, 1.0)
-    task_concentration = np.square(variance_parts / variances).sum(axis=0)
-    model_freedom = _count_freedom(tasks, estimate, design, between_shares)
-    freedom = 1 / (observed_shares**2 * task_concentration + (1 - observed_shares**2) / model_freedom)
-    return Effects(to_model @ mean.value, covariance, freedom)
+    variances: Vec
+    dof: Vec
+    model_dof: Vec
+    """The degrees of freedom if the fitted variances were used alone."""
+    scatter: Vec
+    """The scatter of the tasks' scores over its expectation; 1 where one or two tasks decide."""
 
 
-def _sum_variance_between(x: Block, between: Mat, influences: Block) -> Vec:
-    """Return the part (d,) of each effect's variance that is due to differences between tasks."""
-    values, vectors = np.linalg.eigh(between)
-    loadings = x @ (vectors * np.sqrt(np.maximum(values, 0.0)))
-    variances: Vec = np.square(loadings.mT @ influences).sum(axis=(0, 1))
-    return variances
+class Regression:
+    """The weighted regression on the whitened rows of all tasks.
+
+    ``basis`` (d, p) spans the directions that the rows determine. In its coordinates the rows ``x`` (n, r, p), which
+    include the roots of the ``weights`` (n,), are orthonormal.
+    """
+
+    def __init__(self, tasks: Tasks, estimate: Estimate, design: Design, included: Mask) -> None:
+        """Fit the ``included`` ones of the tasks, under the variances of the ``estimate``."""
+        self.design = design
+        self.tasks = tasks = tasks.select(included)
+        noise = float(np.average(estimate.noises, weights=estimate.weights))
+        self._rows = whiten(tasks, np.full(len(tasks.x), noise), tasks.x @ estimate.covariance() @ tasks.x.mT)
+        self._between = estimate.covariance()
+        self._within_dof = max(float(estimate.residual_dof.sum()), 1.0) if design.has_noise else UNLIMITED_DOF
+        determined, self._undetermined = find_determined(tasks.x)
+        self.weights = np.ones(len(tasks.x))
+        self._solve(self._rows, determined)
+        if design.robust and len(tasks.x) >= screen.FEWEST_TASKS:
+            self.weights = screen.weigh_leverage(np.einsum("nrp,nrp->n", self.x, self.x))
+            self._solve(self._rows, self.basis)
+
+    def _solve(self, rows: Whitened, determined: Mat) -> None:
+        roots = np.sqrt(self.weights)
+        x = rows.x @ determined * roots[:, None, None]
+        stacked = x.reshape(-1, x.shape[2])
+        normaliser = np.linalg.cholesky(invert(stacked.T @ stacked))
+        self.basis = determined @ normaliser
+        self.x = x @ normaliser
+        y = rows.y * roots[:, None]
+        self.coefficients = np.tensordot(y, self.x, 2)
+        self.scores = np.einsum("nr,nrp->np", y - self.x @ self.coefficients, self.x)
+
+    def determines(self, combinations: Mat) -> Mask:
+        """Return whether the rows determine each of the ``combinations`` (m, d) of parameters."""
+        outside = np.linalg.norm(combinations @ self._undetermined, axis=1)
+        is_determined: Mask = outside < OUTSIDE * np.linalg.norm(combinations, axis=1)
+        return is_determined
+
+    def convert(self, to_model: Mat, target_variance: float) -> Effects:
+        """Return the effects in the coordinates to which ``to_model`` (d, d) takes the parameters."""
+        covariance = np.eye(self.x.shape[2])
+        if not self.design.is_classical:
+            leverages = self.x @ self.x.mT * self.weights[:, None, None]
+            covariance = self.scores.T @ self.scores + np.tensordot(self.x, leverages @ self.x, ((0, 1), (0, 1)))
+        basis = to_model @ self.basis
+        free = to_model @ self._undetermined
+        covariance = basis @ covariance @ basis.T + UNDETERMINED * target_variance * free @ free.T
+        return Effects(basis @ self.coefficients, (covariance + covariance.T) / 2, self.measure(to_model).dof)
+
+    def measure(self, combinations: Mat) -> Errors:
+        """Return the uncertainty of ``combinations`` (m, d) of parameters."""
+        directions = (combinations @ self.basis).T
+        # An estimate is sum_k a_k'e_k, with independent errors e_k of variance 1 and these influences a_k (n, r, m).
+        influences = self.x @ directions * np.sqrt(self.weights)[:, None, None]
+        parts = np.einsum("nrm,nrm->nm", influences, influences)
+        model_variances = parts.sum(axis=0) + screen.TINY
+        between = self._rows.x @ self._between @ self._rows.x.mT
+        between_shares = np.einsum("nrm,nrm->m", influences, between @ influences) / model_variances
+        observed = np.square(self.scores @ directions).sum(axis=0)
+        hidden = np.einsum("nrm,nrm->m", influences, self.x @ self.x.mT @ influences)
+        expected = model_variances - hidden
+        scatter = np.where(expected > hidden, observed / np.maximum(expected, screen.TINY), 1.0)
+        if self.design.is_classical:
+            # A variance that is estimated freely is known only from the scatter of the tasks, noise included.
+            dof = self._count_dof(2 * between_shares)
+            return Errors(model_variances, dof, dof, scatter)
+        model_dof = self._count_dof(between_shares)
+        concentrations = np.square(parts / model_variances).sum(axis=0) + screen.TINY
+        dof = combine_dof(concentrations, hidden / model_variances, model_dof)
+        return Errors(observed + hidden, dof, model_dof, scatter)
+
+    def _count_dof(self, between_shares: Vec) -> Vec:
+        """Return Satterthwaite's degrees of freedom (m,) for the two strata between and within tasks."""
+        shares = np.clip(between_shares, 0.0, 1.0)
+        columns = screen.describe_columns(self.tasks, self.design)
+        constant = columns.means[:, ~columns.variances.any(axis=0)]
+        task_level = 1 + np.linalg.matrix_rank(constant - constant.mean(axis=0), 1e-6) if constant.size else 1
+        between_dof = max(float(np.minimum(2 * self.weights, 1.0).sum()) - task_level, 1.0)
+        dof: Vec = 1 / (shares**2 / between_dof + (1 - shares) ** 2 / self._within_dof)
+        return dof
+
+    def add_task_means(self) -> Regression:
+        """Return the regression with d - 1 further parameters, the slopes of the tasks' means of the features.
+
+        The first slopes are then the effects within tasks, and the new ones what the effects between tasks add.
+        Mundlak, "On the pooling of time series and cross section data", Econometrica 46, 1978.
+        """
+        means = screen.describe_columns(self.tasks, self.design).means[:, None, :]
+        wider = copy(self)
+        wider._rows = self._rows._replace(x=np.concatenate((self._rows.x, self._rows.x[:, :, -1:] * means), axis=2))
+        wider._between = np.pad(self._between, (0, means.shape[2]))
+        determined, wider._undetermined = find_determined(
+            np.concatenate((self.tasks.x, self.tasks.x[:, :, -1:] * means), axis=2)
+        )
+        wider._solve(wider._rows, determined)
+        return wider
 
 
-def _count_freedom(tasks: Tasks, estimate: Estimate, design: Design, between_shares: Vec) -> Vec:
-    """Return Satterthwaite's degrees of freedom (d,) for the two strata between and within tasks."""
-    shares = np.clip(between_shares, 0.0, 1.0)
-    columns = screen.describe_columns(tasks, design)
-    constant = columns.means[:, ~columns.variances.any(axis=0)]
-    task_level = 1 + np.linalg.matrix_rank(constant - constant.mean(axis=0), 1e-6) if constant.size else 1
-    between_freedom = max(float(np.minimum(2 * estimate.weights, 1.0).sum()) - task_level, 1.0)
-    within_freedom = max(float(estimate.residual_freedom.sum()), 1.0) if design.has_noise else 1e6
-    freedom: Vec = 1 / (shares**2 / between_freedom + (1 - shares) ** 2 / within_freedom)
-    return freedom
+def combine_dof(concentrations: Vec, hidden_shares: Vec, model_dof: Vec) -> Vec:
+    """Return the degrees of freedom of a variance of which the ``hidden_shares`` are taken from the model.
+
+    ``concentrations`` are the sums of the squared shares of the tasks in that variance: 1 / n for n equal tasks.
+    """
+    observed = np.square(1 - np.clip(hidden_shares, 0.0, 1.0))
+    dof: Vec = np.minimum(1 / (observed * concentrations + (1 - observed) / model_dof), model_dof)
+    return dof

@@ -14,9 +14,8 @@ import numpy as np
 
 from dmtl._mixed import screen
 from dmtl._mixed.classical import estimate_classical
-from dmtl._mixed.effects import Effects, estimate_effects
-from dmtl._mixed.population import Estimate, Scales, estimate_population
-from dmtl._mixed.summary import Design, PseudoRows, Tasks, stack_tasks
+from dmtl._mixed.population import MANY_PARAMETERS, Estimate, Scales, estimate_population
+from dmtl._mixed.summary import ROUNDING, Design, PseudoRows, Tasks, stack_tasks
 from dmtl._mixed.units import find_other_units
 from dmtl.core.arrays import Mask, Mat, Vec
 
@@ -28,6 +27,10 @@ WIDTH_COUNTS = np.array([0.5, 4.0, 0.5, 0.15, 0.05, 0.02, 0.01])
 """The Dirichlet prior of their shares."""
 LATENT_VARIANCE = 3.0
 """Stands for the variance of the targets where these are classes or counts."""
+TANGLED = 0.01
+"""The share of a column's variance that others must leave, below which its slope needs ten times the usual size."""
+CLEAR = 4.0
+"""Standard errors from which on such a slope is taken to be real."""
 
 
 class Prior(NamedTuple):
@@ -64,6 +67,9 @@ class Fit:
         self.units = find_other_units(self.tasks, design)
         self.used: Mask = ~self.units.rejected if design.robust else np.ones(len(x), np.bool_)
         """(n,) The tasks that enter the iteration."""
+        if (untangling := _untangle(self.tasks.select(self.used), design)) is not None:
+            self.to_model = self.to_model @ untangling
+            self.tasks = self.tasks._replace(x=x @ untangling)
         self.screened = self.tasks.select(self.used)
         self.scales = _find_scales(self.screened, design)
         if design.is_classical:
@@ -96,9 +102,9 @@ class Fit:
             model,
             between,
             self.convert(uncertainty),
-            self._width_shares,
+            self.width_shares,
             estimate.noise,
-            estimate.noise_freedom,
+            estimate.noise_dof,
             estimate.coupling,
         )
 
@@ -113,40 +119,13 @@ class Fit:
         """The centred and scaled features of all tasks."""
         return screen.describe_columns(self.tasks, self.design)
 
-    def estimate_tasks(self, expansion: Mat) -> tuple[Mat, Mat]:
-        """Return each task's posterior mean and standard deviations, after the map ``expansion`` of the models.
-
-        Each task gets the width of the prior that suits it best, so that an outlier is shown where it lies.
-        """
-        estimate = self.estimate
-        x = self.tasks.x
-        covariance = estimate.covariance()
-        if not self.design.is_classical:
-            covariance = covariance + estimate.mean.covariance
-        values, vectors = np.linalg.eigh(x @ covariance @ x.mT)
-        residuals = np.vecdot(vectors.mT, (self.tasks.y - x @ estimate.mean.value)[:, None, :])
-        noises = self.spread_over_all(estimate.noises, estimate.noise)
-        variances = WIDTHS[:, None, None] * np.maximum(values, 0.0) + noises[:, None]
-        log_shares = np.log(self._width_shares + screen.TINY)[:, None] - 1e300 * (self._width_shares == 0)[:, None]
-        best = (log_shares - (np.log(variances) + residuals**2 / variances).sum(axis=2) / 2).argmax(axis=0)
-        precisions = 1 / variances[best, np.arange(len(x))]
-        to_output = expansion @ self.to_model
-        gains = WIDTHS[best, None, None] * (vectors.mT @ x @ (covariance @ to_output.T))
-        models = (
-            expansion @ self.origin
-            + to_output @ estimate.mean.value
-            + ((residuals * precisions)[:, None] @ gains)[:, 0]
-        )
-        prior_variances = WIDTHS[best, None] * np.vecdot(to_output @ covariance, to_output)
-        return models, np.sqrt(np.maximum(prior_variances - (precisions[:, None] @ gains**2)[:, 0], 0.0))
-
     def convert(self, covariance: Mat) -> Mat:
         """Return a covariance (d, d) in the coordinates of the ranks' models."""
         converted: Mat = self.to_model @ covariance @ self.to_model.T
         return converted
 
     @cached_property
-    def _width_shares(self) -> Vec:
+    def width_shares(self) -> Vec:
         """The shares of ``WIDTHS`` among the tasks, by expectation maximisation; each task has one vote."""
         if self.design.is_classical:
             return np.where(WIDTHS == 1, 1.0, 0.0)
@@ -163,14 +142,6 @@ class Fit:
             counts = memberships.sum(axis=0) + WIDTH_COUNTS
             shares = counts / counts.sum()
         return shares
-
-    @cached_property
-    def effects(self) -> Effects:
-        """The mean without shrinkage, in the coordinates of the ranks' models."""
-        effects = estimate_effects(
-            self.screened, self.estimate, self.design, self.scales.target_variance, self.to_model
-        )
-        return effects._replace(values=self.origin + effects.values)
 
 
 def leave_out(estimate: Estimate, index: int) -> tuple[Vec, Mat]:
@@ -197,6 +168,39 @@ def _standardise(columns: screen.Columns, design: Design) -> Mat:
     if design.has_intercept:
         transform[-1, slopes] = -centres / scales
     return np.kron(transform, np.eye(design.scores))
+
+
+def _untangle(tasks: Tasks, design: Design) -> Mat | None:
+    """Return a map (d, d) that replaces a column by the little that earlier ones leave of it, if that little matters.
+
+    A year and its square are nearly the same column, so their slopes are huge and opposite, and the prior would shrink
+    the curve away. Columns that differ by mere noise stay as they are, since there shrinking is right.
+    """
+    if design.scores > 1 or design.groups or not design.has_intercept or design.features > MANY_PARAMETERS:
+        return None
+    sizes = np.einsum("nrd,nrd->n", tasks.x, tasks.x)
+    shares = np.minimum(1.0, np.median(sizes) / np.maximum(sizes, screen.TINY))
+    rows = np.concatenate((tasks.x, tasks.y[:, :, None]), axis=2) * np.sqrt(shares)[:, None, None]
+    gram = np.tensordot(rows, rows, ((0, 1), (0, 1)))
+    gram[-1, -1] += shares @ tasks.residuals
+    squares = np.diagonal(gram).copy()
+    remainders = np.eye(len(gram))
+    untangling = np.eye(design.features)
+    explained = np.zeros(design.features)
+    # Gram-Schmidt, with the constant first and the targets last.
+    for column in np.roll(np.arange(design.features), 1):
+        left = gram[column, column]
+        if left <= ROUNDING * squares[column]:
+            continue
+        if left < TANGLED * squares[column] and column not in (design.random or ()):
+            untangling[:, column] = remainders[:-1, column] * np.sqrt(squares[column] / left)
+            explained[column] = gram[column, -1] ** 2 / left
+        slopes = gram[column] / left
+        remainders -= np.outer(remainders[:, column], slopes)
+        gram -= np.outer(gram[column], slopes)
+    noise = max(gram[-1, -1], 0.0) / (shares @ tasks.rows) if design.has_noise else 1.0
+    matters = explained > CLEAR**2 * noise
+    return np.where(matters, untangling, np.eye(design.features)) if matters.any() else None
 
 
 def _find_level(tasks: Tasks, design: Design) -> Vec:

@@ -1,140 +1,202 @@
-"""Which tasks do not fit the population, and the likeliest reason."""
+"""Which tasks do not fit the population, and why.
+
+A flagged task is left out of the effects, so a false flag would bias them. The limits are therefore set for all tasks
+together, and allow for skewed targets. A reason that names a repair, such as swapping two columns, is given only if the
+task fits after that repair.
+"""
 
 from __future__ import annotations
 
 from itertools import combinations
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._mixed import screen
+from dmtl._mixed.coding import Coding
 from dmtl._mixed.fit import Fit
-from dmtl._mixed.marginal import whiten
+from dmtl._mixed.marginal import estimate_mean, whiten
+from dmtl._mixed.population import FLAT
+from dmtl._mixed.summary import Tasks
 from dmtl.core._inference import Flag
-from dmtl.core.arrays import Mat
+from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["flag_tasks"]
 
-FALSE_ALARMS = 0.01
-"""The probability with which one of the z-scores of a task that fits is called outlying."""
-MISFIT = 2.8
-"""The normal quantile beyond which the sum of all squared residuals of a task is called outlying."""
+FALSE_ALARMS = 0.02
+"""The probability that any of the tasks is called outlying, if all follow the model."""
+SCALE_DOF = 1.5
+"""For each task, of the variance with which the tasks are compared. Several columns and a prior inform it."""
+LEAST_MISFIT = 2.0
+"""The mean squared residual below which a task fits. Real tasks differ a little more than their model says, which many
+parameters would expose."""
+MOST_NOISE = 25.0
+"""Times the typical residual variance up to which a task's own excuses its deviation."""
 SWAP_CANDIDATES = 6
+REPAIRED = 0.6
+"""The share of the limit of an outlier below which a task must come for a repair to count."""
 LEAST_COLLUDING_RANK = 10
 """In fewer dimensions honest tasks often point the same way by chance."""
 COLLUDING = 0.3
-"""The weight of the screen of collusion below which a task is named."""
+"""The weight of the screen of collusion below which a task is named, if its mean squared residual is also large."""
+CERTAIN_FACTOR = 5.0
+"""A size that is unusual and so many times the typical one is flagged even if the task's model fits."""
+SUSPECT_FACTOR = 2.0
+"""The same for a task that is outlying."""
+
+Indices = NDArray[np.int64]
 
 
-def flag_tasks(fit: Fit) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
+def flag_tasks(fit: Fit) -> tuple[Indices, Indices]:
     """Return the ``Flag`` (n,) of each task of a fit, and the features (n, 2) that it concerns, or -1."""
     count = len(fit.used)
     flags = np.zeros(count, np.int64)
     columns = np.full((count, 2), -1)
     if fit.used.sum() < screen.FEWEST_TASKS - 1:
         return flags, columns
-    residuals = _Residuals(fit)
-    colludes = (fit.spread_over_all(fit.estimate.collusion, 1.0) < COLLUDING) & (residuals.mean_squares > 2.5)
-    colludes &= fit.tasks.ranks >= LEAST_COLLUDING_RANK
-    colludes &= colludes.sum() > 1
-    has_other_units = np.concatenate(fit.units, axis=1).any(axis=1)
+    judge = _Judge(fit)
+    misfit = judge.misfit
+    is_outlying = misfit.excess > 1
+
+    def mark(chosen: Mask, flag: Flag, features: Indices | None = None) -> None:
+        flags[chosen] = flag
+        columns[chosen, 0] = -1 if features is None else features[chosen]
+
     # Later reasons are more specific, and replace earlier ones.
-    flags[colludes] = Flag.COLLUDING
-    outliers = np.flatnonzero(residuals.is_outlying)
-    flags[outliers], columns[outliers] = _explain_outliers(fit, residuals, outliers)
-    for task in np.flatnonzero(has_other_units).tolist():
-        flag, features = _explain_units(fit, task, bool(residuals.is_outlying[task]))
-        if flag is not Flag.NONE:
-            flags[task] = flag
-            columns[task] = [*features, -1, -1][:2]
-    return flags, columns
-
-
-class _Residuals:
-    """Each task's scores in standard deviations, under the covariance without axes, which would absorb outliers."""
-
-    def __init__(self, fit: Fit) -> None:
-        from scipy.special import stdtrit
-
-        estimate = fit.independent
-        tasks = fit.tasks
-        noises = np.minimum(fit.spread_over_all(estimate.noises, estimate.noise), 4 * estimate.noise)
-        self._rows = whiten(tasks, noises, tasks.x @ estimate.covariance() @ tasks.x.mT)
-        x = self._rows.x
-        # A task that is part of the mean lies nearer to it, and one that is not lies farther.
-        signs = 1 - 2 * fit.spread_over_all(estimate.weights, 0.0)
-        hats = x @ estimate.mean.covariance @ x.mT
-        variances = np.einsum("nrd,nrd->nd", x, x + signs[:, None, None] * hats @ x)
-        informative = variances > 1e-6 * np.einsum("nrd,nrd->nd", x, x) + 1e-12 * variances.max(axis=1, keepdims=True)
-        tolerances = screen.find_tolerances(tasks, fit.design)
-        self._scales = informative / np.sqrt(np.maximum(variances * tolerances[:, None], screen.TINY))
-        residuals = self._rows.y - x @ estimate.mean.value
-        self.z_scores = (residuals[:, None, :] @ x)[:, 0] * self._scales
-        tests = np.maximum(np.minimum(informative.sum(axis=1), 2 * tasks.ranks), 1)
-        self.limits = -stdtrit(20.0 * fit.used.sum(), FALSE_ALARMS / 2 / np.arange(1, tests.max() + 1))[tests - 1]
-        covariances = (1 + 1e-9) * np.eye(x.shape[1]) + signs[:, None, None] * hats
-        squares = np.vecdot(residuals, np.linalg.solve(covariances, residuals[:, :, None])[:, :, 0])
-        self.mean_squares = squares / (tasks.ranks * tolerances)
-        # Real tasks differ a little more than their model says, which many parameters would expose.
-        chance = np.maximum(screen.chi_squared_quantile(tasks.ranks.astype(np.float64), MISFIT), 2.0)
-        self.is_outlying = (np.abs(self.z_scores).max(axis=1) > self.limits) | (self.mean_squares > chance)
-
-    def standardise(self, tasks: NDArray[np.int64], models: Mat) -> Mat:
-        """Return the z-scores (m, d) of m ``tasks``, if the population mean were each one's row of ``models``."""
-        x = self._rows.x[tasks]
-        residuals = self._rows.y[tasks] - np.vecdot(x, models[:, None, :])
-        z_scores: Mat = (residuals[:, None, :] @ x)[:, 0] * self._scales[tasks]
-        return z_scores
-
-
-def _explain_units(fit: Fit, task: int, is_outlying: bool) -> tuple[Flag, list[int]]:
+    colludes = (fit.spread_over_all(fit.estimate.collusion, 1.0) < COLLUDING) & (misfit.mean_squares > 2.5)
+    colludes &= fit.tasks.ranks >= LEAST_COLLUDING_RANK
+    mark(colludes & (colludes.sum() > 1), Flag.COLLUDING)
+    mark(is_outlying, Flag.OUTLYING_LEVEL)
     units = fit.units
-    spreads = units.feature_spreads[task]
-    factors = np.maximum(np.abs(spreads), units.feature_sizes[task])
-    suspects = np.argsort(-factors)[:2].tolist()
-    has_two = len(suspects) == 2 and factors[suspects[1]] > 0
-    # Each of two swapped columns has the size of the other.
-    if has_two and np.count_nonzero(factors) == 2 and spreads[suspects].prod() <= 0 and factors.max() > np.log(3):
-        return Flag.SWAPPED_COLUMNS, sorted(suspects)
-    if factors.any():
-        # A column that is nearly constant at one site is common, so a small spread alone says little.
-        is_displaced = units.feature_sizes[task, suspects[0]] > 0 and spreads[suspects[0]] != 0
-        if is_outlying or is_displaced or not fit.used[task] or units.feature_sizes[task].max() > np.log(5):
-            return Flag.FEATURE_UNITS, suspects[:1]
-    target_factor = abs(units.target_spreads[task, 0])
-    if target_factor > np.log(2 if is_outlying else 5):
-        return Flag.TARGET_UNITS, []
-    return (Flag.NONE if fit.used[task] or is_outlying else Flag.TARGET_UNITS), []
-
-
-def _explain_outliers(
-    fit: Fit, residuals: _Residuals, tasks: NDArray[np.int64]
-) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
-    """Return the flags (m,) of outlying ``tasks``, and the features (m, 2) that these concern."""
-    design = fit.design
-    slopes = design.features - design.has_intercept
-    misfits = np.abs(residuals.z_scores[tasks]).reshape(len(tasks), design.features, design.scores).max(axis=2)
-    worst = misfits.argmax(axis=1)
-    varies = np.zeros(misfits.shape, np.bool_)
-    varies[:, :slopes] = (fit.columns.variances[tasks] > 0) | fit.scales.varying[:: design.scores][:slopes]
-    is_slope = varies[np.arange(len(tasks)), worst]
-    flags = np.where(is_slope, Flag.OUTLYING_SLOPE, Flag.OUTLYING_LEVEL)
-    columns = np.column_stack((np.where(is_slope, worst, -1), np.full(len(tasks), -1)))
-    if design.groups:
+    slopes = units.feature_sizes.shape[1]
+    by_feature = np.abs(misfit.z_scores).reshape(count, fit.design.features, -1).max(axis=2)
+    worst = by_feature.argmax(axis=1)
+    varies = np.zeros(by_feature.shape, np.bool_)
+    varies[:, :slopes] = fit.columns.variances > 0
+    mark(is_outlying & varies[np.arange(count), worst], Flag.OUTLYING_SLOPE, worst)
+    target_limits = np.log(np.where(is_outlying, SUSPECT_FACTOR, CERTAIN_FACTOR))
+    mark((np.abs(units.target_spreads[:, 0]) > target_limits) | (~fit.used & ~is_outlying), Flag.TARGET_UNITS)
+    if not slopes:
         return flags, columns
 
-    # Would a task fit if two of the slopes that it contradicts most changed places?
-    suspects = np.sort(np.argsort(-misfits[:, :slopes])[:, :SWAP_CANDIDATES])
-    least_misfits = np.minimum(residuals.limits[tasks], 0.6 * misfits.max(axis=1))
-    mean = fit.independent.mean.value.reshape(design.features, design.scores)
+    mark(units.out_of_range.any(axis=1), Flag.OUT_OF_RANGE, units.out_of_range.argmax(axis=1))
+    factors = np.maximum(np.abs(units.feature_spreads), units.feature_sizes)
+    # A column that is nearly constant at one site is common, so a small spread alone says little.
+    is_displaced = ((units.feature_sizes > 0) & (units.feature_spreads != 0)).any(axis=1)
+    is_displaced |= units.feature_sizes.max(axis=1) > np.log(CERTAIN_FACTOR)
+    mark(factors.any(axis=1) & (is_outlying | is_displaced | ~fit.used), Flag.FEATURE_UNITS, factors.argmax(axis=1))
+    if (flags > 0).any() and not fit.design.groups:
+        flagged = np.flatnonzero(flags)
+        pairs = _find_swaps(fit, judge, flagged, (by_feature[:, :slopes] + 1e3 * factors)[flagged])
+        flags[flagged[pairs[:, 0] >= 0]] = Flag.SWAPPED_COLUMNS
+        columns[flagged] = np.where(pairs[:, :1] >= 0, pairs, columns[flagged])
+    return flags, columns
+
+
+class _Misfit(NamedTuple):
+    """How far m tasks lie from the population."""
+
+    z_scores: Mat
+    """(m, d) Their scores in standard deviations."""
+    mean_squares: Vec
+    """(m,) Of their whitened residuals."""
+    excess: Vec
+    """(m,) The larger of the two over its limit."""
+
+
+class _Judge:
+    """Compares tasks with the population, under the covariance without axes, which would absorb outliers."""
+
+    def __init__(self, fit: Fit) -> None:
+        estimate = fit.independent
+        self._fit = fit
+        self._noises = np.minimum(fit.spread_over_all(estimate.noises, estimate.noise), MOST_NOISE * estimate.noise)
+        self._widths = np.maximum(self._noises / estimate.noise, 1.0) ** estimate.coupling
+        self._tolerances = screen.find_tolerances(fit.tasks, fit.design)
+        self._weights = fit.spread_over_all(estimate.weights, 0.0)
+        # Shrinking the effect of a column that is constant within tasks would make outliers of the few that have it.
+        prior_variances = np.where(fit.scales.varying, estimate.mean_variances, FLAT * fit.scales.target_variance)
+        self._mean = estimate_mean(estimate.rows, estimate.weights, prior_variances)
+        self._scale = 1.0
+        everybody = np.ones(len(fit.used), np.bool_)
+        self.misfit = self.measure(fit.tasks, everybody)
+        # The screen shortens honest tails, so the variance is taken anew from the tasks that fit.
+        fitting = self.misfit.z_scores[self.misfit.excess <= 1]
+        self._scale = np.sqrt(np.maximum(np.square(fitting).sum(axis=0) / np.maximum((fitting != 0).sum(axis=0), 1), 1))
+        self.misfit = self.measure(fit.tasks, everybody)
+
+    def measure(self, tasks: Tasks, chosen: Mask) -> _Misfit:
+        """Return the misfit of the ``chosen`` (n,) tasks of the fit, if their summaries were ``tasks``."""
+        from scipy.special import stdtrit
+
+        fit = self._fit
+        between = tasks.x @ fit.independent.covariance() @ tasks.x.mT
+        x, y = whiten(tasks, self._noises[chosen], self._widths[chosen, None, None] * between)
+        residuals = y - x @ self._mean.value
+        # A task that is part of the mean lies nearer to it, and one that is not lies farther.
+        signs = 1 - 2 * self._weights[chosen, None, None]
+        hat_blocks = x @ self._mean.covariance @ x.mT
+        values, vectors = np.linalg.eigh(signs * hat_blocks)
+        covariances = vectors * np.maximum(1 + values, 1e-9)[:, None, :] @ vectors.mT
+        tolerances = self._tolerances[chosen]
+        variances = np.einsum("nrd,nrd->nd", x, covariances @ x)
+        informative = variances > 1e-6 * np.einsum("nrd,nrd->nd", x, x) + 1e-12 * variances.max(axis=1, keepdims=True)
+        deviations = self._scale * np.sqrt(np.maximum(variances * tolerances[:, None], screen.TINY))
+        z_scores = informative * np.einsum("nr,nrd->nd", residuals, x) / deviations
+        squares = np.einsum("nr,nrs->ns", residuals, vectors) ** 2 / np.maximum(1 + values, 1e-9)
+        mean_squares = squares.sum(axis=1) / (tasks.ranks * tolerances * np.mean(np.square(self._scale)))
+
+        count = len(fit.used)
+        tests = np.clip(informative.sum(axis=1), 1, 2 * tasks.ranks)
+        z_limits = -stdtrit(SCALE_DOF * count, FALSE_ALARMS / 2 / count / np.arange(1, tests.max() + 1))[tests - 1]
+        normal_limit = -stdtrit(SCALE_DOF * count, FALSE_ALARMS / count)
+        limits = np.maximum(screen.chi_squared_quantile(1.0 * tasks.ranks, normal_limit), LEAST_MISFIT)
+        return _Misfit(
+            z_scores, mean_squares, np.maximum(np.abs(z_scores).max(axis=1) / z_limits, np.sqrt(mean_squares / limits))
+        )
+
+
+def _find_swaps(fit: Fit, judge: _Judge, flagged: Indices, suspicion: Mat) -> Indices:
+    """Return two columns (m, 2) of numbers whose exchange repairs each ``flagged`` task, or -1.
+
+    Pairs are tried among the features with the highest ``suspicion`` (m, p). After the exchange the task must fit well,
+    and the two columns must have the size that they have elsewhere.
+    """
+    design = fit.design
+    slopes = suspicion.shape[1]
+    coding = design.coding or Coding((0.0,) * slopes, (1.0,) * slopes, tuple(range(slopes)))
+    numbers = np.array(coding.numbers, np.int64)
+    suspects = np.sort(numbers[np.argsort(-suspicion[:, numbers])[:, :SWAP_CANDIDATES]])
+    # Rows times ``to_raw`` are the user's values, with the constant last.
+    to_raw = np.diag([*coding.deviations, 1.0][: design.features])
+    if design.has_intercept:
+        to_raw[-1, :-1] = coding.means
+    to_raw = np.linalg.solve(fit.to_model, np.kron(to_raw, np.eye(design.scores)))
+    from_raw = np.linalg.inv(to_raw)
+    chosen = np.isin(np.arange(len(fit.used)), flagged)
+    tasks = fit.tasks.select(chosen)
+    raw = (tasks.x @ to_raw).reshape(*tasks.y.shape, design.features, design.scores)
+    usual_sizes = screen.upper_quartile(fit.columns.variances + fit.columns.means**2)
+
+    best_pairs = np.full((len(flagged), 2), -1)
+    least_excess = np.full(len(flagged), REPAIRED)
     for positions in combinations(range(suspects.shape[1]), 2):
         pairs = suspects[:, positions]
-        order = np.tile(np.arange(design.features), (len(tasks), 1))
+        order = np.tile(np.arange(design.features), (len(flagged), 1))
         np.put_along_axis(order, pairs, pairs[:, ::-1], axis=1)
-        swapped = mean[order].reshape(len(tasks), design.parameters)
-        swapped_misfits = np.abs(residuals.standardise(tasks, swapped)).max(axis=1)
-        fits_better = swapped_misfits < least_misfits
-        flags[fits_better] = Flag.SWAPPED_COLUMNS
-        columns[fits_better] = pairs[fits_better]
-        least_misfits = np.minimum(least_misfits, swapped_misfits)
-    return flags, columns
+        x = np.take_along_axis(raw, order[:, None, :, None], axis=2).reshape(tasks.x.shape) @ from_raw
+        repaired = tasks._replace(x=x)
+        after = screen.describe_columns(repaired, design)
+        is_ordinary = after.variances + after.means**2 <= SUSPECT_FACTOR**2 * usual_sizes
+        is_ordinary &= (after.variances > 0) <= fit.columns.variances.any(axis=0)
+        is_ordinary &= SUSPECT_FACTOR**4 * after.variances >= np.median(fit.columns.variances, axis=0)
+        # If the columns had usual sizes before, only the task's model can show that they were swapped.
+        is_ordinary &= (judge.misfit.excess[flagged] > 1)[:, None] | fit.units.concerns[flagged]
+        is_ordinary = np.take_along_axis(is_ordinary, pairs, axis=1).all(axis=1)
+        if is_ordinary.any():
+            excess = judge.measure(repaired, chosen).excess
+            is_better = is_ordinary & (excess < least_excess)
+            best_pairs[is_better] = pairs[is_better]
+            least_excess[is_better] = excess[is_better]
+    return best_pairs

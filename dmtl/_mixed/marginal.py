@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.summary import Tasks
+from dmtl._mixed.summary import ROUNDING, Tasks
 from dmtl.core.arrays import Block, Mat, Vec
 
-__all__ = ["Mean", "Whitened", "estimate_mean", "invert", "whiten"]
+__all__ = ["Mean", "Whitened", "estimate_mean", "find_determined", "invert", "whiten"]
 
 LARGE = 48
 """Rows from which on a call for each triangular matrix beats one general inversion of all."""
@@ -77,6 +77,18 @@ def estimate_mean(rows: Whitened, weights: Vec, prior_variances: Vec) -> Mean:
     value = covariance @ ((rows.y * roots[:, None]).ravel() @ x)
     residuals = rows.y - rows.x @ value
     return Mean(value, covariance, residuals, (residuals[:, None, :] @ rows.x)[:, 0])
+
+
+def find_determined(x: Block) -> tuple[Mat, Mat]:
+    """Return orthonormal bases (d, p) and (d, d - p) of what the rows (n, r, d) do and do not determine.
+
+    Columns may add up to the constant, as the levels of a category do. Tasks of all sizes count equally.
+    """
+    sizes = np.sqrt(np.einsum("nrd,nrd->n", x, x))
+    stacked = (x / np.where(sizes > 0, sizes, 1.0)[:, None, None]).reshape(-1, x.shape[2])
+    values, vectors = np.linalg.eigh(stacked.T @ stacked)
+    is_determined = values > ROUNDING * values[-1]
+    return vectors[:, is_determined], vectors[:, ~is_determined]
 
 
 def invert(precision: Mat) -> Mat:

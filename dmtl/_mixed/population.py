@@ -37,13 +37,13 @@ AXIS_TAILS = (0.1, 1.0)
 """The prior of an axis's variance lets it vanish, and asks for evidence before it grows."""
 FREE_AXES = 4
 """Leading axes with a variance of their own; the others share one."""
-MOST_NOISE_FREEDOM = 200.0
+MOST_NOISE_DOF = 200.0
 SLOPE_DEVIATION = 0.07
 """The share of the targets' variance that differences between slopes explain, before the data say otherwise."""
 COUPLING_PRIOR = 2.0
 LEAST_SCALE = 0.1
 """The least that the screen takes the variance of a standardised pull to be."""
-POOLED_FREEDOM = 5.0
+POOLED_DOF = 5.0
 """Further degrees of freedom of the typical noise in a task's own, so that quiet tasks do not decide the mean."""
 FLAT = 1e3
 """Prior variance of the mean intercept, in variances of the targets."""
@@ -77,15 +77,17 @@ class Estimate(NamedTuple):
     axes: Block
     """(F + 1, d, m) U times the root of A, without each fold in turn, and last from all tasks."""
     noise: float
-    noise_freedom: float
+    noise_dof: float
     noises: Vec
     """(n,) Shrunk towards the typical one."""
-    residual_freedom: Vec
+    residual_dof: Vec
     """(n,) The degrees of freedom of each task's own residuals."""
     collusion: Vec
     """(n,) The part of the weights that is due to pulls in a common direction."""
     coupling: float = 0.0
     """A task with r > 1 times the typical noise has r to this power times the covariance between tasks."""
+    converged: bool = True
+    """False if the optimiser of the classical model has stopped short of the maximum."""
 
     def covariance(self, task: int | None = None) -> Mat:
         """Return the covariance (d, d) between tasks, with axes that were found without ``task``."""
@@ -133,9 +135,9 @@ class _Fit:
         self.means = Variances(terms, kinds, kind_scales, start=1.0, tails=(0.5, 0.5))
         self.noise = scales.target_variance / 2 if design.has_noise else 1.0
         self.noises = np.full(len(tasks.x), self.noise)
-        self.noise_freedom = MOST_NOISE_FREEDOM
+        self.noise_dof = MOST_NOISE_DOF
         self.coupling = 0.0
-        self.residual_freedom = tasks.rows
+        self.residual_dof = tasks.rows
         self.directions = np.zeros((1, design.parameters, 0))
         self.row_directions = np.zeros((*tasks.y.shape, 0))
         self.axis_variances: Variances | None = None
@@ -145,10 +147,10 @@ class _Fit:
         for _ in range(MOST_ITERATIONS if self.design.parameters <= MANY_PARAMETERS else FEW_ITERATIONS):
             estimate = self._estimate()
             projected = estimate.rows.x @ estimate.mean.covariance
-            hats = projected @ estimate.rows.x.mT
-            change = self._update_variances(estimate, hats)
+            hat_blocks = projected @ estimate.rows.x.mT
+            change = self._update_variances(estimate, hat_blocks)
             if screening:
-                change = max(change, self._update_weights(estimate, hats))
+                change = max(change, self._update_weights(estimate, hat_blocks))
             if change < CONVERGED:
                 break
         return self._estimate()
@@ -197,23 +199,23 @@ class _Fit:
             diagonal=diagonal,
             axes=self.directions * axis_roots,
             noise=self.noise,
-            noise_freedom=self.noise_freedom,
+            noise_dof=self.noise_dof,
             noises=self.noises,
-            residual_freedom=self.residual_freedom,
+            residual_dof=self.residual_dof,
             collusion=self.collusion,
             coupling=self.coupling,
         )
 
-    def _update_variances(self, estimate: Estimate, hats: Block) -> float:
-        """Take a step on all variances; ``hats`` (n, r, r) are each task's block of the hat matrix of the mean."""
+    def _update_variances(self, estimate: Estimate, hat_blocks: Block) -> float:
+        """Take a step on all variances; ``hat_blocks`` (n, r, r) are the tasks' blocks of the mean's hat matrix."""
         mean = estimate.mean
         weights = self.weights
         loadings = estimate.compute_loadings()
         loadings *= np.exp(self.coupling * self._log_noise_excess / 2)[:, None, None]
         deviations = (mean.residuals[:, None, :] @ loadings)[:, 0]
-        freedom = np.einsum("nrd,nrd->nd", loadings, loadings - weights[:, None, None] * (hats @ loadings))
+        dof = np.einsum("nrd,nrd->nd", loadings, loadings - weights[:, None, None] * (hat_blocks @ loadings))
         observed = weights @ deviations**2
-        expected = weights @ freedom
+        expected = weights @ dof
         parameters = self.design.parameters
         change = self.deviations.update(observed[:parameters], expected[:parameters])
         if self.axis_variances:
@@ -223,10 +225,10 @@ class _Fit:
             sizes = self.design.is_slope * mean.value**2 / estimate.mean_variances
             change = max(change, self.means.update(sizes, determined))
         if self.design.has_noise:
-            self._update_coupling(np.vecdot(deviations, deviations), freedom.sum(axis=1))
+            self._update_coupling(np.vecdot(deviations, deviations), dof.sum(axis=1))
             # What the whitened residuals have beyond the deviations is noise.
             squares = np.maximum(np.vecdot(mean.residuals, mean.residuals) - np.vecdot(deviations, deviations), 0.0)
-            used = freedom.sum(axis=1) + weights * np.trace(hats, axis1=1, axis2=2)
+            used = dof.sum(axis=1) + weights * np.trace(hat_blocks, axis1=1, axis2=2)
             change = max(
                 change, self._update_noises(self.noises * squares + self.tasks.residuals, self.tasks.rows - used)
             )
@@ -241,53 +243,53 @@ class _Fit:
         curvature = (self.weights * excess**2) @ expected + COUPLING_PRIOR
         self.coupling = float(np.clip(self.coupling + 0.5 * slope / curvature, 0.0, 1.0))
 
-    def _update_noises(self, squares: Vec, freedom: Vec) -> float:
+    def _update_noises(self, squares: Vec, dof: Vec) -> float:
         """Shrink each task's residual variance towards the typical one, as far as they differ by chance alone."""
-        freedom = np.maximum(freedom, 1e-3)
+        dof = np.maximum(dof, 1e-3)
         floor = 1e-12 * self.scales.target_variance
-        own_noises = np.maximum(squares / freedom, floor)
-        counts = self.weights * freedom / (1 + freedom / self.noise_freedom)
+        own_noises = np.maximum(squares / dof, floor)
+        counts = self.weights * dof / (1 + dof / self.noise_dof)
         counts = np.minimum(counts, screen.upper_quartile(counts) + screen.TINY)
         ratios = own_noises / self.noise
         if self.design.robust:
-            chance = screen.chi_squared_quantile(1 / (1 / np.maximum(freedom, 1.0) + 1 / self.noise_freedom), 3.0)
+            chance = screen.chi_squared_quantile(1 / (1 / np.maximum(dof, 1.0) + 1 / self.noise_dof), 3.0)
             ratios = np.minimum(ratios, chance * max(float(np.median(ratios)), 1.0))
         ratio = float(counts @ ratios / counts.sum())
         self.noise = max(self.noise * ratio, floor)
-        # Cube roots of variances are nearly normal, with a variance of 2 / (9 freedom) by chance.
+        # Cube roots of variances are nearly normal, with a variance of 2 / (9 dof) by chance.
         roots = np.cbrt(ratios / ratio)
         centred = roots - counts @ roots / counts.sum()
-        excess = float(counts**2 @ (4.5 * centred**2 - 1 / np.maximum(freedom, 1.0)) / (counts @ counts))
-        self.noise_freedom = 1 / min(max(excess, 1 / MOST_NOISE_FREEDOM), 1.0)
-        prior_freedom = POOLED_FREEDOM + self.noise_freedom
-        self.noises = (prior_freedom * self.noise + squares) / (prior_freedom + freedom)
-        self.residual_freedom = freedom
+        excess = float(counts**2 @ (4.5 * centred**2 - 1 / np.maximum(dof, 1.0)) / (counts @ counts))
+        self.noise_dof = 1 / min(max(excess, 1 / MOST_NOISE_DOF), 1.0)
+        prior_dof = POOLED_DOF + self.noise_dof
+        self.noises = (prior_dof * self.noise + squares) / (prior_dof + dof)
+        self.residual_dof = dof
         return float(abs(np.log(ratio)) * np.sqrt(counts.sum()))
 
-    def _update_weights(self, estimate: Estimate, hats: Block) -> float:
+    def _update_weights(self, estimate: Estimate, hat_blocks: Block) -> float:
         mean = estimate.mean
         x = estimate.rows.x
         # The pull of a task that counts is shortened by its own share of the mean.
-        own_share = self.weights[:, None, None] * hats
-        spreads = hats - own_share @ hats
+        own_share = self.weights[:, None, None] * hat_blocks
+        spreads = hat_blocks - own_share @ hat_blocks
         expected = np.maximum(np.trace(spreads, axis1=1, axis2=2), 1e-12)
-        freedom = np.maximum(expected**2 / np.maximum(np.einsum("nrs,nrs->n", spreads, spreads), 1e-24), 1.0)
+        dof = np.maximum(expected**2 / np.maximum(np.einsum("nrs,nrs->n", spreads, spreads), 1e-24), 1.0)
         values, vectors = np.linalg.eigh(mean.covariance)
         pulls = mean.scores @ (vectors * np.sqrt(np.maximum(values, 0.0)))
         score_variances = np.einsum("nrd,nrd->nd", x, x - own_share @ x)
         z_scores = mean.scores / np.sqrt(np.maximum(score_variances, 1e-9 * score_variances.max() + screen.TINY))
         z_scores /= np.sqrt(self.tolerances)[:, None]
         expected *= self.tolerances
-        self.collusion = screen.weigh_collusion(pulls, float(np.median(freedom)))
+        self.collusion = screen.weigh_collusion(pulls, float(np.median(dof)))
         # Outliers inflate the variance between tasks and hide in it, so tasks are compared with each other. But the
         # part of a pull that is due to the noise of rows is real, even if most tasks happen to be equal.
         between_shares = estimate.diagonal * np.einsum("nrd,nrd->nd", x, x)
         noise_shares = np.clip(1 - np.median(between_shares, axis=0), LEAST_SCALE, 1.0)
         distance = np.minimum(
-            screen.weigh_pulls(np.vecdot(pulls, pulls) / expected, freedom, float(noise_shares.mean())),
+            screen.weigh_pulls(np.vecdot(pulls, pulls) / expected, dof, float(noise_shares.mean())),
             screen.weigh_coordinates(z_scores, noise_shares),
         )
-        weights = screen.weigh_leverage(np.trace(hats, axis1=1, axis2=2)) * distance * self.collusion
+        weights = screen.weigh_leverage(np.trace(hat_blocks, axis1=1, axis2=2)) * distance * self.collusion
         change = float(np.abs(weights - self.weights).max())
         self.weights = np.maximum(np.minimum(weights, (weights + self.weights) / 2), 1e-12)
         return change

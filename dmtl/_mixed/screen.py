@@ -68,9 +68,9 @@ def upper_quartile(values: Mat, axis: int = 0) -> Mat:
     return quartile
 
 
-def chi_squared_quantile(freedom: Vec, normal_quantile: float) -> Vec:
+def chi_squared_quantile(dof: Vec, normal_quantile: float) -> Vec:
     """Return a quantile of chi-squared divided by its degrees of freedom, by Wilson and Hilferty's approximation."""
-    variance = 2 / (9 * freedom)
+    variance = 2 / (9 * dof)
     quantile: Vec = (1 - variance + normal_quantile * np.sqrt(variance)) ** 3
     return quantile
 
@@ -137,15 +137,15 @@ def weigh_leverage(leverages: Vec) -> Vec:
     return weights
 
 
-def weigh_pulls(relative_squares: Vec, freedom: Vec, least_scale: float) -> Vec:
+def weigh_pulls(relative_squares: Vec, dof: Vec, least_scale: float) -> Vec:
     """Return weights (n,) by how hard each task pulls on the population: Huber's, and falling for remote tasks.
 
-    ``relative_squares`` are squared lengths over their expectation, each with its degrees of ``freedom``. They are
+    ``relative_squares`` are squared lengths over their expectation, each with its degrees of freedom ``dof``. They are
     compared with their median, but with no less than ``least_scale``.
     """
-    scale = max(float(np.median(relative_squares / chi_squared_quantile(freedom, 0.0))), least_scale)
-    cut = scale * chi_squared_quantile(freedom, FULL_TRUST)
-    fade = scale * np.maximum(chi_squared_quantile(freedom, NO_TRUST), LEAST_FADE)
+    scale = max(float(np.median(relative_squares / chi_squared_quantile(dof, 0.0))), least_scale)
+    cut = scale * chi_squared_quantile(dof, FULL_TRUST)
+    fade = scale * np.maximum(chi_squared_quantile(dof, NO_TRUST), LEAST_FADE)
     weights: Vec = np.sqrt(cut / np.maximum(relative_squares, cut)) * (fade / np.maximum(relative_squares, fade)) ** 2
     return weights
 
@@ -160,7 +160,7 @@ def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
     count, parameters = z_scores.shape
     importance = (1.05 - noise_shares) ** 2
     importance /= importance.sum()
-    freedom = 1 / (importance @ importance)
+    dof = 1 / (importance @ importance)
     # The central four fifths of a normal sample have a smaller variance than the whole.
     correction = 1 + 1.3 * np.sqrt(importance / importance.max() * importance)
     centres = np.median(z_scores, axis=0)
@@ -171,7 +171,7 @@ def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
         centres = central.mean(axis=0)
         variances = correction * central.var(axis=0, ddof=1)
     squares = (z_scores - centres) ** 2 / np.maximum(variances, noise_shares)
-    joint_limit = float(chi_squared_quantile(freedom, APART))
+    joint_limit = float(chi_squared_quantile(dof, APART))
     single_limit = max((np.sqrt(2 * np.log(2 * parameters)) + 1.2) ** 2, 2 * float(np.median(squares.max(axis=1))))
     joint_limit = max(joint_limit, LEAST_FADE * float(np.median(squares @ importance)))
     excess = np.maximum(squares @ importance / joint_limit, squares.max(axis=1) / single_limit) / (1 + FEW / count)
@@ -179,17 +179,17 @@ def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
     return weights
 
 
-def weigh_collusion(pulls: Block, freedom: float) -> Vec:
+def weigh_collusion(pulls: Block, dof: float) -> Vec:
     """Return weights (n,) that let tasks whose ``pulls`` (n, d) point the same way count as one.
 
-    Independent pulls with many degrees of ``freedom`` are nearly orthogonal. Where most tasks come in groups, no group
-    is suspect.
+    Independent pulls with many degrees of freedom ``dof`` are nearly orthogonal. Where most tasks come in groups,
+    no group is suspect.
 
     A task is compared with the tasks of its own panel alone, so that the cost is linear in n. Unlike a sample of
     reference tasks, the panels cannot be avoided: wherever a group with a share s of all tasks sits, its members meet
     on average at least that share of their panels.
     """
-    chance = 1.5 / np.sqrt(freedom)
+    chance = 1.5 / np.sqrt(dof)
     if chance > 0.8:
         return np.ones(len(pulls))
     directions = pulls / np.maximum(np.linalg.norm(pulls, axis=1, keepdims=True), TINY)

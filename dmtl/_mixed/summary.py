@@ -8,6 +8,7 @@ from typing import NamedTuple, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._mixed.coding import Coding
 from dmtl.core._observations import Family
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Block, Mask, Mat, Vec
@@ -43,6 +44,10 @@ class Design(NamedTuple):
     """Whether the intercept differs between tasks."""
     groups: tuple[tuple[int, int], ...] = ()
     """Kind and number of the term that each mapped feature belongs to; empty: the features are columns."""
+    coding: Coding | None = None
+    """None if the features are not the user's columns on a common scale."""
+    certify: int = 0
+    """The number of lying tasks against which intervals are certified; 0: a fifth of all."""
 
     @property
     def parameters(self) -> int:

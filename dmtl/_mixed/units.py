@@ -15,6 +15,8 @@ __all__ = ["Units", "find_other_units"]
 UNUSUAL = 4.5
 """Robust z-score of a logarithmic size from which on a task differs from the others."""
 LEAST_FACTOR = 1.7
+GAP = 4.0
+"""Times the range of the other tasks by which a task's values must lie outside it."""
 REJECTED_FACTOR = 25.0
 """A size that is unusual and so many times the typical one keeps a task out of the fit."""
 
@@ -30,11 +32,20 @@ class Units(NamedTuple):
     """(n, 1)"""
     target_sizes: Mat
     """(n, 1)"""
+    out_of_range: Mask
+    """(n, p) Whether a feature lies far outside the range of the other tasks."""
+
+    @property
+    def concerns(self) -> Mask:
+        """(n, p) The features of which anything is unusual."""
+        concerns: Mask = (self.feature_spreads != 0) | (self.feature_sizes != 0) | self.out_of_range
+        return concerns
 
     @property
     def rejected(self) -> Mask:
         """(n,) The tasks that are too far off to enter the fit; always fewer than half."""
-        rejected: Mask = np.abs(np.concatenate(self, axis=1)).max(axis=1) > np.log(REJECTED_FACTOR)
+        rejected: Mask = np.abs(np.concatenate(self[:-1], axis=1)).max(axis=1) > np.log(REJECTED_FACTOR)
+        rejected |= self.out_of_range.any(axis=1)
         return rejected if 2 * rejected.sum() < len(rejected) else np.zeros_like(rejected)
 
 
@@ -42,11 +53,14 @@ def find_other_units(tasks: Tasks, design: Design) -> Units:
     """Compare the sizes of the features and targets of each task with those of all; both are centred already."""
     columns = screen.describe_columns(tasks, design)
     variances = columns.variances
-    sizes = variances + columns.means**2
+    # A column that is constant within tasks has no size at the task whose value is the typical one.
+    sizes = (variances + columns.means**2) * (np.median(variances, axis=0) > 0)
+    out_of_range = _find_beyond(columns.means, variances) | _find_beyond(-columns.means, variances)
     if design.groups:  # a basis function may be next to zero at most tasks
         is_line = np.array([kind == 0 for kind, _ in design.groups])
         variances = variances * is_line
         sizes = sizes * is_line
+        out_of_range &= is_line
     squares = np.vecdot(tasks.y, tasks.y) + tasks.residuals
     target_variances = np.zeros(len(squares))
     if design.has_noise and design.has_intercept:
@@ -60,7 +74,24 @@ def find_other_units(tasks: Tasks, design: Design) -> Units:
         np.maximum(_compare(sizes, weighted_rows), 0.0),
         _compare(target_variances[:, None], tasks.rows),
         np.maximum(_compare(target_sizes[:, None], weighted_rows), 0.0),
+        out_of_range,
     )
+
+
+def _find_beyond(means: Mat, variances: Mat) -> Mask:
+    """Return which tasks' ``means`` (n, p) lie above a gap that is far wider than the range of the tasks below it.
+
+    At most a quarter of the tasks can be above it. The values of a skewed column thin out, but leave no such gap.
+    """
+    count = len(means)
+    ascending = np.sort(means, axis=0)
+    halves = 2 * np.sqrt(variances)  # of the range of a task's own values
+    tops = np.maximum.accumulate(np.take_along_axis(means + halves, np.argsort(means, axis=0), axis=0), axis=0)
+    ranges = tops[:-1] + screen.upper_quartile(halves - means)
+    is_gap = (ascending[1:] - tops[:-1] > GAP * (1 + screen.FEW / count) * ranges) & (ranges > 1e-6)
+    is_gap[: count - 1 - count // 4] = False
+    beyond: Mask = means >= np.where(is_gap, ascending[1:], np.inf).min(axis=0, initial=np.inf)
+    return beyond
 
 
 def _compare(variances: Mat, rows: Vec) -> Mat:
@@ -72,8 +103,8 @@ def _compare(variances: Mat, rows: Vec) -> Mat:
         centred = logarithms - np.median(logarithms)
         spread = max(1.48 * np.median(np.abs(centred)), 0.8 * screen.upper_quartile(np.abs(centred)))
         # The deviation of a few rows can be far too small by chance, and hardly far too large.
-        freedom = np.maximum(rows[present] - 1, 1.0)
-        chance = np.sqrt(0.5 / freedom) + np.where(centred < 0, 2 / freedom, 0.0)
+        dof = np.maximum(rows[present] - 1, 1.0)
+        chance = np.sqrt(0.5 / dof) + np.where(centred < 0, 2 / dof, 0.0)
         unusual = np.abs(centred) > np.maximum(UNUSUAL * np.maximum(spread, chance), np.log(LEAST_FACTOR))
         factors[present, column] = centred * unusual
     return factors

@@ -16,7 +16,7 @@ from dmtl.core.arrays import Vec
 
 __all__ = ["Variances"]
 
-TERM_FREEDOM = 3.0
+TERM_DOF = 3.0
 """Degrees of freedom of the inverse gamma prior of a term's factor."""
 LARGEST_STEP = 1.5
 """Of the logarithm of a variance, in one iteration."""
@@ -65,8 +65,8 @@ class Variances:
         kind_expected = np.bincount(self._kinds, term_expected, kind_count)
         kind_expected += 2 * sum(self._tails) * relative / (relative + 1)
         kind_ratios = kind_observed / kind_expected
-        term_ratios = term_observed / kind_ratios[self._kinds] + TERM_FREEDOM / factors
-        term_ratios /= term_expected + TERM_FREEDOM
+        term_ratios = term_observed / kind_ratios[self._kinds] + TERM_DOF / factors
+        term_ratios /= term_expected + TERM_DOF
         steps = np.log(np.concatenate((kind_ratios, term_ratios)))
         # Plain steps creep where each task says little. So they grow as long as they keep their direction.
         self._gains = np.where(steps * self._last_steps > 0, np.minimum(1.6 * self._gains, LARGEST_GAIN), 1.0)

@@ -13,6 +13,7 @@ from dmtl.api._history import list_evaluations
 from dmtl.core.errors import TransportError
 from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment.plan import Plan
+from dmtl.results._effects import NOT_CONVERGED
 from dmtl.results._flagged import describe_flagged
 from dmtl.results.trained import Trained
 from dmtl.runtime._stages import Stages
@@ -37,6 +38,7 @@ def fit(
     row_weights: str | None = None,
     random: str | int | Iterable[str] = (),
     robust: bool = True,
+    certify: int = 0,
     folds: int = FOLDS,
     calibration: float = 0.0,
     out: str | Path | None = None,
@@ -72,6 +74,9 @@ def fit(
         default the data decide.
     robust : bool, default=True
         Screen out tasks that do not fit. With False and ``random`` this is the classical mixed model.
+    certify : int, default=0
+        The number of tasks that may be wrong in any way while the certified interval of each effect still holds; 0 for
+        a fifth of the tasks.
     folds : int, default=5
         Folds of the cross-validation; 0 for none.
     calibration : float, default=0
@@ -130,6 +135,7 @@ def fit(
         row_weights=row_weights,
         random=_as_names(random),
         robust=robust,
+        certify=certify,
         folds=folds,
         calibration=calibration,
         options={**options, "out": out},
@@ -150,7 +156,8 @@ def fit(
         raise TransportError("the fit has stopped, because it cannot go on without a rank that it has lost.")
     trained = Trained.in_memory(fitted.models, list_evaluations(fitted.outcome.history, fitted.models))
     trained._record = fitted.record
-    warn(describe_flagged(trained.summary()))
+    summary = trained.summary()
+    warn([*describe_flagged(summary), *(note for note in summary.notes if note == NOT_CONVERGED)])
     return trained
 
 

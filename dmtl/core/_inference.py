@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["Flag", "Inference"]
+__all__ = ["EffectRow", "Flag", "Inference"]
 
 
 class Flag(enum.IntEnum):
@@ -33,6 +33,29 @@ class Flag(enum.IntEnum):
     OUTLYING_SLOPE = 8
     COLLUDING = 9
     """It deviates in the same way as a few others, more closely than the noise of their rows allows."""
+    OUT_OF_RANGE = 10
+    """The values of one column lie far outside the range of the other tasks."""
+
+
+class EffectRow(NamedTuple):
+    """What is known about one effect of the user's, in units of the model's score. An absent figure is infinite."""
+
+    estimate: float
+    error: float
+    """Infinite if the data do not determine the effect."""
+    dof: float
+    is_separated: float
+    """1 if the outcomes are separated, so that the effect has no finite estimate; otherwise 0."""
+    within: float
+    between: float
+    """The effects within and between tasks, if they clearly differ."""
+    byzantine: float
+    low: float
+    high: float
+    """The interval that holds with so many lying tasks. It is the whole line if too few tasks inform the effect, and
+    both ends are plus infinity if the model has too many parameters."""
+    sign_survives: float
+    """The most lying tasks with which that interval excludes zero; -1 if it does not with none."""
 
 
 class Inference(NamedTuple):
@@ -70,7 +93,7 @@ class Inference(NamedTuple):
     rows: NDArray[np.int64]
     """(n,) Training rows that each task reports; 0 where no valid summary arrived."""
     task_models: NDArray[np.float32]
-    """(n, d) The model of each task; the population's where no valid summary arrived."""
+    """(n, d) The effects of each task; the population's where no valid summary arrived."""
     task_errors: NDArray[np.float32]
     """(n, d) Posterior standard deviations of these."""
     task_weights: NDArray[np.float32]
@@ -79,3 +102,7 @@ class Inference(NamedTuple):
     """(n,) Values of ``Flag``."""
     flagged_columns: NDArray[np.int64]
     """(n, 2) The features that a flag concerns, or -1."""
+    effect_table: Mat = np.zeros((0, len(EffectRow._fields)))
+    """An ``EffectRow`` for each effect of the summary; none if the features are not columns on a common scale."""
+    converged: float = 1.0
+    """0 if the optimiser of the classical model has stopped short of the maximum."""

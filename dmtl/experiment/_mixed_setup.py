@@ -11,6 +11,7 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.advice import advise
+from dmtl._mixed.coding import Coding
 from dmtl._mixed.own_task import OwnTask
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed.byzantine import ByzantineGossip, FitRehearsal, falsify
@@ -25,8 +26,10 @@ from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.data.collective import Collective, OwnRanks
+from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Draft, Plan
+from dmtl.experiment.stages.data import GivenTasks
 from dmtl.experiment.stages.method import describe_unfinished
 
 __all__ = ["SITE_SECRET", "may_share", "plan_fold", "plan_mixed_model", "try_mixed_model"]
@@ -264,7 +267,21 @@ def _describe_design(plan: Plan, method: MixedModel) -> Design:
     has_levels = method.random.strip() != "0"
     dictionary = plan._data.dictionary
     groups = dictionary.groups if dictionary else ()
-    return Design(rows.family, features, scores, has_intercept, random, method.robust, has_levels, groups)
+    design = Design(rows.family, features, scores, has_intercept, random, method.robust, has_levels, groups)
+    return design._replace(coding=_find_coding(plan, features - has_intercept), certify=method.certify)
+
+
+def _find_coding(plan: Plan, slopes: int) -> Coding | None:
+    """Return how the user's columns have become the features; None unless that is the same linear map on all ranks."""
+    config = plan.config
+    has_own_scales = config.shift or "own" in (config.standardise, config.targets)
+    if config.features or has_own_scales or isinstance(plan.task, GivenTasks):
+        return None
+    rank = plan._data.ranks[0]
+    scale, _ = plan._data.scaling(rank)
+    level, unit = plan._data.units(rank)
+    coding = describe_coding(plan._data.pool.schema, scale.mean, scale.deviation, level / unit)
+    return coding if len(scale.mean) == slopes else None
 
 
 def _find_random_features(plan: Plan, text: str, count: int) -> tuple[int, ...] | None:

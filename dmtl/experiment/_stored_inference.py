@@ -12,13 +12,16 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._inference import Flag, Inference
+from dmtl._mixed.coding import Coding
+from dmtl.core._inference import EffectRow, Flag, Inference
 from dmtl.core.arrays import Mat, Vec
+from dmtl.data.tables.schema import Schema
 
 __all__ = [
     "OwnPosterior",
     "Population",
     "Verdict",
+    "describe_coding",
     "own_arrays",
     "population_arrays",
     "read_own",
@@ -70,10 +73,31 @@ class Population(NamedTuple):
     flagged_columns: NDArray[np.int64]
     names: tuple[str, ...]
     """The names of the tasks in ``ranks``."""
+    effect_table: Mat = np.zeros((0, len(EffectRow._fields)))
+    converged: float = 1.0
 
 
-_POPULATION_ARRAYS = Population._fields[:-1]
-_MAY_BE_INFINITE = ("effects_freedom", "noise_freedom", "freedom")
+_POPULATION_ARRAYS = tuple(name for name in Population._fields if name != "names")
+_MAY_BE_INFINITE = ("effects_freedom", "noise_freedom", "freedom", "effect_table")
+
+
+def describe_coding(schema: Schema | None, means: Vec, deviations: Vec, target_offset: float = 0.0) -> Coding:
+    """Return how the columns of a table with this ``schema`` have become standardised features."""
+    numbers = list(range(len(means)))
+    levels = []
+    if schema and schema.formula:  # Its features are terms, with their reference levels left out already.
+        numbers = []
+    elif schema and schema.columns:
+        numbers = []
+        start = 0
+        for name in schema.columns:
+            width = len(schema.categories.get(name, [name]))
+            if name in schema.categories:
+                levels.append(range(start, start + width))
+            else:
+                numbers.append(start)
+            start += width
+    return Coding(tuple(means.tolist()), tuple(deviations.tolist()), tuple(numbers), tuple(levels), target_offset)
 
 
 def own_arrays(own: OwnPosterior) -> dict[str, NDArray[Any]]:
@@ -121,6 +145,8 @@ def read_population(arrays: Mapping[str, Any], size: int, names: Sequence[str]) 
     shapes |= dict.fromkeys(["effects_covariance", "mean_covariance", "between"], (size, size))
     shapes |= dict.fromkeys(["ranks", "rows", "task_weights", "flags"], (tasks,))
     shapes |= dict.fromkeys(["task_models", "task_errors"], (tasks, size))
+    if "population.effect_table" in arrays:  # since format 5
+        shapes |= {"effect_table": (len(arrays["population.effect_table"]), len(EffectRow._fields)), "converged": ()}
     population = Population(**_checked(arrays, "population", shapes), names=tuple(names))
     if population.noise < 0 or not np.isin(population.flags, list(Flag)).all():
         raise ValueError("its population has a negative variance or an unknown flag")

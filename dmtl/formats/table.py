@@ -61,7 +61,8 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "attack forge": {"relay": "drop"},
     },
     5: {
-        "algorithm mixed-model": {"flooding": "ranks"},
+        "algorithm mixed-model": {"flooding": "ranks", "certify": 0},
+        "algorithm auto": {"certify": 0},
         "algorithm drom": {"significance": 0.0},
         "data file": {"trials": "", "formula": "", "outvote": False},
     },
@@ -72,6 +73,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     2: ("*.moments.*", "*.unit", "*.solved", "*.floor", "*.curvature", "*.root", "model.whole", "model.told"),
     3: (),
     4: (),
-    5: ("*.energy",),
+    5: ("*.energy", "*.effect_table", "*.converged"),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""

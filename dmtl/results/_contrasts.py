@@ -12,6 +12,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl.core.arrays import Mat, Vec
+from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.saved_models import Facts, Model
 
 __all__ = [
@@ -62,21 +63,11 @@ def columns_of_features(facts: Facts) -> dict[str, list[int]]:
 def effect_contrasts(model: Model) -> Contrasts:
     """Return the intercept, at zero and at the first levels, and the effect of each column and further level."""
     facts = model.facts
-    categorical = facts.schema.categories if facts.schema and not facts.schema.formula else {}
-    has_intercept, _ = layout(model)
-    feature_names = _feature_names(facts)
-    slopes = np.eye(facts.columns, facts.columns + has_intercept) / model.deviation[:, None]
-    origin = np.zeros(facts.columns)
-    rows = dict[str, Vec]()
-    for column, (first, *others) in columns_of_features(facts).items():
-        if column in categorical:
-            origin[first] = 1.0
-            rows |= {feature_names[level]: slopes[level] - slopes[first] for level in others}
-        else:
-            rows[column] = slopes[first]
-    intercept = f"({INTERCEPT})" if INTERCEPT in rows else INTERCEPT
-    matrix = np.array([_standardised(model, origin), *rows.values()])
-    return _by_class(model, (intercept, *rows), matrix)
+    coding = describe_coding(facts.schema, model.mean, model.deviation)
+    first_levels = {levels[0] for levels in coding.levels}
+    names = [name for feature, name in enumerate(_feature_names(facts)) if feature not in first_levels]
+    intercept = f"({INTERCEPT})" if INTERCEPT in names else INTERCEPT
+    return _by_class(model, (intercept, *names), coding.list_effects(layout(model)[0]))
 
 
 def centre_contrasts(model: Model) -> Contrasts:

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from itertools import compress, repeat
 from math import pi, sqrt
 
 import numpy as np
 from msgspec.structs import asdict, replace
-from scipy.special import ndtri, stdtrit
 
 from dmtl._inputs.advice import entry_point, spell
 from dmtl.core._inference import Flag
@@ -23,6 +21,7 @@ from dmtl.results._contrasts import (
     variances,
 )
 from dmtl.results._curves import compute_curves, name_features
+from dmtl.results._effects import estimate_effects, list_population_effects, list_task_effects
 from dmtl.results._fit_record import FitRecord, TaskRecord, limit_weights, pool_class_scores, pool_scores
 from dmtl.results._new_tasks import best_informed, typical_model
 from dmtl.results._summary import Between, Curve, Effect, Summary, TaskSummary, Validation
@@ -30,11 +29,6 @@ from dmtl.results._summary_display import DisplayedSummary
 from dmtl.results.baseline import LINEAR_LOSSES
 
 __all__ = ["summarise"]
-
-_UPPER = 0.975
-"""The upper end of a 95 % interval."""
-_UNDETERMINED = 1e3
-"""Variance of a combination of standardised parameters, of length 1, above which the data do not determine it."""
 
 _REASONS = {
     Flag.MISSING: "its summary never arrived, or it has too few rows to send one",
@@ -45,6 +39,7 @@ _REASONS = {
     Flag.SWAPPED_COLUMNS: "it would fit if the columns {first} and {second} were swapped",
     Flag.OUTLYING_LEVEL: "its level of {target} is far from those of the other tasks",
     Flag.OUTLYING_SLOPE: "its effect of {first} is far from those of the other tasks",
+    Flag.OUT_OF_RANGE: "its values of {first} lie far outside the range of the other tasks",
     Flag.COLLUDING: "it deviates in the same way as a few other tasks, more closely than chance allows",
 }
 
@@ -147,14 +142,10 @@ def _with_population(summary: Summary, models: Mapping[str, Model], model: Model
 
     contrasts = effect_contrasts(model)
     centre = centre_contrasts(model)
-    effects = _population_effects(contrasts, population)
-    if undetermined := [effect.name for effect in effects if effect.estimate is None]:
-        notes.append(
-            f"The data do not determine {', '.join(undetermined)}: a column is constant, or follows from other columns."
-        )
+    effects, caveats = list_population_effects(contrasts, population, model.facts.unit)
     one_score = len(centre.names) == 1
-    task_effects = _task_effects(contrasts, population, models)
-    task_levels = _task_effects(centre, population, models)
+    task_effects = list_task_effects(contrasts, population, models)
+    task_levels = list_task_effects(centre, population, models)
     for index, task in enumerate(tasks):
         if task.name in task_effects:
             level = task_levels[task.name][0] if one_score else None
@@ -162,10 +153,10 @@ def _with_population(summary: Summary, models: Mapping[str, Model], model: Model
     return replace(
         summary,
         effects=effects,
-        level=_population_effects(centre, population)[0] if one_score else None,
+        level=estimate_effects(centre, population)[0] if one_score else None,
         between=_between(model.facts, contrasts, centre, population),
         tasks=tuple(tasks),
-        notes=tuple(notes),
+        notes=(*notes, *caveats),
     )
 
 
@@ -175,53 +166,6 @@ def _has_effects(model: Model) -> bool:
     has_intercept, scores = layout(model)
     fits = model.models.shape[1] == (facts.columns + has_intercept) * scores
     return facts.task.get("name") in LINEAR_LOSSES and not facts.mapping and fits
-
-
-def _population_effects(contrasts: Contrasts, population: Population) -> tuple[Effect, ...]:
-    estimates = contrasts.matrix @ population.effects + contrasts.offsets
-    effect_variances = variances(contrasts.matrix, population.effects_covariance)
-    effects = []
-    for name, row, estimate, variance in zip(
-        contrasts.names, contrasts.matrix, estimates, effect_variances, strict=True
-    ):
-        if not row.any() or variance > _UNDETERMINED * (row @ row):
-            effects.append(Effect(name))
-            continue
-        freedom = population.effects_freedom[row != 0].min()
-        effects.append(_effect(name, float(estimate), sqrt(variance), float(stdtrit(freedom, _UPPER))))
-    return tuple(effects)
-
-
-def _task_effects(
-    contrasts: Contrasts, population: Population, models: Mapping[str, Model]
-) -> dict[str, tuple[Effect, ...]]:
-    """Return the effects of each task that has an honest model here, or a valid summary in the population.
-
-    The population has the error of each parameter but not their covariances, so the error of a combination of several
-    parameters needs the model of that task.
-    """
-    matrix = contrasts.matrix
-    errors = population.task_errors @ np.abs(matrix.T)
-    errors[:, np.count_nonzero(matrix, axis=1) > 1] = np.nan
-    figures = dict(
-        compress(zip(population.names, zip(population.task_models, errors, strict=True), strict=True), population.rows)
-    )
-    for name, model in models.items():
-        if model.own and not model.facts.byzantine:
-            figures[name] = model.shares @ model.models, np.sqrt(variances(matrix, model.own.covariance))
-    quantiles = repeat(float(ndtri(_UPPER)))
-    return {
-        name: tuple(
-            map(_effect, contrasts.names, (matrix @ own + contrasts.offsets).tolist(), own_errors.tolist(), quantiles)
-        )
-        for name, (own, own_errors) in figures.items()
-    }
-
-
-def _effect(name: str, estimate: float, error: float, quantile: float) -> Effect:
-    if error != error:
-        return Effect(name, estimate)
-    return Effect(name, estimate, error, estimate - quantile * error, estimate + quantile * error)
 
 
 def _between(facts: Facts, contrasts: Contrasts, centre: Contrasts, population: Population) -> Between:

@@ -14,9 +14,11 @@ from dmtl.results._class_scores import ClassScores
 
 __all__ = [
     "Between",
+    "Certified",
     "Curve",
     "CurvePoint",
     "Effect",
+    "PopulationEffect",
     "Score",
     "Summary",
     "TaskSummary",
@@ -33,6 +35,25 @@ class Effect(msgspec.Struct, frozen=True):
     se: float | None = None
     low: float | None = None
     high: float | None = None
+
+
+class Certified(msgspec.Struct, frozen=True):
+    """A 95 % interval for the mean effect of the honest tasks, which holds whatever the others have sent."""
+
+    low: float
+    high: float
+    byzantine: int
+    """The number of tasks that may be wrong."""
+    sign_survives: int | None
+    """The most wrong tasks with which such an interval excludes zero; None if it includes zero with none."""
+
+
+class PopulationEffect(Effect, frozen=True):
+    """An effect in the population of tasks."""
+
+    certified: Certified | None = None
+    not_certified: str = ""
+    """Why there is no certified interval, as a clause; empty in runs of releases that had none."""
 
 
 class Between(msgspec.Struct, frozen=True):
@@ -168,7 +189,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     loss: str
     scale: str
     """What the effects are measured in, such as "units of Reaction" or "log odds of yes against no"."""
-    effects: tuple[Effect, ...] = ()
+    effects: tuple[PopulationEffect, ...] = ()
     """Population effects, the intercept first; empty if the method estimates none."""
     level: Effect | None = None
     """The population's score for a typical row, to which the levels of the tasks compare."""
@@ -186,6 +207,18 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     def flagged(self) -> tuple[TaskSummary, ...]:
         """The tasks that do not fit the others."""
         return tuple(task for task in self.tasks if task.flagged)
+
+    @property
+    def assumptions(self) -> str:
+        """What the two kinds of intervals assume; empty if no interval is certified."""
+        count = next((effect.certified.byzantine for effect in self.effects if effect.certified), 0)
+        if not count:
+            return ""
+        return (
+            f"The plain interval assumes that every task in the fit is honest. The certified one holds whichever "
+            f"{count:,} of them {'is' if count == 1 else 'are'} wrong, and the sign is certain with up to as many "
+            f"wrong tasks as it survives."
+        )
 
     def to_dict(self) -> dict[str, Any]:
         """Return the summary as dictionaries, lists and numbers, as ``dmtl summary --json`` prints it."""

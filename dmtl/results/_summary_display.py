@@ -45,6 +45,7 @@ def format_summary(summary: Summary, all_tasks: bool = False, task_table: bool =
     sections = [
         _heading(summary),
         _effects(summary),
+        _certified(summary),
         _importance(summary, all_tasks),
         _curves(summary, all_tasks),
         _between(summary.between) if summary.between else [],
@@ -79,6 +80,19 @@ def _effects(summary: Summary) -> Iterator[str]:
     if summary.references:
         levels = ", ".join(f"{column}={level}" for column, level in summary.references.items())
         yield fill(visible(f"Reference levels: {levels}"), _WIDTH, initial_indent="  ", subsequent_indent="    ")
+
+
+def _certified(summary: Summary) -> Iterator[str]:
+    if not summary.assumptions:
+        return
+    rows = [["", "95 % low", "95 % high", "sign survives"]]
+    for effect in summary.effects:
+        if certified := effect.certified:
+            survived = "-" if certified.sign_survives is None else _count(certified.sign_survives, "wrong task")
+            rows.append([effect.name, _number(certified.low, effect.se), _number(certified.high, effect.se), survived])
+    yield "Certified intervals"
+    yield from _table(rows)
+    yield fill(summary.assumptions, _WIDTH, initial_indent="  ", subsequent_indent="  ")
 
 
 def _importance(summary: Summary, all_columns: bool) -> Iterator[str]:

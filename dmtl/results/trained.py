@@ -24,6 +24,7 @@ from dmtl.formats.table import FORMAT
 from dmtl.results._evaluate import compute_outputs, design_matrix, model_inputs
 from dmtl.results._fit_record import FitRecord, read_fit_record
 from dmtl.results._model_choice import ModelChoice, list_names, trains_one_model
+from dmtl.results._summary import Certified
 from dmtl.results.files import list_ranks, read_config, read_events
 from dmtl.tasks.rows import weighted_sum
 
@@ -203,7 +204,20 @@ class Trained:
         if not summary.effects:
             reason = "Its summary has a curve for each column." if summary.curves else " ".join(summary.notes[:1])
             raise ConfigError(f"this run has no population effects. {reason}")
-        return pandas.DataFrame(map(msgspec.structs.asdict, summary.effects)).set_index("name").astype(float)
+        table = pandas.DataFrame(map(msgspec.structs.asdict, summary.effects)).set_index("name")
+        return table.drop(columns=["certified", "not_certified"]).astype(float)
+
+    @property
+    def certified(self) -> Any:
+        """A pandas frame of the 95 % intervals, ``low`` to ``high``, that hold whichever ``byzantine`` tasks are wrong.
+
+        ``sign_survives`` is the most wrong tasks with which such an interval excludes zero. An effect that too few
+        tasks inform has a row of NaN, and the notes of the ``summary`` say so.
+        """
+        pandas = optional_module("certified", "pandas", "pandas")
+        effects = self.summary().effects
+        rows = [msgspec.structs.asdict(effect.certified) if effect.certified else {} for effect in effects]
+        return pandas.DataFrame(rows, [effect.name for effect in effects], Certified.__struct_fields__, float)
 
     @property
     def task_effects(self) -> Any:

@@ -10,7 +10,7 @@ from msgspec.structs import replace as changed
 
 from dmtl.core.errors import ResultsError
 from dmtl.results._flagged import describe_flagged
-from dmtl.results._summary import Between, Effect, Summary, TaskSummary
+from dmtl.results._summary import Between, Certified, PopulationEffect, Summary, TaskSummary
 from dmtl.results.report._forest import forest_plot
 from dmtl.results.report._score_figures import gain_plot
 from dmtl.results.report.answer import answers
@@ -24,7 +24,8 @@ pytest.importorskip("jinja2")
 
 
 def effect(name, estimate, se=0.5):
-    return Effect(name, estimate, se, estimate - 2 * se, estimate + 2 * se)
+    certified = Certified(estimate - 4 * se, estimate + 4 * se, 1, 1)
+    return PopulationEffect(name, estimate, se, estimate - 2 * se, estimate + 2 * se, certified=certified)
 
 
 def model_summary(tasks, income=3.0):
@@ -40,13 +41,14 @@ def model_summary(tasks, income=3.0):
         )
         for index, level in enumerate(levels)
     ]
+    effects = (effect("intercept", 500), effect("age", 2.5), effect("income", income, income / 9))
     return Summary(
         target="dose",
         task_column="site",
         method="mixed-model",
         loss="least-squares",
         scale="units of dose",
-        effects=(effect("intercept", 500), effect("age", 2.5), effect("income", income, income / 9), Effect("fixed")),
+        effects=(*effects, PopulationEffect("fixed")),
         level=effect("level", 0.0),
         between=Between({"intercept": 1.0, "age": 0.3, "income": 0.0}, (), 1.0, 1.0, 0.5),
         tasks=tuple(own),
@@ -62,6 +64,7 @@ def test_the_forest_plot_has_the_intervals_and_keeps_an_outlier_from_flattening_
     population, level, age = figure.axes
     assert labels(population) == ["age", "income"]
     assert population.collections[0].get_segments()[0].tolist() == [[1.5, 0], [3.5, 0]]
+    assert population.collections[1].get_segments()[0].tolist() == [[0.5, 0], [4.5, 0]]
     assert (level.get_title(), age.get_title()) == ("level at a typical row", "effect of age")
     assert labels(level) == ["site 3", "site 2", "site 1", "site 0"]
     assert level.get_xlim()[1] < 3

@@ -10,8 +10,9 @@ from functools import cached_property
 import numpy as np
 
 from dmtl._mixed import screen
+from dmtl._mixed.effect_table import tabulate_effects
+from dmtl._mixed.findings import Findings
 from dmtl._mixed.fit import Fit, Prior
-from dmtl._mixed.flags import flag_tasks
 from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.own_task import to_classes
 from dmtl._mixed.summary import Design
@@ -59,10 +60,10 @@ class Conclusions:
         assert self.fit
         shared = self._shared_report
         estimate = self.fit.estimate
-        freedom = estimate.noise_freedom
+        dof = estimate.noise_dof
         if rank in self._index and not self._design.is_classical:
-            freedom += float(self._residual_dof[self._index[rank]])
-        return shared._replace(own_covariance=self._convert(own.covariance), own_noise=own.noise, own_freedom=freedom)
+            dof += float(self._residual_dof[self._index[rank]])
+        return shared._replace(own_covariance=self._convert(own.covariance), own_noise=own.noise, own_freedom=dof)
 
     @cached_property
     def _weights(self) -> Mat:
@@ -72,7 +73,7 @@ class Conclusions:
     @cached_property
     def _residual_dof(self) -> Mat:
         assert self.fit
-        return self.fit.spread_over_all(self.fit.estimate.residual_freedom, 0.0)
+        return self.fit.spread_over_all(self.fit.estimate.residual_dof, 0.0)
 
     def _convert(self, covariance: Mat) -> Mat:
         if self._design.family != "categorical":
@@ -85,6 +86,7 @@ class Conclusions:
     def _shared_report(self) -> Inference:
         assert self.fit
         fit = self.fit
+        findings = Findings(fit)
         design = self._design
         expansion = to_classes(design)
         ranks = np.array(self._wanted)
@@ -93,30 +95,30 @@ class Conclusions:
         between = self._convert(fit.convert(fit.estimate.covariance()))
         task_models = np.tile(mean, (len(ranks), 1))
         task_errors = np.tile(np.sqrt(np.maximum(np.diagonal(between), 0.0)), (len(ranks), 1))
-        task_models[present], task_errors[present] = fit.estimate_tasks(expansion)
+        task_models[present], task_errors[present] = findings.estimate_tasks(expansion)
         flags = np.array([self._refused.get(rank, Flag.MISSING) for rank in self._wanted], np.int64)
         flagged_columns = np.full((len(ranks), 2), -1)
-        flags[present], flagged_columns[present] = flag_tasks(fit)
+        flags[present], flagged_columns[present] = findings.flags
         rows = np.zeros(len(ranks), np.int64)
         rows[present] = fit.tasks.rows
         weights = np.zeros(len(ranks), np.float32)
-        weights[present] = self._weights
-        freedom = fit.effects.freedom
+        weights[present[findings.included]] = findings.regression.weights
+        dof = findings.effects.dof
         if design.family == "categorical":
-            freedom = freedom.reshape(design.features, -1).min(axis=1).repeat(design.scores + 1)
+            dof = dof.reshape(design.features, -1).min(axis=1).repeat(design.scores + 1)
         largest = np.finfo(np.float32).max
         return Inference(
-            effects=expansion @ fit.effects.values,
-            effects_covariance=self._convert(fit.effects.covariance),
-            effects_freedom=freedom,
+            effects=expansion @ findings.effects.values,
+            effects_covariance=self._convert(findings.effects.covariance),
+            effects_freedom=dof,
             mean=mean,
             mean_covariance=self._convert(fit.convert(fit.estimate.mean.covariance)),
             between=between,
             noise=float(fit.estimate.noise),
-            noise_freedom=float(fit.estimate.noise_freedom),
+            noise_freedom=float(fit.estimate.noise_dof),
             own_covariance=between,
             own_noise=float(fit.estimate.noise),
-            own_freedom=float(fit.estimate.noise_freedom),
+            own_freedom=float(fit.estimate.noise_dof),
             ranks=ranks,
             rows=rows,
             task_models=task_models.clip(-largest, largest).astype(np.float32),
@@ -124,6 +126,8 @@ class Conclusions:
             task_weights=weights,
             flags=flags,
             flagged_columns=flagged_columns,
+            effect_table=tabulate_effects(findings),
+            converged=float(fit.estimate.converged),
         )
 
 

@@ -44,6 +44,8 @@ class MixedModel(Method):
     """tasks that a rank keeps, by their distance; 0: all, or beyond 128 MB of summaries a common random sample"""
     flooding: Literal["auto", "ranks", "processes"] = "auto"
     """who relays; 'processes' needs reliable links and one round a pass, and is the choice of auto above 32 ranks"""
+    certify: int = 0
+    """lying tasks against which the second interval of each effect holds; 0: a fifth of the tasks"""
 
     needs: ClassVar[Needs] = NEEDS
     planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
@@ -53,6 +55,8 @@ class MixedModel(Method):
     def __post_init__(self) -> None:
         if self.nearest < 0 or self.nearest == 1:
             raise ConfigError(f"'mixed-model' has nearest={self.nearest}. Give at least 2 tasks, or 0 for the default.")
+        if self.certify < 0:
+            raise ConfigError(f"certify is {self.certify}. Give a number of tasks that may lie, or 0 for a fifth.")
 
     def exposure(self) -> str:
         """Return what false summaries do without the screen."""
@@ -66,8 +70,8 @@ class Auto(EmpiricalBayes):
     The run says what was chosen and why, and is stored under that name. 'empirical-bayes' is chosen with
     summaries=false, with its own settings directions or folds, for more than 400 parameters, where most sites are too
     small to share a summary, and with options that concern rounds of models: a screen, compression, --stop, too few
-    --rounds, a time-varying graph, asynchronous ranks, or ranks that join at any time. The settings random, robust
-    and nearest ask for 'mixed-model'. In a training loop of your own, 'auto' runs 'bounded-pull'.
+    --rounds, a time-varying graph, asynchronous ranks, or ranks that join at any time. The settings random, robust,
+    nearest and certify ask for 'mixed-model'. In a training loop of your own, 'auto' runs 'bounded-pull'.
 
     Message: that of the chosen method.
     Ours. docs/auto.md has the rules.
@@ -85,5 +89,7 @@ class Auto(EmpiricalBayes):
     """as for 'mixed-model'"""
     summaries: bool = True
     """whether summaries of a rank's rows may leave it"""
+    certify: int = 0
+    """as for 'mixed-model'"""
 
     _planner: ClassVar[str] = "dmtl.experiment._auto:plan_auto"

@@ -43,6 +43,7 @@ class Request:
     row_weights: str | None = None
     random: Sequence[str] = ()
     robust: bool = True
+    certify: int = 0
     folds: int = FOLDS
     calibration: float = 0.0
     formula: str | None = None
@@ -142,6 +143,10 @@ class Request:
         changes: Spec = {} if self.robust else {"robust": False}
         if self.random:
             changes["random"] = join_names(self.random)
+        if self.certify:
+            changes["certify"] = self.certify
         if changes and isinstance(method, Given):
-            raise ConfigError("random and robust are settings of the method. Give them to the object in 'algorithm'.")
+            raise ConfigError(
+                "random, robust and certify are settings of the method. Give them to the object in 'algorithm'."
+            )
         return method | changes if changes else method

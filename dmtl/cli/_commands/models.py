@@ -17,7 +17,7 @@ __all__ = ["export", "fit", "predict", "summary"]
 
 _FIT_ARGUMENTS = (
     *("target", "drop", "categories", "loss", "exposure", "row_weights"),
-    *("random", "robust", "folds", "calibration"),
+    *("random", "robust", "certify", "folds", "calibration"),
 )
 
 
@@ -50,6 +50,13 @@ _FIT_ARGUMENTS = (
     "Default: the data decide.",
 )
 @click.option("--robust/--no-robust", default=True, help="Screen out tasks that do not fit. Default: yes.")
+@click.option(
+    "--certify",
+    metavar="K",
+    type=int,
+    default=0,
+    help="Tasks that may be wrong in any way while the certified intervals still hold. Default: a fifth.",
+)
 @click.option(
     "--features", "feature_map", metavar="MAP", help="Map of the features, for nonlinear models. Default: linear."
 )

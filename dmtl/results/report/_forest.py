@@ -97,6 +97,8 @@ def _draw_population(axes: Axes, summary: Summary, indices: Sequence[int]) -> No
     figures = _figures(effects)
     fitting = [task for task in summary.tasks if task.effects and not task.flagged]
     own = [_figures([task.effects[index] for task in fitting])[0] for index in indices]
+    certified = [effect.certified for effect in effects]
+    wide = np.array([(one.low, one.high) if one else (np.nan, np.nan) for one in certified]).T
     extents = np.array([np.nanmax(np.abs([*figures[:, row], *values])) or 1.0 for row, values in enumerate(own)])
     common = extents.max() <= _COMMON_SCALE * extents.min()
     scales = np.ones(len(effects)) if common else extents
@@ -107,7 +109,8 @@ def _draw_population(axes: Axes, summary: Summary, indices: Sequence[int]) -> No
         opacity = float(np.clip(30 / max(len(values), 1), 0.08, 0.8))
         axes.plot(values / scales[row], np.full(len(values), row), "|", color=_GREY, alpha=opacity, markersize=11)
     axes.axvline(0, color="black", linewidth=0.8)
-    axes.hlines(rows, lows, highs, color=_BLUE, linewidth=2.4, zorder=3)
+    axes.hlines(rows, lows, highs, color=_BLUE, linewidth=3.0, zorder=3)
+    axes.hlines(rows, *wide / scales, color=_BLUE, linewidth=0.9, zorder=3)
     axes.plot(estimates, rows, "D", color=_BLUE, markersize=6, zorder=4)
     axes.set_yticks(rows, [literal(shortened(effect.name)) for effect in effects])
     axes.set_ylim(len(effects) - 0.4, -0.6)
@@ -119,7 +122,9 @@ def _draw_population(axes: Axes, summary: Summary, indices: Sequence[int]) -> No
     if not common:
         axes.set_xticks([0], ["0"])
     own_scales = "" if common else "; each row has its own scale"
-    axes.set_xlabel(literal(f"{summary.scale}{own_scales}; grey marks are single tasks"), fontsize=9)
+    byzantine = next((one.byzantine for one in certified if one), 0)
+    thin = f"\nthin lines are certified: they hold with up to {byzantine:,} of the tasks wrong" if byzantine else ""
+    axes.set_xlabel(literal(f"{summary.scale}{own_scales}; grey marks are single tasks") + thin, fontsize=9)
     slopes = sum(not _is_intercept(effect, summary) for effect in summary.effects if effect.estimate is not None)
     chosen = f", the {len(effects)} clearest of {slopes}" if slopes > len(effects) else ""
     axes.set_title(f"Population effects with 95 % intervals{chosen}", fontsize=11, loc="left")

@@ -1,0 +1,162 @@
+"""An interval for an effect that holds whatever k tasks have sent.
+
+Theory of operation
+-------------------
+Leave out the tasks that lie, and the cluster-robust interval of the others holds the effect in 95 % of all studies.
+Nobody knows which tasks these are. But they are at most k, so the union of the intervals over all ways to leave out up
+to k tasks contains that interval, and holds the effect at least as often. That union is the certified interval.
+
+It estimates what the plain interval does, the mean effect in the population of the honest tasks, and assumes of these
+what the plain one assumes of all: they are independent, and their means are linear in the columns. The liars have a say
+in the fitted variances, but these only set the weights, and a cluster-robust interval holds with any weights. Their say
+in the flags and, for classes and counts, in the points at which honest tasks expand their likelihoods is not covered by
+this argument; benchmarks/robustness/certified.py measures it. Flagged tasks are left out in addition to the k. So no
+lie widens the interval without bound, unless the screen is off.
+
+The subsets are too many to try, so each end is found by a local search. It starts from all tasks, and from those that
+are left without the k most informative ones, since a liar of high leverage has a small residual. A step refits the
+subset exactly, and then leaves out the k tasks whose absence would move the end most. Tests compare the result with
+the enumeration of all subsets.
+
+Broderick, Giordano and Meager, "An automatic finite-sample robustness metric", arXiv:2011.14999, take one such step.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl._mixed import screen
+from dmtl._mixed.effects import Regression, combine_dof
+from dmtl.core.arrays import Mask, Mat, Vec
+
+__all__ = ["Certificates", "certify"]
+
+UPPER = 0.975
+"""The upper end of a 95 % interval."""
+MOST_STEPS = 5
+RIDGE = 1e-8
+"""Keeps the information of a subset invertible; that of all tasks is the identity."""
+LOST = 1e5
+"""A subset with so many times the variance of all tasks does not determine an effect."""
+PRECISION = 0.02
+"""The number of liars that a sign survives may be understated by this share, which saves steps with many tasks."""
+MOST_NUMBERS = 2**22
+"""Of one array of a search: 32 MB."""
+
+Counts = NDArray[np.int64]
+
+
+class Certificates(NamedTuple):
+    """The certified intervals of m effects; all arrays are (m,)."""
+
+    low: Vec
+    high: Vec
+    """Both are infinite if some k tasks hold all information about the effect."""
+    sign_survives: Counts
+    """The most liars for which the interval excludes zero; -1 if it includes zero without any."""
+
+
+def certify(regression: Regression, combinations: Mat, offsets: Vec, byzantine: int) -> Certificates:
+    """Return the intervals of ``combinations`` (m, d) of parameters plus ``offsets``, for ``byzantine`` liars."""
+    search = _Search(regression)
+    directions = combinations @ regression.basis
+    estimates = directions @ regression.coefficients + offsets
+    model_dof = regression.measure(combinations).model_dof
+    counts = np.full(len(estimates), byzantine)
+    low = estimates - search.find_reach(directions, model_dof, counts)
+    high = estimates + search.find_reach(-directions, model_dof, counts)
+
+    # Bisection between a number of liars that the sign survives and one that it does not; never half of the tasks.
+    holds = (low > 0) | (high < 0)
+    survived = np.where(holds, byzantine, -1)
+    failed = np.where(holds, (len(regression.x) + 1) // 2, min(byzantine, (len(regression.x) + 1) // 2))
+    towards_zero = directions * np.sign(estimates)[:, None]
+    while len(open_ := np.flatnonzero(failed - survived > np.maximum(1, PRECISION * survived))):
+        middle = np.where(survived < 0, 0, (survived + failed) // 2)[open_]
+        holds = search.find_reach(towards_zero[open_], model_dof[open_], middle) < np.abs(estimates[open_])
+        survived[open_[holds]] = middle[holds]
+        failed[open_[~holds]] = middle[~holds]
+    is_lost = np.isinf(high - low)
+    return Certificates(np.where(is_lost, -np.inf, low), np.where(is_lost, np.inf, high), survived)
+
+
+class _Subsets(NamedTuple):
+    """What the refit of m subsets has shown."""
+
+    reach: Vec
+    """(m,) How far the lower end of the subset's interval lies below the estimate from all tasks."""
+    gains: Mat
+    """(m, n) By how much the absence of each task lowers that end."""
+    information: Mat
+    """(m, n) Each task's part of the variance."""
+
+
+class _Search:
+    """The search for the subsets of the tasks whose intervals reach lowest."""
+
+    def __init__(self, regression: Regression) -> None:
+        self._grams = regression.x.mT @ regression.x
+        self._scores = regression.scores
+        self._weights = regression.weights
+
+    def find_reach(self, directions: Mat, model_dof: Vec, counts: Counts) -> Vec:
+        """Return how far (m,) each effect's interval reaches below its estimate, without up to ``counts`` tasks."""
+        if len(directions) > 1 and 2 * len(directions) * self._scores.size > MOST_NUMBERS:
+            halves = zip(*(np.array_split(array, 2) for array in (directions, model_dof, counts)), strict=True)
+            return np.concatenate([self.find_reach(*half) for half in halves])
+        whole = self._refit(directions, model_dof, np.ones((len(directions), len(self._scores)), np.bool_))
+        effects = np.tile(np.arange(len(directions)), 2)
+        kept = _leave_out_largest(np.concatenate((whole.gains, whole.information)), counts[effects])
+        reach = whole.reach
+        for _ in range(MOST_STEPS):
+            subsets = self._refit(directions[effects], model_dof[effects], kept)
+            np.maximum.at(reach, effects, subsets.reach)
+            following = _leave_out_largest(subsets.gains, counts[effects])
+            is_moving = (following != kept).any(axis=1) & np.isfinite(reach[effects])
+            if not is_moving.any():
+                break
+            effects = effects[is_moving]
+            kept = following[is_moving]
+        return reach
+
+    def _refit(self, directions: Mat, model_dof: Vec, kept: Mask) -> _Subsets:
+        """Fit each of m effects to its ``kept`` (m, n) tasks, with the variance that ``effects`` describes."""
+        from scipy.special import stdtrit
+
+        count, size = self._scores.shape
+        shares = kept.astype(np.float64)
+        inverses = np.linalg.inv(np.tensordot(shares, self._grams, 1) + RIDGE * np.eye(size))
+        shifts = np.vecdot(inverses, (shares @ self._scores)[:, None, :])
+        solved = np.vecdot(inverses, directions[:, None, :])
+        loads = (solved @ self._grams.reshape(-1, size).T).reshape(-1, count, size)
+        # For task k, with u = B^-1 c: the influence u'(s_k - G_k shift), the information u'G_k u, and the part
+        # u'G_k B^-1 G_k u of that which its own residuals hide.
+        influence = solved @ self._scores.T - (loads @ shifts[:, :, None])[:, :, 0]
+        information = np.maximum((loads @ solved[:, :, None])[:, :, 0], 0.0)
+        hidden = np.maximum(np.einsum("mnp,mnp->mn", loads @ inverses, loads), 0.0)
+        parts = shares * self._weights * information
+        model_variances = parts.sum(axis=1) + screen.TINY
+        hidden_variances = np.vecdot(shares * self._weights, hidden)
+        errors = np.sqrt(np.vecdot(shares, influence**2) + hidden_variances + screen.TINY)
+        concentrations = np.square(parts / model_variances[:, None]).sum(axis=1)
+        remaining_dof = np.maximum(model_dof * np.minimum(shares.mean(axis=1), 1.0), 1.0)
+        quantiles = stdtrit(combine_dof(concentrations, hidden_variances / model_variances, remaining_dof), UPPER)
+        reach = quantiles * errors - np.vecdot(shifts, directions)
+        reach[np.vecdot(solved, directions) > LOST * np.vecdot(directions, directions)] = np.inf
+
+        # Without a task the estimate loses its influence, and the variance its scatter but also its information.
+        # A task with the leverage h moves an estimate 1 / (1 - h) times as far by leaving, 1 / (1 + h) by joining.
+        leverages = hidden / (information + screen.TINY)
+        growth = 2 * information * (errors**2 / (np.vecdot(shares, information) + screen.TINY))[:, None] - influence**2
+        gains = influence + (quantiles / (2 * errors))[:, None] * growth
+        return _Subsets(reach, gains / np.where(kept, np.maximum(1 - leverages, RIDGE), 1 + leverages), information)
+
+
+def _leave_out_largest(values: Mat, counts: Counts) -> Mask:
+    """Return a mask (m, n) that lacks the ``counts`` largest values of each row, as far as these are positive."""
+    kept = np.empty(values.shape, np.bool_)
+    np.put_along_axis(kept, np.argsort(-values, axis=1), np.arange(values.shape[1]) >= counts[:, None], axis=1)
+    return kept | (values <= 0)

@@ -1,0 +1,79 @@
+"""What a fit tells a user beyond its predictions. Each part is computed when it is first asked for."""
+
+from __future__ import annotations
+
+from functools import cached_property
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl._mixed import screen
+from dmtl._mixed.effects import Effects, Regression
+from dmtl._mixed.fit import WIDTHS, Fit
+from dmtl._mixed.flags import flag_tasks
+from dmtl.core.arrays import Mask, Mat
+
+__all__ = ["Findings"]
+
+
+class Findings:
+    """The flags of a fit, and the effects of its population and its tasks."""
+
+    def __init__(self, fit: Fit) -> None:
+        self.fit = fit
+
+    @cached_property
+    def flags(self) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
+        """The ``Flag`` (n,) of each task, and the features (n, 2) that it concerns, or -1."""
+        return flag_tasks(self.fit)
+
+    @cached_property
+    def included(self) -> Mask:
+        """(n,) The tasks that enter the effects: with the screen those without a flag, if they are the majority."""
+        fit = self.fit
+        fitting: Mask = fit.used & (self.flags[0] == 0) if fit.design.robust else fit.used
+        return fitting if 2 * fitting.sum() > len(fitting) else fit.used
+
+    @cached_property
+    def regression(self) -> Regression:
+        """The regression that gives the effects."""
+        fit = self.fit
+        return Regression(fit.tasks, fit.estimate, fit.design, self.included)
+
+    @cached_property
+    def effects(self) -> Effects:
+        """The mean without shrinkage, in the coordinates of the ranks' models."""
+        fit = self.fit
+        effects = self.regression.convert(fit.to_model, fit.scales.target_variance)
+        return effects._replace(values=fit.origin + effects.values)
+
+    def estimate_tasks(self, expansion: Mat) -> tuple[Mat, Mat]:
+        """Return each task's effects (n, d) and their standard errors, after the map ``expansion`` of the models.
+
+        They are posterior means around the population's effects, and not around the shrunk mean that predicts best.
+        Each task gets the width of the prior that suits it best, so that an outlier is shown where it lies.
+        """
+        fit = self.fit
+        estimate = fit.estimate
+        regression = self.regression
+        x = fit.tasks.x
+        mean = regression.basis @ regression.coefficients
+        between = estimate.covariance()
+        values, vectors = np.linalg.eigh(x @ between @ x.mT)
+        rotated = vectors.mT @ x
+        residuals = np.vecdot(vectors.mT, fit.tasks.y[:, None, :]) - rotated @ mean
+        noises = fit.spread_over_all(estimate.noises, estimate.noise)
+        variances = WIDTHS[:, None, None] * np.maximum(values, 0.0) + noises[:, None]
+        log_shares = np.log(fit.width_shares + screen.TINY)[:, None] - 1e300 * (fit.width_shares == 0)[:, None]
+        best = (log_shares - (np.log(variances) + residuals**2 / variances).sum(axis=2) / 2).argmax(axis=0)
+        to_output = expansion @ fit.to_model
+        # With the width c, the deviation is K (y - X mean) for K = c S X' (c X S X' + noise)^-1.
+        covariances = WIDTHS[best, None, None] * (rotated @ (between @ to_output.T))
+        gains = covariances / variances[best, np.arange(len(x)), :, None]
+        models = expansion @ fit.origin + to_output @ mean + np.einsum("nr,nrd->nd", residuals, gains)
+        squares = WIDTHS[best, None] * np.vecdot(to_output @ between, to_output) - (gains * covariances).sum(axis=1)
+        if not fit.design.is_classical:  # the error of the mean enters by I - K X
+            root = to_output @ regression.basis
+            rows = rotated @ regression.basis
+            squares += np.vecdot(root, root) + (gains * (rows @ rows.mT @ gains - 2 * rows @ root.T)).sum(axis=1)
+        return models, np.sqrt(np.maximum(squares, 0.0))

@@ -1,0 +1,135 @@
+"""The effects of the population and of each task in the user's names and units, and the notes on them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import compress, repeat
+from math import inf, isfinite, sqrt
+
+import numpy as np
+from msgspec.structs import astuple
+from scipy.special import ndtri, stdtrit
+
+from dmtl.core._inference import EffectRow
+from dmtl.experiment._stored_inference import Population
+from dmtl.experiment.saved_models import Model
+from dmtl.results._contrasts import Contrasts, variances
+from dmtl.results._summary import Certified, Effect, PopulationEffect
+
+__all__ = ["NOT_CONVERGED", "estimate_effects", "list_population_effects", "list_task_effects"]
+
+NOT_CONVERGED = (
+    "The estimate of the variances between tasks has not converged, so they and the standard errors may be wrong. "
+    "Try fewer random effects."
+)
+_UPPER = 0.975
+"""The upper end of a 95 % interval."""
+_UNDETERMINED = 1e3
+"""Variance of a combination of standardised parameters, of length 1, above which the data do not determine it."""
+
+
+def estimate_effects(contrasts: Contrasts, population: Population) -> tuple[Effect, ...]:
+    """Return any combinations of the population's parameters, from their stored covariance."""
+    estimates = contrasts.matrix @ population.effects + contrasts.offsets
+    effect_variances = variances(contrasts.matrix, population.effects_covariance)
+    effects = []
+    for name, row, estimate, variance in zip(
+        contrasts.names, contrasts.matrix, estimates, effect_variances, strict=True
+    ):
+        if not row.any() or variance > _UNDETERMINED * (row @ row):
+            effects.append(Effect(name))
+            continue
+        dof = population.effects_freedom[row != 0].min()
+        effects.append(_make_effect(name, float(estimate), sqrt(variance), float(stdtrit(dof, _UPPER))))
+    return tuple(effects)
+
+
+def list_population_effects(
+    contrasts: Contrasts, population: Population, unit: float
+) -> tuple[tuple[PopulationEffect, ...], list[str]]:
+    """Return the effects of the summary and the notes on them. A score of 1 is ``unit`` in the user's units."""
+    rows = [EffectRow(*row) for row in population.effect_table.tolist()]
+    estimates = (contrasts.matrix @ population.effects + contrasts.offsets) / unit
+    if len(rows) == len(estimates) and np.allclose(estimates, [row.estimate for row in rows], 1e-4, 1e-6):
+        effects = tuple(_read_row(name, row, unit) for name, row in zip(contrasts.names, rows, strict=True))
+    else:  # an earlier release, or ranks that have standardised their columns differently
+        rows = []
+        effects = tuple(PopulationEffect(*astuple(effect)) for effect in estimate_effects(contrasts, population))
+    notes = [*_write_notes(effects, rows, unit)]
+    return effects, notes if population.converged else [NOT_CONVERGED, *notes]
+
+
+def _read_row(name: str, row: EffectRow, unit: float) -> PopulationEffect:
+    if not isfinite(row.error):
+        return PopulationEffect(name)
+    if row.is_separated:
+        return PopulationEffect(name, unit * row.estimate, not_certified="the outcomes are separated")
+    plain = astuple(_make_effect(name, unit * row.estimate, unit * row.error, float(stdtrit(row.dof, _UPPER))))
+    if isfinite(row.high - row.low):
+        survived = int(row.sign_survives) if row.sign_survives >= 0 else None
+        certified = Certified(unit * row.low, unit * row.high, int(row.byzantine), survived)
+        return PopulationEffect(*plain[:5], certified=certified)
+    if row.low == inf:
+        reason = "the model has too many parameters"
+    elif row.byzantine:
+        reason = f"too few tasks would be left to say anything if {row.byzantine:,.0f} of them lied"
+    else:
+        reason = "a fifth of so few tasks is less than one"
+    return PopulationEffect(*plain[:5], not_certified=reason)
+
+
+def _write_notes(effects: Sequence[PopulationEffect], rows: Sequence[EffectRow], unit: float) -> Iterator[str]:
+    if undetermined := ", ".join(effect.name for effect in effects if effect.estimate is None):
+        yield f"The data do not determine {undetermined}: a column is constant, or follows from other columns."
+    if separated := ", ".join(effect.name for effect, row in zip(effects, rows, strict=False) if row.is_separated):
+        yield (
+            f"The outcomes seem to be separated by {separated}, as they are when a group has no event. The size of "
+            f"such an effect is arbitrary, and it has no interval. Merge rare levels, or leave the column out."
+        )
+    for effect, row in zip(effects, rows, strict=False):
+        if isfinite(row.within):
+            yield (
+                f"The effect of {effect.name} is {unit * row.within:.3g} within tasks and {unit * row.between:.3g} "
+                f"between them, and the estimate mixes the two. To separate them, add each task's mean as a column."
+            )
+    uncertified: dict[str, list[str]] = {}
+    for effect in effects:
+        if effect.not_certified and effect.se is not None:
+            uncertified.setdefault(effect.not_certified, []).append(effect.name)
+    for reason, names in uncertified.items():
+        which = "No effect has a" if len(names) == len(effects) else f"For {', '.join(names)} there is no"
+        yield f"{which} certified interval: {reason}."
+
+
+def list_task_effects(
+    contrasts: Contrasts, population: Population, models: Mapping[str, Model]
+) -> dict[str, tuple[Effect, ...]]:
+    """Return the effects of each task that has an honest model here, or a valid summary in the population.
+
+    The population has the error of each parameter but not their covariances, so the error of a combination of several
+    parameters needs the model of that task. That model is shrunk for predictions, so its effects are shown only for a
+    task that the population lacks, and in runs of earlier releases.
+    """
+    matrix = contrasts.matrix
+    errors = population.task_errors @ np.abs(matrix.T)
+    errors[:, np.count_nonzero(matrix, axis=1) > 1] = np.nan
+    figures = dict(
+        compress(zip(population.names, zip(population.task_models, errors, strict=True), strict=True), population.rows)
+    )
+    for name, model in models.items():
+        if model.own and not model.facts.byzantine:
+            own = figures[name][0] if name in figures and len(population.effect_table) else model.shares @ model.models
+            figures[name] = own, np.sqrt(variances(matrix, model.own.covariance))
+    quantiles = repeat(float(ndtri(_UPPER)))
+    return {
+        name: tuple(
+            map(_make_effect, contrasts.names, (matrix @ own + contrasts.offsets).tolist(), errors.tolist(), quantiles)
+        )
+        for name, (own, errors) in figures.items()
+    }
+
+
+def _make_effect(name: str, estimate: float, error: float, quantile: float) -> Effect:
+    if error != error:
+        return Effect(name, estimate)
+    return Effect(name, estimate, error, estimate - quantile * error, estimate + quantile * error)
