@@ -26,7 +26,7 @@ pytest.importorskip("jinja2")
 COMMON = ("--data", "synthetic:rows=30,features=4", "--topology", "ring", "--ranks", "5", "--rounds", "12", "-q")
 ATTACK = ("--byzantine", "3,", "--attack", "sign-flip")
 FIGURES = [
-    *("errors.png", "gain-2-attacked.png", "curves.png", "trust-2-attacked.png"),
+    *("trust-2-attacked.png", "errors.png", "gain-2-attacked.png", "curves.png"),
     *("history-2-attacked.png", "matrix-2-attacked.png"),  # the baseline has no messages to judge
 ]
 

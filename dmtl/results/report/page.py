@@ -255,15 +255,15 @@ def _pictures_of_test_rows(summaries: Sequence[Summary]) -> Iterator[Picture]:
 
 
 def _pictures_of_trust(runs: Sequence[Run], summaries: Sequence[Summary]) -> Iterator[Picture]:
-    """Yield the graphs of the runs in which trust varies, then their trust over time, then their trust as matrices."""
+    """Yield the graphs of runs with Byzantine ranks or varying trust, then that trust over time and as matrices."""
     from dmtl.results.report.figures import png
     from dmtl.results.report.trust_map import trust_map
     from dmtl.results.report.trust_matrices import trust_matrices
 
-    pairs = enumerate(zip(runs, summaries, strict=True))
-    varying = [(index, run, summary) for index, (run, summary) in pairs if trust_varies(run)]
-    for index, run, summary in varying:
-        if run.size > _MOST_ON_GRAPH:
+    numbered = [(index, *pair) for index, pair in enumerate(zip(runs, summaries, strict=True))]
+    varying = [(index, run, summary) for index, run, summary in numbered if trust_varies(run)]
+    for index, run, summary in numbered:
+        if run.size > _MOST_ON_GRAPH or not (run.byzantine or trust_varies(run)):
             continue
         alt = f"Graph of {summary.name}, its links coloured by trust."
         content = png(trust_map(run, summary.name))
@@ -347,10 +347,12 @@ def _curves_alt(summaries: Sequence[Summary]) -> str:
 
 def _trust_caption(summary: Summary) -> str:
     ranks = f"{summary.name}: {summary.ranks} ranks, {summary.byzantine or 'none'} of them Byzantine"
+    if summary.defence and summary.error is not None:
+        ranks += f"; error {number(summary.error)}; attack: {summary.defence.verdict}"
     if summary.trust_honest is None:
         return f"{ranks}; no message was judged."
-    byzantine = "" if summary.trust_byzantine is None else f", in Byzantine ones {number(summary.trust_byzantine)}"
-    return f"{ranks}. Mean trust in honest neighbours {number(summary.trust_honest)}{byzantine}."
+    byzantine = "" if summary.trust_byzantine is None else f", in Byzantine ones {summary.trust_byzantine:.2f}"
+    return f"{ranks}. Mean trust in honest neighbours {summary.trust_honest:.2f}{byzantine}."
 
 
 def _status_caption(summary: Summary) -> str:

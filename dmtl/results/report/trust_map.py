@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from matplotlib.colors import Colormap
     from matplotlib.figure import Figure
 
-__all__ = ["TRUST", "trust_colours", "trust_map"]
+__all__ = ["TRUST", "draw_trust", "trust_colours", "trust_map"]
 
 Positions = dict[int, NDArray[np.float64]]
 """(2,) where each rank is drawn"""
@@ -27,6 +27,8 @@ TRUST = "trust of the receiver in the sender"
 """label of the colour bar"""
 MOST_NAMES = 60
 """ranks up to which nodes have names"""
+_FEW = 12
+"""Up to so many ranks a random graph is drawn on a circle, where no link crosses a rank or its name."""
 UNJUDGED = "#bbbbbb"
 
 
@@ -39,24 +41,29 @@ def trust_colours(unjudged: str = UNJUDGED) -> Colormap:
 
 def trust_map(run: Run, title: str) -> Figure:
     """Return the graph; each arrow has the colour of the receiver's trust in the sender at the last evaluation."""
+    figure = new_figure(4.4, 4.0) if run.size <= _FEW else new_figure(6.4, 5.4)
+    axes = figure.add_subplot()
+    _legend(figure, axes, run, draw_trust(axes, run, title))
+    return figure
+
+
+def draw_trust(axes: Axes, run: Run, title: str) -> ScalarMappable:
+    """Draw the graph of ``trust_map`` into some axes, and return the scale of its colours."""
     from matplotlib.cm import ScalarMappable
     from matplotlib.colors import Normalize
 
-    figure = new_figure(6.4, 5.4)
-    axes = figure.add_subplot()
     axes.set_axis_off()
     axes.set_aspect("equal")
-    axes.margins(0.1)
+    axes.margins(0.22 if run.size <= _FEW else 0.1)
     axes.set_title(literal(title), fontsize=11)
     positions = _layout(run)
-    size = float(np.clip(4400 / run.size, 25, 420))
+    size = float(np.clip(4400 / run.size, 25, 220))
     colours = ScalarMappable(Normalize(0, 1), trust_colours())
     for rank in run.ranks:
         _arrows(axes, run, rank, positions, (size, colours))
     for number in range(run.size):
         _node(axes, run, number, positions[number], size)
-    _legend(figure, axes, run, colours)
-    return figure
+    return colours
 
 
 def _layout(run: Run) -> Positions:
@@ -64,7 +71,9 @@ def _layout(run: Run) -> Positions:
     graph = nx.Graph()
     graph.add_nodes_from(range(run.size))
     graph.add_edges_from((source, rank.rank) for rank in run.ranks for source in rank.sources)
-    return dict(enumerate(layout(graph, dict(run.config.get("topology", {"name": "unknown"})))))
+    spec = dict(run.config.get("topology", {"name": "unknown"}))
+    is_small_random = run.size <= _FEW and spec["name"] in ("random-regular", "erdos-renyi")
+    return dict(enumerate(layout(graph, {"name": "ring"} if is_small_random else spec)))
 
 
 def _arrows(axes: Axes, run: Run, rank: RankRun, positions: Positions, look: tuple[float, ScalarMappable]) -> None:
@@ -78,10 +87,10 @@ def _arrows(axes: Axes, run: Run, rank: RankRun, positions: Positions, look: tup
         arrow = FancyArrowPatch(
             (positions[source][0], positions[source][1]),
             (positions[rank.rank][0], positions[rank.rank][1]),
-            connectionstyle="arc3,rad=0.14",
+            connectionstyle="arc3,rad=0.08",
             arrowstyle="-|>",
-            mutation_scale=5 if many else 11,
-            linewidth=0.5 if many or byzantine else 1.6,
+            mutation_scale=5 if many else 8,
+            linewidth=0.4 if many or byzantine else 2.0 if source in run.byzantine else 0.9,
             color=UNJUDGED if unjudged else colours.to_rgba(np.array([trust]))[0],
             shrinkA=size**0.5 / 2,
             shrinkB=size**0.5 / 2 + 1,
@@ -103,8 +112,9 @@ def _node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size: floa
     if len(name) <= 3 and size > 120:
         axes.text(x, y, name, color="white", ha="center", va="center_baseline", fontsize=9, fontweight="bold", zorder=4)
     else:
-        below = (0, -(size**0.5) / 2 - 2)
-        axes.annotate(name, (x, y), below, textcoords="offset points", ha="center", va="top", fontsize=8, zorder=4)
+        side = 1 if y > 0 else -1  # Names point away from the middle, where the links are.
+        offset = (14 * x, side * (size**0.5 / 2 + 6))
+        axes.annotate(name, (x, y), offset, textcoords="offset points", ha="center", va="center", fontsize=9, zorder=4)
 
 
 def _legend(figure: Figure, axes: Axes, run: Run, colours: ScalarMappable) -> None:
