@@ -60,6 +60,7 @@ PIECES = {
         "local-tracking": "local_steps.local_tracking:LocalTracking",
         "many-task-hierarchy": "coupled.many_task_hierarchy:ManyTaskHierarchy",
         "mean-regularised": "regularised.mean_regularised:MeanRegularised",
+        "median-pull": "coupled._median_pull:MedianPull",
         "mgda": "task_weights.mgda:MGDA",
         "mgda-ub": "task_weights.mgda:MGDAUB",
         "mixed-model": "_mixed.method:MixedModel",
@@ -94,6 +95,7 @@ if TYPE_CHECKING:
     from dmtl.algorithms._mixed.method import MixedModel as MixedModel
     from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes as EmpiricalBayes
     from dmtl.algorithms.coupled._bounded_pull import BoundedPull as BoundedPull
+    from dmtl.algorithms.coupled._median_pull import MedianPull as MedianPull
     from dmtl.algorithms.coupled.amtl import AMTL as AMTL
     from dmtl.algorithms.coupled.collaborative import Collaborative as Collaborative
     from dmtl.algorithms.coupled.coordinate_descent import PrivateCoordinateDescent as PrivateCoordinateDescent

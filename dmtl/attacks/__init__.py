@@ -9,12 +9,15 @@ from dmtl.core.lazy import lazy
 PIECES = {
     "attack": {
         "alie": "alie:ALIE",
+        "backdoor": "_teaching:Backdoor",
         "boost": "boost:Boost",
         "constant": "constant:Constant",
+        "creep": "_teaching:Creep",
         "dissensus": "dissensus:Dissensus",
         "drag": "drag:Drag",
         "drift": "drift:Drift",
         "dual": "dual:Dual",
+        "edge": "_teaching:Edge",
         "extreme": "extreme:Extreme",
         "fang-krum": "fang_krum:FangKrum",
         "fang-trim": "fang_trim:FangTrim",
@@ -44,6 +47,7 @@ PIECES = {
         "spectral": "spectral:Spectral",
         "stale": "stale:Stale",
         "sybil": "sybil:Sybil",
+        "teach": "_teaching:Teach",
         "truncate": "malformed.truncate:Truncate",
         "two-faced": "two_faced:TwoFaced",
         "uniform-noise": "uniform_noise:UniformNoise",
@@ -54,6 +58,10 @@ PIECES = {
 """kind -> command-line name -> module:class"""
 
 if TYPE_CHECKING:
+    from dmtl.attacks._teaching import Backdoor as Backdoor
+    from dmtl.attacks._teaching import Creep as Creep
+    from dmtl.attacks._teaching import Edge as Edge
+    from dmtl.attacks._teaching import Teach as Teach
     from dmtl.attacks.alie import ALIE as ALIE
     from dmtl.attacks.boost import Boost as Boost
     from dmtl.attacks.constant import Constant as Constant

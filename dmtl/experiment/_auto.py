@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from dmtl.algorithms._mixed.method import Auto, MixedModel
 from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
+from dmtl.algorithms.coupled._median_pull import MedianPull
 from dmtl.core.errors import ConfigError
+from dmtl.core.likelihood import Likelihood
 from dmtl.experiment._mixed_setup import try_mixed_model
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Draft, Plan
+from dmtl.experiment.registry import find
 from dmtl.experiment.specs import Given
+from dmtl.tasks.linear import LinearTask
+from dmtl.tasks.mlp import MLP
+from dmtl.tasks.torch import Torch
 
 __all__ = ["plan_auto"]
 
@@ -17,13 +25,27 @@ _MIXED_SETTINGS = ("random", "robust", "nearest")
 
 
 def plan_auto(auto: Auto, draft: Draft) -> Plan:
-    """Return the plan of the mixed model if settings and tasks allow it, and otherwise that of empirical Bayes."""
+    """Return the plan of the mixed model if settings and tasks allow it, and otherwise that of empirical Bayes.
+
+    Networks, and other tasks of the user's own that have no likelihood, get the median pull.
+    """
+    if draft.config.task and find("task", draft.config.task["name"]) in (MLP, Torch):
+        return _plan_median_pull(auto, draft)
     obstacle = _find_obstacle_in_settings(auto, draft.config)
     if not obstacle:
         plan, obstacle = try_mixed_model(MixedModel(auto.random, auto.robust, auto.nearest), draft)
     if obstacle:
         plan = draft.assemble(_make_fallback(auto, obstacle))
+        if not isinstance(plan._tasks.get(plan._tasks.data.ranks[0]), Likelihood | LinearTask):
+            return _plan_median_pull(auto, draft)
     return plan._replace(notes=(_describe_choice(obstacle),))
+
+
+def _plan_median_pull(auto: Auto, draft: Draft) -> Plan:
+    """Return the plan for networks; raise ConfigError if ``auto`` has settings of the methods for linear models."""
+    if replace(auto, summaries=True) != Auto():
+        raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
+    return draft.assemble(MedianPull())._replace(notes=("'auto' chose 'median-pull', its method for neural networks.",))
 
 
 def _make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:

@@ -38,7 +38,7 @@ _METHODS = (
         "coupled",
         "a model for each task, tied to those of its neighbours",
         """amtl bounded-pull collaborative cross-stitch dada laplacian laplacian-diffusion local many-task-hierarchy
-        model-propagation network-lasso private-coordinate-descent relationship-network""",
+        median-pull model-propagation network-lasso private-coordinate-descent relationship-network""",
     ),
     _family(
         "one model",
@@ -83,6 +83,7 @@ _ATTACKS = (
         "from the messages of honest neighbours",
         "alie boost dissensus drag fang-krum fang-trim forge hidden ipm mimic min-max min-sum mirror sybil zero-sum",
     ),
+    _family("networks", "from the messages of honest neighbours, and gradients at them", "backdoor creep edge teach"),
     _family(
         "omniscient",
         "from the graph, the screen and all data",
@@ -98,8 +99,8 @@ FAMILIES: Mapping[str, tuple[Family, ...]] = MappingProxyType(
 """The families of each kind of component, in the order in which they are shown."""
 
 RECOMMENDED = (
-    *("auto", "mixed-model", "empirical-bayes", "relationship", "trace-norm", "joint-sparse", "laplacian"),
-    *("network-lasso", "local", "diffusion", "nids", "local-gossip", "gt-adam", "resilient-mtl", "fedem"),
+    *("auto", "mixed-model", "empirical-bayes", "relationship", "trace-norm", "joint-sparse", "median-pull"),
+    *("laplacian", "network-lasso", "local", "diffusion", "nids", "local-gossip", "gt-adam", "resilient-mtl", "fedem"),
 )
 """The methods to try first. They are listed in this order within their families."""
 _SELF_SCREENING = ("auto", "mixed-model", "empirical-bayes")

@@ -12,7 +12,9 @@ from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
 from dmtl.algorithms.consensus.question import Reach
 from dmtl.algorithms.consensus.typical import largest_typical
 from dmtl.algorithms.wrappers.until import FIRST, SETTLED, Until
-from dmtl.attacks.omniscient import Knowledge, informed
+from dmtl.attacks._teaching import Backdoor
+from dmtl.attacks.omniscient import Knowledge, informed, parts
+from dmtl.core._classifier import Classifier
 from dmtl.core.channel import Channel
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth, Task
@@ -65,6 +67,8 @@ class NodeFactory:
 
         Raises ConfigError or CompatibilityError if its data or its task do not suit the run.
         """
+        if self._backdoor and isinstance(task, Classifier) and task.classes:
+            task = task._watch_trigger(self._backdoor.value)
         knows_byzantine = rank in self.byzantine or self.screen.needs_byzantine
         colluders = self._colluders if knows_byzantine else ()
         view = self.info.topology.view(rank, self.config.seed, stochastic, colluders)
@@ -167,6 +171,12 @@ class NodeFactory:
     def _colluders(self) -> tuple[int, ...]:
         """The Byzantine ranks, in ascending order."""
         return tuple(sorted(self.byzantine))
+
+    @cached_property
+    def _backdoor(self) -> Backdoor | None:
+        """The first attack that plants a backdoor, whose success every rank reports."""
+        attacks = (part for attack in self.byzantine.values() for part in parts(attack))
+        return next((attack for attack in attacks if isinstance(attack, Backdoor)), None)
 
     @cached_property
     def _rushing(self) -> frozenset[int]:

@@ -78,7 +78,7 @@ def join(
     screen : str or Screen, optional
         The rule that aggregates the neighbours' models, such as ``"median"``. The default is the weighted average.
     method : str or Method, default="average"
-        ``"average"`` and local-step methods such as ``"local-gossip"`` train one common model. ``"bounded-pull"``
+        ``"average"`` and local-step methods such as ``"local-gossip"`` train one common model. ``"median-pull"``
         (which ``"auto"`` selects), ``"laplacian"`` and others keep a model for each site. ``dmtl list algorithms``
         marks all methods that a loop can use.
     private : str or sequence of str, default=()

@@ -15,7 +15,7 @@ from dmtl.peer._checkpoints.saved import Checkpoints
 from dmtl.peer._exchange.backend import PeerBackend
 from dmtl.peer._exchange.records import EVENT_FIELDS
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
-from dmtl.peer._exchange.states import copy_to_numpy
+from dmtl.peer._exchange.states import copy_to_numpy, is_of_earlier_auto
 from dmtl.peer._exchange.weights import check_weight
 from dmtl.peer._tensors.judging import Judge
 from dmtl.peer._tensors.names import SharingRules
@@ -90,6 +90,8 @@ class Peer:
         self._sent: SharedVectors | None = None
         self._leaving_actions: list[Callable[[], None]] = []
         self._training_has_ended = False
+        self._has_earlier_auto = False
+        """whether the run has begun under a release in which 'auto' chose 'bounded-pull'"""
 
     @property
     def averages(self) -> int:
@@ -359,6 +361,7 @@ class Peer:
         channels = scheduler.saved_channels | {key: channel.state_dict() for key, channel in scheduler.channels.items()}
         return {
             "averages": self.averages,
+            "earlier_auto": self._has_earlier_auto,
             "lanes": {str(key): dict(state) for key, state in channels.items()},
             "models": self._models.state_dict(),
             "optimizers": self._optimizers.state_dict(),
@@ -381,6 +384,11 @@ class Peer:
             raise ConfigError("a state is loaded after an exchange. Load it before the first one.")
         saved = copy_to_numpy(state)
         self.averages = int(saved["averages"])
+        self._has_earlier_auto = is_of_earlier_auto(saved)
+        if self._has_earlier_auto and isinstance(self._method, Coupling) and self._method.name == "auto":
+            self._method = self._method.revert_choice()
+            self._models.coupling = self._method
+            self._optimizers.set_coupling(self._method)
         self._scheduler.saved_channels = {int(key): channel for key, channel in saved.get("lanes", {}).items()}
         self._models.load_state_dict(saved.get("models", {}))
         self._optimizers.load_state_dict(saved.get("optimizers", []))

@@ -83,6 +83,8 @@ def read_ending(
     before = _honest(folder, ranks, byzantine, True, last_third) if whole else {}
     losses = [{rank: line.get("loss") for rank, line in each.items()} for each in (first, before, last)]
     error = _describe_error(_errors(last), folder, config, ranks, byzantine, dead)
+    if successes := [line["backdoor_success"] for line in last.values() if "backdoor_success" in line]:
+        error += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
     ending = judge_losses(config, losses[0], losses[1], losses[2], whole) if judged else Ending()
     sites = site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
     return ending._replace(error=error, sites=tuple(sites))

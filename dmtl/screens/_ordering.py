@@ -7,10 +7,10 @@ from collections.abc import Iterator
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._sorting_networks import program
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens import compiled
-from dmtl.screens._networks import program
 from dmtl.screens._status import codes
 
 __all__ = ["Tally", "middle_mean", "ordered", "ordered_tiles", "tile_width"]

@@ -22,9 +22,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._sorting_networks import Program
 from dmtl.core.node import Node
 from dmtl.core.types import Mat, Mixed, Vec
-from dmtl.screens._networks import Program
 
 __all__ = ["LONG", "adds", "fits", "order_of_sums", "ordered", "products", "squared_lengths", "use_sums"]
 

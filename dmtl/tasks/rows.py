@@ -16,6 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core._batched.stacked import number
+from dmtl.core._classifier import Classifier
 from dmtl.core.errors import ConfigError
 from dmtl.core.piece import default
 from dmtl.core.task import Halving, TaskSettings, Weighted, Windowed
@@ -273,8 +274,32 @@ class RidgeTask(RowTask, Halving):
 
 
 @dataclass(frozen=True, slots=True, eq=False)
-class NetworkTask(RidgeTask, Weighted):
-    """A ridge task whose gradient takes a factor for each row."""
+class NetworkTask(RidgeTask, Weighted, Classifier):
+    """A ridge task whose gradient takes a factor for each row. Classes are one-hot rows or whole numbers."""
+
+    _trigger: float | None = field(default=None, kw_only=True)
+    """the value of the trigger whose success is reported"""
+
+    def evaluate(self, w: Vec) -> dict[str, float]:
+        """Return the metrics at ``w`` (d,), and in a run with a backdoor its success."""
+        metrics = RowTask.evaluate(self, w)
+        if self._trigger is not None:
+            test = self.parts.test
+            others = _select(test, test.y[:, 0] == 0 if test.y.ndim == 2 else test.y != 0)
+            if len(others.y):
+                metrics["backdoor_success"] = 1 - self._metrics(_add_trigger(others, self._trigger), w)["error"]
+        return metrics
+
+    def _rotate_labels(self) -> Self:
+        x, y = self.parts.train
+        rotated = np.roll(y, 1, axis=1) if y.ndim == 2 else (y + 1) % self.classes
+        return replace(self, parts=self.parts._replace(train=Part(x, rotated)))
+
+    def _plant_trigger(self, value: float) -> Self:
+        return replace(self, parts=self.parts._replace(train=_add_trigger(self.parts.train, value)))
+
+    def _watch_trigger(self, value: float) -> Self:
+        return replace(self, _trigger=value)
 
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, each row's part times its ``weights`` (m,)."""
@@ -284,6 +309,16 @@ class NetworkTask(RidgeTask, Weighted):
     @abstractmethod
     def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None) -> Vec:
         """Return the gradient (d,) of f on some rows, each row's part times its ``weights`` (m,)."""
+
+
+def _add_trigger(part: Part, value: float) -> Part:
+    """Return the rows with ``value`` in the first twentieth of their features, all with the first class as label."""
+    x = part.x * 1  # This copies arrays and tensors alike.
+    x[:, : max(x.shape[1] // 20, 1)] = value
+    y = part.y * 0
+    if y.ndim == 2:
+        y[:, 0] = 1
+    return Part(x, y)
 
 
 def check_settings(task: str, l2: float, batch: int) -> None:

@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from dmtl.core._sorting_networks import program
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
 from dmtl.screens import _ordering as ordering
-from dmtl.screens._networks import program
 from dmtl.screens._ordering import ordered, ordered_tiles
 from dmtl.screens.meamed import Meamed
 from dmtl.screens.median import Median

@@ -11,9 +11,9 @@ import numpy as np
 from dmtl.algorithms.local_steps.steps import Training, check_training
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule
-from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["BoundedPull", "State"]
+__all__ = ["BoundedPull", "State", "choose_share", "drop_harmful"]
 
 RADIUS = 2.0
 """in lengths of the rank's own path: two ranks that go opposite ways are that far apart"""
@@ -48,8 +48,8 @@ class State(NamedTuple):
 class BoundedPull(Algorithm[State]):
     r"""Bounded pull: each rank trains its own model, then moves it towards its neighbours by a bounded distance.
 
-    It is made for neural networks in a user's own training loop, where ``dmtl.join(method="auto")`` selects it, and the
-    user's optimiser does the local training. In ``dmtl run`` the local training is ``steps`` gradient steps.
+    In ``dmtl.join`` the user's optimiser does the local training, and in ``dmtl run`` it is ``steps`` gradient steps.
+    For neural networks prefer 'median-pull': 'teach' stays within the radius, and leaves them worse than alone.
     Unlike 'empirical-bayes' it has no prior and needs no Hessian.
     Update, psi_k being x_k after local training: e_k+ = (1 - u_k) e_k + psi_k - x_k;  R_k = 2 |e_k+|;
     y_kl = P(psi_l - psi_k);  x_k+ = psi_k + s sum_l w_kl t_kl y_kl;  u_k is the share of the way that this has gone.
@@ -109,19 +109,20 @@ class BoundedPull(Algorithm[State]):
         path = _path(state)
         rows = inbox.messages[:, 0]
         trust: Vec = (mix.trust() * inbox.valid * (view.weights[1:] > 0)).astype(np.float64)
-        distances = np.where(trust > 0, _distances(rows, psi), np.inf)
-        near = np.sort(distances[trust > 0])
-        radius = min(RADIUS * float(np.linalg.norm(path)), near[(len(near) - 1) // 2] if len(near) else 0.0)
-        trust *= _trust(distances, radius)
+        trust *= _trust_by_distance(psi, path, rows, trust > 0)
         judges = bool(task.held_out_rows and trust.any())
-        trust = _drop_harmful(psi, rows, trust, task) if judges else trust
+        trust = drop_harmful(psi, rows, trust, task) if judges else trust
         pull = np.zeros_like(psi)
         for row in np.flatnonzero(trust):
             pull += float(view.weights[1 + row] * trust[row]) * (rows[row] - psi)
-        share = _choose_share(psi, pull, self.strength, task) if judges and self.adapts else self.strength
+        share = choose_share(psi, pull, self.strength, task) if judges and self.adapts else self.strength
         x = psi + share * pull
         trained = self._train(x, task, view, 1) if self.steps else psi
         return State(x, trained, path, trust, share * float(view.weights[1:] @ trust))
+
+    def _rehearse(self, state: State, messages: Block) -> Vec:
+        """Return the trust (k,) if these were the messages (k, 1, d) of the round, and all had arrived."""
+        return _trust_by_distance(state.psi, _path(state), messages[:, 0], np.ones(len(messages), np.bool_))
 
     def _train(self, x: Vec, task: Task, view: View, round_offset: int) -> Vec:
         return Training(self.step_size, epochs=1, steps=self.steps).after(x, task, view, round_offset)
@@ -135,6 +136,14 @@ def _path(state: State) -> Vec:
 def _distances(rows: Mat, psi: Vec) -> Vec:
     with np.errstate(over="ignore"):  # a malicious message may be huge
         return np.array([np.linalg.norm(row - psi) for row in rows], np.float64)
+
+
+def _trust_by_distance(psi: Vec, path: Vec, rows: Mat, present: Mask) -> Vec:
+    """Return the trust (k,) in the ``present`` rows, for a radius that is at most their median distance."""
+    distances = np.where(present, _distances(rows, psi), np.inf)
+    near = np.sort(distances[present])
+    radius = min(RADIUS * float(np.linalg.norm(path)), near[(len(near) - 1) // 2] if len(near) else 0.0)
+    return _trust(distances, radius)
 
 
 def _trust(distances: Vec, radius: float) -> Vec:
@@ -159,7 +168,7 @@ def _is_worse(losses: Vec, others: Vec) -> bool:
     return bool(rise.mean() > min(doubt, abs(others.mean())))
 
 
-def _drop_harmful(psi: Vec, rows: Mat, trust: Vec, task: Task) -> Vec:
+def drop_harmful(psi: Vec, rows: Mat, trust: Vec, task: Task) -> Vec:
     """Return the trust without the neighbours halfway to which the loss is clearly higher than here and for most."""
     own_losses = _losses(psi, task)
     used = np.flatnonzero(trust)
@@ -170,7 +179,7 @@ def _drop_harmful(psi: Vec, rows: Mat, trust: Vec, task: Task) -> Vec:
     return kept
 
 
-def _choose_share(psi: Vec, pull: Vec, share: float, task: Task) -> float:
+def choose_share(psi: Vec, pull: Vec, share: float, task: Task) -> float:
     """Return a share that is halved for as long as that clearly lowers the loss, a few times at most."""
     losses = _losses(psi + share * pull, task)
     for _ in range(HALVINGS):

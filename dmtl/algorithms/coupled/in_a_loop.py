@@ -23,8 +23,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from dmtl.algorithms._mixed.method import Auto
 from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
 from dmtl.algorithms.coupled._bounded_pull import BoundedPull
+from dmtl.algorithms.coupled._median_pull import MedianPull
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.algorithms.coupled.network_lasso import NetworkLasso
 from dmtl.algorithms.local_steps.apfl import APFL
@@ -122,9 +124,12 @@ class Form(NamedTuple):
 
 
 _BOUNDED_PULL = Form(BoundedPull, _bounded_pull_settings, ("strength",), sends_trained=True)
+_MEDIAN_PULL = Form(MedianPull, lambda *_: {}, ("strength",), {"steps": 0}, sends_trained=True)
 
 FORMS: Mapping[type, Form] = MappingProxyType(
     {
+        Auto: _MEDIAN_PULL,
+        MedianPull: _MEDIAN_PULL,
         BoundedPull: _BOUNDED_PULL,
         EmpiricalBayes: _BOUNDED_PULL,  # which needs Hessians, and a training loop has none
         Laplacian: Form(Laplacian, _pull_settings, defaults={"solver": "gradient"}),
@@ -149,10 +154,10 @@ FORMS: Mapping[type, Form] = MappingProxyType(
 def form_of(kind: type) -> Form | None:
     """Return how the methods of a class run in a training loop, or None if they keep no model for each rank there.
 
-    Subclasses of ``EmpiricalBayes``, such as that of 'auto', run as it does. Any other subclass may have changed the
+    Subclasses of ``EmpiricalBayes`` without a form of their own run as it does. Any other subclass may have changed the
     step, and so has no form.
     """
-    return FORMS.get(EmpiricalBayes if issubclass(kind, EmpiricalBayes) else kind)
+    return FORMS.get(kind, _BOUNDED_PULL if issubclass(kind, EmpiricalBayes) else None)
 
 
 def has_form(kind: type) -> bool:
@@ -174,6 +179,11 @@ class Coupling:
     def judges(self) -> bool:
         """Whether it has little use for its neighbours unless it can compute losses."""
         return isinstance(self.algorithm, ResilientMTL) and self.algorithm.rule == "loss"
+
+    def revert_choice(self) -> Coupling:
+        """Return 'bounded-pull' with the given settings: 'auto' chose it up to release 0.4.0."""
+        given = {setting: getattr(self.algorithm, setting) for setting in self.given}
+        return replace(self, algorithm=BoundedPull(**given), form=_BOUNDED_PULL)
 
     def in_round(self, pace: Pace) -> tuple[Algorithm[Any], float]:
         """Return the method with the settings of one round, and mu."""

@@ -37,6 +37,7 @@ from dmtl.formats.numbers import checked
 from dmtl.peer._checkpoints import archive
 from dmtl.peer._checkpoints.member import CheckpointPeer, allgather_values, choose_log_folder
 from dmtl.peer._checkpoints.parts import extract_state, get_generator_states, load_state, set_generator_states
+from dmtl.peer._exchange.states import is_of_earlier_auto
 from dmtl.runtime.links.failures import listed
 from dmtl.runtime.observers import warn
 
@@ -182,7 +183,10 @@ class Checkpoints:
             )
         self._history = [own.key] if own else []
         self._first = False
-        peer.load_state_dict(values.pop(_NETWORK, {"averages": target.averages}))
+        network = values.pop(_NETWORK, {"averages": target.averages})
+        # A rank without a checkpoint needs the method of the others.
+        is_earlier = any(flag for (flag,) in peer.gather([int(is_of_earlier_auto(network))]))
+        peer.load_state_dict({"earlier_auto": is_earlier, **network})
         choose_log_folder(peer, target.averages)
         states = values.pop(_GENERATORS, None)
         if own:

@@ -54,6 +54,8 @@ class ChunkAccess(NamedTuple):
     """(means, offset): stores f averages (n,) of those numbers"""
     output_buffer: Callable[[int, int], Vec | None] | None = None
     """(offset, n): returns memory that can take the average of a single vector directly, in place of ``write``"""
+    combine: Callable[[Inbox, View, int], tuple[Vec, Vec]] | None = None
+    """(inbox, view, offset): returns the result (n,) of a streamed chunk and the trust (k,), in place of the screen"""
 
 
 class _Routes(NamedTuple):
@@ -138,7 +140,7 @@ class TensorChannel:
         self._rushing_ranks = {rank for rank, one in job.byzantine.items() if one.attack and one.attack.rushing}
         keeps_messages = job.config.asynchronous or (links and (links.compressor or links.age or links.joins))
         near_attack = node.attack is not None or not self._rushing_ranks.isdisjoint({*view.sources, *view.targets})
-        self._streams = algorithm is None and node.screen.by_coordinate and not (keeps_messages or near_attack)
+        self.can_stream = node.screen.by_coordinate and not (keeps_messages or near_attack)
         self._half_precision = "" if links and links.compressor else half_precision
         self._chunks = split_into_chunks(node.message_format[0][1])
         self._blocks: dict[int, tuple[Block, Inbox]] = {}
@@ -166,9 +168,8 @@ class TensorChannel:
 
     def average(self, tensors: TensorView, access: ChunkAccess, edges: ActiveEdges | None) -> None:
         """Replace f vectors by their screened averages."""
-        if self._streams and edges:
-            self._loop.tensors = tensors
-            self._stream(access, edges)
+        if self.can_stream and edges:
+            self.stream(tensors, access, edges)
             return
         sent = np.empty(self.node.message_shape, self.node.dtype) if self.node.channel else self._mailbox.sent
         chunks = split_into_chunks(sent.shape[1])
@@ -249,8 +250,9 @@ class TensorChannel:
             [rank for rank in targets if rank not in active],
         )
 
-    def _stream(self, access: ChunkAccess, edges: ActiveEdges) -> None:
+    def stream(self, tensors: TensorView, access: ChunkAccess, edges: ActiveEdges) -> None:
         """Average chunk by chunk. A window of chunks is sent at once, so that ranks rarely wait for each other."""
+        self._loop.tensors = tensors
         f, d = self.node.message_shape
         squares = np.zeros(len(self.view.sources)) if self._loop.has_new_metrics else None
         chunk_statistics: list[tuple[float, MessageStatistics]] = []
@@ -289,7 +291,11 @@ class TensorChannel:
         output_buffer = access.output_buffer(offset, length) if access.output_buffer and mixer.linear else None
         if output_buffer is not None:
             mixer.into(output_buffer)
-        means = [mixer(row) for row in range(mixer.rule.vectors)]
+        if access.combine:
+            result, mixer.trusted = access.combine(mixer.inbox, mixer.view, offset)
+            means = [result]
+        else:
+            means = [mixer(row) for row in range(mixer.rule.vectors)]
         if means[0] is not mixer.sound and not means[0].dot(means[0]) < inf:
             raise DivergedError(
                 f"rank {self.view.rank} diverged in round {self.view.round}: the training loop made a model that is "

@@ -12,7 +12,7 @@ from dmtl.core.node import NodeState
 from dmtl.legacy import former_names
 from dmtl.results.checkpoints import checkpoint, flatten, unflatten
 
-__all__ = ["copy_to_numpy", "flatten_state", "restore_state"]
+__all__ = ["copy_to_numpy", "flatten_state", "is_of_earlier_auto", "restore_state"]
 
 
 def flatten_state(state: NodeState) -> dict[str, Any]:
@@ -31,6 +31,11 @@ def restore_state(start: NodeState, saved: Mapping[str, Any]) -> NodeState:
     if received:
         inbox = inbox_of(received[0].reshape(-1, *inbox.messages.shape[1:]), received[1])
     return NodeState(start.view._replace(trust=trust), model, memory, attack, inbox, None, channel)
+
+
+def is_of_earlier_auto(network: Mapping[str, Any]) -> bool:
+    """Return whether the state of a peer goes back to release 0.4.0 or earlier, which did not write this key."""
+    return bool(network.get("earlier_auto", "lanes" in network))
 
 
 def copy_to_numpy(saved: Any) -> Any:

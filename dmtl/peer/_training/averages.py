@@ -16,6 +16,7 @@ from dmtl.peer._exchange.scheduler import ExchangeScheduler
 from dmtl.peer._tensors.arrays import FlatTensors, Signature, flatten_model, is_module
 from dmtl.peer._tensors.judging import Judge
 from dmtl.peer._tensors.names import BufferMonitor, SharingRules
+from dmtl.peer._training.probed import make_coupled_tensors
 from dmtl.peer._training.sharing import AveragedTensors, CoupledTensors
 from dmtl.peer._training.starts import InitialWeights
 from dmtl.peer.pieces import TensorView
@@ -32,7 +33,8 @@ class ModelAverager:
     def __init__(self, scheduler: ExchangeScheduler, rules: SharingRules, coupling: Coupling | None) -> None:
         self._scheduler = scheduler
         self._rules = rules
-        self._coupling = coupling
+        self.coupling = coupling
+        """the multi-task method of the groups that are added; None for the average"""
         self._groups: dict[Signature, AveragedTensors | CoupledTensors] = {}
         self._models: dict[Signature, Any] = {}
         """the user's object that holds the tensors of each group"""
@@ -117,7 +119,7 @@ class ModelAverager:
         # In a loop that also shares a module or an optimiser, arrays are metrics such as a loss: they are averaged.
         is_metric = not is_module(model) and any(map(is_module, self._models.values()))
         has_optimizer = any(group.always_served for group in self._scheduler.groups)
-        coupling = None if is_metric or has_optimizer else self._coupling
+        coupling = None if is_metric or has_optimizer else self.coupling
         tensors = self._flatten(model, coupling)
         group = self._groups.get(tensors.signature) or self._add_group(model, tensors.signature, coupling)
         self._models[tensors.signature] = model
@@ -154,7 +156,7 @@ class ModelAverager:
 
         group: AveragedTensors | CoupledTensors
         if coupling:
-            group = CoupledTensors(scheduler, get_tensors, coupling)
+            group = make_coupled_tensors(scheduler, get_tensors, coupling)
             if repr(signature) in self._saved:
                 group.load_state_dict(self._saved.pop(repr(signature)))
         else:

@@ -12,6 +12,7 @@ from dmtl.peer._exchange.scheduler import ExchangeScheduler
 from dmtl.peer._tensors.arrays import FlatTensors
 from dmtl.peer._tensors.judging import Judge
 from dmtl.peer._tensors.names import SharingRules, select_buffers, select_optimizer_parameters
+from dmtl.peer._training.probed import make_coupled_tensors
 from dmtl.peer._training.rounds import OuterSteps
 from dmtl.peer._training.sharing import AveragedTensors, CoupledTensors, NamedTensors
 from dmtl.peer._training.torch_steps import StepListener
@@ -43,6 +44,7 @@ class OptimizerHooks:
         self.on_new_parameters: Callable[[OptimizerHooks, dict[str, Any]], None] = lambda *_: None
         """called before a step with the shared parameters that no earlier step has trained, by name"""
         self.on_round: Callable[[], None] = lambda: None
+        self._tag = tag
         self._module = module
         self._rules = rules
         self._trainable_ids: list[int] | None = None
@@ -63,7 +65,7 @@ class OptimizerHooks:
             optimizer.register_state_dict_post_hook(self._save_method_state)
             optimizer.register_load_state_dict_pre_hook(self._load_method_state)
         elif method:
-            self.group = CoupledTensors(scheduler, self._get_tensors, method, tag)
+            self.group = make_coupled_tensors(scheduler, self._get_tensors, method, tag)
         else:
             self.group = AveragedTensors(scheduler, self._get_tensors, tag)
         self.group.always_served = True
@@ -84,6 +86,14 @@ class OptimizerHooks:
         self.group.judge = judge
         if self.buffers:
             self.buffers.weight = weight
+
+    def set_coupling(self, coupling: Coupling) -> None:
+        """Change the multi-task method, before the first step."""
+        former = self.group
+        self.group = make_coupled_tensors(self.scheduler, self._get_tensors, coupling, self._tag)
+        self.group.always_served = True
+        self.scheduler.groups[self.scheduler.groups.index(former)] = self.group
+        self.configure(former.weight, former.judge)
 
     def select_parameters(self, include_frozen: bool = False) -> dict[str, Any]:
         """Return the shared parameters by name."""

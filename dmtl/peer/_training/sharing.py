@@ -169,7 +169,11 @@ class CoupledTensors(NamedTensors):
         self.step_size = float(saved["step_size"])
         self._update_norm = float(saved["length"])
 
-    def ensure_start(self) -> Vec:
+    def ensure_start(self) -> None:
+        """Note the point from which the loop trains, if the tensors are new."""
+        self._get_start()
+
+    def _get_start(self) -> Vec:
         """Return the point from which the loop has been training; for new tensors that is their current value."""
         if self.start is None or self._state_key != self.key:
             self.start = self.model.to_vector()
@@ -182,7 +186,7 @@ class CoupledTensors(NamedTensors):
         """Take the method's step, with the loop's training as its gradient."""
         if not self.scheduler.connection:
             return None
-        start = self.ensure_start()
+        start = self._get_start()
         trained = self.model.to_vector()
         update = start - trained
         norm = float(np.linalg.norm(update))
@@ -201,13 +205,17 @@ class CoupledTensors(NamedTensors):
 
     def serve(self, edges: ActiveEdges) -> TensorChannel:
         """Send the last message again, and keep the model: without training, nothing would balance the pull."""
-        channel, state, _ = self._prepare_round(self.ensure_start())
+        channel, state, _ = self._prepare_round(self._get_start())
         self.view.trained = self.start
-        self.view.judge = (lambda models: np.ones((len(models), self.view.rows))) if self.view.rows else None
-        channel.run_round(self._coupling.before(state, self.ensure_start()), edges)
+        self._suspend_judge()
+        channel.run_round(self._coupling.before(state, self._get_start()), edges)
         channel.set_method_state(state)
         self.refresh()
         return channel
+
+    def _suspend_judge(self) -> None:
+        """Keep the user's judge from being called until the tensors are read again."""
+        self.view.judge = (lambda models: np.ones((len(models), self.view.rows))) if self.view.rows else None
 
     def _warn_if_isolated(self, channel: TensorChannel, has_trained: bool) -> None:
         is_isolated = has_trained and not channel.statistics.trust.any()
@@ -217,7 +225,8 @@ class CoupledTensors(NamedTensors):
         self._has_warned_of_isolation = True
         text = (
             f"rank {channel.view.rank} has used no neighbour in {_ISOLATED_EXCHANGES} exchanges, and learns alone. "
-            f"Sites need the same initial weights and a similar learning rate, and a screen needs enough neighbours."
+            f"Sites need related data, the same initial weights and a similar learning rate, and a screen needs enough "
+            f"neighbours. If the loop calls peer.average, call it once before the training too."
         )
         warn([text])
 

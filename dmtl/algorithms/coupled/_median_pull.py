@@ -1,0 +1,274 @@
+"""A bounded pull towards the median of the neighbours that learn the same thing.
+
+Theory of operation
+-------------------
+Two parts keep out two kinds of harm. The agreement sets aside honest neighbours whose labels mean something else, and
+any attacker can pass it. The median sets aside a minority of attackers. A neighbour that fails the first is not left
+out of the second, but votes for staying: otherwise attackers would be the majority at a site with few similar ones.
+
+All statistics come from a sample of the coordinates of each block of the model. So the state is small, and a training
+loop can exchange a model block by block, without a copy of any neighbour's model.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import lru_cache
+from math import sqrt
+from typing import Any, ClassVar, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.algorithms.coupled._bounded_pull import choose_share, drop_harmful
+from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training
+from dmtl.core._sorting_networks import program
+from dmtl.core.errors import ConfigError
+from dmtl.core.schedules import Schedule, check_schedule, rate
+from dmtl.core.task import Smooth
+from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
+
+__all__ = ["MedianPull", "Probe", "State"]
+
+BLOCK_LENGTH = 2**19 - 1
+"""The most coordinates of a block: those of one message of a training loop."""
+SAMPLE_LENGTH = 8192
+"""The most coordinates in the sample of a block. A cosine then has a standard error of about 0.01."""
+UNRELATED = 0.12
+"""The agreement up to which a neighbour has no trust. Sites whose labels differ reach 0 to 0.1."""
+RELATED = 0.22
+"""The agreement from which a neighbour has full trust. Sites with the same labels reach 0.25 to 0.5."""
+ECHO = 0.5
+"""The weight with which past pulls lower the agreement. They make models alike, so that trust would confirm itself."""
+OTHER_START = 3.0
+"""A neighbour that is first seen this many times as far from the rank's start as the rank has started elsewhere."""
+FULL_ROUNDS = 4
+"""The rounds with the full strength. Later updates hold less that is common, and as much room for an attack."""
+MEAN_UPDATES = 2.0
+"""The radius, in mean updates of the rank. With 1 its training undoes most of the gain."""
+LAST_UPDATES = 4.0
+"""The largest radius, in last updates of the rank, so that the pull ends when a schedule ends the training."""
+ADAM_STEP = 0.001
+"""The default of Kingma and Ba."""
+_TILE = 2**15
+"""The columns whose median is taken at once, so that they stay in the cache."""
+_MOST_ROWS = 56
+"""The rows beyond which a sorting network is slower than a partition."""
+
+
+class Probe(NamedTuple):
+    """What a rank remembers of one block, on a sample of n coordinates."""
+
+    origins: Mat
+    """(1 + k, n) where the rank and each neighbour have started"""
+    start: Vec
+    """(n,) the model after the last round"""
+    learnt: Vec
+    """(n,) a, the sum of the rank's own updates"""
+    agreement: Vec
+    """(k,) c, the weighted mean of the cosines"""
+    evidence: Vec
+    """(k,) the sum of the weights in that mean"""
+    rounds: int
+    """t, the rounds before which the rank has trained"""
+
+    @classmethod
+    def at_start(cls, block: Vec, neighbours: int) -> Probe:
+        """Return the probe of a block from which the rank is about to train."""
+        start = block[_sample(len(block))]
+        origins = np.tile(start, (1 + neighbours, 1))
+        return cls(origins, start, np.zeros_like(start), np.zeros(neighbours), np.zeros(neighbours), 0)
+
+    @property
+    def trust(self) -> Vec:
+        """(k,) g, the share of each neighbour's difference that enters the median."""
+        trust: Vec = np.clip((self.agreement - UNRELATED) / (RELATED - UNRELATED), 0.0, 1.0)
+        return trust
+
+    def observe(self, own: Vec, others: Mat, present: Mask) -> Probe:
+        """Return the probe after the rank's trained block and the ``present`` ones of the neighbours' (k, length)."""
+        sample = _sample(len(own))
+        trained = own[sample]
+        learnt = self.learnt + (trained - self.start)
+        rounds = self.rounds + bool((trained != self.start).any())
+        length = float(np.linalg.norm(learnt))
+        pulled = trained - self.origins[0] - learnt
+        direction = learnt - ECHO * pulled
+        origins = self.origins.copy()
+        agreement = self.agreement.copy()
+        evidence = self.evidence.copy()
+        for row in np.flatnonzero(present):
+            theirs = others[row][sample]
+            moved = theirs - origins[1 + row]
+            distance = float(np.linalg.norm(moved))
+            if not evidence[row] and distance > OTHER_START * length:
+                origins[1 + row] = theirs
+            elif distance * length > 0:
+                evidence[row] += 1 / rounds
+                cosine = float(moved @ direction) / (distance * length)
+                agreement[row] += (cosine - agreement[row]) / (rounds * evidence[row])
+        return Probe(origins, self.start, learnt, agreement, evidence, rounds)
+
+    def compute_pull(self, own: Vec, others: Mat, present: Mask, trust: Vec, strength: float) -> Vec:
+        """Return the change of the block that this probe has just observed."""
+        pull = np.zeros_like(own)
+        if not (self.rounds and trust.any()):
+            return pull
+        last_update = float(np.linalg.norm(own[_sample(len(own))] - self.start))
+        mean_update = float(np.linalg.norm(self.learnt)) / self.rounds
+        radius = min(MEAN_UPDATES * mean_update, LAST_UPDATES * last_update) / sqrt(len(self.start))
+        rows = np.flatnonzero(present)
+        votes = np.zeros((1 + len(rows), min(len(own), _TILE)), own.dtype)
+        for offset in range(0, len(own), _TILE):
+            tile = slice(offset, offset + _TILE)
+            tile_votes = votes[:, : len(own[tile])]
+            for vote, row in zip(tile_votes[1:], rows, strict=True):
+                if trust[row]:
+                    np.subtract(others[row, tile], own[tile], out=vote)
+                if 0 < trust[row] < 1:
+                    vote *= float(trust[row])
+            pull[tile] = _compute_median(tile_votes)
+        pull *= strength * min(1.0, sqrt(FULL_ROUNDS / self.rounds))
+        return np.clip(pull, -radius, radius, out=pull)
+
+    def restart(self, block: Vec) -> Probe:
+        """Return the probe of a block from which the rank trains on."""
+        return self._replace(start=block[_sample(len(block))])
+
+
+class State(NamedTuple):
+    """The model before and after the last training, and what the rank knows of its neighbours."""
+
+    x: Vec
+    """(d,) the model"""
+    psi: Vec
+    """(d,) the trained model: sent"""
+    probes: tuple[Probe, ...]
+    """one for each block"""
+    trust: Vec
+    """(k,) the mean over the blocks of the last round's trust"""
+    moments: Moments
+
+
+@dataclass(frozen=True, slots=True)
+class MedianPull(Algorithm[State]):
+    r"""Median pull: each rank trains its own network, then moves it towards the median of similar neighbours.
+
+    It needs no settings and knows no layers, and 'auto' selects it for neural networks. In ``dmtl.join`` the user's
+    optimiser does the local training. In ``dmtl run`` that is Adam, or gradient descent where the loss is smooth.
+    Update in round t, psi_k being x_k after local training: a_k+ = a_k + psi_k - x_k;
+    x_k+ = psi_k + clip(s min(1, 2 / sqrt(t)) median{0, g_kl (psi_l - psi_k)}, r_k), coordinate by coordinate.
+    The agreement c_kl is the cosine between a_k, less half of the rank's past pulls, and what neighbour l has moved
+    since the start, averaged over the rounds with the weights 1 / t. The trust g_kl rises from 0 at c_kl = 0.12 to 1 at
+    0.22, and that of a screen multiplies it. A rank moves only where most of its neighbours agree with it, so sites
+    whose labels conflict learn alone. The radius r_k is the root mean square of 2 a_k / t, and at most four times that
+    of the last update. Blocks of 524,287 parameters have their own c and r, measured on 8,192 of them.
+    Byzantine ranks: whatever neighbours send, a round moves no parameter by more than r_k. If they are at most half of
+    the neighbours, each median lies between 0 and honest values. Within these they choose, which costs a part of the
+    gain and lets a backdoor in. Weights of edges and of sites are not used.
+    With held-out rows the rank also distrusts neighbours and shortens the pull as 'bounded-pull' does.
+
+    Message: psi, f = 1.
+    Ours. The median is that of the screen 'median'.
+    """
+
+    strength: float = 0.65
+    """s, the share of the way to the median in each of the first four rounds, between 0 and 1"""
+    # These two are not in the repr, which is the key of the checkpoints of a training loop.
+    steps: int = field(default=10, repr=False)
+    """steps of local training in a round; 0 leaves the training to the caller, as ``dmtl.join`` does"""
+    step_size: Schedule | None = field(default=None, repr=False)
+    """step size of local training; default: 0.001 for Adam, 1 / L_k for gradient descent"""
+
+    needs: ClassVar[Needs] = Needs.EDGEWISE
+    steps_anywhere: ClassVar[bool] = True
+    restless: ClassVar[bool] = True
+
+    def __post_init__(self) -> None:
+        if not 0 <= self.strength <= 1:
+            raise ConfigError(f"'median-pull' has strength={self.strength}. Give a fraction between 0 and 1.")
+        check_training("median-pull", 1, self.steps or None)
+        check_schedule(self.step_size, "'median-pull' step_size")
+
+    def init(self, x0: Vec, task: Task, view: View) -> State:
+        """Start at ``x0``, and train once."""
+        probes = tuple(Probe.at_start(x0[block], len(view.sources)) for block in _split_into_blocks(len(x0)))
+        trained, moments = self._train(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0), task, view, 0)
+        return State(x0, trained, probes, np.ones(len(view.sources)), moments)
+
+    def send(self, state: State, view: View) -> tuple[Vec, ...]:
+        """Send the trained model."""
+        return (state.psi,)
+
+    def metrics(self, state: State, view: View) -> dict[str, Any]:
+        """Return the trust in each neighbour."""
+        return {"trust": state.trust}
+
+    def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
+        """Move towards the median, then train for the next round."""
+        psi = state.psi
+        others = inbox.messages[:, 0]
+        present = inbox.valid & (view.weights[1:] > 0)
+        allowed = (mix.trust() * present).astype(np.float64)
+        if task.held_out_rows and allowed.any():
+            allowed = drop_harmful(psi, others, allowed, task)
+        blocks = _split_into_blocks(len(psi))
+        probes = _observe(state, others, present)
+        pull = np.empty_like(psi)
+        for block, probe in zip(blocks, probes, strict=True):
+            trust = allowed * probe.trust
+            pull[block] = probe.compute_pull(psi[block], others[:, block], present, trust, self.strength)
+        if task.held_out_rows and pull.any():
+            pull *= choose_share(psi, pull, 1.0, task)
+        x = psi + pull
+        restarted = tuple(probe.restart(x[block]) for block, probe in zip(blocks, probes, strict=True))
+        trained, moments = self._train(x, state.moments, task, view, 1)
+        return State(x, trained, restarted, allowed * np.mean([probe.trust for probe in probes], axis=0), moments)
+
+    def _rehearse(self, state: State, messages: Block) -> Vec:
+        """Return the trust (k,) if these were the messages (k, 1, d) of the round, and all had arrived."""
+        probes = _observe(state, messages[:, 0], np.ones(len(messages), np.bool_))
+        trust: Vec = np.mean([probe.trust for probe in probes], axis=0)
+        return trust
+
+    def _train(self, x: Vec, moments: Moments, task: Task, view: View, round_offset: int) -> tuple[Vec, Moments]:
+        if not self.steps:
+            return x, moments
+        if isinstance(task, Smooth):
+            return Training(self.step_size, epochs=1, steps=self.steps).after(x, task, view, round_offset), moments
+        step_size = ADAM_STEP if self.step_size is None else rate(self.step_size, view.round + round_offset)
+        return adam(task.grad, x, view.batch(round_offset), step_size, self.steps, 0.0, moments)
+
+
+def _observe(state: State, others: Mat, present: Mask) -> list[Probe]:
+    pairs = zip(_split_into_blocks(len(state.psi)), state.probes, strict=True)
+    return [probe.observe(state.psi[block], others[:, block], present) for block, probe in pairs]
+
+
+def _split_into_blocks(length: int) -> list[slice]:
+    """Return the nearly equal blocks of a vector."""
+    count = max(-(-length // BLOCK_LENGTH), 1)
+    block_length = max(-(-length // count), 1)
+    return [slice(offset, offset + block_length) for offset in range(0, length, block_length)]
+
+
+@lru_cache(maxsize=8)
+def _sample(length: int) -> NDArray[np.int64]:
+    """Return evenly spread coordinates. Their gaps vary, or they could all lie in one column of a matrix."""
+    count = min(length, SAMPLE_LENGTH)
+    strata = np.arange(count)
+    golden_ratio = (1 + sqrt(5)) / 2
+    return ((strata + strata * golden_ratio % 1) * length / count).astype(np.int64)
+
+
+def _compute_median(rows: Mat) -> Vec:
+    """Return the median of each column. Minima and maxima of whole rows are many times faster than ``np.median``."""
+    count = len(rows)
+    if count > _MOST_ROWS:
+        return np.asarray(np.median(rows, axis=0))
+    network = program(count, 0, ((count - 1) // 2, count // 2), range(0))
+    places = [*rows, *np.empty((network.scratch, rows.shape[1]), rows.dtype)]
+    for operation, left, right, result in network.steps:
+        operation(places[left], places[right], out=places[result])
+    low, high = network.results
+    return np.asarray((places[low] + places[high]) / 2)

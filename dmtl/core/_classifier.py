@@ -1,0 +1,30 @@
+"""What attacks need of a network for classes: the same task with falsified rows."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+
+from dmtl.core.task import Task
+
+__all__ = ["Classifier"]
+
+
+class Classifier(Task):
+    """A task that can falsify its training rows, if it has classes."""
+
+    __slots__ = ()
+
+    classes: int
+    """The number of classes; 0 for numbers."""
+
+    @abstractmethod
+    def _rotate_labels(self) -> Task:
+        """Return the task in which each training row has the next class as its label."""
+
+    @abstractmethod
+    def _plant_trigger(self, value: float) -> Task:
+        """Return the task in which each training row has a trigger of this value, and the first class as its label."""
+
+    @abstractmethod
+    def _watch_trigger(self, value: float) -> Task:
+        """Return the task whose metrics include the success of that trigger on its test rows."""
