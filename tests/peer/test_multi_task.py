@@ -77,7 +77,8 @@ def test_a_name_that_stands_for_another_method_in_a_loop_says_so(former, actual)
     assert substituted == error(sites(actual, rounds=4))
 
 
-def test_auto_is_the_bounded_pull_and_that_has_the_models_of_a_run():
+@pytest.mark.parametrize(("method", "same"), [("bounded-pull", "bounded-pull"), ("median-pull", "auto")])
+def test_a_pull_in_a_loop_has_the_models_of_a_run(method, same):
     def train(method):
         w = np.zeros(3)
         with dmtl.join(topology="complete", method=method) as peer:
@@ -89,9 +90,9 @@ def test_auto_is_the_bounded_pull_and_that_has_the_models_of_a_run():
                 peer.average(w)
         return w.tolist()
 
-    models = dmtl.spawn(lambda: train("bounded-pull"), ranks=4)
-    assert models == dmtl.spawn(lambda: train("auto"), ranks=4)
-    run = dmtl.simulate(nx.complete_graph(4), tasks_of_loop(), "bounded-pull:step_size=0.05", rounds=6)
+    models = dmtl.spawn(lambda: train(method), ranks=4)
+    assert models == dmtl.spawn(lambda: train(same), ranks=4)
+    run = dmtl.simulate(nx.complete_graph(4), tasks_of_loop(), f"{method}:steps=5,step_size=0.05", rounds=6)
     np.testing.assert_allclose(models, run.models, rtol=1e-9)
 
 
@@ -112,9 +113,9 @@ def test_a_site_that_uses_no_neighbour_says_so():
         sites("auto", rounds=12, byzantine="1,2,3,4", attack="nan")
 
 
-def test_no_messages_move_auto_farther_than_its_own_updates_allow():
+def test_no_messages_move_the_bounded_pull_farther_than_its_own_updates_allow():
     def train():
-        with dmtl.join(topology="complete", method="auto") as peer:
+        with dmtl.join(topology="complete", method="bounded-pull") as peer:
             w = np.zeros(2)
             peer.average(w)
             w += [1.0, 0.0] if peer.rank == 0 else [0.0, 3.0]

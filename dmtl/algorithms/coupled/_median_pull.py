@@ -155,7 +155,8 @@ class MedianPull(Algorithm[State]):
     r"""Median pull: each rank trains its own network, then moves it towards the median of similar neighbours.
 
     It needs no settings and knows no layers, and 'auto' selects it for neural networks. In ``dmtl.join`` the user's
-    optimiser does the local training. In ``dmtl run`` that is Adam, or gradient descent where the loss is smooth.
+    optimiser does the local training. In ``dmtl run`` that is Adam, or gradient descent where the loss is smooth,
+    for 100 rounds unless --rounds says otherwise.
     Update in round t, psi_k being x_k after local training: a_k+ = a_k + psi_k - x_k;
     x_k+ = psi_k + clip(s min(1, 2 / sqrt(t)) median{0, g_kl (psi_l - psi_k)}, r_k), coordinate by coordinate.
     The agreement c_kl is the cosine between a_k, less half of the rank's past pulls, and what neighbour l has moved
@@ -183,6 +184,7 @@ class MedianPull(Algorithm[State]):
     needs: ClassVar[Needs] = Needs.EDGEWISE
     steps_anywhere: ClassVar[bool] = True
     restless: ClassVar[bool] = True
+    planned_rounds: ClassVar[int] = 100
 
     def __post_init__(self) -> None:
         if not 0 <= self.strength <= 1:
