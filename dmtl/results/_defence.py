@@ -63,7 +63,7 @@ def read_screen(config: Mapping[str, Any], start: Mapping[str, Any]) -> str:
 
 
 def read_defence(folder: Path, summary: Summary | None = None) -> Defence | None:
-    """Return the defence of a run; None if it has no Byzantine rank, or no honest rank with an evaluation here.
+    """Return the defence of a run; None if it has no Byzantine rank with events in this folder.
 
     The ``summary`` of a mixed model has the reasons for its weights, and is read unless it is given.
     """
@@ -93,8 +93,12 @@ def read_defence(folder: Path, summary: Summary | None = None) -> Defence | None
                     tallies[source].weights.append(0.0 if reason == "invalid" else trust)
                     tallies[source].reasons[reason] += 1
     attackers = [start for start in starts.values() if start.byzantine]
-    if not (attackers and is_evaluated):
+    if not attackers:
         return None
+    screen = visible(read_screen(config, first_start(folder)))
+    if not is_evaluated:
+        sentence = "the fate of the attack is unknown: no honest rank has logged a round here (a loop needs peer.log)"
+        return Defence(screen, "unknown", sentence, ())
     summary = summary or read_model_summary(folder, method)
     tasks = {task.name: task for task in summary.tasks} if summary and weighs_summaries else {}
     ranks = []
@@ -108,7 +112,6 @@ def read_defence(folder: Path, summary: Summary | None = None) -> Defence | None
         if finished and rank not in finished:
             reason = "it died" if has_died(folder, rank) else "it did not finish"
         ranks.append(RankWeight(rank, visible(start.label), start.byzantine, weight, visible(reason)))
-    screen = visible(read_screen(config, first_start(folder)))
     faults = (group[kind]["name"] for group in config["byzantine"] for kind in ("attack", "poison") if group.get(kind))
     attack = f"the attack {'+'.join(dict.fromkeys(name.rpartition(':')[2] for name in faults))!r}"
     verdict, sentence = _judge(attack, attackers, ranks, screen)

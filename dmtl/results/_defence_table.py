@@ -30,7 +30,7 @@ class Defence:
 
     screen: str
     verdict: str
-    """'stopped', 'bounded', 'no way to act', 'not bounded', 'undefended', or 'unknown' for earlier formats."""
+    """'stopped', 'bounded', 'no way to act', 'not bounded', 'undefended', or 'unknown' if files lack it."""
     sentence: str
     ranks: tuple[RankWeight, ...]
 
@@ -50,7 +50,7 @@ class Defence:
         """Return the rows as aligned text."""
         rows = self.list_rows()
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-        return "\n".join("  ".join(["", *map(str.ljust, row, widths)]).rstrip() for row in rows)
+        return "\n".join("  ".join(["", *map(str.ljust, row, widths)]).rstrip() for row in rows if self.ranks)
 
 
 def format_mean(ranks: Sequence[RankWeight]) -> str:

@@ -16,7 +16,7 @@ from tests.support.commands import dmtl
     ("arguments", "code", "text"),
     [
         (["run", "--rounds", "x"], 2, "'x' is not a valid integer"),
-        (["run", "--attack", "alie"], 2, "--byzantine COUNT"),
+        (["run", "--attack", "alie"], 2, "as in --byzantine 2"),
         (["run", "--byzantine", "two", "--attack", "alie"], 2, "--byzantine is 'two'"),
         (["report", "nowhere"], 5, "nowhere is not a run folder"),
         (["fly"], 2, "No such command 'fly'"),

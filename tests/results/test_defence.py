@@ -81,3 +81,10 @@ def test_the_table_of_thousands_of_ranks_is_short_and_begins_with_the_most_trust
     assert len(table) == 17
     assert re.match(r" +49\d\d .* Byzantine +1.00", table[1])
     assert "3,993 others" in table[-1]
+
+
+def test_a_run_without_logged_rounds_claims_nothing(tmp_path):
+    run(tmp_path, *LAPLACIAN, *FAR, "--screen", "median")
+    for path in tmp_path.glob("*.jsonl"):
+        path.write_text("".join(line for line in path.read_text().splitlines(True) if '"event": "round"' not in line))
+    assert read_defence(tmp_path).verdict == "unknown"

@@ -22,7 +22,7 @@ def answers(summaries: Sequence[Summary]) -> list[str]:
         gaining = sum(gain > 0 for gain in gains)
         return [f"{gaining} of {len(gains)} runs have a lower mean error than their local baseline."] if gains else []
     clauses = {
-        summary.name: "; ".join(filter(None, (_gains(summary), summary.defence and summary.defence.sentence)))
+        summary.name: "; ".join(filter(None, (_gains(summary), summary.defence.sentence if summary.defence else "")))
         for summary in summaries
     }
     return [f"{name}: {text}." for name, text in clauses.items() if text]
