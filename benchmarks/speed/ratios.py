@@ -3,7 +3,7 @@
     python benchmarks/speed/ratios.py --school school.npz
         all parts, in about fifteen minutes
     python benchmarks/speed/ratios.py --parts nodes screens
-        some of: school, tune, nodes, command, growth, summaries, screens
+        some of: school, tune, nodes, command, growth, screens
     python benchmarks/speed/ratios.py --why network-lasso
         whether a method runs in stacks, and if not, at which line it leaves them
 
@@ -16,7 +16,6 @@ tune      a fit of School with tune="auto" over one with default settings
 nodes     a round of diffusion on 1,000 nodes over the same arithmetic, stacked by hand; both must have the same bits
 command   dmtl run on 10,000 nodes for 100 rounds, beside the source of an earlier commit, which git supplies
 growth    dmtl run for 10 rounds on 100,000 nodes over that on 10,000
-summaries dmtl run with mixed-model at ten times the tasks, and at ten times the rows
 screens   a screen on 9 rows of ten million float32 over one product that reads them; install dmtl[fast]
 """
 
@@ -54,7 +53,7 @@ METHODS = ("laplacian", "auto", "mean-regularised", "joint-sparse", "trace-norm"
 SCREENS = ("median", "trimmed-mean:b=1", "cs-plus", "krum", "geometric-median")
 STEP = 0.1
 DIFFUSION = "--data synthetic:rows=20,features=29 --topology ring --algorithm diffusion"
-SUMMARIES = "--data synthetic:rows={},features=3 --topology random-regular:d=6 --algorithm mixed-model"
+
 WITH_FILE = ("school", "tune")
 
 Row = tuple[str, str, str, float]
@@ -195,18 +194,6 @@ def growth(options: argparse.Namespace) -> Iterator[Row]:
         yield f"{what}, 100,000 nodes over 10,000", f"{large:.1f} {unit}", f"{small:.1f} {unit}", large / small
 
 
-def summaries(options: argparse.Namespace) -> Iterator[Row]:
-    """Yield time and memory of mixed-model at ten times the tasks, and at ten times the rows."""
-    pairs = {
-        "10,000 tasks over 1,000": ((10_000, 20), (1000, 20)),
-        "20,000 rows a task over 2,000": ((100, 20_000), (100, 2000)),
-    }
-    for label, sizes in pairs.items():
-        costs = [spent(ROOT, tasks, 0, SUMMARIES.format(rows)) for tasks, rows in sizes]
-        for what, unit, large, small in zip(("time", "memory"), ("s", "MB"), *costs, strict=True):
-            yield f"`mixed-model`, {what}, {label}", f"{large:.1f} {unit}", f"{small:.1f} {unit}", large / small
-
-
 def screens(options: argparse.Namespace) -> Iterator[Row]:
     """Yield the time of each screen in passes over its rows."""
     rows, weights = np.random.default_rng(0).random((9, 10**7), np.float32), np.full(9, 1 / 9, np.float32)
@@ -239,7 +226,7 @@ def why(method: str, screen: str) -> None:
             traceback.print_exception(stack.failure, limit=-6, chain=False)
 
 
-PARTS = {part.__name__: part for part in (school, tune, nodes, command, growth, summaries, screens)}
+PARTS = {part.__name__: part for part in (school, tune, nodes, command, growth, screens)}
 
 
 def main() -> None:

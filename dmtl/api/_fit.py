@@ -18,6 +18,7 @@ from dmtl.results._flagged import describe_flagged
 from dmtl.results.trained import Trained
 from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend
+from dmtl.runtime.memory import collect_rarely
 from dmtl.runtime.observers import Outcome, warn
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
@@ -146,7 +147,7 @@ def fit(
         return Runner(job, backend, files=files, history=True, progress=False).run()
 
     try:
-        with Stages(progress) as stages:
+        with collect_rarely(), Stages(progress) as stages:
             fitted = Fitter(request, stages).fit(run)
     except AgreedError as error:
         error.exit()

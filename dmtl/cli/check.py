@@ -27,7 +27,7 @@ from dmtl.cli.topology import describe_components, graph_lines
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment.config import Config, load
-from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.specs import describe
 from dmtl.legacy.keys import in_check
 from dmtl.network._cuts import find_parts
@@ -74,12 +74,12 @@ def print_check(
 def _plan_alone(config: Config, ranks: int) -> Plan:
     """Return the plan of a run. The rows of a site's own file are divided at random, also without a task column."""
     try:
-        return plan(config, ranks)
+        return plan_for_runner(config, ranks)
     except ConfigError:
         site = read_site(config)
         if not (site and site.undivided) or config.partition:
             raise
-    return plan(msgspec.structs.replace(config, partition={"name": "iid"}), ranks)
+    return plan_for_runner(msgspec.structs.replace(config, partition={"name": "iid"}), ranks)
 
 
 def examine(job: Plan, b: int | None = None, hosts: int = 1) -> dict[str, list[Line]]:

@@ -197,6 +197,8 @@ class Method(Piece, ABC):
     """Whether it has its own screen and learns its own ridge, so that there is nothing to choose or to tune."""
     _learns_alone: ClassVar[bool] = False
     """Whether it is the baseline without cooperation."""
+    _uses_halves: ClassVar[bool] = True
+    """Whether it, or a screen with it, may ask for the two halves of the training rows. Drawing them takes time."""
     _planner: ClassVar[str] = ""
     """``module:function`` of what plans this method; see ``experiment.plan.Draft``. Most methods need none."""
 

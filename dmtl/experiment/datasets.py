@@ -72,6 +72,8 @@ class Datasets:
     apart: bool
     centred: bool
     """Whether the loss allows the mean of the targets to be subtracted."""
+    has_halves: bool = True
+    """Whether the training rows are divided into two random halves; otherwise the second one may be empty."""
     _withheld: dict[int, int] = field(default_factory=dict)
     """For each rank with too few rows to send a summary, the number of parameters of that summary."""
 
@@ -292,6 +294,8 @@ class Datasets:
     def _division(self) -> Callable[[int], NDArray[np.int64]]:
         """A function from a rank to the split of its rows. It is cached, as the scale and the task both need it."""
         settings = self.config.test, self.config.held_out, self.config.seed
+        if not (self.config.test or self.config.held_out or self.has_halves):
+            return lambda rank: np.zeros(len(self.rows[rank]), np.int64)
 
         def split_many(ranks: Sequence[int]) -> Iterable[tuple[int, NDArray[np.int64]]]:
             return zip(ranks, divisions(self.pool, [self.rows[rank] for rank in ranks], *settings, ranks), strict=True)

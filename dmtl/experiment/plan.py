@@ -417,7 +417,10 @@ class Plan:
         if held_out not in datasets:
             centred = isinstance(self.task, Rescalable) and self.task.centred
             transforms = (self.byzantine, self.shift, self.features)
-            datasets[held_out] = Datasets(self.config, self.pool, self.rows, *transforms, self.own, self.apart, centred)
+            has_halves = self.method._uses_halves or bool(self.byzantine)
+            datasets[held_out] = Datasets(
+                self.config, self.pool, self.rows, *transforms, self.own, self.apart, centred, has_halves
+            )
         return datasets[held_out]
 
     @cached_property

@@ -31,9 +31,9 @@ def packed_model(plan: Plan, node: Node, state: NodeState) -> bytes:
     return _pack(model, node) if model else b""
 
 
-def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec) -> bytes:
+def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None = None) -> bytes:
     """Return the file of a rank that predicts by ``models`` (k, d), with these ``shares`` (k,)."""
-    return _pack(_describe_model(plan, node, models, shares, None), node)
+    return _pack(_describe_model(plan, node, models, shares, inference), node)
 
 
 def _describe_model(plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None) -> Model:

@@ -1,15 +1,30 @@
-"""Keep freed memory in the process: large arrays are made anew in every round."""
+"""Spend less time on freeing memory: large arrays are made anew in every round, and small objects stay."""
 
 from __future__ import annotations
 
 import ctypes
+import gc
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 
-__all__ = ["keep_pages"]
+__all__ = ["collect_rarely", "keep_pages"]
 
 _TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
 _LARGEST, _SMALL = 32 * 1024 * 1024, 1024 * 1024
 """glibc's own limit for blocks from the heap, and the limit where memory is scarcer than time"""
+_OBJECTS_BETWEEN_COLLECTIONS = 200_000
+
+
+@contextmanager
+def collect_rarely() -> Iterator[None]:
+    """Look for reference cycles less often in a block that makes many lasting objects, such as modules or nodes."""
+    thresholds = gc.get_threshold()
+    gc.set_threshold(_OBJECTS_BETWEEN_COLLECTIONS)
+    try:
+        yield
+    finally:
+        gc.set_threshold(*thresholds)
 
 
 def keep_pages(sparing: bool = False) -> bool:

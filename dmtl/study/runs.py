@@ -95,14 +95,14 @@ def _content(path: str) -> bytes:
 def run_once(key: str, raw: Mapping[str, Any]) -> Done:
     """Compute all ranks of one run; ``key`` is its digest."""
     from dmtl.experiment.config import load
-    from dmtl.experiment.plan import plan
+    from dmtl.experiment.plan import plan_for_runner
     from dmtl.runtime.evaluation import Evaluation
     from dmtl.runtime.runner import Runner
 
     began = perf_counter()
     warnings: list[str] = []
     try:
-        job = plan(load(raw))
+        job = plan_for_runner(load(raw))
         runner = Runner(job, progress=False)
         warnings = runner.warnings
         outcome = runner.run()

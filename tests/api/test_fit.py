@@ -265,4 +265,4 @@ def test_mpi_processes_that_read_only_their_own_sites_get_the_summary_of_one_pro
     assert summary.effects == expected.effects
     ((score,), (alike,)) = summary.validation.scores, expected.validation.scores
     assert (score.model, score.alone) == (alike.model, alike.alone)
-    assert score.pooled == pytest.approx(alike.pooled, rel=0.02)
+    assert score.pooled == pytest.approx(alike.pooled, rel=1e-9)

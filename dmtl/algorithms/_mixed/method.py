@@ -50,6 +50,7 @@ class MixedModel(Method):
     needs: ClassVar[Needs] = NEEDS
     planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
     self_contained: ClassVar[bool] = True
+    _uses_halves: ClassVar[bool] = False
     _planner: ClassVar[str] = "dmtl.experiment._mixed_setup:plan_mixed_model"
 
     def __post_init__(self) -> None:

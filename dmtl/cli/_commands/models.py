@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import atexit
+import gc
 from pathlib import Path
 from typing import Any
 
@@ -108,6 +110,10 @@ def fit(table: str, task_column: str | None, finished: str | None, quiet: bool, 
     \b
       dmtl fit sleep.csv --target Reaction --task Subject --out model
     """
+    from dmtl.runtime.memory import collect_rarely
+
+    click.get_current_context().with_resource(collect_rarely())
+    atexit.register(gc.freeze)  # The last collection would visit all objects of all tasks.
     from dmtl.cli._fit import fit_new_tasks, start_fit
 
     renamed = {"folder": "out", "replaces": "overwrite", "feature_map": "features"}
