@@ -610,6 +610,13 @@ class Algorithm(Method, Generic[S]):
         """Return how many messages a link that is always active carries in so many rounds."""
         return rounds
 
+    def _shorten_final(self, state: S) -> S | None:
+        """Return the state to store beside the model's file, without what only that file needs.
+
+        It is None for a state that was stored in this way and has not changed, so that both files stay as they are.
+        """
+        return state
+
     def _resume(self, states: Mapping[int, S], gather: GatherHashes) -> None:
         """Take note of the saved states of the ranks of this process. All processes call it before they go on."""
 

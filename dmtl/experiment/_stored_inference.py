@@ -21,6 +21,7 @@ __all__ = [
     "OwnPosterior",
     "Population",
     "Verdict",
+    "compress_own",
     "describe_coding",
     "own_arrays",
     "population_arrays",
@@ -51,6 +52,8 @@ class OwnPosterior(NamedTuple):
     """Degrees of freedom of that variance."""
     verdict: Verdict | None = None
     """None for a task that was in no run."""
+    factor: NDArray[np.float32] | None = None
+    """The lower triangle of a Cholesky factor of the covariance, row by row, which a large model stores instead."""
 
 
 class Population(NamedTuple):
@@ -78,6 +81,10 @@ class Population(NamedTuple):
 
 
 _POPULATION_ARRAYS = tuple(name for name in Population._fields if name != "names")
+_LARGEST_DENSE = 64
+"""The most parameters of a model that stores its covariance with all digits."""
+_JITTER = 1e-10
+"""The share by which variances are raised, so that a singular covariance has a Cholesky factor."""
 _MAY_BE_INFINITE = ("effects_freedom", "noise_freedom", "freedom", "effect_table")
 
 
@@ -100,10 +107,34 @@ def describe_coding(schema: Schema | None, means: Vec, deviations: Vec, target_o
     return Coding(tuple(means.tolist()), tuple(deviations.tolist()), tuple(numbers), tuple(levels), target_offset)
 
 
+def compress_own(own: OwnPosterior) -> OwnPosterior:
+    """Return the posterior of a large model with a ``factor``, which takes a quarter of the covariance's bytes."""
+    size = len(own.covariance)
+    if size <= _LARGEST_DENSE:
+        return own
+    try:
+        root = np.linalg.cholesky(own.covariance + np.diag(_JITTER * np.diagonal(own.covariance) + 1e-60))
+    except np.linalg.LinAlgError:
+        return own
+    factor = root[np.tril_indices(size)].astype(np.float32)
+    return own._replace(covariance=_expand_factor(factor, size), factor=factor) if np.isfinite(factor).all() else own
+
+
+def _expand_factor(factor: NDArray[np.float32], size: int) -> Mat:
+    root = np.zeros((size, size))
+    root[np.tril_indices(size)] = factor
+    return root @ root.T
+
+
 def own_arrays(own: OwnPosterior) -> dict[str, NDArray[Any]]:
     """Return the arrays that store an ``OwnPosterior``."""
-    fields = own._asdict().items()
-    return {f"own.{name}": np.array(value, np.float64, ndmin=1) for name, value in fields if value is not None}
+    fields = {"noise": own.noise, "freedom": own.freedom, "verdict": own.verdict}
+    arrays = {
+        f"own.{name}": np.array(value, np.float64, ndmin=1) for name, value in fields.items() if value is not None
+    }
+    if own.factor is None:
+        return arrays | {"own.covariance": np.asarray(own.covariance, np.float64)}
+    return arrays | {"own.factor": own.factor}
 
 
 def verdict_at(tasks: Inference | Population, index: int) -> Verdict:
@@ -121,6 +152,9 @@ def population_arrays(inference: Inference | Population) -> dict[str, NDArray[An
 
 def read_own(arrays: Mapping[str, Any], size: int) -> OwnPosterior | None:
     """Return the posterior of a model of ``size`` parameters, if there is one; raise ValueError if it is damaged."""
+    if "own.factor" in arrays:
+        factor = _checked(arrays, "own", {"factor": (size * (size + 1) // 2,)})["factor"]
+        arrays = {**arrays, "own.covariance": _expand_factor(factor, size)}
     if "own.covariance" not in arrays:
         return None
     own = OwnPosterior(**_checked(arrays, "own", {"covariance": (size, size), "noise": (), "freedom": ()}))

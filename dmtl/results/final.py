@@ -16,6 +16,12 @@ def final_members(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]
     """Yield the name and the content of each node's state file and, if it has one, of its model file."""
     for node, state in zip(nodes, states, strict=True):
         rank = node.view.rank
-        yield f"rank-{rank:04d}.npz", packed(checkpoint(state), Origin(plan.run_identity, state.view.rank))
+        shortened = node.algorithm._shorten_final(state.model)
+        if shortened is None:
+            continue
+        yield (
+            f"rank-{rank:04d}.npz",
+            packed(checkpoint(state)._replace(model=shortened), Origin(plan.run_identity, state.view.rank)),
+        )
         if model := packed_model(plan, node, state):
             yield f"rank-{rank:04d}.safetensors", model

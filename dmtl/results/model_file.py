@@ -8,7 +8,14 @@ import numpy as np
 from dmtl.core._inference import Inference
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
-from dmtl.experiment._stored_inference import OwnPosterior, own_arrays, population_arrays, read_population, verdict_at
+from dmtl.experiment._stored_inference import (
+    OwnPosterior,
+    compress_own,
+    own_arrays,
+    population_arrays,
+    read_population,
+    verdict_at,
+)
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.formats.table import FORMAT
@@ -71,7 +78,7 @@ def _describe_model(plan: Plan, node: Node, models: Mat, shares: Vec, inference:
     if inference is not None:
         index = int(inference.ranks.searchsorted(rank))
         verdict = verdict_at(inference, index) if rank in inference.ranks[index : index + 1].tolist() else None
-        own = OwnPosterior(inference.own_covariance, inference.own_noise, inference.own_freedom, verdict)
+        own = compress_own(OwnPosterior(inference.own_covariance, inference.own_noise, inference.own_freedom, verdict))
         if len(inference.effects):
             names = [*map(plan.label, inference.ranks.tolist())]
             population = read_population(population_arrays(inference), len(models[0]), names)

@@ -7,10 +7,11 @@ from safetensors.numpy import load as load_arrays
 from safetensors.numpy import save
 
 import dmtl
+from dmtl.algorithms._mixed import session
 from dmtl.core._inference import Flag, Inference
+from dmtl.experiment._stored_inference import OwnPosterior, compress_own, own_arrays, read_own
 from dmtl.experiment.config import load
 from dmtl.experiment.saved_models import unpacked_model
-from dmtl.results import model_file
 from dmtl.results.model_file import packed_predictors
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
@@ -102,11 +103,21 @@ def test_one_site_alone_names_the_tasks_that_do_not_fit(frame, tmp_path):
     assert [task["rows"] for task in summary.to_dict()["tasks"]] == [ROWS] * SITES
 
 
-def test_a_large_run_stores_the_population_with_a_few_ranks_only(frame, tmp_path, monkeypatch):
-    monkeypatch.setattr(model_file, "_POPULATION_BYTES", 1000)
+def test_a_large_run_stores_the_population_with_one_rank_only(frame, tmp_path, monkeypatch):
+    monkeypatch.setattr(session, "POPULATION_BYTES", 1000)
     models = [unpacked_model(content, "") for content in model_files(frame, tmp_path)]
-    assert [model.population is not None for model in models] == [True] * 3 + [False] * 3
+    assert [model.population is not None for model in models] == [True] + [False] * 5
     assert all(model.own for model in models)
+
+
+def test_the_covariance_of_a_large_model_is_stored_in_a_quarter_of_its_bytes():
+    rng = np.random.default_rng(0)
+    root = rng.normal(size=(100, 60)) * np.geomspace(1e-4, 1e4, 100)[:, None]
+    arrays = own_arrays(compress_own(OwnPosterior(root @ root.T, 1.0, 5.0)))
+    assert sum(array.nbytes for array in arrays.values()) < 0.26 * 8 * 100**2
+    rows = rng.normal(size=(20, 100))
+    variances = np.vecdot(rows @ read_own(arrays, 100).covariance, rows)
+    np.testing.assert_allclose(variances, np.square(rows @ root).sum(axis=1), rtol=1e-5)
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from math import ceil
-from typing import Any, ClassVar
+from typing import Any, ClassVar, cast
 
 import numpy as np
 
@@ -70,7 +70,7 @@ class Gossip(Algorithm[State]):
         """Keep the new authentic records; at the end of a pass, fit."""
         session = self.session
         schedule = session.schedule
-        if state.passes == schedule.passes:
+        if state.passes >= schedule.passes:
             return state
         sent = min(state.sent + schedule.slots, len(state.store.records))
         arrived = session.receive(view.rank, inbox, state.store.headers)
@@ -135,6 +135,12 @@ class Gossip(Algorithm[State]):
         if not schedule.is_joint:
             return rounds
         return min(max(rounds - schedule.delay, 0) // schedule.period, schedule.passes) * self.session.selection.count
+
+    def _shorten_final(self, state: State) -> State | None:
+        passes = self.session.schedule.passes
+        if state.passes == passes:
+            return state._replace(passes=passes + 1, inference=cast(Inference, None))
+        return state if state.passes < passes else None
 
     def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
         self.session.restore_seals({rank: state.store.records for rank, state in states.items()}, gather)

@@ -24,7 +24,7 @@ class State(NamedTuple):
     sent: int
     """How many of them it has relayed."""
     passes: int
-    """The number of passes that have ended."""
+    """The number of passes that have ended; one more once the inference has moved into the file of the model."""
     trust: Vec
     """(k,) The weight of each neighbour's summary in the last fit."""
     cooperation: float

@@ -56,7 +56,8 @@ def upgraded_state(stored: Arrays, start: Callable[[Vec | None], Arrays], job: P
     """
     number = checked(stored["format"].tolist(), "it") if "format" in stored else 2 if "origin.run" in stored else 1
     if number == FORMAT:
-        return stored
+        is_shortened = "model.passes" in stored and "model.inference.ranks" not in stored
+        return {**_matching(start(None), ["model.inference.*"]), **stored} if is_shortened else stored
     first = start(None)
     added = [pattern for later in range(number + 1, FORMAT + 1) for pattern in ARRAYS.get(later, ())]
     if number > 1:

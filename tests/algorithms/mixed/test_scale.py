@@ -24,7 +24,7 @@ from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks import LeastSquares
 from tests.support.commands import dmtl as command
 from tests.support.mixed import build, draw_rows, inference_of, run
-from tests.support.runs import check_equal, final
+from tests.support.runs import check_equal
 
 pytestmark = pytest.mark.filterwarnings("ignore:.*cut off")
 
@@ -169,7 +169,15 @@ def test_a_run_resumes_where_summaries_get_other_last_bits(method, cut, rounds, 
     rounded = property(lambda task: compute(task)._replace(linear=np.nextafter(compute(task).linear, np.inf)))
     monkeypatch.setattr(own_task.OwnTask, "first_summary", rounded)
     assert command("run", "-q", "--resume", str(tmp_path / "moved"), "--rounds", str(rounds)).code == 0
-    for rank in range(7):
-        state = final(tmp_path / "moved", rank)
-        assert state["model.inference.rows"].all()
-        np.testing.assert_allclose(state["model.x"], final(tmp_path / "whole", rank)["model.x"], atol=1e-9)
+    whole, moved = (dmtl.load(tmp_path / name) for name in ("whole", "moved"))
+    assert all(task.rows for task in moved.summary().tasks)
+    np.testing.assert_allclose(moved.models, whole.models, atol=1e-9)
+
+
+def test_a_finished_run_that_is_given_more_rounds_keeps_its_figures(tmp_path):
+    common = ("run", "-q", "--data", "synthetic:rows=20,features=2", "--algorithm", "auto", "--ranks", "5")
+    assert command(*common, "--out", str(tmp_path)).code == 0
+    before = dmtl.load(tmp_path).summary()
+    assert command("run", "-q", "--resume", str(tmp_path), "--rounds", "40").code == 0
+    assert before.effects
+    assert dmtl.load(tmp_path).summary() == before
