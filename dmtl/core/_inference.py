@@ -35,6 +35,8 @@ class Flag(enum.IntEnum):
     """It deviates in the same way as a few others, more closely than the noise of their rows allows."""
     OUT_OF_RANGE = 10
     """The values of one column lie far outside the range of the other tasks."""
+    WITHHELD = 11
+    """It has announced before round 0 that it has too few rows for a summary. That is no fault."""
 
 
 class EffectRow(NamedTuple):

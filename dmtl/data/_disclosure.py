@@ -59,7 +59,11 @@ class Gate(NamedTuple):
 
     def allows(self, rows: int, parameters: int = 0) -> bool:
         """Return whether a statistic of so many rows may leave, or the summary of a model of so many parameters."""
-        return not self.active or rows >= max(self.min_count, ROWS_PER_PARAMETER * parameters)
+        return not self.active or rows >= self.count_needed(parameters)
+
+    def count_needed(self, parameters: int) -> int:
+        """Return the rows that the summary of a model of so many parameters must cover."""
+        return max(self.min_count, ROWS_PER_PARAMETER * parameters) if self.active else 1
 
     def select_frequent(self, values: Sequence[T], counts: Sequence[int]) -> list[T]:
         """Return the values that may be named, given the number of rows that have each."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -69,8 +69,18 @@ def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
     return plan, ""
 
 
-def plan_fold(plan: Plan, fold: int, own_tasks: Mapping[int, OwnTask], seat: Collective | None) -> Plan:
-    """Return the plan of a finished run for other rows, on the new ``seat`` of its process."""
+def plan_fold(
+    plan: Plan,
+    fold: int,
+    own_tasks: Mapping[int, OwnTask],
+    seat: Collective | None,
+    reports: bool = False,
+    withholding: Collection[int] = (),
+) -> Plan:
+    """Return the plan of a finished run for other rows, on the new ``seat`` of its process.
+
+    With ``reports`` its ranks end with effects and flags. The ranks in ``withholding`` send no summary.
+    """
     assert isinstance(plan.algorithm, Gossip)
     assert isinstance(plan.method, MixedModel)
     session = plan.algorithm.session
@@ -81,9 +91,11 @@ def plan_fold(plan: Plan, fold: int, own_tasks: Mapping[int, OwnTask], seat: Col
     config = msgspec.structs.replace(
         plan.config, rounds=rounds, eval_every=rounds, checkpoint_every=0, trace=False, timeline=False
     )
-    algorithm = Gossip(session.for_fold(fold, own_tasks, schedule))
+    algorithm = Gossip(session.for_fold(fold, own_tasks, schedule, reports))
     own = OwnRanks(seat, plan.process) if seat else None
-    return plan._replace(config=config, algorithm=algorithm, seat=seat, setup=partial(_seal, own=own))
+    return plan._replace(
+        config=config, algorithm=algorithm, seat=seat, setup=partial(_seal, own=own, withholding=withholding)
+    )
 
 
 def may_share(plan: Plan, rank: int, design: Design) -> bool:
@@ -200,7 +212,7 @@ def _prepare(plan: Plan) -> Mapping[int, Gossip]:
     return _seal(plan, plan.own)
 
 
-def _seal(plan: Plan, own: OwnRanks | None) -> Mapping[int, Gossip]:
+def _seal(plan: Plan, own: OwnRanks | None, withholding: Collection[int] = ()) -> Mapping[int, Gossip]:
     """Announce the seals of all ranks; return the algorithms of the Byzantine ranks that forge summaries."""
     assert isinstance(plan.algorithm, Gossip)
     session = plan.algorithm.session
@@ -211,6 +223,7 @@ def _seal(plan: Plan, own: OwnRanks | None) -> Mapping[int, Gossip]:
     senders = {
         rank for rank in session.selection.senders & session.own_tasks.keys() if may_share(plan, rank, session.design)
     }
+    senders.difference_update(withholding)
     forgers = _prepare_forgers(plan, own, session, conducts, senders) if conducts else {}
 
     def announce(rank: int) -> bytes:

@@ -23,6 +23,7 @@ from dmtl.results._contrasts import (
 from dmtl.results._curves import compute_curves, name_features
 from dmtl.results._effects import estimate_effects, list_population_effects, list_task_effects
 from dmtl.results._fit_record import FitRecord, TaskRecord, limit_weights, pool_class_scores, pool_scores
+from dmtl.results._model_choice import list_names
 from dmtl.results._new_tasks import best_informed, typical_model
 from dmtl.results._summary import Between, Curve, Effect, Summary, TaskSummary, Validation
 from dmtl.results._summary_display import DisplayedSummary
@@ -30,6 +31,7 @@ from dmtl.results.baseline import LINEAR_LOSSES
 
 __all__ = ["summarise"]
 
+_WITHHELD = "it has too few rows to send a summary"
 _REASONS = {
     Flag.MISSING: "its summary never arrived, or it has too few rows to send one",
     Flag.IMPOSSIBLE: "its summary was rejected, because no rows can have it",
@@ -58,7 +60,19 @@ def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummar
     )
     informed = best_informed(models)
     summary = _with_population(summary, models, *informed) if informed else _without_population(summary, models)
+    stored = record.tasks.get(informed[0].facts.label) if informed else None
+    if stored and stored.population:
+        summary = replace(stored.population, tasks=tuple(_from_complete_rows(task, record) for task in summary.tasks))
+    if small := [task.name for task in summary.tasks if task.reason == _WITHHELD]:
+        note = f"Tasks that are too small to send a summary only learn from the others: {list_names(small, 5)}."
+        summary = replace(summary, notes=(*summary.notes, note))
     return DisplayedSummary(**asdict(_with_validation(summary, models, record)))
+
+
+def _from_complete_rows(task: TaskSummary, record: FitRecord) -> TaskSummary:
+    """Return a task with the effects that go with the population's; only its own folder has them."""
+    complete = (task.name in record.tasks and record.tasks[task.name].complete) or TaskSummary(task.name)
+    return replace(task, weight=complete.weight, level=complete.level, effects=complete.effects)
 
 
 def _with_validation(summary: Summary, models: Mapping[str, Model], record: FitRecord) -> Summary:
@@ -207,6 +221,9 @@ def _judge_tasks(informed: Model, population: Population, models: Mapping[str, M
     for name, verdict in verdicts.items():
         if verdict is None:
             tasks.append(TaskSummary(name))
+            continue
+        if verdict.flag == Flag.WITHHELD:
+            tasks.append(TaskSummary(name, reason=_WITHHELD, weight=0.0))
             continue
         own = models[name].own if name in models and not models[name].facts.byzantine else None
         if verdict.flag == Flag.MISSING and own and own.verdict and own.verdict.rows:

@@ -202,6 +202,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     validation: Validation | None = None
     notes: tuple[str, ...] = ()
     """Sentences on what the figures lack."""
+    complete_rows: int | None = None
+    """The rows without gaps on which the effects rest; None if they rest on all rows."""
 
     @property
     def flagged(self) -> tuple[TaskSummary, ...]:

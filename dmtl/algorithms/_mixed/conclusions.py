@@ -29,11 +29,20 @@ DRIFT = 4.0
 class Conclusions:
     """A pure function of a set of records, which ranks in one process share."""
 
-    def __init__(self, records: Sequence[Record], wanted: Sequence[int], design: Design) -> None:
-        """``wanted`` are the ranks whose records could have come, ascending."""
+    def __init__(
+        self,
+        records: Sequence[Record],
+        wanted: Sequence[int],
+        design: Design,
+        withholding: frozenset[int] = frozenset(),
+    ) -> None:
+        """``wanted`` are the ranks whose records are kept, ascending; those in ``withholding`` send none."""
         self._wanted = wanted
         self._design = design
         self._chosen, self._refused = _choose_records(records, design)
+        withheld = withholding.intersection(wanted)
+        self._refused |= dict.fromkeys(withheld, Flag.WITHHELD)
+        self._expected = max(len(wanted) - len(withheld), 1)
         self._index = {rank: index for index, rank in enumerate(self._chosen)}
         summaries = [record.pseudo_rows for record in self._chosen.values() if record.pseudo_rows]
         self.fit: Fit | None = None
@@ -43,8 +52,8 @@ class Conclusions:
 
     @property
     def arrived_share(self) -> float:
-        """The share of the wanted tasks that have a valid summary."""
-        return len(self._chosen) / len(self._wanted)
+        """The share of the announced summaries that have arrived and are valid."""
+        return len(self._chosen) / self._expected
 
     def prior_for(self, rank: int) -> Prior:
         """Return what the others say about the model of a rank."""

@@ -66,7 +66,7 @@ class ProcessFlooding(JointRounds):
         for (kept, reachable), indices in self._group_by_records(states, passes).items():
             records = [record for record in self._store.records if record.origin in reachable]
             factorise_records(records)
-            conclusions = Conclusions(records, sorted(kept), self._session.design)
+            conclusions = Conclusions(records, sorted(kept), self._session.design, self._session.withholding)
             members = [self._members[index] for index in indices]
             posteriors = self._session.fit_own(conclusions, [member.view.rank for member in members])
             for index, (algorithm, task, view), posterior in zip(indices, members, posteriors, strict=True):

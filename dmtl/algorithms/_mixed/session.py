@@ -48,6 +48,8 @@ class Session:
         self.byzantine: frozenset[int] = frozenset()
         self.droppers: frozenset[int] = frozenset()
         """The simulated Byzantine ranks that relay only the records of their kind."""
+        self.withholding: frozenset[int] = frozenset()
+        """The ranks that have announced that they send no summary."""
         self._authors: dict[int, Author] = {}
         self._first_summaries: dict[int, Summary] = {}
         self._announcements: list[bytes] = []
@@ -72,10 +74,10 @@ class Session:
         likelihoods = cast(list[Likelihood], list(tasks.values()))
         self.own_tasks = dict(zip(tasks, make_own_tasks(likelihoods, self.design), strict=True))
 
-    def for_fold(self, fold: int, own_tasks: Mapping[int, OwnTask], schedule: Schedule) -> Session:
+    def for_fold(self, fold: int, own_tasks: Mapping[int, OwnTask], schedule: Schedule, reports: bool) -> Session:
         """Return the session of a fold of a cross-validation, in which the ranks of this process have other rows."""
         session = Session(self.codec, schedule, self.selection)
-        session.reports = False
+        session.reports = reports
         session.own_tasks = dict(own_tasks)
         session._authors = {rank: author.for_fold(fold) for rank, author in self._authors.items()}
         return session
@@ -91,6 +93,7 @@ class Session:
         self._announcements = list(announcements)
         seals = {rank: Seal.parse(announcement) for rank, announcement in enumerate(announcements)}
         self._seals = {rank: seal for rank, seal in seals.items() if seal}
+        self.withholding = frozenset(rank for rank, announcement in enumerate(announcements) if not announcement)
         self._run = hashlib.sha256(b"dmtl mixed-model" + b"".join(announcements)).digest()
 
     def restore_seals(self, saved: Mapping[int, Sequence[Record]], gather: GatherHashes) -> None:
@@ -170,7 +173,9 @@ class Session:
         factorise_records(records)
         kept = self.selection.find_kept(rank)
         key = (frozenset(record.header for record in records), kept)
-        conclusions = self._conclusions.pop(key, None) or Conclusions(records, sorted(kept), self.design)
+        conclusions = self._conclusions.pop(key, None) or Conclusions(
+            records, sorted(kept), self.design, self.withholding
+        )
         self._conclusions[key] = conclusions
         if len(self._conclusions) > REMEMBERED_FITS:
             del self._conclusions[next(iter(self._conclusions))]

@@ -1,4 +1,4 @@
-"""The runs of one fit: first that on all rows, and then one for each fold of the cross-validation.
+"""The runs of one fit: that on all rows, one on the complete rows if there are gaps, and one for each fold.
 
 Theory of operation
 -------------------
@@ -21,6 +21,7 @@ from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise, store
 from dmtl.algorithms._mixed.gossip import Gossip
+from dmtl.api._fitting.complete_rows import has_biased_effects, plan_complete_rows, with_effects
 from dmtl.api._fitting.held_out import (
     FoldRows,
     HeldOut,
@@ -60,6 +61,9 @@ __all__ = ["Fitted", "Fitter"]
 
 _FIRST_ROWS = 10
 """A column that numbers the rows counts without a gap for so many; later rows may lack a target."""
+_LARGE_WEIGHT = 2.0
+"""With this mean weight, intervals are 30 % narrower than those of the same rows with a mean of 1."""
+_FILLED = "The effects rest on filled gaps, which can bias them."
 
 
 class Fitted(NamedTuple):
@@ -100,9 +104,10 @@ class Fitter:
         outcome = run(job, self.backend)
         if outcome.stopped:
             return Fitted(job, outcome, {}, FitRecord())
+        nodes = self.backend.nodes
         models = dict[str, Model]()
         tasks = dict[str, TaskRecord]()
-        for node, state in zip(self.backend.nodes, outcome.states, strict=True):
+        for node, state in zip(nodes, outcome.states, strict=True):
             if model := model_of(job, node, state):
                 models[model.facts.label] = model
                 calibration = _calibrate(job, node, state)
@@ -119,16 +124,25 @@ class Fitter:
         obstacle = self._obstacle(job)
         if self._request.folds and obstacle:
             record = replace(record, notes=(*record.notes, f"There is no cross-validated error: {obstacle}."))
+        # Until the effects of the complete rows are stored, the folder says that it lacks them.
+        unqualified = record
+        if has_gaps := has_biased_effects(job):
+            reason = f", because {obstacle}" if obstacle else ""
+            record = replace(record, notes=(*record.notes, f"{_FILLED} There are none from complete rows{reason}."))
         save()
+        if not obstacle and any(answer for (answer,) in self.backend.gather([int(has_gaps)])):
+            record = self._estimate_effects(job, unqualified, models)
+            save()
         if self._request.folds and not obstacle:
-            record = self._validate(job, record)
+            record = self._validate(job, nodes, record)
         if not obstacle:
             self.backend.together(save)
         return Fitted(job, outcome, models, record)
 
     def _plan_fit(self, seat: Collective | None) -> Plan:
         job = self._request.plan(self._settings, seat)
-        return job._replace(warnings=(*job.warnings, *_warn_of_row_numbers(job.pool), *_warn_of_names(job.pool)))
+        warnings = (*job.warnings, *_warn_of_row_numbers(job.pool), *_warn_of_names(job.pool))
+        return job._replace(warnings=warnings, notes=(*job.notes, *_describe_large_weights(job)))
 
     def _plan(self, make_plan: Callable[[Collective | None], Plan], is_first: bool = False) -> Plan:
         """Make a new backend, and return the plan for it."""
@@ -144,13 +158,28 @@ class Fitter:
         if not isinstance(self.backend, MpiBackend):
             return ""
         if fault_tolerant() or job.config.on_failure == "continue" or job.config.asynchronous:
-            return "its runs need all ranks, and this job is one that goes on without some"
+            return "further runs need all ranks, and this job is one that goes on without some"
         attacks = [part for rank in job.byzantine.values() if rank.attack for part in parts(rank.attack)]
         if any(isinstance(attack, ProtocolAttack) for attack in attacks) or not self.backend._finalises:
             return "a rank has broken the protocol, so the job cannot make further runs"
         return ""
 
-    def _validate(self, job: Plan, record: FitRecord) -> FitRecord:
+    def _estimate_effects(self, job: Plan, record: FitRecord, models: Mapping[str, Model]) -> FitRecord:
+        """Return the record with the effects of the complete rows, or with a note why it has none."""
+        self._stages.begin("estimating the effects from complete rows")
+        try:
+            plan = self._plan(partial(plan_complete_rows, job))
+            states = self._run_quietly(plan)
+        except DmtlError as error:
+            if self._on_mpi and not isinstance(error, AgreedError):
+                raise
+            return replace(record, notes=(*record.notes, f"{_FILLED} The run on complete rows has failed. {error}"))
+        described = (model_of(plan, node, state) for node, state in zip(self.backend.nodes, states, strict=True))
+        complete = {model.facts.label: model for model in described if model}
+        note = f"{_FILLED} Too few rows are complete; leave out the columns with the most gaps."
+        return with_effects(record, models, complete) or replace(record, notes=(*record.notes, note))
+
+    def _validate(self, job: Plan, nodes: Sequence[Node], record: FitRecord) -> FitRecord:
         """Return the record with the cross-validated errors of this process's tasks, or with a note why it has none."""
         count = int(self._request.folds)
         folds = assign_folds(job, count)
@@ -158,7 +187,7 @@ class Fitter:
         used = {fold for own in self.backend.gather(np.unique(folds[folds >= 0]).tolist()) for fold in own}
         run_fold = partial(self._run_planned_fold, job, folds)
         if isinstance(job.algorithm, Gossip):
-            run_fold = partial(self._run_summary_fold, SummaryFolds(job, self.backend.nodes, folds, count))
+            run_fold = partial(self._run_summary_fold, SummaryFolds(job, nodes, folds, count))
         try:
             for fold in sorted(used & set(range(count))):
                 self._stages.begin(f"cross-validation: fold {fold + 1} of {count}", fold, count)
@@ -217,8 +246,21 @@ class Fitter:
     def _run_quietly(self, job: Plan) -> Sequence[NodeState]:
         outcome = Runner(job, self.backend, progress=False).run(judge=False)
         if outcome.stopped:
-            raise TransportError("a run of the cross-validation has lost a rank. The fitted models are complete.")
+            raise TransportError("a further run of the fit has lost a rank. The fitted models are complete.")
         return outcome.states
+
+
+def _describe_large_weights(job: Plan) -> list[str]:
+    """Return a note if weights may be those of a survey, and the loss has no residual variance that absorbs them."""
+    pool = job.pool
+    if pool.weights is None or not pool.schema or pool.schema.has_totals or not (pool.classes or _has_counts(job)):
+        return []
+    if pool.weights.sum() < _LARGE_WEIGHT * max(np.count_nonzero(pool.weights), 1):
+        return []
+    return [
+        f"the weights in {pool.schema.row_weights!r} are large, and each is read as that number of rows. If they are "
+        "sampling weights, the intervals are too narrow: divide the weights by their mean"
+    ]
 
 
 def _warn_of_row_numbers(pool: Pool) -> list[str]:

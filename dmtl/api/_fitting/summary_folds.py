@@ -28,7 +28,7 @@ from dmtl.data.pool import Dataset, RowValues
 from dmtl.experiment._mixed_setup import may_share, plan_fold
 from dmtl.experiment.plan import Plan
 
-__all__ = ["SummaryFolds"]
+__all__ = ["SummaryFolds", "hold_out"]
 
 
 class _TestRows(NamedTuple):
@@ -64,7 +64,7 @@ class SummaryFolds:
             self._test_rows = [sums.take_test_rows(fold) for sums in self._sums]
         else:
             # A poison may have changed the number of rows.
-            datasets = [_hold_out(data, np.resize(labels, len(data.y)) == fold) for data, labels in self._datasets]
+            datasets = [hold_out(data, np.resize(labels, len(data.y)) == fold) for data, labels in self._datasets]
             tasks: list[Any] = [self._plan.task.build(data) for data in datasets]
             own_tasks = make_own_tasks(tasks, design)
             self._test_rows = [
@@ -142,7 +142,7 @@ class _FoldSums:
         return _TestRows(targets, rows.weights, lambda model: self._level + self._unit * (rows.x @ model))
 
 
-def _hold_out(data: Dataset, is_test: Mask) -> Dataset:
+def hold_out(data: Dataset, is_test: Mask) -> Dataset:
     """Return the training rows of ``data``, with some of them as the test rows."""
 
     def divide(values: RowValues | None) -> RowValues | None:

@@ -1,0 +1,109 @@
+"""With gaps, the effects of ``fit`` are those of the complete rows, and its models those of all rows."""
+
+import pickle
+
+import numpy as np
+import pandas as pd
+import pytest
+from scipy.special import expit
+
+import dmtl
+from dmtl.api._fitting import runs
+from dmtl.api._fitting.complete_rows import choose_left_out
+
+pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
+
+
+def confounded(loss="least-squares", sites=8, rows=60):
+    """Return a table in which the treatment does nothing, and a fifth of the confounder is missing."""
+    rng = np.random.default_rng(0)
+    site = np.repeat(np.arange(sites), rows)
+    severity = rng.normal(size=len(site))
+    score = rng.normal(0, 0.5, sites)[site] + severity
+    draw = {"least-squares": rng.normal, "logistic": lambda score: rng.binomial(1, expit(score))}[loss]
+    table = pd.DataFrame({"site": site, "treated": rng.binomial(1, expit(1.5 * severity)), "y": draw(score)})
+    return table.assign(severity=np.where(rng.random(len(site)) < 0.2, np.nan, severity))
+
+
+def fit(table, **options):
+    return dmtl.fit(table, "y", "site", **{"folds": 0, **options})
+
+
+@pytest.mark.parametrize("loss", ["least-squares", "logistic"])
+def test_the_effects_are_those_of_a_table_of_the_complete_rows(loss, tmp_path):
+    table = confounded(loss)
+    table.loc[table.site == 3, "severity"] = np.nan
+    model = fit(table, random=1, robust=False, out=tmp_path / "model")
+    expected = fit(table.dropna(), random=1, robust=False).effects[["estimate", "se"]]
+    np.testing.assert_allclose(model.effects[["estimate", "se"]], expected, atol=2e-3)
+    summary = model.summary()
+    assert summary.complete_rows == len(table.dropna())
+    assert f"{summary.complete_rows} complete rows of 7 tasks" in summary.notes[0]
+    assert sum(task.rows for task in summary.tasks) == len(table)
+    assert model.task_effects["treated"].to_numpy() == pytest.approx(model.effects.estimate["treated"], abs=1e-3)
+    assert dmtl.load(tmp_path / "model").summary() == summary == pickle.loads(pickle.dumps(model)).summary()
+
+
+def test_predictions_and_their_errors_are_those_of_the_filled_rows(monkeypatch):
+    table = confounded()
+    model = fit(table, folds=2)
+    monkeypatch.setattr(runs, "has_biased_effects", lambda plan: False)
+    filled = fit(table, folds=2)
+    assert np.array_equal(model.predict(table), filled.predict(table))
+    assert model.summary().validation == filled.summary().validation
+    assert model.effects.low["treated"] < 0 < filled.effects.low["treated"]
+
+
+def test_a_table_without_gaps_has_no_further_run(monkeypatch):
+    monkeypatch.delattr(runs, "plan_complete_rows")
+    assert fit(confounded().dropna()).summary().complete_rows is None
+
+
+def test_without_complete_rows_a_note_says_that_the_effects_may_be_biased():
+    table = confounded()
+    summary = fit(table.assign(other=np.where(table.severity.isna(), table.index % 5, np.nan))).summary()
+    assert summary.complete_rows is None
+    assert any("Too few rows are complete" in note for note in summary.notes)
+
+
+@pytest.mark.parametrize("rows", [12, 17, 18, 30])
+def test_a_summary_and_the_difference_of_two_have_enough_rows_or_none(rows):
+    counts = np.arange(rows + 2) < rows
+    for gaps in range(rows + 1):
+        has_gap = np.arange(rows + 2) < gaps
+        left_out = choose_left_out(has_gap, counts, 9, np.random.default_rng(0))
+        assert left_out[has_gap].all()
+        sent = np.count_nonzero(counts & ~left_out)
+        expected = rows - max(gaps, 9) if gaps else rows
+        assert sent == (expected if expected >= 9 else 0)
+
+
+def write_sites(table, folder):
+    for site, rows in table.groupby("site"):
+        rows.drop(columns="site").to_csv(folder / f"{site}.csv", index=False)
+    return f"{folder},min_count=3"
+
+
+def test_a_site_with_one_gap_leaves_out_as_many_rows_as_a_summary_needs(tmp_path):
+    table = confounded().fillna(0.0)
+    table.loc[5, "severity"] = np.nan
+    assert dmtl.fit(write_sites(table, tmp_path), "y", folds=0).summary().complete_rows == len(table) - 3 * 3
+
+
+def test_sites_that_are_too_small_to_send_change_nothing_for_the_others(tmp_path):
+    table = confounded(sites=10).dropna()
+    table = table[(table.site < 6) | (table.groupby("site").cumcount() < 6)]
+    model = dmtl.fit(write_sites(table, tmp_path), "y", folds=0)
+    large = table[table.site < 6]
+    assert model.predict(large.rename(columns={"site": "task"})) == pytest.approx(fit(large).predict(large), abs=0.02)
+    summary = model.summary()
+    assert not summary.flagged
+    assert any(note.endswith("only learn from the others: 6, 7, 8, 9.") for note in summary.notes)
+
+
+@pytest.mark.parametrize(
+    ("loss", "weight", "has_note"), [("logistic", 900, True), ("logistic", 1, False), ("least-squares", 900, False)]
+)
+def test_large_weights_that_count_as_rows_get_a_note(loss, weight, has_note):
+    summary = fit(confounded(loss).dropna().assign(w=weight), row_weights="w").summary()
+    assert any("read as that number of rows" in note for note in summary.notes) == has_note
