@@ -11,7 +11,7 @@ from dmtl.algorithms._mixed import session
 from dmtl.core._inference import Flag, Inference
 from dmtl.experiment._stored_inference import OwnPosterior, compress_own, own_arrays, read_own
 from dmtl.experiment.config import load
-from dmtl.experiment.saved_models import unpacked_model
+from dmtl.experiment.saved_models import read_models, unpacked_model
 from dmtl.results.model_file import packed_predictors
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
@@ -105,7 +105,8 @@ def test_one_site_alone_names_the_tasks_that_do_not_fit(frame, tmp_path):
 
 def test_a_large_run_stores_the_population_with_one_rank_only(frame, tmp_path, monkeypatch):
     monkeypatch.setattr(session, "POPULATION_BYTES", 1000)
-    models = [unpacked_model(content, "") for content in model_files(frame, tmp_path)]
+    dmtl.fit(frame, "dose", "site", folds=0, out=tmp_path)
+    models = read_models(tmp_path).values()
     assert [model.population is not None for model in models] == [True] + [False] * 5
     assert all(model.own for model in models)
 
