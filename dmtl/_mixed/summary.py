@@ -133,7 +133,8 @@ def _factorise_batch(summaries: Sequence[Summary], design: Design) -> Iterator[P
     negligible = ROUNDING**2 * diagonals.max(axis=1, keepdims=True)
     # The rank must not depend on the units of the features.
     scales = np.sqrt(np.maximum(diagonals, np.maximum(negligible, 1 / LARGEST_NUMBER)))
-    values, vectors = np.linalg.eigh(curvatures / (scales[:, :, None] * scales[:, None, :]))
+    # A record has the upper triangle, and its author must get the same bits from the whole.
+    values, vectors = np.linalg.eigh(curvatures / (scales[:, :, None] * scales[:, None, :]), UPLO="U")
     largest = np.maximum(values[:, -1], 1.0)
     is_possible &= (diagonals.min(axis=1) >= 0) & (values[:, 0] >= -TOLERANCE * largest)
     is_kept = values > ROUNDING * largest[:, None]

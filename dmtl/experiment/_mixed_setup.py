@@ -31,6 +31,7 @@ from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.stages.data import GivenTasks
 from dmtl.experiment.stages.method import describe_unfinished
+from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES
 
 __all__ = ["SITE_SECRET", "may_share", "plan_fold", "plan_mixed_model", "try_mixed_model"]
 
@@ -46,7 +47,8 @@ PACED_ROUNDS = 60
 """The least rounds with ``--pace``, which is given so that ranks have time to return."""
 FEW_RANKS = 32
 """Up to so many, each rank relays for itself. That costs little, and a rank that has died can return within a pass."""
-FIRST_FORMAT_WITH_SAMPLES = 5
+FEW_NUMBERS = 2**17
+"""The same holds only while the curvatures of all summaries have no more numbers."""
 
 
 def plan_mixed_model(method: MixedModel, draft: Draft) -> Plan:
@@ -151,7 +153,7 @@ def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int
     config = plan.config
     design = _describe_design(plan, method)
     codec = Codec(design, config.dtype)
-    is_joint = _choose_joint_rounds(plan, method, draft)
+    is_joint = _choose_joint_rounds(plan, method, design, draft)
     is_former = config._format < FIRST_FORMAT_WITH_SAMPLES
     links = plan.topology.mixing.links
     if is_former:
@@ -177,7 +179,7 @@ def _make_joint_schedule(design: Design) -> Schedule:
     return Schedule(slots=1, passes=count_passes(design), period=1, delay=0, is_joint=True)
 
 
-def _choose_joint_rounds(plan: Plan, method: MixedModel, draft: Draft) -> bool:
+def _choose_joint_rounds(plan: Plan, method: MixedModel, design: Design, draft: Draft) -> bool:
     """Return whether processes relay for their ranks; raise CompatibilityError if they are asked to and cannot."""
     obstacle = _find_obstacle_to_joint_rounds(plan, method)
     if method.flooding == "processes" and obstacle:
@@ -185,8 +187,10 @@ def _choose_joint_rounds(plan: Plan, method: MixedModel, draft: Draft) -> bool:
     if method.flooding != "auto":
         return method.flooding == "processes"
     # Where each rank has a process, it holds and checks each record once anyway.
-    shares_processes = plan.topology.size > (plan.seat.size if plan.seat else 1)
-    return draft.has_runner and shares_processes and plan.topology.size > FEW_RANKS and not obstacle
+    ranks = plan.topology.size
+    shares_processes = ranks > (plan.seat.size if plan.seat else 1)
+    is_large = ranks > FEW_RANKS or ranks * design.parameters**2 > FEW_NUMBERS
+    return draft.has_runner and shares_processes and is_large and not obstacle
 
 
 def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:

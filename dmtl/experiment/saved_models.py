@@ -78,6 +78,8 @@ class Facts(msgspec.Struct, frozen=True):
     """number of ranks of the run; 0 in files that do not record it"""
     one_model: bool = False
     """whether all ranks aimed at the same model, so that this one serves for other tasks too"""
+    has_sample: bool = False
+    """whether a population that lacks some tasks is a random sample, and not that of the nearest ones"""
 
 
 class Model(NamedTuple):

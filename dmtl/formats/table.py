@@ -10,10 +10,12 @@ from collections.abc import Mapping
 from math import inf
 from typing import Any
 
-__all__ = ["ARRAYS", "FORMAT", "SETTINGS"]
+__all__ = ["ARRAYS", "FIRST_FORMAT_WITH_SAMPLES", "FORMAT", "SETTINGS"]
 
 FORMAT = 5
 """the format that this version writes"""
+FIRST_FORMAT_WITH_SAMPLES = 5
+"""before it, a rank of a large mixed model kept its nearest tasks and no common sample"""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

@@ -142,7 +142,9 @@ def _list_curves(model: Model, population: Population | None) -> tuple[Curve, ..
 
 def _with_population(summary: Summary, models: Mapping[str, Model], model: Model, population: Population) -> Summary:
     notes = []
-    if len(population.names) < model.facts.ranks:
+    if len(population.names) < model.facts.ranks and model.facts.has_sample:
+        summary = replace(summary, sampled_tasks=len(population.names))
+    elif len(population.names) < model.facts.ranks:
         notes.append(
             f"The population figures rest on the {len(population.names):,} tasks nearest to {model.facts.label!r}, of "
             f"{model.facts.ranks:,}. The setting 'nearest' of the method raises that number."

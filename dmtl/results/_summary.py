@@ -204,6 +204,8 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """Sentences on what the figures lack."""
     complete_rows: int | None = None
     """The rows without gaps on which the effects rest; None if they rest on all rows."""
+    sampled_tasks: int | None = None
+    """The size of the random sample of tasks on which the population figures rest; None if they rest on all."""
 
     @property
     def flagged(self) -> tuple[TaskSummary, ...]:

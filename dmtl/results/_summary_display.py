@@ -59,7 +59,11 @@ def format_summary(summary: Summary, all_tasks: bool = False, task_table: bool =
 
 def _heading(summary: Summary) -> Iterator[str]:
     rows = sum(task.rows or 0 for task in summary.tasks)
-    size = _count(len(summary.tasks), "task") + (f", {_count(rows, 'row')}" if rows else "")
+    size = _count(len(summary.tasks), "task")
+    if summary.sampled_tasks:
+        size += f", effects from a random sample of {summary.sampled_tasks:,} of them"
+    if rows:
+        size += f", {_count(rows, 'row')}"
     method = f"method {summary.method}, " if summary.method else ""
     yield visible(f"{summary.target} by {summary.task_column}: {size}; {method}loss {summary.loss}")
 

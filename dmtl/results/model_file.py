@@ -18,7 +18,7 @@ from dmtl.experiment._stored_inference import (
 )
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model
-from dmtl.formats.table import FORMAT
+from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES, FORMAT
 from dmtl.results._model_choice import trains_one_model
 
 __all__ = ["model_of", "packed_model", "packed_predictors"]
@@ -72,6 +72,7 @@ def _describe_model(plan: Plan, node: Node, models: Mat, shares: Vec, inference:
         method=config.algorithm["name"],
         ranks=plan.topology.size,
         one_model=trains_one_model(config.algorithm["name"], config.private),
+        has_sample=config.algorithm.get("nearest") == 0 and config._format >= FIRST_FORMAT_WITH_SAMPLES,
     )
     own = None
     population = None

@@ -113,7 +113,12 @@ class Session:
 
     def issue_first(self, rank: int) -> list[Record]:
         """Return the record of the summary that a rank has sealed."""
-        return self.issue(rank, self._first_summaries.get(rank) or self.own_tasks[rank].first_summary, 0)
+        own = self.own_tasks[rank]
+        summary = self._first_summaries.get(rank) or own.first_summary
+        records = self.issue(rank, summary, 0)
+        if records and summary is own.rows and own.pseudo_rows and own.pseudo_rows.x.any():
+            vars(records[0])["pseudo_rows"] = own.pseudo_rows  # It need not be factorised again.
+        return records
 
     def issue(self, rank: int, summary: Summary, pass_number: int) -> list[Record]:
         """Return a record of a rank of this process; none if the rank has announced that it shares nothing."""
