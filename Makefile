@@ -1,8 +1,10 @@
 # make           print this list
 # make quick     install into .venv, lint, and test the core; about a minute
-# make test      run all tests but the slow ones, MPI included; those of PyTorch only if it is installed
-# make test-slow run slow tests for two minutes, in an order that the commit chooses
-# make test-all  run all tests, the slow ones too
+# make test      try every method and transport, on real MPI ranks too; PyTorch only if it is installed
+# make test-long run the longer tests, which CI runs as well
+# make test-slow run the slow tests, which a scheduled job runs
+# make test-all  run all three
+# make durations measure the tests, and renew the list of the longer ones
 # make test-mpis run the tests of real ranks with MPICH, Intel MPI, Open MPI 4.1 and the lowest versions
 # make check     run the linter, the formatter and the type checker, as CI does
 # make format    apply the linter's and the formatter's changes
@@ -15,11 +17,9 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 QUICK_TESTS := tests/core tests/experiment tests/test_layers.py tests/runtime/test_stacks.py
-SEED ?= $(shell git rev-parse HEAD 2> /dev/null)
-BUDGET ?= 120
 unexport PYTHONDONTWRITEBYTECODE # with it each rank of each test would compile all modules
 
-.PHONY: help setup quick test test-slow test-all test-mpis check format docs dist release bench clean
+.PHONY: help setup quick test test-long test-slow test-all durations test-mpis check format docs dist release bench clean
 
 help:
 	@sed -n 's/^# //p' Makefile
@@ -30,18 +30,27 @@ setup:
 quick: setup
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
-	$(BIN)/python -m pytest -q -m "not mpi and not slow" --numprocesses auto --dist worksteal $(QUICK_TESTS)
+	$(BIN)/python -m pytest -q -m "not mpi and not long and not slow" --numprocesses auto --dist worksteal $(QUICK_TESTS)
+
+define run-tests
+	$(BIN)/python -m pytest -m "not mpi and $(1)" --numprocesses auto --dist worksteal $(2)
+	$(BIN)/python -m pytest -m "mpi and $(1)" $(2)
+endef
 
 test: setup
-	$(BIN)/python -m pytest -m "not mpi and not slow" --numprocesses auto --dist worksteal
-	$(BIN)/python -m pytest -m "mpi and not slow"
+	$(call run-tests,not long and not slow)
+
+test-long: setup
+	$(call run-tests,long and not slow)
 
 test-slow: setup
-	$(BIN)/python -m pytest -m slow --shuffle=$(SEED) --time-budget=$(BUDGET) --verbose
+	$(call run-tests,slow)
 
-test-all: setup
-	$(BIN)/python -m pytest -m "not mpi" --numprocesses auto --dist worksteal
-	$(BIN)/python -m pytest -m mpi
+test-all: test test-long test-slow
+
+durations: setup
+	rm -f build/durations.json
+	$(call run-tests,not slow,--store-durations)
 
 test-mpis: setup
 	.ci/mpis $(MPIS)

@@ -1,11 +1,11 @@
-"""Settings of all tests, and the options that run a sample of them."""
+"""Settings of all tests."""
 
 import gc
 import os
 
 from hypothesis import settings
 
-pytest_plugins = ["tests.support.sampling"]
+pytest_plugins = ["tests.support.tiers"]
 
 # One BLAS thread, set before numpy is imported: the simulator and MPI ranks must compute the same products.
 for _name in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"):

@@ -1,0 +1,84 @@
+"""A pytest plug-in that gives the marker ``long`` to the tests in tests/long.txt, and renews that list.
+
+'make test' leaves these tests out, and 'make test-long' runs them. A new test is not listed until 'make durations'
+has measured it, so 'make test' runs it. The quickest test of each file stays there too, and so does every test with the
+marker ``quick``.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Mapping
+from pathlib import Path
+
+import pytest
+
+LONG = 0.25
+"""Processor seconds above which a test is long. Those of its child processes count."""
+LONGEST_KEPT = 8.0
+"""The same for the quickest test of a file."""
+
+
+def pytest_addoption(parser):
+    parser.addoption("--store-durations", action="store_true", help="measure the tests, and renew tests/long.txt")
+
+
+def pytest_configure(config):
+    if config.getoption("--store-durations") and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(Durations(config.rootpath))
+
+
+def read_long_tests(root: Path) -> set[str]:
+    path = root / "tests" / "long.txt"
+    return set(path.read_text("utf-8").splitlines()) if path.exists() else set()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config, items):
+    long_tests = read_long_tests(config.rootpath)
+    for item in items:
+        if item.nodeid in long_tests and not item.get_closest_marker("quick"):
+            item.add_marker(pytest.mark.long)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup(item):
+    item.began = sum(os.times()[:4])
+    return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item, call):
+    report = yield
+    if call.when == "call":  # A test that waits for a time-out is long as well.
+        waited = call.duration / 10
+        report.processor_seconds = max(sum(os.times()[:4]) - item.began, waited)
+    return report
+
+
+def choose_long_tests(seconds: Mapping[str, float]) -> set[str]:
+    quickest = {}
+    for name in sorted(seconds, key=seconds.__getitem__):
+        quickest.setdefault(name.partition("::")[0], name)
+    kept = {name for name in quickest.values() if seconds[name] <= LONGEST_KEPT}
+    return {name for name, own in seconds.items() if own > LONG} - kept
+
+
+class Durations:
+    """Adds the durations of this run to those in build/, and renews the list from all of them."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.path = root / "build" / "durations.json"
+        self.seconds = json.loads(self.path.read_text("utf-8")) if self.path.exists() else {}
+
+    def pytest_runtest_logreport(self, report):
+        if report.when == "call" and report.passed and "slow" not in report.keywords:
+            self.seconds[report.nodeid] = report.processor_seconds
+
+    def pytest_sessionfinish(self):
+        self.path.parent.mkdir(exist_ok=True)
+        self.path.write_text(json.dumps(self.seconds), "utf-8")
+        lines = [f"{name}\n" for name in sorted(choose_long_tests(self.seconds))]
+        (self.root / "tests" / "long.txt").write_text("".join(lines), "utf-8")
