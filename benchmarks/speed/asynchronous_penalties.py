@@ -1,6 +1,6 @@
 """The trace norm and joint sparsity on asynchronous ranks: how exact they are, and how soon they are near the minimum.
 
-    python benchmarks/speed/asynchronous_penalties.py [--seeds 3] [--rounds 600]
+    python benchmarks/speed/asynchronous_penalties.py [--seeds 3] [--rounds 800]
 
 The excess is the objective of the ranks' current models over the central minimum, minus 1. Time is virtual: a round
 takes one tick, and ten on rank 3. The synchronous method is the default one, ADMM with exact averages.
@@ -115,7 +115,7 @@ def time_asynchronous(problem: Problem, graph: str, ticks: float) -> float:
 def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("--seeds", type=int, default=3, help="draws of the data, the split and the delays")
-    flags.add_argument("--rounds", type=int, default=600, help="rounds of every rank under bad links")
+    flags.add_argument("--rounds", type=int, default=800, help="rounds of every rank under bad links")
     given = flags.parse_args()
     rows = []
     for (name, settings), method in product(PROBLEMS.items(), METHODS):

@@ -45,11 +45,10 @@ class DROM(GraphMethod):
     A rank whose stream has ended keeps its model and takes part in the sums.
 
     Differences from the paper: its text was not available. This is a reconstruction from the abstract, with our own
-    constants and test against noise.
-    Rows do not wait for the sums: a_i grows in every round, and the relation is updated when a sum is
-    complete, with the a_j from the start of that sum; then the next sum starts. A row is learned with the model after
-    this round's messages, so on a complete graph Om is that of the loop above with v taken before the power step; the
-    score on a stream is that of the model before the messages.
+    constants and test against noise. Rows do not wait for the sums: a_i grows in every round, and the relation is
+    updated when a sum is complete, with the a_j from the start of that sum; then the next sum starts. A row is learned
+    with the model after this round's messages, so on a complete graph Om is that of the loop above with v taken before
+    the power step; the score on a stream is that of the model before the messages.
     A rank does not store Om. It accumulates v_i (sum_j a_j v_j) of each step, d numbers for the whole past, with the
     current a_i of its own; the others' a_j are as of that step. Updating them too would take as many vectors as there
     were steps; their age costs a part of the gain.

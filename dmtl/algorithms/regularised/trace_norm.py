@@ -52,7 +52,8 @@ class TraceNorm(GraphMethod, Formed, Scaled):
     map take the paper's gradient step. Every fixed point is a minimiser, whatever the delays. The paper proves
     convergence for steps that shrink with the longest delay; these are full steps, and their convergence is measured
     (``benchmarks/speed/asynchronous_penalties.md``). A rank that has ended or died stays in the tables with its last
-    record. So the default number of rounds grows with --slow and --link; on ranks of unequal speed give --seconds.
+    record. So the default number of rounds grows with --slow and --link. Ranks that differ in speed by
+    themselves need many --rounds, and can end together by --seconds.
 
     W is 0 from the strength |G|_2 on, G = [grad f_t(0)]_t, intercepts being free. A strength such as 5% is relative to
     that; the default was within 1 % of the best error on seven data sets
