@@ -74,8 +74,8 @@ class Near(Algorithm[State]):
         """Update the relation, learn from this round's rows, and update the message if it is due."""
         received = np.where(inbox.valid[:, None], inbox.messages[:, 0], state.received)
         state = self._relate(state._replace(received=received), view)
-        state = self.learner.learn(state, partial(self._pull, state), task, view)
-        return state._replace(sent=state.a) if self._due(state, view) else state
+        learned: State = self.learner.learn(state, partial(self._pull, state), task, view)
+        return learned._replace(sent=learned.a) if self._due(learned, view) else learned
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """The relation to each neighbour, |Om_ji| / sqrt(Om_ii Om_jj), as trust."""
