@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
 from dmtl.algorithms.consensus.question import Reach
@@ -23,7 +23,6 @@ from dmtl.experiment.checks import on_rank
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import GAP, TRIAL_ROUNDS, parse_stop
 from dmtl.experiment.wrappers import bare
-from dmtl.legacy import former_names
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.screens.average import Average
@@ -218,7 +217,3 @@ def common_smoothness(constants: Sequence[float], trusted: bool, steepest: float
     largest = max(constants)
     most = steepest if trusted else min(steepest, _TYPICAL)
     return largest if most == inf else min(largest, most * sorted(constants)[(len(constants) - 1) // 2])
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Network="NodeFactory")

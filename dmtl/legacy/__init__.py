@@ -6,11 +6,12 @@ A program that was written against a release keeps working, and each use of a fo
 Adapters translate once, where the user's code enters: at an import, a name of ``dmtl``, a piece given by its place, a
 command. ``core/`` imports none of them, and a round of present pieces runs through none.
 
-``paths`` and ``drivers``: import paths. ``members`` and ``nodes``: members of classes. ``pieces`` and ``tasks``:
-abilities that a class has by the names of its members. ``calls``: arguments of functions. ``keys``: JSON output.
-``commands``: flags.
+``paths`` and ``drivers``: import paths. ``_names``: contents of modules. ``members`` and ``nodes``: members of classes.
+``pieces`` and ``tasks``: abilities that a class has by the names of its members. ``calls``: arguments of functions.
+``keys``: JSON output. ``commands``: flags.
 
-``import dmtl`` loads this module, ``paths``, ``members`` and ``calls``, so their imports of weight are in functions.
+``import dmtl`` loads this module, ``paths``, ``_names``, ``members`` and ``calls``, so they import heavy modules
+inside functions.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any, TypeVar
 
-__all__ = ["FormerInterfaceWarning", "alias", "former_keywords", "former_names", "renamed", "takes", "warn"]
+__all__ = ["FormerInterfaceWarning", "alias", "former_keywords", "renamed", "takes", "warn"]
 
 T = TypeVar("T", bound=type)
 
@@ -94,15 +95,3 @@ def former_keywords(**successors: str) -> Callable[[T], T]:
         return cls
 
     return extend
-
-
-def former_names(module: str, **successors: str) -> Callable[[str], Any]:
-    """Return ``__getattr__`` for a module that has kept its path and renamed some of its contents."""
-
-    def get(name: str) -> Any:
-        if name not in successors:
-            raise AttributeError(f"module {module!r} has no attribute {name!r}")
-        warn(f"{module}.{name}", f"{module}.{successors[name]}")
-        return getattr(sys.modules[module], successors[name])
-
-    return get

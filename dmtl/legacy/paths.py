@@ -14,6 +14,7 @@ from types import ModuleType
 from typing import Any
 
 from dmtl.legacy import warn
+from dmtl.legacy._names import FORMER_NAMES, FormerNamesLoader
 
 __all__ = ["MOVED", "NAMES", "install", "present"]
 
@@ -221,11 +222,25 @@ class _Finder:
     """Finds and loads former paths. It is asked first, or a module of a moved package would be run a second time."""
 
     def find_spec(self, name: str, path: Sequence[str] | None = None, target: Any = None) -> ModuleSpec | None:
-        if not name.startswith("dmtl.") or (successor := present(name[5:])) == name[5:]:
+        if not name.startswith("dmtl."):
+            return None
+        requested = name.removeprefix("dmtl.")
+        if requested in FORMER_NAMES:
+            return self._find_with_former_names(name, path)
+        successor = present(requested)
+        if successor == requested:
             return None
         from importlib.util import find_spec
 
         return find_spec(f"dmtl.{successor}") and ModuleSpec(name, self)  # type: ignore[arg-type]
+
+    def _find_with_former_names(self, name: str, path: Sequence[str] | None) -> ModuleSpec | None:
+        """Return what the other finders say of a present module, with a loader that adds its former names."""
+        for finder in sys.meta_path:
+            if not isinstance(finder, _Finder) and (spec := finder.find_spec(name, path)):
+                spec.loader = FormerNamesLoader(spec.loader)  # type: ignore[assignment]
+                return spec
+        return None
 
     def create_module(self, spec: ModuleSpec) -> None:
         """Leave it to Python: that module is replaced."""

@@ -8,14 +8,13 @@ import sys
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling, has_form
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Method
 from dmtl.experiment.settings import combine, gathered, piece, spelled
-from dmtl.legacy import former_names
 from dmtl.peer._exchange.backend import PeerBackend, SingleRankBackend
 from dmtl.peer.options import MARK, read_options
 from dmtl.peer.peer import Peer
@@ -259,13 +258,3 @@ def _make_process_backend(settings: dict[str, Any], loop: Loop) -> PeerBackend:
     backend = MpiPeerBackend(settings, loop)
     hide_ranks_from_accelerate()
     return backend
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(
-        __name__,
-        method_of="resolve_method",
-        overridden="override_settings",
-        place="thread_context",
-        settings_of="build_settings",
-    )

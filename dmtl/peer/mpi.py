@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dmtl.core.node import NodeState
 from dmtl.experiment.config import Config, load
-from dmtl.legacy import former_names
 from dmtl.peer._exchange.backend import Connection
 from dmtl.peer._exchange.records import LoggingNode
 from dmtl.peer.network import bound_diameter, check_judge, find_neighbours, make_absence_error, make_folder_name
@@ -138,7 +137,3 @@ class MpiPeerBackend:
         if role != _CANNOT_SERVE and _EXCHANGES in roles and _CANNOT_SERVE in roles:
             raise make_absence_error(roles.index(_CANNOT_SERVE))
         return _EXCHANGES in roles
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, MpiTurns="MpiPeerBackend")

@@ -6,14 +6,13 @@ import sys
 from collections.abc import Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import make_screen
 from dmtl.experiment.stages.network import network_of
-from dmtl.legacy import former_names
 from dmtl.peer.pieces import Loop
 
 __all__ = ["bound_diameter", "check_judge", "find_neighbours", "make_absence_error", "make_folder_name"]
@@ -57,13 +56,3 @@ def make_absence_error(rank: int) -> ConfigError:
 def make_folder_name(time: datetime) -> str:
     """Return the folder for the files of a run that begins at this time, unless the user gives one."""
     return f"runs/{Path(sys.argv[0]).stem or 'loop'}-{time:%Y%m%d-%H%M%S}"
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(
-        __name__,
-        folder_at="make_folder_name",
-        graph_at="find_neighbours",
-        hops="bound_diameter",
-        never_averages="make_absence_error",
-    )

@@ -8,10 +8,9 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dmtl.core.errors import ConfigError
-from dmtl.legacy import former_names
 
 __all__ = ["MARK", "VARIABLE", "read_options", "take_from_command_line"]
 
@@ -58,7 +57,3 @@ def _parse(words: list[str], where: str) -> dict[str, Any]:
         else:
             raise ConfigError(f"after {where}: --method needs a name, as in --method auto.")
     return parsed(run_options, where) | method
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, typed="read_options")

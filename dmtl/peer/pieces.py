@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -21,7 +21,6 @@ from dmtl.data.pool import Data, Dataset, Partition, Pool
 from dmtl.experiment.registry import find
 from dmtl.experiment.settings import piece
 from dmtl.experiment.specs import make, settings
-from dmtl.legacy import former_names
 
 __all__ = ["Loop", "NoData", "OwnLoop", "OwnModel", "OwnRows", "OwnTask", "State", "TensorView", "coupling_of", "loops"]
 
@@ -213,7 +212,3 @@ def coupling_of(method: Any) -> Coupling:
         raise ConfigError(f"in your own loop {name!r} has no setting {wrong[0]}. It has: {', '.join(form.settings)}.")
     algorithm = make("algorithm", {"name": f"{form.kind.__module__}:{form.kind.__name__}", **form.defaults, **given})
     return Coupling(name, algorithm, tuple(sorted(given)), form)
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Subject="TensorView")

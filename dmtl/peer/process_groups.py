@@ -5,10 +5,8 @@ from __future__ import annotations
 import gc
 import os
 import sys
-from typing import TYPE_CHECKING
 
 from dmtl.core.errors import CompatibilityError
-from dmtl.legacy import former_names
 
 __all__ = ["hide_ranks_from_accelerate", "refuse_ddp"]
 
@@ -42,7 +40,3 @@ def refuse_ddp(size: int) -> None:
             f"each rank train by itself: no DistributedDataParallel; for Lightning devices=1 and strategy='auto'; for "
             f"transformers and Accelerate call dmtl.join first, and then set os.environ['PMI_SIZE'] = '1'."
         )
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, keep_apart="hide_ranks_from_accelerate")

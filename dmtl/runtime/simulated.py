@@ -8,7 +8,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import ChainMap
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import Protocol, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -18,7 +18,6 @@ from dmtl.core.loop import Stop, due
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Inbox, Mat
-from dmtl.legacy import former_names
 from dmtl.runtime._joint import JointNodes
 from dmtl.runtime.board import Board
 from dmtl.runtime.stacks import Stack, StackStates, States, stacks_of
@@ -232,7 +231,3 @@ class LocalRound:
                 for index, target, row in self._links[source]:
                     if target in targets:
                         row[...] = messages[index]
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Network="LocalRound")

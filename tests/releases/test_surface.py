@@ -11,6 +11,7 @@ import pytest
 
 import dmtl
 from dmtl.legacy import FormerInterfaceWarning, paths
+from dmtl.legacy._names import FORMER_NAMES
 from tests.releases.surface import breaks, exists, releases, surface
 
 pytestmark = pytest.mark.filterwarnings("ignore::dmtl.legacy.FormerInterfaceWarning")
@@ -74,6 +75,27 @@ def test_each_former_path_is_the_module_of_its_successor_and_hides_no_file():
         assert all(hasattr(module, name) for name in paths.NAMES.get(former, ()))
     with pytest.raises(ModuleNotFoundError, match=r"dmtl\.penalties\.nothing"):
         import_module("dmtl.penalties.nothing")
+
+
+def test_each_former_name_in_a_module_warns_and_gives_its_successor():
+    code = """
+import importlib.machinery, sys, warnings
+from dmtl.legacy._names import FORMER_NAMES
+assert not [path for path in FORMER_NAMES if f"dmtl.{path}" in sys.modules]
+for path, successors in FORMER_NAMES.items():
+    module = importlib.import_module(f"dmtl.{path}")
+    assert type(module.__loader__) is importlib.machinery.SourceFileLoader and not hasattr(module, "nothing")
+    for former, successor in successors.items():
+        with warnings.catch_warnings(record=True) as caught:
+            assert getattr(module, former) is getattr(module, successor)
+        print(*(warning.message for warning in caught))
+"""
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120, check=True)
+    assert done.stdout.splitlines() == [
+        f"dmtl.{path}.{former} is deprecated. Use dmtl.{path}.{successor}."
+        for path, successors in FORMER_NAMES.items()
+        for former, successor in successors.items()
+    ]
 
 
 def test_a_module_that_moves_again_is_found_by_all_its_paths(monkeypatch):

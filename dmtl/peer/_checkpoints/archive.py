@@ -23,7 +23,7 @@ from fractions import Fraction
 from io import BytesIO
 from pathlib import Path, PosixPath, PurePosixPath
 from types import SimpleNamespace
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
 
 import numpy as np
 
@@ -32,7 +32,6 @@ from dmtl.core.errors import ConfigError, DmtlError, ResultsError
 from dmtl.formats.durable import make_folder
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
-from dmtl.legacy import former_names
 from dmtl.results.folder import replacing, writing
 
 __all__ = ["DamagedError", "from_bytes", "read", "read_head", "to_bytes", "write"]
@@ -301,7 +300,3 @@ def _decode(stored: Any, archive: zipfile.ZipFile) -> Any:
                     object.__setattr__(instance, field, value)
                 return instance
     raise ValueError(f"it holds {str(stored)[:40]}")
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, packed="to_bytes", unpacked="from_bytes")

@@ -6,10 +6,9 @@ import json
 import re
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from dmtl.core.errors import TransportError
-from dmtl.legacy import former_names
 
 __all__ = ["CheckpointPeer", "allgather_values", "choose_log_folder"]
 
@@ -86,9 +85,3 @@ def choose_log_folder(peer: CheckpointPeer, averages: int) -> None:
     last_attempt = max(numbers[0] for numbers in peer.gather([last_attempt]))
     suffix = f"-{last_attempt + 1}" if last_attempt else ""
     peer.begin_in(f"{peer.folder}/from-{averages}{suffix}")
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(
-        __name__, Member="CheckpointPeer", gather_values="allgather_values", begin_anew="choose_log_folder"
-    )

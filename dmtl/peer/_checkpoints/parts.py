@@ -5,12 +5,11 @@ from __future__ import annotations
 import random
 import sys
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from dmtl.core.errors import ConfigError
-from dmtl.legacy import former_names
 
 __all__ = ["extract_state", "get_generator_states", "load_state", "set_generator_states"]
 
@@ -114,9 +113,3 @@ def set_generator_states(states: Mapping[str, Any]) -> None:
         torch.set_rng_state(torch.from_numpy(states["torch"]))
         for device, state in zip(range(torch.cuda.device_count()), states.get("cuda", ()), strict=False):
             torch.cuda.set_rng_state(torch.from_numpy(state), device)
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(
-        __name__, state_of="extract_state", generators="get_generator_states", load_generators="set_generator_states"
-    )

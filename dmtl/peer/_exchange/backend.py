@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from numpy.typing import NDArray
 
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange, LostEdge, ProtocolAttack
 from dmtl.experiment.plan import Plan
-from dmtl.legacy import former_names
 
 __all__ = ["Connection", "PeerBackend", "SingleRankBackend", "Wire"]
 
@@ -121,7 +120,3 @@ class SingleRankBackend:
 
     def leave(self, error: BaseException | None) -> None:
         """Do nothing."""
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Alone="SingleRankBackend", Opened="Connection", Turns="PeerBackend")

@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext
 from functools import cached_property
 from math import inf
-from typing import TYPE_CHECKING, Any, NamedTuple, cast
+from typing import Any, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -29,7 +29,6 @@ from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node, NodeState
 from dmtl.core.spent import donated
 from dmtl.core.types import Algorithm, Block, Exchange, Inbox, Mat, Outbox, ProtocolAttack, Vec, View
-from dmtl.legacy import former_names
 from dmtl.peer._exchange.backend import Connection, Wire
 from dmtl.peer._exchange.handshake import CHUNK_LENGTH, ActiveEdges
 from dmtl.peer._exchange.records import MessageStatistics, squared_distances
@@ -422,14 +421,3 @@ class TensorChannel:
         if early_inbox:
             self._wire.collect({})
         return early_inbox or self._receive(routes.source_rows)
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(
-        __name__,
-        Access="ChunkAccess",
-        Lane="TensorChannel",
-        cuts="split_into_chunks",
-        of_vectors="access_vectors",
-        PIECE="CHUNK_LENGTH",
-    )

@@ -20,12 +20,11 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from math import inf
 from struct import Struct, pack, unpack_from
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.legacy import former_names
 from dmtl.peer._exchange.backend import Wire
 
 __all__ = ["CHUNK_LENGTH", "MAX_KEYS", "PAUSE", "ActiveEdges", "Handshake", "Header"]
@@ -145,14 +144,3 @@ class ActiveEdges:
         self.headers = headers
         self.ranks = ranks
         self._is_resolved = True
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(
-        __name__,
-        Edges="ActiveEdges",
-        Greeter="Handshake",
-        Greeting="Header",
-        MOST_KEYS="MAX_KEYS",
-        PIECE="CHUNK_LENGTH",
-    )

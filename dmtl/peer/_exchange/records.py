@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -12,7 +12,6 @@ from dmtl.core.mailbox import inbox_of
 from dmtl.core.node import Node, NodeState
 from dmtl.core.task import Task
 from dmtl.core.types import Inbox, Mat, Vec, View
-from dmtl.legacy import former_names
 from dmtl.peer.pieces import Loop, State
 
 __all__ = ["EVENT_FIELDS", "LoggingNode", "MessageStatistics", "squared_distances"]
@@ -122,7 +121,3 @@ class LoggingNode(Node):
     def bytes_sent(self, rounds: int) -> int:
         """Return the bytes of all models that the rank has sent so far."""
         return self._loop.bytes_sent if rounds else 0
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Heard="MessageStatistics", Recorded="LoggingNode")

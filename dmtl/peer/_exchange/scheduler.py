@@ -19,13 +19,12 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from concurrent.futures import Future
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import numpy as np
 
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Algorithm
-from dmtl.legacy import former_names
 from dmtl.peer._exchange.backend import Connection, PeerBackend, Wire
 from dmtl.peer._exchange.channels import TensorChannel
 from dmtl.peer._exchange.handshake import MAX_KEYS, PAUSE, ActiveEdges, Handshake, Header
@@ -306,14 +305,3 @@ class ExchangeScheduler:
             f"rank {other} shares {difference}, unlike rank {self.backend.rank}. Give all ranks the same names and "
             f"shapes, or name the layers that differ in private=."
         )
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(
-        __name__,
-        Meetings="ExchangeScheduler",
-        Part="SharedTensors",
-        key_of="hash_key",
-        STAYS="SERVED_PER_OWN",
-        STAYS_AT_LEAST="MIN_SERVED",
-    )

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from dmtl.core.mailbox import inbox_of
 from dmtl.core.node import NodeState
-from dmtl.legacy import former_names
 from dmtl.results.checkpoints import checkpoint, flatten, unflatten
 
 __all__ = ["copy_to_numpy", "flatten_state", "is_of_earlier_auto", "restore_state"]
@@ -47,9 +46,3 @@ def copy_to_numpy(saved: Any) -> Any:
     if hasattr(saved, "detach"):
         return saved.detach().cpu().numpy().copy()
     return np.array(saved) if isinstance(saved, np.ndarray | np.generic) else saved
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(
-        __name__, plain_state="flatten_state", node_state="restore_state", with_arrays="copy_to_numpy"
-    )

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from math import inf
-from typing import TYPE_CHECKING
 
 import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import View
-from dmtl.legacy import former_names
 
 __all__ = ["LIMIT", "check_weight", "reweight"]
 
@@ -42,7 +40,3 @@ def reweight(view: View, own: float, claims: Sequence[float], limit: float) -> V
     capped /= capped.max()
     capped /= max(capped @ view.weights, 1e-30)
     return view._replace(weights=(capped * view.weights).astype(view.weights.dtype))
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, checked_weight="check_weight", weighted="reweight")

@@ -8,13 +8,12 @@ from collections.abc import Iterator, Mapping
 from functools import cache
 from itertools import accumulate
 from math import prod
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
-from dmtl.legacy import former_names
 from dmtl.peer._tensors.names import (
     SharingRules,
     make_sharding_error,
@@ -235,7 +234,3 @@ def _replace_leaves(source: Any, new: Mapping[int, Any]) -> Any:
     if id(source) not in new:
         return source
     return new[id(source)] if isinstance(source, np.ndarray) else source.__array_namespace__().asarray(new[id(source)])
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Model="FlatTensors", model_of="flatten_model")

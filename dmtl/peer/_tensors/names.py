@@ -5,10 +5,9 @@ from __future__ import annotations
 import re
 from fnmatch import fnmatchcase
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 from dmtl.core.errors import ConfigError
-from dmtl.legacy import former_names
 from dmtl.runtime.observers import warn
 
 __all__ = [
@@ -193,17 +192,4 @@ def make_sharding_error() -> ConfigError:
     return ConfigError(
         "the model is sharded over several processes (FSDP, DTensor), and dmtl needs each site's shared tensors whole "
         "in one process: keep these out of the sharding, or give each site one process."
-    )
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(
-        __name__,
-        Choice="SharingRules",
-        Constants="BufferMonitor",
-        matching="match_names",
-        of_module="select_module_parameters",
-        of_optimizer="select_optimizer_parameters",
-        sharded="make_sharding_error",
-        statistics="select_buffers",
     )

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
-from dmtl.legacy import former_names
 from dmtl.peer._exchange.channels import split_into_chunks
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
 from dmtl.peer._tensors.arrays import FlatTensors, Signature, flatten_model, is_module
@@ -165,7 +164,3 @@ class ModelAverager:
         scheduler.groups.append(group)
         self._groups[signature] = group
         return group
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Averages="ModelAverager")

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
-from dmtl.legacy import former_names
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
 from dmtl.peer._tensors.arrays import FlatTensors
 from dmtl.peer._tensors.judging import Judge
@@ -190,7 +189,3 @@ def _read_step_size(optimizer: Any) -> float:
         for group in optimizer.param_groups
     }
     return rates.pop() if len(rates) == 1 else 0.0
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Hooks="OptimizerHooks")

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from dmtl.algorithms.coupled.in_a_loop import STEPS, Coupling
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import ConfigError
-from dmtl.legacy import former_names
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
 from dmtl.peer._tensors.arrays import FlatTensors
 from dmtl.peer._tensors.judging import Judge
@@ -143,7 +142,3 @@ class OptimizerRegistry:
                 "on all ranks, or give join start='own'."
             )
             warn([text])
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Optimizers="OptimizerRegistry")

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from dmtl.algorithms.local_steps.outer import Inner, Outer, merged_late
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.legacy import former_names
 from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, access_vectors, split_into_chunks
 from dmtl.peer._exchange.handshake import ActiveEdges
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
@@ -330,7 +329,3 @@ def _flatten(tensors: Sequence[Any]) -> FlatTensors:
 def _to_numpy(tensor: Any) -> Any:
     """Return a saved tensor as an array, or as a number if it has no axes."""
     return tensor.cpu().numpy().copy() if tensor.ndim else tensor.item()
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Rounds="OuterSteps")

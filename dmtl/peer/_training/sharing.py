@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
 from dmtl.algorithms.coupled.in_a_loop import Coupling, Pace
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
-from dmtl.legacy import former_names
 from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, access_vectors
 from dmtl.peer._exchange.handshake import ActiveEdges
 from dmtl.peer._exchange.scheduler import ExchangeScheduler, SharedTensors, hash_key
@@ -249,9 +248,3 @@ class CoupledTensors(NamedTensors):
         pace = Pace(channel.view.round, self.step_size, self._update_norm, max_degree, max_coupling)
         channel.node.algorithm, step_size = coupling.in_round(pace)
         return channel, channel.ensure_state(self.view, start).model, step_size
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(
-        __name__, Averaged="AveragedTensors", Coupled="CoupledTensors", Listed="NamedTensors", Vectors="SharedVectors"
-    )

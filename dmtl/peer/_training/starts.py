@@ -17,12 +17,10 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Sequence
 from math import prod, sqrt
-from typing import TYPE_CHECKING
 
 import numpy as np
 
 from dmtl.core.types import Vec
-from dmtl.legacy import former_names
 from dmtl.peer._exchange.backend import Wire
 from dmtl.peer._exchange.channels import split_into_chunks
 from dmtl.peer._exchange.handshake import ActiveEdges
@@ -158,7 +156,3 @@ def _hash_chunks(chunks: Iterable[Vec]) -> bytes:
     for chunk in chunks:
         digest.update(chunk.data)
     return digest.digest()[:_HASH_BYTES]
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Start="InitialWeights")

@@ -16,7 +16,6 @@ from types import TracebackType
 from typing import TYPE_CHECKING
 
 from dmtl.core.errors import DmtlError, RevokedError, TransportError
-from dmtl.legacy import former_names
 from dmtl.runtime.links.failures import fault_tolerant
 from dmtl.runtime.mpi import stalls, watchdog
 from dmtl.runtime.mpi.launchers import Launch, is_child, launcher, local_rank, mark_rank
@@ -203,7 +202,3 @@ def _abort_job(kind: type[BaseException], error: BaseException, trace: Traceback
         text = "".join(traceback.format_exception(kind, error, trace))
         logging.getLogger("dmtl").error("dmtl: rank %d on %s failed:\n%s", rank, socket.gethostname(), text)
     bring_down(code)
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, launch="launcher")

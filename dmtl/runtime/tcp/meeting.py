@@ -5,13 +5,12 @@ from __future__ import annotations
 from contextlib import suppress
 from pathlib import Path
 from time import monotonic, sleep
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 
 from dmtl.core.errors import TransportError
 from dmtl.core.node import Node
-from dmtl.legacy import former_names
 from dmtl.runtime.links._connector import LONGEST_PAUSE, Connector
 from dmtl.runtime.links.addresses import is_loopback, machine, source_address
 from dmtl.runtime.links.arrivals import CONNECT, RETURNING, Arrivals
@@ -151,7 +150,3 @@ def _may_be_called(book: AddressBook) -> bool:
     """Return whether a neighbour that does not answer may be running behind a firewall."""
     contacts = [contacts[0] for contacts in book.contacts.values()]
     return any(contact.machine != machine() and not contact.in_mpi_job for contact in contacts)
-
-
-if not TYPE_CHECKING:
-    __getattr__ = former_names(__name__, Seat="RankAssignment")
