@@ -22,6 +22,7 @@ from dmtl.cli.options import check_code, reader
 from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError, unknown
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import plan
+from dmtl.experiment.registry import BUILTIN
 from dmtl.results.baseline import better_baseline
 from dmtl.results.folder import replacing, writing
 from dmtl.runtime.mpi.watchdog import is_first
@@ -272,6 +273,14 @@ def _settings(study: Study, chosen: Mapping[str, Any]) -> dict[str, Any]:
     if given.get("attack") == NONE:
         for key in ("attack", "byzantine", "poison"):
             given.pop(key, None)
+    method, _, screen = str(given.get("algorithm", "")).rpartition("/")
+    if method and re.split("[:+]", screen)[0] in {
+        *BUILTIN["screen"],
+        *BUILTIN["pre-screen"],
+    }:  # Otherwise it is a path.
+        if "screen" in given:
+            raise ConfigError(f"the algorithm {given['algorithm']!r} names its screen. Leave out the setting 'screen'.")
+        given |= {"algorithm": method, "screen": screen}
     allowed = {*Config.__struct_fields__, "attack", "poison", "config"}
     if wrong := next((key for key in given if key not in allowed), ""):
         raise unknown("setting", wrong, allowed)

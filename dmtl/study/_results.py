@@ -38,6 +38,8 @@ class Result(NamedTuple):
     """The same ranks learning alone, if the study has that reference; all ranks if the run has diverged."""
     share: float
     """The share of its ranks that are Byzantine."""
+    powerless: bool = False
+    """Whether their attack had no way to act on the method."""
 
 
 class Grid(NamedTuple):
@@ -79,7 +81,8 @@ class Grid(NamedTuple):
                 settings = {name: values[name] for name in self.over}
                 share = 1 - len(honest) / len(run.rows) if honest else 0.0
                 same_ranks = {rank: alone[rank] for rank in honest or alone if rank in alone}
-                results.append(Result(settings, values["seed"], honest, same_ranks, share))
+                powerless = any(warning.startswith("the attack has no way to act") for warning in run.warnings)
+                results.append(Result(settings, values["seed"], honest, same_ranks, share, powerless))
         return results
 
     def _match(self, done: Mapping[str, Done]) -> list[tuple[Mapping[str, Any], Done, Ranks]]:

@@ -92,6 +92,8 @@ class Table(NamedTuple):
     seeds: int
     partial: bool = False
     """whether some runs are missing, so that competitors have only what all of them have"""
+    untested: Sequence[str] = ()
+    """the algorithms on which none of the attacks had a way to act"""
 
     @property
     def averaged(self) -> dict[str, Sequence[str]]:
@@ -150,7 +152,9 @@ def summarise(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     occurring = {item for settings, _, _ in counted for item in settings.items()}
     present = {name: [value for value in over[name] if (name, value) in occurring] for name in others}
     seed_count = len({seed for _, seed, _ in counted})
-    return Table(layout, tuple(rows), tuple(columns), cells, present, seed_count, partial)
+    attacked = {(one.settings.get("algorithm", "the method"), one.powerless) for one in chosen if one.share}
+    untested = sorted(name for name, _ in attacked if (name, False) not in attacked)
+    return Table(layout, tuple(rows), tuple(columns), cells, present, seed_count, partial, untested)
 
 
 class Places(NamedTuple):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import re
 from collections.abc import Callable, Mapping, Sequence
 from io import StringIO
 from itertools import product
@@ -50,7 +51,7 @@ def legend(table: Table, escaped: Callable[[str], str] = texts.visible) -> str:
 
 
 def describe_others(table: Table) -> list[str]:
-    """Return sentences on what has become of the settings that make neither rows nor columns."""
+    """Return sentences on the settings that make neither rows nor columns, and on attacks that test nothing."""
     layout = table.layout
     sentences = []
     if layout.against:
@@ -63,6 +64,8 @@ def describe_others(table: Table) -> list[str]:
             sentences.append(f"Each value is that of the worst {name} of: {'; '.join(values)}.")
         elif name in layout.where or name == layout.worst:
             sentences.append(f"Only {name}={values[0]}.")
+    if table.untested:
+        sentences.append(f"The attack had no way to act on {', '.join(table.untested)}, and tested no defence.")
     return sentences
 
 
@@ -127,7 +130,7 @@ def _markdown(table: Table) -> str:
 
 def _latex(table: Table) -> str:
     def cell(found: Cell) -> str:
-        text = _plain(found, r"\pm")
+        text = re.sub(r"e([+-]\d+)", lambda match: rf" \cdot 10^{{{int(match[1])}}}", _plain(found, r"\pm"))
         return rf"$\mathbf{{{text}}}$" if found.best else f"${text}$"
 
     head, *rows = _lines(table, cell, texts.latex)

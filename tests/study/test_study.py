@@ -233,6 +233,16 @@ def test_a_study_over_byzantine_ranks_writes_the_figure_of_a_paper(tmp_path, cap
     assert (tmp_path / "figure.pdf").read_bytes().startswith(b"%PDF")
 
 
+def test_a_method_may_name_its_screen_and_a_table_says_which_method_no_attack_has_tested(tmp_path, capsys):
+    given = ["--data", "synthetic:rows=20,tasks=5", "--topology", "complete", "--rounds", "8", "--byzantine", "1"]
+    given += ["--attack", "sign-flip", "--seeds", "1", "--jobs", "1", "--out", str(tmp_path)]
+    command("study", *given, "--algorithm", "laplacian", "--over", "screen=median")
+    command("study", *given, "--over", "algorithm=laplacian/median,auto")
+    assert "2 runs, 1 of them done" in capsys.readouterr().err
+    command("report", str(tmp_path), "--format", "latex")
+    assert "no way to act on auto, and" in capsys.readouterr().out
+
+
 @pytest.mark.parametrize(
     ("layout", "words"),
     [

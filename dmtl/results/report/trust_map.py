@@ -113,7 +113,7 @@ def _node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size: floa
         axes.text(x, y, name, color="white", ha="center", va="center_baseline", fontsize=9, fontweight="bold", zorder=4)
     else:
         side = 1 if y > 0 else -1  # Names point away from the middle, where the links are.
-        offset = (14 * x, side * (size**0.5 / 2 + 6))
+        offset = (2.4 * len(name) * x, side * (size**0.5 / 2 + 6))
         axes.annotate(name, (x, y), offset, textcoords="offset points", ha="center", va="center", fontsize=9, zorder=4)
 
 
