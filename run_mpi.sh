@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Run dmtl under MPI. Only Python is required: everything else is installed into .venv first.
 #
-#   ./run_mpi.sh                          the demonstration: five runs on ten ranks, and a report
+#   ./run_mpi.sh                          the demonstration: eight steps on ten ranks, and a report
 #   ./run_mpi.sh -n 8 --data digits ...   'dmtl run --data digits ...' on 8 ranks
 #   ./run_mpi.sh --setup [EXTRA]          install only, with the packages of that extra (data, report, mpi, dev)
 #
@@ -123,20 +123,10 @@ if [ $# -gt 0 ]; then
     exit
 fi
 
-seed=${SEED:-0}
-out=runs/demonstration
-common=(--config "$here/benchmarks/suites/demonstration.toml" --seed "$seed" --overwrite)
-forgers=(--byzantine 2 --attack forge:aim=mislead)
-say "the product of ten states on ten ranks, from five years each: five runs"
-say "1/5 each state alone"
-run 10 "${common[@]}" --algorithm local --loss least-squares:l2=auto --out $out/alone --quiet
-say "2/5 together: auto fits a mixed model"
-run 10 "${common[@]}" --out $out/together --quiet
-say "3/5 two Byzantine ranks, a method without a defence"
-run 10 "${common[@]}" --byzantine 2 --attack sign-flip:3 --algorithm laplacian --loss least-squares:l2=auto \
-    --out $out/attacked --quiet
-say "4/5 the same two Byzantine ranks forge their summaries: auto screens them"
-run 10 "${common[@]}" "${forgers[@]}" --out $out/defended --quiet
-say "5/5 they forge the messages of empirical-bayes, the primal-dual method"
-run 10 "${common[@]}" "${forgers[@]}" --algorithm empirical-bayes --out $out/primal-dual --quiet
-"$bin/dmtl" report $out/alone $out/together $out/attacked $out/defended $out/primal-dual --html --out $out
+# All runs share one job, which therefore is not fault tolerant.
+[ "${launcher[1]:-}" != --with-ft ] || launcher=("${launcher[0]}")
+[ "$slots" -ge 10 ] || launcher+=("${oversubscribe[@]}")
+demonstration=("$bin/python" "$here/benchmarks/suites/demonstration.py" --seed "${SEED:-0}")
+say "ten states on ten ranks learn their product from five years each; each of eight steps changes one thing"
+"${launcher[@]}" -n 10 "${demonstration[@]}" run
+"${demonstration[@]}" report

@@ -1,69 +1,74 @@
-"""Test errors of the demonstration in ./run_mpi.sh over several seeds, beside one common model and stronger attacks.
+"""The picture of ./run_mpi.sh in README.md, and the errors of its steps over several seeds.
 
-    python benchmarks/figures/demonstration.py [--seeds 5]
+    python benchmarks/figures/demonstration.py [--seeds 1] [--out docs/images/demonstration.png]
 
 Runs in the simulator, whose models have the same bits as those of MPI ranks. A cell is the mean test RMSE of the honest
-ranks. The seed decides which years are for testing, the graph, and which two ranks are Byzantine.
+ranks. The seed decides which years are for testing, the graph, and which two ranks are Byzantine. The picture is that
+of seed 0, and is drawn only with --out.
 """
 
 from __future__ import annotations
 
 import sys
-from dataclasses import replace
+from collections.abc import Sequence
 from pathlib import Path
-
-import numpy as np
+from tempfile import TemporaryDirectory
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-import dmtl
 from benchmarks.harness import parser, table
-from dmtl.experiment.config import combine, read_file
-from dmtl.runtime.simulated import run_nodes
-from dmtl.tasks import LeastSquares
+from benchmarks.suites.demonstration import STEPS, name_change, read_steps, run_steps
+from dmtl.results.report.figures import COLOURS, RED, new_figure, png
+from dmtl.results.report.formatting import number
+from dmtl.results.report.reader import Run
+from dmtl.results.report.summary import Summary
+from dmtl.results.report.trust_map import draw_trust
 
-SETTINGS = Path(__file__).parents[1] / "suites" / "demonstration.toml"
-RUNS = (
-    ("local", ""),
-    ("auto", ""),
-    ("laplacian", "sign-flip:3"),
-    ("empirical-bayes", "forge:aim=mislead"),
-    *(("auto", f"forge:aim={aim}") for aim in ("mislead", "erase", "pull", "flatten", "echo")),
-)
-"""(algorithm, attack)"""
+ON_GRAPH = ("3-attacked", "4-screened", "5-primal-dual")
+"""The steps whose graph is drawn: they have the same attack, and differ in the defence."""
 
 
-def planned(algorithm: str, attack: str, seed: int) -> dmtl.Plan:
-    flags = {"algorithm": algorithm, "task": "least-squares:l2=auto", "seed": seed}
-    flags["byzantine"] = [{"count": 2, "attack": attack}] if attack else []
-    return dmtl.plan(dmtl.load(combine(read_file(str(SETTINGS)), flags)))
-
-
-def error(job: dmtl.Plan) -> float:
-    """Return the mean test RMSE of the honest ranks."""
-    nodes = [job.node(rank) for rank in range(job.topology.size)]
-    states = run_nodes(nodes, job.config.rounds)
-    honest = [rank for rank in range(len(nodes)) if rank not in job.byzantine]
-    return float(np.mean([nodes[rank].task.evaluate(states[rank].x)["test_rmse"] for rank in honest]))
-
-
-def pooled(job: dmtl.Plan) -> float:
-    """Return the same for one model that is fitted to the rows of all ranks."""
-    rows, settings = [job.dataset(rank) for rank in range(job.topology.size)], LeastSquares(l2="auto")
-    x, y = np.concatenate([data.x for data in rows]), np.concatenate([data.y for data in rows])
-    model = settings.build(replace(rows[0], x=x, y=y, half=None)).solution
-    return float(np.mean([settings.build(data).evaluate(model)["test_rmse"] for data in rows]))
+def draw(runs: Sequence[Run], summaries: Sequence[Summary]) -> bytes:
+    """Return the trust on the edges in some steps, above the errors of all steps."""
+    figure = new_figure(10, 5.9)
+    above, below = figure.subfigures(2, height_ratios=(3.5, 2.4))
+    panels = above.subplots(1, len(ON_GRAPH))
+    drawn = [pair for pair in zip(runs, summaries, strict=True) if pair[1].name in ON_GRAPH]
+    for axes, (run, summary) in zip(panels, drawn, strict=True):
+        colours = draw_trust(axes, run, summary.name)
+    above.colorbar(colours, ax=panels, shrink=0.7, label="trust of the receiver in the sender")
+    handles = dict(zip(*reversed(panels[0].get_legend_handles_labels()), strict=True))
+    above.legend(handles.values(), handles.keys(), loc="outside lower center", ncols=2, frameon=False, markerscale=0.6)
+    axes = below.add_subplot()
+    names = [f"{step.name}: {name_change(step, run)}" for step, run in zip(STEPS, runs, strict=True)]
+    fills = ["0.6" if one.gain is None else COLOURS[0] if one.gain > 0 else RED for one in summaries]
+    bars = axes.barh(names, [summary.error for summary in summaries], color=fills)
+    verdicts = [f" (attack: {one.defence.verdict})" if one.defence else "" for one in summaries]
+    axes.bar_label(bars, [number(one.error) + text for one, text in zip(summaries, verdicts, strict=True)], padding=4)
+    axes.set_xlabel("test RMSE of the honest ranks; lower is better")
+    axes.margins(x=0.35, y=0.02)
+    axes.invert_yaxis()
+    axes.spines[["top", "right"]].set_visible(False)
+    return png(figure)
 
 
 def main() -> None:
     flags = parser(__doc__)
-    flags.add_argument("--seeds", type=int, default=5)
-    seeds = range(flags.parse_args().seeds)
-    rows = [["one model for all, on a server", "", *(f"{pooled(planned('auto', '', seed)):.1f}" for seed in seeds)]]
-    for algorithm, attack in RUNS:
-        cells = [f"{error(planned(algorithm, attack, seed)):.1f}" for seed in seeds]
-        rows.append([f"`{algorithm}`", f"`{attack}`" if attack else "", *cells])
-    print(table(["method", "two Byzantine ranks", *(f"seed {seed}" for seed in seeds)], rows))
+    flags.add_argument("--seeds", type=int, default=1)
+    flags.add_argument("--out", type=Path)
+    given = flags.parse_args()
+    rows = [[step.name] for step in STEPS]
+    for seed in range(given.seeds):
+        with TemporaryDirectory() as folder:
+            run_steps(Path(folder), seed, quiet=True)
+            runs, summaries, warnings = read_steps(Path(folder))
+        for warning in warnings:
+            print(f"seed {seed}: {warning}", file=sys.stderr)
+        if given.out and seed == 0:
+            given.out.write_bytes(draw(runs, summaries))
+        for row, summary in zip(rows, summaries, strict=True):
+            row.append(number(summary.error))
+    print(table(["step", *(f"seed {seed}" for seed in range(given.seeds))], rows))
 
 
 if __name__ == "__main__":

@@ -1,0 +1,42 @@
+"""The figure of README.md with the error by the share of Byzantine ranks: runs the study of that page.
+
+python benchmarks/figures/byzantine_share.py [--out docs/images/byzantine-share.png]
+
+It takes two minutes of processor time, and also writes the figure's numbers into byzantine_share.md.
+"""
+
+from __future__ import annotations
+
+import argparse
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+
+from benchmarks.figures.start_figure import ROOT, commands
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--out", type=Path, default=ROOT / "docs/images/byzantine-share.png")
+    parser.add_argument("--jobs", default="0", help="runs side by side; by default one for each core")
+    parser.add_argument("--keep", metavar="FOLDER", help="keep the runs there, and use those that it has")
+    given = parser.parse_args()
+    (study,) = (arguments for arguments in commands("README.md") if arguments[0] == "study")
+    dmtl = [sys.executable, "-m", "dmtl"]
+    with TemporaryDirectory() as temporary:
+        folder = given.keep or temporary
+        subprocess.run([*dmtl, *study, "--jobs", given.jobs, "--out", folder], check=True)
+        shutil.copy(Path(folder, "figure.png"), given.out)
+        report = [*dmtl, "report", folder, "--format", "markdown"]
+        table = subprocess.run(report, check=True, capture_output=True, text=True).stdout
+    head = f"# Error by the share of Byzantine ranks\n\n```\ndmtl {shlex.join(study)}\n```\n\n"
+    Path(__file__).with_suffix(".md").write_text(head + table, encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main()
