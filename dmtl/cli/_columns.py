@@ -42,17 +42,17 @@ def tables(columns: Sequence[Column], most: int, keys: int = 1, styles: Sequence
     from rich import box
     from rich.table import Table
 
-    known = [each for each in columns[keys:] if any(str(cell) not in ("-", "") for cell in each.cells)]
+    known = [column for column in columns[keys:] if any(str(cell) not in ("-", "") for cell in column.cells)]
     columns = [*columns[:keys], *known]
-    for part in fitting([each.width for each in columns], keys, most, gap=1):
+    for part in fitting([column.width for column in columns], keys, most, gap=1):
         table = Table(box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=0)
         chosen = [columns[number] for number in part]
-        highest = max(each.head.count("\n") for each in chosen)
-        for each in chosen:
-            head = "\n" * (highest - each.head.count("\n")) + each.head
-            table.add_column(head, justify="left" if each.left else "right", no_wrap=True, min_width=each.width)
-        for place, row in enumerate(zip(*(each.cells for each in chosen), strict=True)):
-            table.add_row(*row, style=styles[place] if styles else None)
+        highest = max(column.head.count("\n") for column in chosen)
+        for column in chosen:
+            head = "\n" * (highest - column.head.count("\n")) + column.head
+            table.add_column(head, justify="left" if column.left else "right", no_wrap=True, min_width=column.width)
+        for index, row in enumerate(zip(*(column.cells for column in chosen), strict=True)):
+            table.add_row(*row, style=styles[index] if styles else None)
         yield table
 
 

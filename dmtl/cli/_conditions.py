@@ -12,45 +12,41 @@ from dmtl.network.time_varying.changing_graph import coverage
 __all__ = ["condition_lines"]
 
 
-def condition_lines(job: Plan) -> list[Line]:
+def condition_lines(plan: Plan) -> list[Line]:
     """Return the section of ``dmtl check`` about time-varying links and imposed conditions."""
-    return [*_time_varying_lines(job), *_imposed_lines(job.conditions)]
+    return [*_time_varying_lines(plan), *_imposed_lines(plan.conditions)]
 
 
-def _time_varying_lines(job: Plan) -> list[Line]:
+def _time_varying_lines(plan: Plan) -> list[Line]:
     """Describe the graph that changes, and whether it connects all ranks in time."""
-    spec = job.config.time_varying
-    if job.changing is None or spec is None:
+    spec = plan.config.time_varying
+    if plan.changing is None or spec is None:
         return [Line("time_varying", None, "no: every link is active in every round")]
-    found = coverage(job.changing)
-    after, count = found.connected_after, found.rounds_to_1e6
-    never = f"warning: not within {found.rounds} rounds, so information may never reach some ranks"
-    unknown = "not computed above 200 ranks" if job.changing.size > 200 else f"not reached in {found.rounds} rounds"
+    reach = coverage(plan.changing)
+    connected = f"warning: not within {reach.rounds} rounds, so information may never reach some ranks"
+    if reach.connected_after is not None:
+        connected = f"{plural(reach.connected_after, 'round')}: the links used until then connect all ranks"
+    mixed = "not computed above 200 ranks" if plan.changing.size > 200 else f"not reached in {reach.rounds} rounds"
+    if reach.rounds_to_1e6 is not None:
+        mixed = f"{reach.rounds_to_1e6} rounds reduce disagreement by a factor of 1e6"
     return [
         Line("time_varying", spec, str(spec["name"])),
-        Line(
-            "connected_after",
-            after,
-            never if after is None else f"{plural(after, 'round')}: the links used until then connect all ranks",
-        ),
-        Line(
-            "rounds_to_1e6",
-            count,
-            unknown if count is None else f"{count} rounds reduce disagreement by a factor of 1e6",
-        ),
+        Line("connected_after", reach.connected_after, connected),
+        Line("rounds_to_1e6", reach.rounds_to_1e6, mixed),
     ]
 
 
 def _imposed_lines(imposed: Conditions) -> list[Line]:
     """Return a line for each kind of condition."""
-    link, splits, joins, slow = imposed.link, imposed.splits, imposed.joins, imposed.slow
-    joined = [f"rank {rank} from round {round}" for rank, round in sorted(joins.items())]
-    factors = [f"rank {rank} {factor:g} times" for rank, factor in sorted(slow.items())]
+    link = imposed.link
+    splits = imposed.splits
+    joined = [f"rank {rank} from round {round}" for rank, round in sorted(imposed.joins.items())]
+    factors = [f"rank {rank} {factor:g} times" for rank, factor in sorted(imposed.slow.items())]
     return [
         Line("link", {key: getattr(link, key) for key in Link.__slots__}, _link_text(link)),
-        Line("splits", [_plain(split) for split in splits], "\n".join(map(_split_text, splits)) or "none"),
-        Line("joins", dict(joins), ", ".join(joined) or "all ranks take part from round 0"),
-        Line("slow", dict(slow), ", ".join(factors) or "none"),
+        Line("splits", [_split_as_json(split) for split in splits], "\n".join(map(_split_text, splits)) or "none"),
+        Line("joins", dict(imposed.joins), ", ".join(joined) or "all ranks take part from round 0"),
+        Line("slow", dict(imposed.slow), ", ".join(factors) or "none"),
         Line("pace", imposed.pace, f"a round takes at least {imposed.pace:g} s" if imposed.pace else "none"),
     ]
 
@@ -65,11 +61,11 @@ def _link_text(link: Link) -> str:
     return ", ".join(filter(None, parts)) or "no delays, no losses"
 
 
-def _plain(split: Split) -> dict[str, Any]:
-    return {"groups": _groups(split), "first": split.first, "end": split.end}
+def _split_as_json(split: Split) -> dict[str, Any]:
+    return {"groups": _list_groups(split), "first": split.first, "end": split.end}
 
 
-def _groups(split: Split) -> list[list[int]]:
+def _list_groups(split: Split) -> list[list[int]]:
     groups: dict[int, list[int]] = {}
     for rank, number in sorted(split.group.items()):
         groups.setdefault(number, []).append(rank)
@@ -77,5 +73,5 @@ def _groups(split: Split) -> list[list[int]]:
 
 
 def _split_text(split: Split) -> str:
-    groups = " | ".join(format_ranks(group) for group in _groups(split))
+    groups = " | ".join(format_ranks(group) for group in _list_groups(split))
     return f"{groups} in rounds {split.first} .. {split.end - 1}"

@@ -43,7 +43,7 @@ class Line(NamedTuple):
 
 
 def width() -> int:
-    """Return how wide lines may be; 0: as wide as they are."""
+    """Return how wide lines may be, or 0 if there is no limit."""
     return get_terminal_size((80, 0)).columns if sys.stdout.isatty() or os.environ.get("COLUMNS") else 0
 
 
@@ -56,7 +56,7 @@ def print_table(title: str, rows: Sequence[Sequence[str]]) -> None:
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]) - 1)]
     start = 2 + sum(widths) + 2 * len(widths)
     most = width()
-    if most and most - start < NARROWEST:  # then the last cell has lines of its own
+    if most and most - start < NARROWEST:  # The last cell then has lines of its own.
         start = 6
     for row in rows:
         cells = "  ".join(["", *(cell.ljust(size) for cell, size in zip(row, widths, strict=False))])
@@ -70,7 +70,7 @@ def print_table(title: str, rows: Sequence[Sequence[str]]) -> None:
 
 
 def fold(text: str, most: int) -> list[str]:
-    """Return a text in lines of ``most`` characters, 0: one; words are never broken."""
+    """Return a text in lines of ``most`` characters, or in one line if that is 0. Words are never broken."""
     return wrap(text, most, break_long_words=False, break_on_hyphens=False) if most else [text]
 
 

@@ -40,22 +40,22 @@ class Share(NamedTuple):
     """the local rows, without the data set that they come from"""
 
 
-def measure(job: Plan, rank: int) -> Share:
+def measure(plan: Plan, rank: int) -> Share:
     """Make the node of a rank and return its costs."""
-    node, data = job.node(rank), job.dataset(rank)
-    k_in, k_out = len(node.view.sources), len(node.view.targets)
-    kept = checkpoint(node.start())._replace(received=())  # received messages count with the mailbox
-    rounds = max(1, min(job.config.rounds, 200))
+    node = plan.node(rank)
+    data = plan.dataset(rank)
+    kept = checkpoint(node.start())._replace(received=())  # Received messages count with the mailbox.
+    rounds = max(1, min(plan.config.rounds, 200))
     return Share(
-        rows=len(job.rows[rank]),
+        rows=len(plan.rows[rank]),
         training=len(data.y),
         parameters=node.task.dim,
         message=node.message_shape,
         message_bytes=node.message_bytes,
         sent=node.bytes_sent(rounds) // rounds,
-        mailbox=(1 + k_in + k_out) * node.message_bytes,
+        mailbox=(1 + len(node.view.sources) + len(node.view.targets)) * node.message_bytes,
         state=sum(array.nbytes for array in flatten(kept).values()),
-        data=_bytes(data),
+        data=_count_bytes(data),
     )
 
 
@@ -72,44 +72,46 @@ def share_lines(shares: Sequence[Share]) -> list[Line]:
     ]
 
 
-def traffic_lines(job: Plan, shares: Sequence[Share]) -> list[Line]:
+def traffic_lines(plan: Plan, shares: Sequence[Share]) -> list[Line]:
     """Return the section of ``dmtl check`` about messages."""
     f, d = shares[0].message
-    one = shares[0].message_bytes
-    total = sum(share.sent for share in shares) * job.config.rounds
-    shape = f"{f} x {d} of {job.config.dtype}" if f else "none: the method sends no messages"
-    if f and job.config.compressor:
-        shape += f", compressed by {job.config.compressor['name']}"
+    message_bytes = shares[0].message_bytes
+    total = sum(share.sent for share in shares) * plan.config.rounds
+    shape = f"{f} x {d} of {plan.config.dtype}" if f else "none: the method sends no messages"
+    if f and plan.config.compressor:
+        shape += f", compressed by {plan.config.compressor['name']}"
     return [
-        Line("message", {"f": f, "d": d, "dtype": job.config.dtype}, shape),
-        Line("per_link_and_round", one, f"{format_bytes(one)} in each direction"),
-        _sizes("sent_per_rank_and_round", [share.sent for share in shares]),
-        Line("whole_run", total, f"{'at most ' * bool(job.config.stop)}{format_bytes(total)}"),
+        Line("message", {"f": f, "d": d, "dtype": plan.config.dtype}, shape),
+        Line("per_link_and_round", message_bytes, f"{format_bytes(message_bytes)} in each direction"),
+        _size_line("sent_per_rank_and_round", [share.sent for share in shares]),
+        Line("whole_run", total, f"at most {format_bytes(total)}" if plan.config.stop else format_bytes(total)),
     ]
 
 
-def host_lines(job: Plan, shares: Sequence[Share], hosts: int) -> list[Line]:
+def host_lines(plan: Plan, shares: Sequence[Share], hosts: int) -> list[Line]:
     """Return what travels between machines that have equally many ranks, in their order or with ``--place``."""
-    links, costs = job.topology.mixing.links, [1.0] * job.topology.size
+    links = plan.topology.mixing.links
     if hosts > links.size:
         raise ConfigError(f"--hosts is {hosts}, and there are {links.size} ranks. Each host has at least one.")
-    found = []
+    lines = []
     for key, near in (("between_hosts_and_round", False), ("the_same_with_--place", True)):
-        host = divided(costs, links, hosts, near)
+        host = divided([1.0] * plan.topology.size, links, hosts, near)
         crossing = int((host[links.source] != host[links.target]).sum()) * shares[0].message_bytes
-        found.append(Line(key, crossing, f"{'at most ' * bool(job.changing)}{format_bytes(crossing)}"))
-    return found
+        lines.append(
+            Line(key, crossing, f"at most {format_bytes(crossing)}" if plan.changing else format_bytes(crossing))
+        )
+    return lines
 
 
 def memory_lines(pool: Pool, shares: Sequence[Share]) -> list[Line]:
     """Return the section of ``dmtl check`` about memory; every rank reads the whole data set and takes its rows."""
-    pool_bytes = _bytes(pool)
+    pool_bytes = _count_bytes(pool)
     return [
-        _sizes("mailbox", [share.mailbox for share in shares]),
-        _sizes("state", [share.state for share in shares]),
-        _sizes("local_data", [share.data for share in shares]),
+        _size_line("mailbox", [share.mailbox for share in shares]),
+        _size_line("state", [share.state for share in shares]),
+        _size_line("local_data", [share.data for share in shares]),
         Line("whole_data_set", pool_bytes, format_bytes(pool_bytes)),
-        _sizes("total", [share.mailbox + share.state + share.data + pool_bytes for share in shares]),
+        _size_line("total", [share.mailbox + share.state + share.data + pool_bytes for share in shares]),
     ]
 
 
@@ -118,22 +120,24 @@ def start_lines(loading: float, planning: float, ranks: int, cores: int) -> list
 
     ``ranks`` and ``cores`` are those of a host.
     """
-    one = WITH_MPI * loading + planning
-    host = one * max(1.0, ranks / cores)
-    fewer = "; with fewer processes each has several tasks, and they start sooner" * (ranks > cores)
+    rank_seconds = WITH_MPI * loading + planning
+    host_seconds = rank_seconds * max(1.0, ranks / cores)
+    of_planning = f"{planning:.2f} s of them for data and graph"
+    load = f"{plural(ranks, 'rank')} on {plural(cores, 'core')}"
+    if ranks > cores:
+        load += "; with fewer processes each has several tasks, and they start sooner"
     return [
-        Line("of_a_rank", one, f"{one:.2f} s of processor time, {planning:.2f} s of them for data and graph"),
-        Line("until_round_0", host, f"{host:.1f} s with {plural(ranks, 'rank')} on {plural(cores, 'core')}{fewer}"),
+        Line("of_a_rank", rank_seconds, f"{rank_seconds:.2f} s of processor time, {of_planning}"),
+        Line("until_round_0", host_seconds, f"{host_seconds:.1f} s with {load}"),
     ]
 
 
-def _sizes(key: str, values: Sequence[int]) -> Line:
+def _size_line(key: str, values: Sequence[int]) -> Line:
     return Line(key, [min(values), max(values)], format_range(format_bytes(min(values)), format_bytes(max(values))))
 
 
-def _bytes(data: Dataset | Pool) -> int:
+def _count_bytes(data: Dataset | Pool) -> int:
     """Return the bytes of all arrays of a data set."""
     values = (getattr(data, field.name) for field in fields(data))
-    return sum(
-        part.nbytes for one in values if isinstance(one, np.ndarray) or hasattr(one, "tocsr") for part in arrays(one)
-    )
+    matrices = (value for value in values if isinstance(value, np.ndarray) or hasattr(value, "tocsr"))
+    return sum(part.nbytes for matrix in matrices for part in arrays(matrix))

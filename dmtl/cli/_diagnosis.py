@@ -66,8 +66,8 @@ class Implementation(NamedTuple):
     @property
     def major(self) -> int:
         """First number of the version, 0 if there is none."""
-        found = re.match(r"\d+", self.version)
-        return int(found[0]) if found else 0
+        match = re.match(r"\d+", self.version)
+        return int(match[0]) if match else 0
 
     def __str__(self) -> str:
         return f"{self.name} {self.version}".strip()
@@ -100,9 +100,9 @@ _NO_MPIRUN = "Install one with pip install 'dmtl[mpi]' or load your cluster's MP
 def implementation(text: str) -> Implementation:
     """Return the MPI implementation that a library's or a launcher's version text names."""
     for name, pattern in _PATTERNS:
-        found = re.search(pattern, text)
-        if found:
-            return Implementation(name, found[1].rstrip(".,"))
+        match = re.search(pattern, text)
+        if match:
+            return Implementation(name, match[1].rstrip(".,"))
     return Implementation("", "")
 
 
@@ -149,7 +149,7 @@ def library_check(launched: Launch, loaded: Loaded) -> Check:
     name = str(implementation(loaded.library)).strip() or loaded.library.split(",")[0].strip()
     if launched.size > 1 and loaded.size == 1:
         text, _, rest = mismatch(launched, loaded.library).partition(". ")
-        advice = rest.partition(";")[0].rstrip(".") + "."  # the rest refers to this command
+        advice = rest.partition(";")[0].rstrip(".") + "."  # The remainder refers to this command.
         if launched.name == "Slurm":
             advice = "Start with srun --mpi=pmix or --mpi=pmi2; srun --mpi=list shows what your Slurm has."
         return Check("MPI library", "problem", loaded._asdict(), text, advice)
@@ -166,12 +166,10 @@ def mpirun_check(library: str, path: str, version: str, srun: str, works: bool =
         if srun:
             return Check("mpirun", "ok", srun, f"none on PATH; srun is {srun}")
         return Check("mpirun", "ok" if works else "warning", None, "none on PATH", "" if works else _NO_MPIRUN)
-    loaded, launcher = implementation(library), implementation(version)
-    text = (
-        f"{path}, {launcher}"
-        if launcher.name
-        else f"{path}, {version.strip().partition(chr(10))[0] or 'unknown version'}"
-    )
+    loaded = implementation(library)
+    launcher = implementation(version)
+    first_line = version.strip().partition("\n")[0] or "unknown version"
+    text = f"{path}, {launcher if launcher.name else first_line}"
     fit = compatibility(loaded, launcher)
     if fit == "same" or not library:
         return Check("mpirun", "ok", path, text)
@@ -187,9 +185,10 @@ def mpirun_check(library: str, path: str, version: str, srun: str, works: bool =
 
 def fault_check(library: str, info: str) -> Check:
     """Check whether a run can continue after a rank has died; ``info`` is the output of ``ompi_info``, or empty."""
-    loaded, name = implementation(library), "fault tolerance"
-    found = re.search(r"^\s*(?:FT MPI|Fault Tolerance) support:\s*(\w+)", info, re.MULTILINE)
-    built = found is None or found[1] == "yes"
+    loaded = implementation(library)
+    name = "fault tolerance"
+    match = re.search(r"^\s*(?:FT MPI|Fault Tolerance) support:\s*(\w+)", info, re.MULTILINE)
+    built = match is None or match[1] == "yes"
     if loaded.name == "Open MPI" and loaded.major >= 5 and built:
         return Check(name, "ok", True, "available with mpirun --with-ft ulfm")
     if loaded.name == "Open MPI" and loaded.major >= 5:
@@ -204,8 +203,8 @@ def gpu_check(info: str) -> Check:
 
     Nothing depends on it: a screen compares models in host memory, so each passes through there once anyway.
     """
-    found = re.search(r'opal_cuda_support" \(current value: "(\w+)"', info)
-    direct = found[1] == "true" if found else None
+    match = re.search(r'opal_cuda_support" \(current value: "(\w+)"', info)
+    direct = match[1] == "true" if match else None
     text = {True: "MPI takes them", False: "MPI does not take them", None: "unknown whether MPI takes them"}[direct]
     return Check("GPU buffers", "ok", direct, f"{text}; dmtl sends from pinned host memory")
 
@@ -213,11 +212,11 @@ def gpu_check(info: str) -> Check:
 def threads_check(environment: Mapping[str, str], ranks: int, cores: int) -> Check:
     """Check that the BLAS threads of all ranks fit on the cores of this machine."""
     given = next((environment[key] for key in _THREADS if environment.get(key)), "")
-    found = re.match(r"\d+", given)
-    if not found:
+    match = re.match(r"\d+", given)
+    if not match:
         advice = "Set OMP_NUM_THREADS=1, as the command dmtl does."
         return Check("threads", "warning", None, "number of BLAS threads not set: each rank uses all cores", advice)
-    threads = int(found[0])
+    threads = int(match[0])
     text = f"{plural(threads, 'BLAS thread')} per rank"
     if threads > 1 and threads * ranks > cores:
         advice = f"Set DMTL_THREADS={max(1, cores // ranks)} and unset OMP_NUM_THREADS, or threads compete for cores."
@@ -229,13 +228,8 @@ def cores_check(ranks: int, cores: int) -> Check:
     """Check that each rank of this machine has a core."""
     text = f"{plural(cores, 'core')} for {plural(ranks, 'rank')} here"
     if ranks > cores:
-        return Check(
-            "cores",
-            "warning",
-            cores,
-            text,
-            "Use more machines or fewer ranks: all ranks wait for those that share a core.",
-        )
+        advice = "Use more machines or fewer ranks: all ranks wait for those that share a core."
+        return Check("cores", "warning", cores, text, advice)
     return Check("cores", "ok", cores, text)
 
 

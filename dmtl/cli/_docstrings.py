@@ -20,7 +20,7 @@ from dmtl.core.errors import unknown
 from dmtl.experiment.registry import find, kinds, where
 from dmtl.experiment.specs import PIECES, describe, settings
 
-__all__ = ["WRITTEN", "Page", "Setting", "fitted", "kind_of", "read"]
+__all__ = ["WRITTEN", "Page", "Setting", "kind_of", "read", "rewrap"]
 
 Definition: TypeAlias = ast.ClassDef | ast.FunctionDef
 
@@ -65,27 +65,29 @@ class Page(NamedTuple):
         return (self.doc or self.error).partition("\n")[0]
 
 
-def fitted(text: str, most: int) -> str:
-    """Return a docstring in lines of at most ``most`` characters; 0: as it was written.
+def rewrap(text: str, most: int) -> str:
+    """Return a docstring in lines of at most ``most`` characters, or as it was written if that is 0.
 
     A sentence that ended a line although the next word would have fitted still does: it ends a paragraph.
     """
-    found: list[str] = []
+    if not most:
+        return text
+    paragraphs: list[str] = []
     before = ""
-    for line in text.splitlines() if most else ():
-        indented, item = line[:1] == " ", re.match(r"\S+ {2,}(?=\S)", line)
-        room = len(before) + 1 + len(line.split(" ")[0]) <= WRITTEN
-        ended = before.endswith((".", ":", ";", ".)")) and (room or re.match(r"[A-Z][^.:]{2,60}: ", line))
-        if before and line and not (indented or item or ended):
-            found[-1] += f" {line}"
+    for line in text.splitlines():
+        is_set_off = line.startswith(" ") or re.match(r"\S+ {2,}(?=\S)", line)
+        had_room = len(before) + 1 + len(line.split(" ")[0]) <= WRITTEN
+        has_ended = before.endswith((".", ":", ";", ".)")) and (had_room or re.match(r"[A-Z][^.:]{2,60}: ", line))
+        if before and line and not (is_set_off or has_ended):
+            paragraphs[-1] += f" {line}"
         else:
-            found.append(line)
+            paragraphs.append(line)
         before = line
     lines = []
-    for line in found:
+    for line in paragraphs:
         indent = " " * (2 + len(line) - len(line.lstrip())) if line[:1] == " " or re.match(r"\S+ {2,}", line) else ""
         lines += wrap(line, most, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False) or [""]
-    return "\n".join(lines) if most else text
+    return "\n".join(lines)
 
 
 def kind_of(text: str) -> str:
@@ -100,11 +102,11 @@ def kind_of(text: str) -> str:
 
 def read(kind: str, name: str) -> Page:
     """Return the page of one piece; raise ConfigError for an unknown kind or name."""
-    place = where(kind, name)
+    location = where(kind, name)
     try:
         piece = find(kind, name)
-    except Exception as error:  # a third-party module may raise anything at import
-        source = _source_of_module(place)
+    except Exception as error:  # A third-party module may raise anything at import.
+        source = _source_of_module(location)
         doc = (ast.get_docstring(source) if source else None) or ""
         return Page(kind, name, doc, tuple(_settings_in(source)), None, str(error))
     doc = inspect.getdoc(piece) or ""
@@ -116,11 +118,10 @@ def _settings_of(kind: str, name: str, piece: Any) -> Iterator[Setting]:
     hints = settings(kind, name)
     docs = {setting.name: setting.doc for setting in _settings_in(_source_of(piece))}
     for field in dataclasses.fields(piece) if hints else ():
-        default, required = field.default, False
-        if field.default_factory is not dataclasses.MISSING:
-            default = field.default_factory()
-        elif default is dataclasses.MISSING:
-            default, required = None, True
+        default = field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
+        required = default is dataclasses.MISSING
+        if required:
+            default = None
         if dataclasses.is_dataclass(default) and not isinstance(default, type):
             default = describe(PIECES[hints[field.name]], default)["name"]
         yield Setting(field.name, _type_name(hints[field.name]), required, default, docs.get(field.name, ""))
@@ -162,14 +163,14 @@ def _string(statement: ast.stmt | None) -> str:
 def _source_of(piece: Any) -> Definition | None:
     try:
         tree = ast.parse(dedent(inspect.getsource(piece)))
-    except (OSError, TypeError):  # installed without its source
+    except (OSError, TypeError):  # It is installed without its source.
         return None
     return _definition(tree, piece.__name__)
 
 
-def _source_of_module(place: str) -> Definition | None:
+def _source_of_module(location: str) -> Definition | None:
     """Return a definition at ``module:name`` without importing the module; its parent packages are imported."""
-    module, _, attribute = place.partition(":")
+    module, _, attribute = location.partition(":")
     try:
         spec = find_spec(module)
         return _definition(ast.parse(Path(str(spec and spec.origin)).read_text("utf-8")), attribute)

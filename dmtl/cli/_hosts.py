@@ -111,7 +111,7 @@ class HostLine:
 
     def _write(self) -> None:
         assert self.process.stdin
-        with suppress(OSError), self.process.stdin as pipe:  # the host is gone, which reading shows
+        with suppress(OSError), self.process.stdin as pipe:  # If the host is gone, reading shows it.
             while (line := self._outgoing.get()) is not None:
                 pipe.write(msgspec.json.encode(line) + b"\n")
                 pipe.flush()
@@ -122,7 +122,7 @@ class HostLine:
             for line in pipe:
                 report = msgspec.json.decode(line, type=Report)
                 self.has_spoken = True
-                if report.rank is None or report.rank in self.ranks:  # no host speaks for the ranks of another
+                if report.rank is None or report.rank in self.ranks:  # No host speaks for another's ranks.
                     inbox.put((self, report))
         inbox.put((self, None))
 

@@ -32,7 +32,6 @@ def output(command: Sequence[str]) -> str:
 
 def run_program(command: Sequence[str], limit: float) -> subprocess.CompletedProcess[str]:
     """Run a program to its end; raise OSError if there is none and TimeoutExpired after ``limit`` seconds."""
-    pipe, none = subprocess.PIPE, subprocess.DEVNULL
     return subprocess.run(
-        command, stdin=none, stdout=pipe, stderr=pipe, text=True, timeout=limit, errors="replace", check=False
+        command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=limit, errors="replace", check=False
     )

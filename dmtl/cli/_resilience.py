@@ -45,34 +45,33 @@ class Stand(NamedTuple):
 
 def stands(topology: Topology, screen: Screen, byzantine: Collection[int]) -> list[Stand]:
     """Return one entry per honest rank, ascending; ``byzantine`` are the Byzantine ranks."""
-    found = []
-    for rank in range(topology.size):
-        if rank not in byzantine:
-            near = topology.sources(rank)
-            found.append(Stand(rank, len(near), sum(one in byzantine for one in near), screen.capacity(len(near))))
-    return found
+    sources = {rank: topology.sources(rank) for rank in range(topology.size) if rank not in byzantine}
+    return [
+        Stand(rank, len(neighbours), sum(other in byzantine for other in neighbours), screen.capacity(len(neighbours)))
+        for rank, neighbours in sources.items()
+    ]
 
 
-def verdict(found: Sequence[Stand], linear: bool) -> tuple[bool, str]:
+def verdict(honest: Sequence[Stand], linear: bool) -> tuple[bool, str]:
     """Return whether the influence is bounded at every honest rank, and a sentence; ``linear``: the plain average."""
-    failing = [stand for stand in found if not stand.holds]
+    failing = [stand for stand in honest if not stand.holds]
     if linear:
         return not failing, "influence not bounded: one Byzantine rank moves its neighbours without limit"
     if not failing:
         return True, "influence bounded at every honest rank"
     return False, "influence not bounded at " + "\n".join(
-        f"{_ranks(ranks)}: {_words(one)}" for one, ranks in _alike(failing)
+        f"{_name_ranks(ranks)}: {_describe_stand(one)}" for one, ranks in _group_alike(failing)
     )
 
 
-def _words(stand: Stand) -> str:
+def _describe_stand(stand: Stand) -> str:
     return f"{stand.byzantine} Byzantine of {plural(stand.neighbours, 'neighbour')}, capacity {stand.capacity}"
 
 
-def _alike(found: Sequence[Stand]) -> list[tuple[Stand, list[int]]]:
+def _group_alike(honest: Sequence[Stand]) -> list[tuple[Stand, list[int]]]:
     """Group the ranks with equal numbers, those farthest beyond the capacity first."""
     groups: dict[Stand, list[int]] = {}
-    for stand in found:
+    for stand in honest:
         groups.setdefault(stand._replace(rank=0), []).append(stand.rank)
     return sorted(groups.items(), key=lambda item: (item[0].capacity - item[0].byzantine, item[0].neighbours))
 
@@ -83,7 +82,7 @@ def capacity_anywhere(topology: Topology, screen: Screen) -> int | None:
     for rank in range(topology.size):
         neighbours = len(topology.sources(rank))
         capacity = screen.capacity(neighbours)
-        if capacity < neighbours:  # else all neighbours of this rank may be Byzantine
+        if capacity < neighbours:  # Otherwise all neighbours of this rank may be Byzantine.
             capacities.append(capacity)
     return min(capacities, default=None)
 
@@ -94,43 +93,45 @@ def components(graph: nx.Graph | nx.DiGraph) -> list[list[int]]:
     return sorted((sorted(part) for part in find(graph)), key=lambda part: (-len(part), part))
 
 
-def screen_lines(job: Plan) -> list[Line]:
+def screen_lines(plan: Plan) -> list[Line]:
     """Return the section of ``dmtl check`` about the screen and the Byzantine ranks."""
-    byzantine = sorted(job.byzantine)
-    lines = [Line("byzantine_ranks", byzantine, f"{len(byzantine)}: {_ranks(byzantine)}" if byzantine else "none")]
-    if Needs.UNSCREENED in job.algorithm.needs:
-        how = "screens by itself" if name_defence(job) == BUILT_IN else "asks no screen"
-        return [*lines, Line("screen", None, f"{name_defence(job)}: {job.config.algorithm['name']!r} {how}")]
-    names = [spec["name"] for spec in job.config.screen]
-    lines.append(Line("screen", names, name_defence(job).replace("+", " + ")))
+    byzantine = sorted(plan.byzantine)
+    lines = [Line("byzantine_ranks", byzantine, f"{len(byzantine)}: {_name_ranks(byzantine)}" if byzantine else "none")]
+    if Needs.UNSCREENED in plan.algorithm.needs:
+        how = "screens by itself" if name_defence(plan) == BUILT_IN else "asks no screen"
+        return [*lines, Line("screen", None, f"{name_defence(plan)}: {plan.config.algorithm['name']!r} {how}")]
+    names = [spec["name"] for spec in plan.config.screen]
+    lines.append(Line("screen", names, name_defence(plan).replace("+", " + ")))
     if byzantine:
-        lines += _against(stands(job.topology, job.screen, job.byzantine), job)
-    anywhere = capacity_anywhere(job.topology, job.screen)
-    return [*lines, Line("capacity", anywhere, _capacity_words(anywhere))]
+        lines += _verdict_lines(stands(plan.topology, plan.screen, plan.byzantine), plan)
+    anywhere = capacity_anywhere(plan.topology, plan.screen)
+    return [*lines, Line("capacity", anywhere, _describe_capacity(anywhere))]
 
 
-def _capacity_words(anywhere: int | None) -> str:
+def _describe_capacity(anywhere: int | None) -> str:
     if anywhere == 0:
         return "none: at the worst place the screen does not bound the influence of a single Byzantine rank"
     number = "any number of Byzantine ranks" if anywhere is None else plural(anywhere, "Byzantine rank")
     return f"{number}, wherever {'it is' if anywhere == 1 else 'they are'}"
 
 
-def _against(found: Sequence[Stand], job: Plan) -> list[Line]:
-    if not found:
+def _verdict_lines(honest: Sequence[Stand], plan: Plan) -> list[Line]:
+    if not honest:
         return [Line("verdict", None, "no rank is honest")]
-    holds, words = verdict(found, job.screen.linear)
-    if job.screen.linear and Needs.EDGEWISE in job.algorithm.needs:
-        name = job.config.algorithm["name"]
+    holds, words = verdict(honest, plan.screen.linear)
+    if plan.screen.linear and Needs.EDGEWISE in plan.algorithm.needs:
+        name = plan.config.algorithm["name"]
         words = f"influence not bounded by the screen; what {name!r} itself bounds: dmtl show {name}"
-    rows = [f"{_words(one)}: {_ranks(ranks)}" for one, ranks in _alike(found)]
-    shown = "\n".join(rows[:6] + [f"and {plural(len(rows) - 6, 'more group')} of ranks"] * (len(rows) > 6))
+    rows = [f"{_describe_stand(one)}: {_name_ranks(ranks)}" for one, ranks in _group_alike(honest)]
+    if len(rows) > 6:
+        rows[6:] = [f"and {plural(len(rows) - 6, 'more group')} of ranks"]
+    shown = "\n".join(rows)
     return [
-        Line("byzantine_neighbours", [{**stand._asdict(), "bounded": stand.holds} for stand in found], shown),
+        Line("byzantine_neighbours", [{**stand._asdict(), "bounded": stand.holds} for stand in honest], shown),
         Line("bounded", holds, ""),
         Line("verdict", words, words),
     ]
 
 
-def _ranks(ranks: Sequence[int]) -> str:
+def _name_ranks(ranks: Sequence[int]) -> str:
     return f"{'rank' if len(ranks) == 1 else 'ranks'} {format_ranks(ranks)}"

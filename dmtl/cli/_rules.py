@@ -24,7 +24,15 @@ from dmtl.network.spectrum import DENSE
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.weights import adjacency
 
-__all__ = ["WINDOW", "WORDS", "Judged", "agreement_sections", "consensus_words", "ground_of", "judged"]
+__all__ = [
+    "WINDOW",
+    "WORDS",
+    "ScreenVerdict",
+    "agreement_sections",
+    "consensus_words",
+    "judge_screen",
+    "make_honest_graph",
+]
 
 WINDOW = 200
 """rounds whose links are taken together where the graph changes"""
@@ -32,7 +40,7 @@ WORDS = ("guaranteed", "possible", "impossible", "not sought", "not proven")
 """what is known of agreement"""
 
 
-class Judged(NamedTuple):
+class ScreenVerdict(NamedTuple):
     """What is known of one registered screen on one graph."""
 
     word: str
@@ -44,38 +52,39 @@ class Judged(NamedTuple):
     """fewest neighbours it works with at that b; None if it cannot be made: a setting or a package is missing"""
 
 
-def agreement_sections(job: Plan, b: int | None = None) -> dict[str, list[Line]]:
+def agreement_sections(plan: Plan, b: int | None = None) -> dict[str, list[Line]]:
     """Return the sections of ``dmtl check`` about agreement; ``b`` None: as many as --byzantine puts next to a rank."""
-    if job.topology.size > DENSE:
+    if plan.topology.size > DENSE:
         unexamined = Line("b", None, f"not examined above {DENSE:,} ranks; check a smaller graph of this kind")
-        return {"agreement of honest ranks": [_aim_line(job), unexamined], "agreement, screen by screen": []}
-    graph = ground_of(job, b)
-    known = [Line("b", None, "no rank is honest")] if graph is None else [_aim_line(job), *_graph_lines(job, graph)]
+        return {"agreement of honest ranks": [_aim_line(plan), unexamined], "agreement, screen by screen": []}
+    graph = make_honest_graph(plan, b)
+    known = [Line("b", None, "no rank is honest")] if graph is None else [_aim_line(plan), *_graph_lines(plan, graph)]
     return {
         "agreement of honest ranks": known,
-        "agreement, screen by screen": [] if graph is None else _screen_lines(graph, job.config.screen[-1]),
+        "agreement, screen by screen": [] if graph is None else _screen_lines(graph, plan.config.screen[-1]),
     }
 
 
-def _aim_line(job: Plan) -> Line:
+def _aim_line(plan: Plan) -> Line:
     """Return whether agreement is the aim at all; what follows is true in either case."""
-    unscreened = Needs.UNSCREENED in job.algorithm.needs
+    unscreened = Needs.UNSCREENED in plan.algorithm.needs
     words = "yes: all ranks have the same task"
     if unscreened:
-        words = f"no: {job.config.algorithm['name']!r} asks no screen"
-    elif job.several_tasks:
+        words = f"no: {plan.config.algorithm['name']!r} asks no screen"
+    elif plan.several_tasks:
         words = "no: ranks have different tasks, so bounded influence is what counts"
-    sought = not (unscreened or job.several_tasks)
+    sought = not (unscreened or plan.several_tasks)
     return Line("sought", sought, f"{words}\nwhat follows is about averaging alone, without gradient steps")
 
 
-def _graph_lines(job: Plan, graph: HonestGraph) -> list[Line]:
+def _graph_lines(plan: Plan, graph: HonestGraph) -> list[Line]:
     where = "as they are placed" if graph.placed else "wherever they are"
     lines = [Line("b", graph.b, f"at most {plural(graph.b, 'Byzantine neighbour')} of an honest rank, {where}")]
-    if job.changing:
-        rounds = _rounds(job)
+    if plan.changing:
+        rounds = _count_window(plan)
         lines.append(Line("window", rounds, f"all links that work in the first {plural(rounds, 'round')}"))
-    reason, joint = graph.hopeless(), joint_robustness(graph.links, graph.b + 1)
+    reason = graph.hopeless()
+    joint = joint_robustness(graph.links, graph.b + 1)
     return [
         *lines,
         Line("least_neighbours", int(graph.neighbours.min()), _degree_words(graph)),
@@ -89,49 +98,47 @@ def _graph_lines(job: Plan, graph: HonestGraph) -> list[Line]:
 
 def _screen_lines(graph: HonestGraph, given: Spec) -> list[Line]:
     """Return a line for each registered screen, and lists of those of which the same holds."""
-    found = {name: judged(name, graph, given) for name in names("screen")}
-    made, reason = {name: one for name, one in found.items() if one.least_neighbours is not None}, graph.hopeless()
-    listed = ("", reason)
+    verdicts = {name: judge_screen(name, graph, given) for name in names("screen")}
+    made = {name: verdict for name, verdict in verdicts.items() if verdict.least_neighbours is not None}
+    reason = graph.hopeless()
+    lines = [
+        Line(name, verdict._asdict(), "" if verdict.why in ("", reason) else f"{word}: {verdict.why}")
+        for word in WORDS
+        for name, verdict in verdicts.items()
+        if verdict.word == word
+    ]
+    if reason:
+        lines.append(_list_line("impossible", [name for name in made if made[name].why == reason], reason))
+    not_proven = [name for name in made if not made[name].why]
+    bounded = [name for name in made if graph.b and made[name].bounded]
+    not_judged = [name for name in verdicts if name not in made]
+    budget = plural(graph.b, "Byzantine neighbour")
     return [
-        *(
-            Line(name, one._asdict(), "" if one.why in listed else f"{one.word}: {one.why}")
-            for word in WORDS
-            for name, one in found.items()
-            if one.word == word
-        ),
-        *([_list("impossible", [name for name in made if made[name].why == reason], reason)] if reason else []),
-        _list("not_proven", [name for name in made if not made[name].why], "no theorem on agreement is known"),
-        _list(
-            "influence_bounded",
-            [name for name in made if graph.b and made[name].bounded],
-            f"at every honest rank, by a screen made for {plural(graph.b, 'Byzantine neighbour')}",
-        ),
-        _list(
-            "not_judged",
-            [name for name in found if name not in made],
-            "a setting or a package is missing: --screen NAME:KEY=VALUE",
-        ),
+        *lines,
+        _list_line("not_proven", not_proven, "no theorem on agreement is known"),
+        _list_line("influence_bounded", bounded, f"at every honest rank, by a screen made for {budget}"),
+        _list_line("not_judged", not_judged, "a setting or a package is missing: --screen NAME:KEY=VALUE"),
     ]
 
 
-def ground_of(job: Plan, b: int | None) -> HonestGraph | None:
+def make_honest_graph(plan: Plan, b: int | None) -> HonestGraph | None:
     """Return the graph of the honest ranks; None if no rank is honest.
 
     Without ``b`` it is the graph between the placed Byzantine ranks, and b the most of them next to an honest rank.
     With ``b``, or if none are placed, any b neighbours of a rank may be Byzantine.
     """
-    byzantine = np.array(sorted(job.byzantine) if b is None else [], dtype=np.int64)
-    links = _union(job.changing, _rounds(job)) if job.changing else adjacency(job.topology.graph)
-    honest = np.array([rank for rank in range(job.topology.size) if rank not in byzantine], dtype=np.int64)
+    byzantine = np.array(sorted(plan.byzantine) if b is None else [], dtype=np.int64)
+    links = _unite_links(plan.changing, _count_window(plan)) if plan.changing else adjacency(plan.topology.graph)
+    honest = np.array([rank for rank in range(plan.topology.size) if rank not in byzantine], dtype=np.int64)
     if not len(honest):
         return None
     most = int(links[np.ix_(honest, byzantine)].sum(axis=1).max()) if len(byzantine) else 1
-    matrix = job.topology.matrix
+    matrix = plan.topology.matrix
     used = np.where(links, matrix, 0.0)[honest]
     return HonestGraph(
         b=most if b is None else b,
         placed=len(byzantine) > 0,
-        static=job.changing is None,
+        static=plan.changing is None,
         links=links[np.ix_(honest, honest)],
         neighbours=links[honest].sum(axis=1),
         weights=matrix[np.ix_(honest, honest)],
@@ -140,14 +147,14 @@ def ground_of(job: Plan, b: int | None) -> HonestGraph | None:
     )
 
 
-def judged(name: str, graph: HonestGraph, given: Spec | None = None) -> Judged:
+def judge_screen(name: str, graph: HonestGraph, given: Spec | None = None) -> ScreenVerdict:
     """Return what is known of one registered screen with the b of the graph; ``given`` are settings of one of them."""
-    screen = _screen(name, graph.b, given if given and given["name"] == name else {})
+    screen = _make_screen(name, graph.b, given if given and given["name"] == name else {})
     if screen is None:
-        return Judged(WORDS[-1], "", False, None)
-    found = graph.judge(screen) or (WORDS[-1], "")
+        return ScreenVerdict(WORDS[-1], "", False, None)
+    verdict = graph.judge(screen) or (WORDS[-1], "")
     capacities = [screen.capacity(int(k)) for k in graph.neighbours]
-    return Judged(*found, bool((capacities >= graph.byzantine).all()), screen.least_neighbours())
+    return ScreenVerdict(*verdict, bool((capacities >= graph.byzantine).all()), screen.least_neighbours())
 
 
 def consensus_words(b: int, mu: float) -> str:
@@ -160,21 +167,21 @@ def consensus_words(b: int, mu: float) -> str:
     return "impossible" if b >= mu / 2 else "possible"
 
 
-def _screen(name: str, b: int, given: Spec) -> Screen | None:
+def _make_screen(name: str, b: int, given: Spec) -> Screen | None:
     """Return a screen with the budget b, which is its setting b or f; None if it cannot be made."""
     try:
         key = next((key for key in ("b", "f") if key in settings("screen", name)), None)
         screen: Screen = make("screen", {**given, "name": name, **({key: b} if key else {})})
-    except ConfigError:  # a package that is not installed, or a setting without a default
+    except ConfigError:  # A package is not installed, or a setting has no default.
         return None
     return screen
 
 
-def _rounds(job: Plan) -> int:
-    return max(1, min(job.config.rounds, WINDOW))
+def _count_window(plan: Plan) -> int:
+    return max(1, min(plan.config.rounds, WINDOW))
 
 
-def _union(changing: ChangingGraph, rounds: int) -> NDArray[np.bool_]:
+def _unite_links(changing: ChangingGraph, rounds: int) -> NDArray[np.bool_]:
     """Return (n, n) whether rank i receives from rank j in some round of the window."""
     used = np.zeros(len(changing.links), np.bool_)
     for round in range(rounds):
@@ -186,7 +193,8 @@ def _union(changing: ChangingGraph, rounds: int) -> NDArray[np.bool_]:
 
 
 def _degree_words(graph: HonestGraph) -> str:
-    least, b = int(graph.neighbours.min()), graph.b
+    least = int(graph.neighbours.min())
+    b = graph.b
     needed = {"2b + 1": 2 * b + 1, "2b + 3": 2 * b + 3, "4b + 3": 4 * b + 3}
     met = [text for text, number in needed.items() if least >= number]
     return f"{least}, enough for rules that need {', '.join(met)}" if met else f"{least} < 2b + 1 = {2 * b + 1}"
@@ -212,7 +220,8 @@ def _joint_words(b: int, joint: int | None) -> str:
 
 def _connectivity_line(graph: HonestGraph) -> Line:
     """Return the connectivity, and what remains of it after the worst loss of b ranks."""
-    number, b = graph.connectivity, graph.b
+    number = graph.connectivity
+    b = graph.b
     if number is None:
         return Line("connectivity", None, "not computed above 200 ranks")
     if graph.placed:
@@ -221,15 +230,13 @@ def _connectivity_line(graph: HonestGraph) -> Line:
         return Line("connectivity", {"all": number, "after_b": number}, str(number))
     left = connectivity(graph.links, b)
     after = "the others stay connected" if left else "the others may fall apart"
-    return Line(
-        "connectivity",
-        {"all": number, "after_b": left},
-        f"{number}, and {left} after the worst loss of {plural(b, 'rank')}: {after}",
-    )
+    text = f"{number}, and {left} after the worst loss of {plural(b, 'rank')}: {after}"
+    return Line("connectivity", {"all": number, "after_b": left}, text)
 
 
 def _mu_line(graph: HonestGraph) -> Line:
-    b, mu = graph.b, graph.mu
+    b = graph.b
+    mu = graph.mu
     word = consensus_words(b, mu)
     why = {
         "guaranteed": f"4b = {4 * b} < {mu:.3g}: enough for cs-plus with equal weights",
@@ -240,5 +247,5 @@ def _mu_line(graph: HonestGraph) -> Line:
     return Line("consensus", {"b": b, "mu_2": mu, "verdict": word}, f"mu_2 = {mu:.3g} {which}\n{why}")
 
 
-def _list(key: str, found: Sequence[str], what: str) -> Line:
-    return Line(key, list(found), f"{', '.join(found)}\n{what}" if found else "")
+def _list_line(key: str, screens: Sequence[str], what: str) -> Line:
+    return Line(key, list(screens), f"{', '.join(screens)}\n{what}" if screens else "")

@@ -148,10 +148,12 @@ class Job:
         ``around`` stands between the launcher and the command.
         """
         if self.container is None:
-            box, environment = "", f'env PATH={shlex.quote(str(self.program.parent))}:"$PATH" '
+            box = ""
+            environment = f'env PATH={shlex.quote(str(self.program.parent))}:"$PATH" '
             words = environment + shlex.join(command) if command else shlex.quote(str(self.program))
         else:
-            box = shlex.join(["apptainer", "exec", *["--nv"] * bool(self.gpus), str(Path(self.container).resolve())])
+            options = ["--nv"] if self.gpus else []
+            box = shlex.join(["apptainer", "exec", *options, str(Path(self.container).resolve())])
             words = shlex.join(command or ["dmtl"])
         ranks = f"-n {self.ranks}"
         parts = [box, "mpirun", ranks, around] if self.inside else [self._launcher, ranks, around, box]
@@ -184,9 +186,10 @@ class Job:
                 f"--launcher is {self.launcher!r}: {str(error).lower()}. A shell cannot read it."
             ) from None
         # Since Slurm 22.05 srun need not inherit the cores of a task from the job.
-        told = any(word.startswith(("-c", "--cpus-per-task")) for word in words)
-        cores = Path(words[0]).name == "srun" and self.threads > 1 and not told
-        return shlex.join([*words, *["-c", str(self.threads)] * cores])
+        has_cores = any(word.startswith(("-c", "--cpus-per-task")) for word in words)
+        if Path(words[0]).name == "srun" and self.threads > 1 and not has_cores:
+            words += ["-c", str(self.threads)]
+        return shlex.join(words)
 
 
 @dataclass(frozen=True)
@@ -226,10 +229,10 @@ class Scheduler:
 
 def seconds(time: str) -> int:
     """Return the seconds of a time in Slurm's notation: M, M:S, H:M:S, D-H, D-H:M or D-H:M:S; raise ConfigError."""
-    found = re.fullmatch(r"(?:(\d+)-)?(\d+)(?::(\d+))?(?::(\d+))?", time)
-    if not found:
+    match = re.fullmatch(r"(?:(\d+)-)?(\d+)(?::(\d+))?(?::(\d+))?", time)
+    if not match:
         raise ConfigError(f"--time is {time!r}. Write hours:minutes:seconds, 02:00:00, or days-hours, 1-12.")
-    days, *parts = found.groups()
+    days, *parts = match.groups()
     given = [int(part) for part in parts if part]
     units = (3600, 60, 1) if days or len(given) == 3 else (60, 1)
     return int(days or 0) * 86400 + sum(part * unit for part, unit in zip(given, units, strict=False))
@@ -257,10 +260,11 @@ def _slurm(job: Job, resumes: bool) -> list[str]:
 
 
 def _pbs(job: Job, resumes: bool) -> list[str]:
-    has = job.constraint and (job.constraint if "=" in job.constraint else f"{job.constraint}=True")
     node = {"ngpus": job.gpus, "mem": job.memory and f"{job.memory.lower()}b"}
     chunk = [f"select={job.nodes}:ncpus={job.slots * job.threads}:mpiprocs={job.slots}"]
     chunk += [f"{key}={value}" for key, value in node.items() if value is not None]
+    if job.constraint:
+        chunk.append(job.constraint if "=" in job.constraint else f"{job.constraint}=True")
     minutes, rest = divmod(seconds(job.time or "0"), 60)
     asked = {
         "N": job.job_name,
@@ -272,12 +276,14 @@ def _pbs(job: Job, resumes: bool) -> list[str]:
         "r": "y",
     }
     given = [f"#PBS -{key} {value}" for key, value in asked.items() if value is not None]
-    return [*given, f"#PBS -l {':'.join([*chunk, *filter(None, [has])])}", *["#PBS -l place=scatter"] * (job.nodes > 1)]
+    given.append(f"#PBS -l {':'.join(chunk)}")
+    return [*given, "#PBS -l place=scatter"] if job.nodes > 1 else given
 
 
 def _lsf(job: Job, resumes: bool) -> list[str]:
     minutes = -(-seconds(job.time or "0") // 60)
-    each, throttle = job.slots * job.threads, f"%{job.throttle}" if job.throttle else ""
+    each = job.slots * job.threads
+    throttle = f"%{job.throttle}" if job.throttle else ""
     asked = {
         "J": f'"{job.job_name}[1-{job.jobs}]{throttle}"' if job.array else job.job_name,
         "W": job.time and f"{minutes // 60}:{minutes % 60:02}",
@@ -285,7 +291,7 @@ def _lsf(job: Job, resumes: bool) -> list[str]:
         "P": job.account,
         "n": each * job.nodes,
         "gpu": job.gpus and f'"num={job.gpus}"',
-        "o": f"{job.job_name}-%J{'-%I' * bool(job.array)}.out",
+        "o": f"{job.job_name}-%J{'-%I' if job.array else ''}.out",
         "Q": _REQUEUE if resumes else None,
     }
     needs = {

@@ -34,17 +34,18 @@ class Trust:
         self._quiet = quiet
         self._known: set[str] = set()
 
-    def __call__(self, place: str) -> None:
-        if place in self._known or any(f"{part}:".startswith(f"{place}:") for part in self._typed):
+    def __call__(self, location: str) -> None:
+        if location in self._known or any(f"{part}:".startswith(f"{location}:") for part in self._typed):
             return
-        module = place.rpartition(":")[0]
-        code, files = f"{module}{_owner(module)}", " and ".join(map(str, self._files))
-        if not (self._granted or all(map(_is_own, self._files)) or _confirmed(f"{files} names the code {code}.")):
+        module = location.rpartition(":")[0]
+        code = f"{module}{_describe_owner(module)}"
+        files = " and ".join(map(str, self._files))
+        if not (self._granted or all(map(_is_own, self._files)) or _confirm(f"{files} names the code {code}.")):
             raise ConfigError(
                 f"{files} names the code {code}, and you may not have written this. It would run with all your rights: "
                 f"read it, then add --trust-code."
             )
-        self._known.add(place)
+        self._known.add(location)
         if not self._quiet and launcher().rank == 0:
             print(f"dmtl: runs the code {code}, which {files} names", file=sys.stderr, flush=True)
 
@@ -52,22 +53,22 @@ class Trust:
 def _is_own(file: Path) -> bool:
     """Return whether this user wrote a settings file."""
     try:
-        if file.with_name("graph.json").exists():  # a run folder, which is passed on as a whole
+        if file.with_name("graph.json").exists():  # It is in a run folder, which is passed on as a whole.
             return is_signed(file.read_text("utf-8"))
         return file.stat().st_uid == os.getuid()
     except (OSError, UnicodeDecodeError):
         return False
 
 
-def _owner(module: str) -> str:
+def _describe_owner(module: str) -> str:
     """Return the owner of a file of code, for a message."""
     try:
         return f" of {Path(module).owner()}" if module.endswith(".py") else ""
-    except (OSError, KeyError):  # no such file, or a user without a name
+    except (OSError, KeyError):  # There is no such file, or its user has no name.
         return ""
 
 
-def _confirmed(sentence: str) -> bool:
+def _confirm(sentence: str) -> bool:
     """Ask at a terminal."""
     if launcher().parallel or not (sys.stdin.isatty() and sys.stderr.isatty()):
         return False

@@ -126,12 +126,12 @@ def print_script(
             arguments = arguments[len(dmtl) :]
     command, *rest = arguments if arguments and not arguments[0].startswith("-") else ("run", *arguments)
     if command not in commands:
-        text = _command(SCHEDULERS[name], options, arguments)
+        text = _script_of_command(SCHEDULERS[name], options, arguments)
     elif options["restarts"] is not None:
         raise ConfigError(f"--restarts is for other commands: dmtl knows how far its {command} has come. Leave it out.")
     else:
         given = commands[command].make_context(f"dmtl {command}", list(rest)).params
-        text = (_study if command == "study" else _run)(SCHEDULERS[name], options, given, rest)
+        text = (_script_of_study if command == "study" else _script_of_run)(SCHEDULERS[name], options, given, rest)
     if out is None:
         click.echo(text, nl=False)
         return
@@ -139,22 +139,24 @@ def print_script(
         Path(out).write_text(text, "utf-8")
 
 
-def _run(scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], arguments: Sequence[str]) -> str:
+def _script_of_run(
+    scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], arguments: Sequence[str]
+) -> str:
     """Return the script of a run that is queued again until it has ended."""
     if given.pop("resume"):
         raise ConfigError("the job resumes by itself if its results folder has a run. Leave out --resume.")
     if options["array"]:
         raise ConfigError("--array divides a study, and this is one run. Write 'study' after the --, or leave it out.")
     raw = reader({key: value for key, value in given.items() if key not in ("quiet", "print_config")})()
-    config, ranks = _config(raw, options["ranks"] or 0)
+    config, ranks = _check_config(raw, options["ranks"] or 0)
     job = Job(**{**options, "ranks": ranks})
     _check_time(scheduler, job)
-    place = run_folder(config)
-    arguments = [*arguments, *([] if "out" in raw else ["--out", str(place)])]
+    folder = run_folder(config)
+    arguments = [*arguments] if "out" in raw else [*arguments, "--out", str(folder)]
     if "checkpoint_every" not in raw:
         arguments += ["--checkpoint-every", str(max(1, config.rounds // CHECKPOINTS))]
     start = f"{job.start(around=RANK)} run"
-    if names_code(to_toml(config)):  # whoever submits the script has decided on the code that its run names
+    if names_code(to_toml(config)):  # Whoever submits the script has decided on the code that its run names.
         start += " --trust-code"
     about = [
         f"# {plural(job.ranks, 'rank')} on {plural(job.nodes, 'node')}. At its time limit or if a node is lost, the "
@@ -162,11 +164,11 @@ def _run(scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], a
         "# is queued again and resumes from its last checkpoint. A cancelled job resumes when submitted again.",
     ]
     run = run_until_stopped(scheduler, job, f'{start} "$@"', _VARIABLES)
-    body = _RUN.format(out=shlex.quote(str(place)), arguments=shlex.join(arguments), run=run, again=scheduler.again)
-    return "\n".join([*_head(scheduler, job, about, resumes=True), body])
+    body = _RUN.format(out=shlex.quote(str(folder)), arguments=shlex.join(arguments), run=run, again=scheduler.again)
+    return "\n".join([*_make_head(scheduler, job, about, resumes=True), body])
 
 
-def _command(scheduler: Scheduler, options: dict[str, Any], command: Sequence[str]) -> str:
+def _script_of_command(scheduler: Scheduler, options: dict[str, Any], command: Sequence[str]) -> str:
     """Return the script of a program that runs on all ranks, such as a training script with ``dmtl.join``."""
     job = Job(**{**options, "ranks": options["ranks"] or options["nodes"] * (options["gpus"] or 1)})
     _check_command(job, command)
@@ -178,7 +180,7 @@ def _command(scheduler: Scheduler, options: dict[str, Any], command: Sequence[st
             raise ConfigError("the jobs of an array are not queued again. Leave out --restarts.")
         about = [f"# {size}, once for each ${scheduler.index} from 1 to {job.array}."]
         body = _ARRAY.format(index=scheduler.index, jobs=job.jobs, array=job.array, start=job.start(command))
-        return "\n".join([*_head(scheduler, job, about, resumes=False), body])
+        return "\n".join([*_make_head(scheduler, job, about, resumes=False), body])
     _check_time(scheduler, job)
     restarts = RESTARTS if job.restarts is None else job.restarts
     about = [
@@ -189,19 +191,20 @@ def _command(scheduler: Scheduler, options: dict[str, Any], command: Sequence[st
     count = f".dmtl-restarts.{hashlib.sha256(os.fsencode(start)).hexdigest()[:12]}"
     run = run_until_stopped(scheduler, job, start, _VARIABLES)
     body = _COMMAND.format(run=run, count=f'"${{stop%/*}}/{count}"', restarts=restarts, again=scheduler.again)
-    return "\n".join([*_head(scheduler, job, about, resumes=True), body])
+    return "\n".join([*_make_head(scheduler, job, about, resumes=True), body])
 
 
 def _check_command(job: Job, command: Sequence[str]) -> None:
     """Raise ConfigError for a command that would fail only after its time in the queue."""
-    program, name = command[0], Path(command[0]).name
+    program = command[0]
+    name = Path(command[0]).name
     if name in _LAUNCHERS:
         raise ConfigError(
             f"the job starts the ranks itself, and {program!r} would do so in each. Write the command of one rank "
             f"after the --, and perhaps --launcher before it."
         )
     path = os.pathsep.join([str(job.program.parent), os.environ.get("PATH", os.defpath)])
-    elsewhere = job.container or (job.modules and not Path(program).is_file())  # only the job will see it
+    elsewhere = job.container or (job.modules and not Path(program).is_file())  # Only the job will see it.
     if not (elsewhere or shutil.which(program, path=path)):
         raise ConfigError(
             f"a job starts 'run', 'study' or a program, and {program!r} is neither. Write one after the --, such as: "
@@ -223,21 +226,22 @@ def _check_time(scheduler: Scheduler, job: Job) -> None:
         raise ConfigError(f"{scheduler.name} does not warn a job before its time limit. Give --time, and the job will.")
 
 
-def _study(scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], arguments: Sequence[str]) -> str:
+def _script_of_study(
+    scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], arguments: Sequence[str]
+) -> str:
     """Return the script of a study that the jobs of an array and their ranks share."""
     part, jobs, dry, _, _ = (given.pop(key) for key in ("part", "jobs", "dry_run", "quiet", "mpi"))
     if part or dry:
         raise ConfigError("the jobs divide the study by themselves. Leave out --part and --dry-run.")
-    study, place = study_of(**given)
+    study, folder = study_of(**given)
     job = Job(**{**options, "ranks": options["ranks"] or options["nodes"]})
-    runs, parts = count_runs(study), job.ranks * job.jobs
+    runs = count_runs(study)
+    parts = job.ranks * job.jobs
     if parts > runs:
         raise ConfigError(f"the study has {plural(runs, 'run')}, too few for {parts} parts. Lower --array or --ranks.")
-    arguments = [
-        *arguments,
-        *([] if given["out"] else ["--out", place]),
-        *([] if jobs else ["--jobs", str(job.threads)]),
-    ]
+    arguments = [*arguments] if given["out"] else [*arguments, "--out", folder]
+    if not jobs:
+        arguments += ["--jobs", str(job.threads)]
     if names_code(repr(study)) and not given["trust_code"]:
         arguments.append("--trust-code")
     about = [
@@ -246,11 +250,11 @@ def _study(scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any],
     ]
     command = f"{job.start(alone=job.ranks == 1)} study {shlex.join(arguments)}"
     part = f' --part "${scheduler.index}/{job.jobs}"' if job.array else ""
-    table = f"# The part that ends last writes the table. See it with: dmtl report {shlex.quote(place)}"
-    return "\n".join([*_head(scheduler, job, about, resumes=False, study=True), command + part, table, ""])
+    table = f"# The part that ends last writes the table. See it with: dmtl report {shlex.quote(folder)}"
+    return "\n".join([*_make_head(scheduler, job, about, resumes=False, study=True), command + part, table, ""])
 
 
-def _config(raw: Mapping[str, Any], processes: int) -> tuple[Config, int]:
+def _check_config(raw: Mapping[str, Any], processes: int) -> tuple[Config, int]:
     """Return the effective configuration and the number of processes; raise an error if no job could run or resume it.
 
     ``processes``: 0 for one for each task.
@@ -267,14 +271,14 @@ def _config(raw: Mapping[str, Any], processes: int) -> tuple[Config, int]:
         raise CompatibilityError(
             "--overwrite would remove the checkpoints from which a job resumes that is queued again. Leave it out."
         )
-    try:  # as the processes will
+    try:  # The processes will plan in the same way.
         planned = plan(config, config.ranks or (processes and processes + later))
     except MoreTasksError as error:
         if config.ranks:
             raise
         planned = plan(config, error.tasks)
     tasks = planned.topology.size - later
-    check(planned, [MPI, *[SEVERAL_TASKS] * (0 < processes < tasks)])
+    check(planned, [MPI, SEVERAL_TASKS] if 0 < processes < tasks else [MPI])
     config = planned.config
     existing = run_folder(config)
     if (existing / "config.toml").exists() and digest(load(read_config(existing))) != digest(config):
@@ -284,9 +288,9 @@ def _config(raw: Mapping[str, Any], processes: int) -> tuple[Config, int]:
     return config, processes or tasks
 
 
-def _head(scheduler: Scheduler, job: Job, about: Sequence[str], resumes: bool, study: bool = False) -> list[str]:
+def _make_head(scheduler: Scheduler, job: Job, about: Sequence[str], resumes: bool, study: bool = False) -> list[str]:
     """Return the lines of a script before its command; ``resumes``: it is stopped before its time limit."""
-    threads = 1 if study else job.threads  # a study has a process for each core
+    threads = 1 if study else job.threads  # A study has a process for each core.
     mpi = job.ranks > 1 or not study
     if job.array and job.jobs < job.array:
         say(
@@ -295,10 +299,14 @@ def _head(scheduler: Scheduler, job: Job, about: Sequence[str], resumes: bool, s
             warning=True,
         )
     return [
-        "#!/bin/bash -l" if job.modules else "#!/bin/bash",  # the function 'module' needs a login shell
+        "#!/bin/bash -l" if job.modules else "#!/bin/bash",  # The function 'module' needs a login shell.
         *about,
         f"# Submit it: {scheduler.submit} job.sh",
-        *["# shellcheck disable=SC2016,SC2317,SC2329 # some lines are for traps and for the ranks"] * resumes,
+        *(
+            ["# shellcheck disable=SC2016,SC2317,SC2329 # some lines are for traps and for the ranks"]
+            if resumes
+            else ()
+        ),
         *scheduler.directives(job, resumes),
         *scheduler.further(job),
         "",

@@ -48,22 +48,23 @@ def print_check(
     ``b`` is the number of Byzantine ranks next to each honest one, None: those of the settings; ``hosts`` that of the
     machines. ``loading`` are the processor seconds in which this process has loaded the modules of a rank.
     """
-    launched, began = launcher(), process_time()
+    launched = launcher()
+    began = process_time()
     config = load({**raw, "force": True})
     try:
-        job = _plan_alone(config, launched.size if launched.size > 1 else 0)
+        plan = _plan_alone(config, launched.size if launched.size > 1 else 0)
         if launched.rank:
             return
-        job.data_identity  # noqa: B018  # each rank reads and compares all data, and then makes its own task alone
-        start = start_lines(loading, process_time() - began, -(-job.topology.size // hosts), cores())
-        sections = {**examine(job, b, hosts), "start-up (estimate for machines like this one)": start}
+        plan.data_identity  # noqa: B018  # each rank reads and compares all data, and then makes its own task alone
+        start = start_lines(loading, process_time() - began, -(-plan.topology.size // hosts), cores())
+        sections = {**examine(plan, b, hosts), "start-up (estimate for machines like this one)": start}
     except ConfigError:
         # One site's rows may be too few for a run of their own.
         if not (as_json or launched.rank) and (site := read_site(config)):
             print_sections({TITLE: site_lines(site, config)})
         raise
-    site = read_site(config) if job.pool.task_count == 1 else None
-    if disclosure := site_lines(site, job.config) if site else run_lines(job):
+    site = read_site(config) if plan.pool.task_count == 1 else None
+    if disclosure := site_lines(site, plan.config) if site else run_lines(plan):
         sections[TITLE] = disclosure
     if as_json:
         print_json(in_check({title: json_of(lines) for title, lines in sections.items()}))
@@ -82,18 +83,18 @@ def _plan_alone(config: Config, ranks: int) -> Plan:
     return plan_for_runner(msgspec.structs.replace(config, partition={"name": "iid"}), ranks)
 
 
-def examine(job: Plan, b: int | None = None, hosts: int = 1) -> dict[str, list[Line]]:
+def examine(plan: Plan, b: int | None = None, hosts: int = 1) -> dict[str, list[Line]]:
     """Return all sections of the report; ``b`` and ``hosts`` as in ``print_check``."""
-    shares = [measure(job, rank) for rank in range(job.topology.size)]
+    shares = [measure(plan, rank) for rank in range(plan.topology.size)]
     return {
-        "run": _run_lines(job, shares),
-        "graph": [*graph_lines(job.topology), *_honest_lines(job)],
-        "screen and Byzantine ranks": screen_lines(job),
-        **agreement_sections(job, b),
-        "traffic": [*traffic_lines(job, shares), *(host_lines(job, shares, hosts) if hosts > 1 else ())],
-        "memory per rank (estimate, without Python and its libraries)": memory_lines(job.pool, shares),
-        "links and ranks": condition_lines(job),
-        "transport": _transport_lines(job.topology.size),
+        "run": _run_lines(plan, shares),
+        "graph": [*graph_lines(plan.topology), *_honest_lines(plan)],
+        "screen and Byzantine ranks": screen_lines(plan),
+        **agreement_sections(plan, b),
+        "traffic": [*traffic_lines(plan, shares), *(host_lines(plan, shares, hosts) if hosts > 1 else ())],
+        "memory per rank (estimate, without Python and its libraries)": memory_lines(plan.pool, shares),
+        "links and ranks": condition_lines(plan),
+        "transport": _transport_lines(plan.topology.size),
     }
 
 
@@ -102,36 +103,32 @@ def cores() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
-def _honest_lines(job: Plan) -> list[Line]:
+def _honest_lines(plan: Plan) -> list[Line]:
     """Report whether the honest ranks are connected without the Byzantine ones."""
-    if not job.byzantine:
+    if not plan.byzantine:
         return []
-    parts = find_parts(job.topology.mixing.links, job.byzantine)
-    text = (
-        "yes"
-        if len(parts) == 1
-        else f"no: {describe_components(parts, job.topology.graph.is_directed())}"
-        if parts
-        else "no rank is honest"
-    )
+    parts = find_parts(plan.topology.mixing.links, plan.byzantine)
+    text = "yes" if parts else "no rank is honest"
+    if len(parts) > 1:
+        text = f"no: {describe_components(parts, plan.topology.graph.is_directed())}"
     return [Line("honest_ranks_connected", len(parts) == 1, text), Line("honest_components", parts, "")]
 
 
-def _run_lines(job: Plan, shares: Sequence[Share]) -> list[Line]:
-    config = job.config
-    warnings = [warning.replace("forced: ", "refused without --force: ") for warning in job.warnings]
-    warnings += [*warn_of_cuts(job), *job.data_warnings()]
+def _run_lines(plan: Plan, shares: Sequence[Share]) -> list[Line]:
+    config = plan.config
+    warnings = [warning.replace("forced: ", "refused without --force: ") for warning in plan.warnings]
+    warnings += [*warn_of_cuts(plan), *plan.data_warnings()]
     if len({share.message for share in shares}) > 1:
         warnings.append("ranks differ in the shape of their messages and cannot exchange them. Use equal features.")
     keys = ("data", "partition", "shift", "features", "task", "algorithm")
     pieces = {key: getattr(config, key) for key in keys}
-    absolute = describe("algorithm", job.absolute_method)
+    absolute = describe("algorithm", plan.absolute_method)
     return [
         Line("ranks", len(shares), str(len(shares))),
         *(Line(key, spec, str(spec["name"])) for key, spec in pieces.items() if spec),
-        *([Line("notes", list(job.notes), "\n".join(job.notes))] if job.notes else []),
-        *([] if job.absolute_method is job.method else [Line("absolute_strengths", absolute, spec_text(absolute))]),
-        *_data_lines(job, shares),
+        *([Line("notes", list(plan.notes), "\n".join(plan.notes))] if plan.notes else []),
+        *([] if plan.absolute_method is plan.method else [Line("absolute_strengths", absolute, spec_text(absolute))]),
+        *_data_lines(plan, shares),
         *share_lines(shares),
         Line("rounds", config.rounds, f"at most {config.rounds}" if config.stop else str(config.rounds)),
         *([Line("stop", config.stop, config.stop)] if config.stop else []),
@@ -139,53 +136,47 @@ def _run_lines(job: Plan, shares: Sequence[Share]) -> list[Line]:
     ]
 
 
-def _data_lines(job: Plan, shares: Sequence[Share]) -> list[Line]:
+def _data_lines(plan: Plan, shares: Sequence[Share]) -> list[Line]:
     """Report how the data were understood: features, target, and the task on each node."""
-    pool, names = job.pool, job.pool.features
+    pool = plan.pool
+    names = pool.features
     shown = ", ".join(names[:MOST_NAMES]) + (f" and {len(names) - MOST_NAMES} more" if len(names) > MOST_NAMES else "")
     lines = [Line("features", list(names), shown)] if names else []
     if pool.notes:
         lines.append(Line("understood_as", list(pool.notes), "\n".join(pool.notes)))
-    tasks = [_task_text(job, rank, share) for rank, share in enumerate(shares)]
+    tasks = [_task_text(plan, rank, share) for rank, share in enumerate(shares)]
     more = len(tasks) - MOST_NAMES
     text = "\n".join(tasks[:MOST_NAMES]) + (f"\nand {more} more" if more > 0 else "")
     return [*lines, Line("tasks", tasks, text)] if pool.labels else lines
 
 
-def _task_text(job: Plan, rank: int, share: Share) -> str:
+def _task_text(plan: Plan, rank: int, share: Share) -> str:
     """Return a rank's task with its rows, and how many are of each class."""
-    pool = job.pool
-    kinds, counts = np.unique(pool.y[job.rows[rank]], return_counts=True) if pool.classes else ((), ())
+    pool = plan.pool
+    kinds, counts = np.unique(pool.y[plan.rows[rank]], return_counts=True) if pool.classes else ((), ())
     names = [pool.kinds[int(kind)] if pool.kinds else f"{kind:g}" for kind in kinds]
     held = ", ".join(f"{count} {name}" for name, count in zip(names[:MOST_NAMES], counts, strict=False))
-    return f"rank {rank}: {job.label(rank)}, {share.rows} rows{f' ({held})' if held else ''}"
+    return f"rank {rank}: {plan.label(rank)}, {share.rows} rows{f' ({held})' if held else ''}"
 
 
 def _transport_lines(ranks: int) -> list[Line]:
     """Report whether MPI is installed, without loading it, and the command that starts the run."""
-    installed, available, mpirun = find_spec("mpi4py") is not None, cores(), find_mpirun()
+    installed = find_spec("mpi4py") is not None
+    available = cores()
+    mpirun = find_mpirun()
     starter = mpirun or shutil.which("srun")
     command = f"{'srun' if starter and starter.endswith('srun') else 'mpirun'} -n {ranks} dmtl run ..."
     version = output([mpirun, "--version"]) if mpirun else ""
     failures = fault_check(version, ompi_info(mpirun, version))
+    mpi4py = "installed; 'dmtl doctor' tests whether it can be loaded"
+    if not installed:
+        mpi4py = "not installed: pip install mpi4py; the simulator does not need it"
+    too_few = ", fewer than ranks: mpirun needs --oversubscribe" if available < ranks else ""
+    tolerance = f"{failures.text}; without it, a dead rank ends the job, which can resume from checkpoints"
     return [
-        Line(
-            "mpi4py",
-            installed,
-            "installed; 'dmtl doctor' tests whether it can be loaded"
-            if installed
-            else "not installed: pip install mpi4py; the simulator does not need it",
-        ),
+        Line("mpi4py", installed, mpi4py),
         Line("launcher", starter, starter or "none: pip install 'dmtl[mpi]', or load your cluster's MPI module"),
-        Line(
-            "cores",
-            available,
-            str(available) if available >= ranks else f"{available}, fewer than ranks: mpirun needs --oversubscribe",
-        ),
+        Line("cores", available, f"{available}{too_few}"),
         Line("start_with", command, f"{command}  (with the options of this check)"),
-        Line(
-            "fault_tolerance",
-            failures.value,
-            f"{failures.text}; without it, a dead rank ends the job, which can resume from checkpoints",
-        ),
+        Line("fault_tolerance", failures.value, tolerance),
     ]

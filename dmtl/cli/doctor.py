@@ -52,13 +52,14 @@ def print_doctor(as_json: bool) -> int:
 def examine(launched: Launch, environment: Mapping[str, str]) -> list[Check]:
     """Return all checks; ranks other than 0 only load MPI, which all ranks have to do together."""
     loaded = _load_here() if launched.parallel else load_separately()
-    if not launched.size:  # only MPI knows
+    if not launched.size:  # Only MPI knows the size.
         launched = launched._replace(size=max(loaded.size, launched.rank + 1))
     library = diagnosis.library_check(launched, loaded)
     ranks, available = machine() if started() else (diagnosis.local_ranks(environment), cores())
     if _rank(launched):
         return [library]
-    mpirun, srun = find_mpirun(), shutil.which("srun") or ""
+    mpirun = find_mpirun()
+    srun = shutil.which("srun") or ""
     version = output([mpirun, "--version"]) if mpirun else ""
     info = ompi_info(mpirun, version)
     works = launched.parallel and library.status == "ok"
@@ -93,12 +94,12 @@ def load_separately(command: Sequence[str] = (), limit: float = LIMIT) -> Loaded
 
 def extras(requirements: Iterable[str]) -> dict[str, list[str]]:
     """Return the packages of each extra in the requirements of a distribution."""
-    found: dict[str, list[str]] = {}
+    packages: dict[str, list[str]] = {}
     for line in requirements:
         match = re.match(r"([\w.-]+).*;.*extra\s*==\s*['\"]([\w-]+)['\"]", line)
         if match and match[2] not in _SKIPPED:
-            found.setdefault(match[2], []).append(match[1])
-    return found
+            packages.setdefault(match[2], []).append(match[1])
+    return packages
 
 
 def packages_check(groups: Mapping[str, Sequence[str]]) -> Check:
@@ -129,7 +130,7 @@ def _load_here() -> Loaded:
         world()
     except TransportError as error:
         reason = str(error.__cause__ or error).partition("\n")[0]
-    module = sys.modules.get("mpi4py.MPI")  # loaded even if ``world`` refuses it because it sees one rank only
+    module = sys.modules.get("mpi4py.MPI")  # It is loaded even if ``world`` refuses a world of one rank.
     if module is None:
         return Loaded("", 0, reason)
     return Loaded(module.Get_library_version().strip("\0\n "), module.COMM_WORLD.size)

@@ -20,11 +20,12 @@ def show_warnings() -> None:
     """
     if sys.warnoptions:
         return
-    others, seen = warnings.showwarning, set()
+    others = warnings.showwarning
+    seen = set()
 
-    def show(message: Any, category: type[Warning], *place: Any, **more: Any) -> None:
+    def show(message: Any, category: type[Warning], *origin: Any, **more: Any) -> None:
         if not issubclass(category, FormerInterfaceWarning):
-            others(message, category, *place, **more)
+            others(message, category, *origin, **more)
         elif str(message) not in seen:
             from dmtl.runtime.mpi.world import launcher
 

@@ -78,7 +78,7 @@ def start_network(
         closing = network.begin()
     except BaseException:
         network.tell(Answers(signal=signal.SIGTERM))
-        hang_up(network.lines)  # no rank may write once the error is printed
+        hang_up(network.lines)  # No rank may write once the error is printed.
         raise
     network.wait()
     if closing is None:
@@ -208,7 +208,7 @@ class _Network:
             raise TransportError(f"{where}rank {report.rank} has ended before round 0, with code {report.exit_code}.")
         if question.exit_code:
             raise AgreedError(where + question.fact.decode(errors="replace"), question.exit_code)
-        if question.topic == SITE:  # its exit code follows
+        if question.topic == SITE:  # Its exit code follows.
             return None
         if question.topic != KEYS:
             return report.rank, question
@@ -294,7 +294,7 @@ class _Network:
         missing = {gap.neighbour for gap in gaps if gap.end is None}
         returned = {gap.neighbour for gap in gaps} - missing
         for rank in returned & sites.keys():
-            sites[rank].unwritten = False  # that was its earlier process
+            sites[rank].unwritten = False  # That was its earlier process.
         warnings = describe_sites(self.sites, byzantine)
         codes = []
         failed = dict[tuple[HostLine, int], list[int]]()

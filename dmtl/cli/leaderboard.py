@@ -46,43 +46,47 @@ def print_leaderboard(
     rows = [board.spec(name) for name in screens]
     errors = {} if table else board.published()
     if rows and isinstance(board, Kept):
-        errors |= _of_methods(board, rows, seeds, data, jobs)
+        errors |= _measure_methods(board, rows, seeds, data, jobs)
     elif rows:
         errors |= measure(board.runs(rows, seeds), Path(folder), jobs)
-    seeds = min([*map(len, errors.values()), *filter(None, [seeds])])  # one may be measured on fewer than others
-    errors = {place: found[:seeds] for place, found in errors.items()}
+    seeds = min([*map(len, errors.values()), *filter(None, [seeds])])  # Some rows have fewer seeds than others.
+    errors = {cell: values[:seeds] for cell, values in errors.items()}
     if table:
         board.write(errors, Path(table))
     heads = board.settings if as_markdown else [name.split(", ")[-1].removesuffix(" graph") for name in board.settings]
     lines = [["", board.kind, "place", *heads]]
     for number, (row, place, scores) in enumerate(board.standings(errors), 1):
         if as_markdown:
-            cells = [f"{_cell(score.worst, 3)} {score.attack.partition(':')[0]}" for score in scores.values()]
-            lines.append([str(number), f"`{row}`", _cell(place, 1), *cells])
+            cells = [f"{_format_cell(score.worst, 3)} {score.attack.partition(':')[0]}" for score in scores.values()]
+            lines.append([str(number), f"`{row}`", _format_cell(place, 1), *cells])
         else:
-            cells = [_number(score.worst.mean, 3) for score in scores.values()]
-            lines.append([f"{number}{' >' * (row in rows and not table)}", row, f"{place.mean:.1f}", *cells])
+            cells = [_format_number(score.worst.mean, 3) for score in scores.values()]
+            lines.append(
+                [f"{number} >" if row in rows and not table else str(number), row, f"{place.mean:.1f}", *cells]
+            )
     print(markdown(lines) if as_markdown else aligned(lines, 2))
     about = f"{board.about()} 'place' is the mean over the settings, of {plural(seeds, 'seed')}."
     print(f"\n{folded(about)}")
 
 
-def _of_methods(board: Kept, rows: Sequence[str], seeds: int | None, data: str, jobs: int) -> Errors:
+def _measure_methods(board: Kept, rows: Sequence[str], seeds: int | None, data: str, jobs: int) -> Errors:
     """Return the errors of some rows of the board of methods, on as many seeds as the other rows have."""
-    places = [*product(rows, board.settings, (NONE, *board.attacks()))]
+    cells = [*product(rows, board.settings, (NONE, *board.attacks()))]
     errors: Errors = {}
-    for found in measured(places, board.seeds[: seeds or BOARD_SEEDS], data, jobs or cores()):
-        errors |= found
-        print(f"dmtl: {len(errors)} of {len(places)} cells", file=sys.stderr, flush=True)
+    for batch in measured(cells, board.seeds[: seeds or BOARD_SEEDS], data, jobs or cores()):
+        errors |= batch
+        print(f"dmtl: {len(errors)} of {len(cells)} cells", file=sys.stderr, flush=True)
     return errors
 
 
-def _cell(found: Cell, digits: int) -> str:
+def _format_cell(cell: Cell, digits: int) -> str:
     """Return a mean with its interval."""
-    return _number(found.mean, digits) + ("" if isnan(found.spread) else f" +- {_number(found.spread, digits)}")
+    return _format_number(cell.mean, digits) + (
+        "" if isnan(cell.spread) else f" +- {_format_number(cell.spread, digits)}"
+    )
 
 
-def _number(value: float, digits: int) -> str:
+def _format_number(value: float, digits: int) -> str:
     """Return a figure; of a run that has exploded only its size."""
     return f"{value:.{digits}f}" if abs(value) < 1e4 else f"{value:.0e}"
 
@@ -90,19 +94,19 @@ def _number(value: float, digits: int) -> str:
 def measure(runs: Iterable[tuple[Place, dict[str, Any]]], folder: Path, jobs: int) -> Errors:
     """Return the errors of runs, given by place and options; those that the folder has are not computed again."""
     wanted = {}
-    for place, options in runs:
+    for cell, options in runs:
         raw = reader(options)()
-        wanted[key_of(raw)] = place, raw
+        wanted[key_of(raw)] = cell, raw
     done = known(folder)
     todo = {key: raw for key, (_, raw) in wanted.items() if key not in done}
     print(f"dmtl: {len(wanted)} runs, {len(wanted) - len(todo)} of them done", file=sys.stderr, flush=True)
-    done |= {found.key: found for found in shown(compute(todo, folder, jobs or cores()), len(todo))}
+    done |= {run.key: run for run in shown(compute(todo, folder, jobs or cores()), len(todo))}
     errors = defaultdict[Place, tuple[float, ...]](tuple)
-    for key, (place, _) in wanted.items():
+    for key, (cell, _) in wanted.items():
         rows = [row for row in done[key].rows if not row["byzantine"]]
         if not rows and not done[key].why.startswith("diverged"):
-            raise ConfigError(f"{place[0]!r} cannot run: {done[key].why}")
+            raise ConfigError(f"{cell[0]!r} cannot run: {done[key].why}")
         measured = [row.get("test_error", row.get("test_rmse")) for row in rows]
         finite = [error for error in measured if error is not None]
-        errors[place] += (float(np.mean(finite)) if finite and len(finite) == len(measured) else np.inf,)
+        errors[cell] += (float(np.mean(finite)) if finite and len(finite) == len(measured) else np.inf,)
     return errors

@@ -45,7 +45,7 @@ def print_list(kind: str | None, as_json: bool, everything: bool = False) -> Non
         return
     chosen = [kind_of(kind)] if kind else kinds()
     if as_json:
-        print_json({each: [_plain(page) for page in _pages(each)] for each in chosen})
+        print_json({each: [_page_as_json(page) for page in _read_pages(each)] for each in chosen})
         return
     for number, each in enumerate(chosen):
         if number:
@@ -53,7 +53,7 @@ def print_list(kind: str | None, as_json: bool, everything: bool = False) -> Non
         if each == METHOD:
             _print_methods(with_options=bool(kind))
         else:
-            print_table(each, [(page.name, page.summary) for page in _pages(each)])
+            print_table(each, [(page.name, page.summary) for page in _read_pages(each)])
 
 
 def _print_overview() -> None:
@@ -68,7 +68,7 @@ def _print_overview() -> None:
         click.echo(line)
 
 
-def _options(page: Page) -> list[str] | None:
+def _list_options(page: Page) -> list[str] | None:
     """Return the options that a method accepts; None if it cannot be imported or needs settings."""
     return accepted(page.name) if page.piece else None
 
@@ -79,7 +79,9 @@ def _print_methods(with_options: bool) -> None:
         for line in fold(f"{METHOD}, {family.name}: {family.about}", width()):
             click.secho(line, bold=True)
         pages = [read(METHOD, name) for name in family.members]
-        print_table("", [(_marked(page), *([_letters(page)] if with_options else []), page.summary) for page in pages])
+        print_table(
+            "", [(_mark(page), *([_format_options(page)] if with_options else []), page.summary) for page in pages]
+        )
         click.echo()
     if with_options:
         letters = ", ".join(f"{letter}: {option}" for option, letter in LETTERS.items())
@@ -90,16 +92,18 @@ def _print_methods(with_options: bool) -> None:
         click.echo(line)
 
 
-def _marked(page: Page) -> str:
+def _mark(page: Page) -> str:
     return f"{page.name} *" if is_recommended(page.kind, page.name) else page.name
 
 
-def _letters(page: Page) -> str:
-    found = _options(page)
-    return "".join("?" if found is None else letter if option in found else "-" for option, letter in LETTERS.items())
+def _format_options(page: Page) -> str:
+    options = _list_options(page)
+    if options is None:
+        return "?" * len(LETTERS)
+    return "".join(letter if option in options else "-" for option, letter in LETTERS.items())
 
 
-def _pages(kind: str) -> list[Page]:
+def _read_pages(kind: str) -> list[Page]:
     """Return the pages of all pieces of a kind; for topologies, the bundled graphs too."""
     pages = [read(kind, name) for name in names(kind)]
     if kind == "topology":
@@ -108,10 +112,10 @@ def _pages(kind: str) -> list[Page]:
     return sorted(pages, key=lambda page: page.name)
 
 
-def _plain(page: Page) -> dict[str, Any]:
-    found: dict[str, Any] = {"name": page.name, "summary": page.summary}
+def _page_as_json(page: Page) -> dict[str, Any]:
+    entry: dict[str, Any] = {"name": page.name, "summary": page.summary}
     if family := family_of(page.kind, page.name):
-        found["family"] = family
+        entry["family"] = family
     if page.kind == METHOD:
-        found |= {"recommended": is_recommended(page.kind, page.name), "accepts": _options(page)}
-    return found | {"settings": [each._asdict() for each in page.settings]}
+        entry |= {"recommended": is_recommended(page.kind, page.name), "accepts": _list_options(page)}
+    return entry | {"settings": [each._asdict() for each in page.settings]}

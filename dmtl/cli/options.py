@@ -143,7 +143,9 @@ def reader(flags: dict[str, Any]) -> Callable[[], dict[str, Any]]:
     from dmtl.experiment.settings import gathered
 
     given = {key: value for key, value in flags.items() if value is not None and value != ()}
-    path, resume, granted = given.get("config"), given.pop("resume", None), given.pop("trust_code", False)
+    path = given.get("config")
+    resume = given.pop("resume", None)
+    granted = given.pop("trust_code", False)
 
     def read() -> dict[str, Any]:
         stored = None

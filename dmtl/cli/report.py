@@ -89,8 +89,8 @@ def _print_tables(
     output = console()
 
     def show(columns: Sequence[Column], keys: int = 1) -> None:
-        for place, part in enumerate(tables(columns, output.width, keys)):
-            if place:
+        for index, part in enumerate(tables(columns, output.width, keys)):
+            if index:
                 output.print()
             output.print(part)
 
@@ -130,7 +130,7 @@ def _print_tables(
 
 def _overview(summaries: Sequence[Summary]) -> list[Column]:
     """Return a table with a row per run: what it reached, and how."""
-    gains = [_coloured_gain(one.gain, one.classes.gain if one.classes else None) for one in summaries]
+    gains = [_colour_gain(one.gain, one.classes.gain if one.classes else None) for one in summaries]
     attacks = [
         f"{one.byzantine} {short(one.attack.replace(' ', '+'))}".replace("+", " ") if one.byzantine else "none"
         for one in summaries
@@ -141,13 +141,13 @@ def _overview(summaries: Sequence[Summary]) -> list[Column]:
         _numbers("test\nerror", (one.error for one in summaries)),
         _numbers("worst", (one.worst for one in summaries)),
         Column("gain", gains),
-        Column("better\n/worse", [_changed(one) for one in summaries]),
+        Column("better\n/worse", [_format_changes(one) for one in summaries]),
         Column("screen", [in_lines(short(one.screen), "+", 13) for one in summaries], left=True),
         Column("attack", [in_lines(attack, " ", 13) for attack in attacks], left=True),
     ]
 
 
-def _coloured_gain(gain: float | None, log_loss_gain: float | None = None) -> Text:
+def _colour_gain(gain: float | None, log_loss_gain: float | None = None) -> Text:
     from rich.text import Text
 
     return Text(number(gain, sign=True), {"good": "green", "bad": "red", "": ""}[judge_gain(gain, log_loss_gain)])
@@ -159,8 +159,8 @@ def _classes(summaries: Sequence[Summary]) -> list[Column]:
     return [
         _names([summary for summary, _ in scored]),
         _numbers("log\nloss", (classes.log_loss for _, classes in scored)),
-        Column("gain", [_coloured_gain(classes.gain) for _, classes in scored]),
-        Column("better\n/worse", [_changed(classes) for _, classes in scored]),
+        Column("gain", [_colour_gain(classes.gain) for _, classes in scored]),
+        Column("better\n/worse", [_format_changes(classes) for _, classes in scored]),
         _numbers("AUC", (classes.auc for _, classes in scored)),
         _numbers("calibration\nerror", (classes.calibration_error for _, classes in scored)),
     ]
@@ -193,7 +193,7 @@ def _method(summary: Summary) -> str:
     return short(summary.algorithm) + (f"\non {short(summary.features)}" if summary.features else "")
 
 
-def _changed(summary: Summary | Classes) -> str:
+def _format_changes(summary: Summary | Classes) -> str:
     return "-" if summary.improved is None else f"{summary.improved}/{summary.worsened}"
 
 
@@ -203,36 +203,36 @@ def _metrics(summaries: Sequence[Summary]) -> str:
 
 def _explanations(summaries: Sequence[Summary]) -> list[str]:
     metrics = _metrics(summaries)
-    found = [
+    sentences = [
         f"attack: number of Byzantine ranks and what they do. error: {metrics}, lower is better; mean and worst over "
         f"honest ranks. disagree: rms distance between the "
         f"messages of honest neighbours. trust: share used of the last messages of honest and of Byzantine neighbours. "
         f"kB/msg: per link and round. s: wall time in seconds."
     ]
     if any(summary.online for summary in summaries):
-        found.append(
+        sentences.append(
             "new rows: predicted before they are learned from. regret: sum of losses - that of the best fixed model in "
             "hindsight, one for all ranks or one per rank."
         )
     baselines = dict.fromkeys(summary.baseline for summary in summaries if summary.baseline)
     if baselines:
-        found.append(
+        sentences.append(
             f"gain: error of the local baseline ({', '.join(map(str, baselines))}) - error. better/worse: number of "
             f"ranks compared with the baseline; ! marks those that are worse."
         )
-    return found
+    return sentences
 
 
 def _online(summaries: Sequence[Summary]) -> list[Column]:
     """Return a table of the runs that learned from a stream; without columns if there are none."""
-    found = [(summary.name, summary.online) for summary in summaries if summary.online]
-    if not found:
+    streams = [(summary.name, summary.online) for summary in summaries if summary.online]
+    if not streams:
         return []
     heads = ("error", "worst", "last 50\nrounds", "regret,\ncommon model", "regret,\nmodel per rank")
-    rows = [(one.error, one.worst, one.recent, one.regret, one.regret_local) for _, one in found]
+    rows = [(one.error, one.worst, one.recent, one.regret, one.regret_local) for _, one in streams]
     return [
-        Column("new rows", [in_lines(name) for name, _ in found], left=True),
-        Column("rows", [str(one.rows) for _, one in found]),
+        Column("new rows", [in_lines(name) for name, _ in streams], left=True),
+        Column("rows", [str(one.rows) for _, one in streams]),
         *(Column(head, list(map(number, values))) for head, values in zip(heads, zip(*rows, strict=True), strict=True)),
     ]
 
@@ -253,23 +253,19 @@ def _message_status(rows: Sequence[StatusShares]) -> list[Column]:
     ]
 
 
-def _grid(found: Grid) -> list[Column]:
+def _grid(table: Grid) -> list[Column]:
     """Return the table of screens and attacks."""
-    known = any(value is not None for value in found.baseline)
-    baseline = found.baseline if known else [None] * len(found.columns)
-    names = [*found.rows, *["local baseline"] * known]
-    columns = [
-        Column(
-            in_lines(name, " +", 13),
-            [*(number(errors[column]) for errors in found.errors), *[number(baseline[column])] * known],
-        )
-        for column, name in enumerate(found.columns)
-    ]
-    cost = [number(value, sign=True) for value in found.cost_without_attack]
+    names = list(table.rows)
+    errors = list(table.errors)
+    costs = list(table.cost_without_attack)
+    if any(value is not None for value in table.baseline):
+        names.append("local baseline")
+        errors.append(table.baseline)
+        costs.append(None)
     return [
         Column("error with", [in_lines(name, " +") for name in names], left=True),
-        *columns,
-        Column("cost without\nattack", [*cost, *["-"] * known]),
+        *(_numbers(in_lines(name, " +", 13), [row[i] for row in errors]) for i, name in enumerate(table.columns)),
+        Column("cost without\nattack", [number(cost, sign=True) for cost in costs]),
     ]
 
 

@@ -24,7 +24,8 @@ from dmtl.study.tables import aligned, markdown
 
 __all__ = ["list_studies", "print_study"]
 
-DATA, TABLE = "data.npz", "results.csv"
+DATA = "data.npz"
+TABLE = "results.csv"
 Key = tuple[str, int]
 """settings as JSON, and seed"""
 
@@ -35,13 +36,14 @@ def list_studies() -> None:
     for name in STUDIES:
         study = find(name)
         needs = f"needs {study.data.where}" if study.data else ""
-        rows.append((name, "\n".join(filter(None, (study.title, study.paper, _duration(study), needs)))))
+        rows.append((name, "\n".join(filter(None, (study.title, study.paper, _describe_duration(study), needs)))))
     print_table("", rows)
 
 
 def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, jobs: int, as_markdown: bool) -> None:
     """Compute the runs that the folder does not have yet, and print the authors' numbers beside ours."""
-    study, folder = find(name), Path(out or f"runs/{name}")
+    study = find(name)
+    folder = Path(out or f"runs/{name}")
     figures = [figure for figure in study.figures if not quick or study.quick(figure)]
     count = seeds or (1 if quick else 5)
     if study.data and not data:
@@ -54,24 +56,23 @@ def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, 
         with (folder / DATA).open("rb") as file:
             digest = hashlib.file_digest(file, "sha256").hexdigest()
     runs: dict[str, Mapping[str, Any]] = {}
-    places: dict[Key, str] = {}
+    keys: dict[Key, str] = {}
     for figure in figures:
         for seed in range(count):
             settings = json.dumps(figure.settings, sort_keys=True)
             whole = json.dumps([name, settings, seed, quick, digest, installed_version("dmtl")])
-            key = places[settings, seed] = hashlib.sha256(whole.encode()).hexdigest()
+            key = keys[settings, seed] = hashlib.sha256(whole.encode()).hexdigest()
             runs[key] = {"settings": figure.settings, "seed": seed, "quick": quick}
     done = known(folder)
     todo = {key: raw for key, raw in runs.items() if key not in done}
     workers = jobs or free_cores()
-    time = "" if quick else f"; all of them take {_duration(study, workers)}"
+    time = "" if quick else f"; all of them take {_describe_duration(study, workers)}"
     print(f"dmtl: {plural(len(runs), 'run')}, {len(runs) - len(todo)} of them done{time}", file=sys.stderr, flush=True)
     run = partial(_run, name, str(folder / DATA))
-    for found in shown(compute(todo, folder, workers, run=run), len(todo)):
-        done[found.key] = found
-    numbers = _numbers(figures, places, done, count)
+    done |= {result.key: result for result in shown(compute(todo, folder, workers, run=run), len(todo))}
+    numbers = _collect_numbers(figures, keys, done, count)
     _write(folder / TABLE, figures, numbers)
-    print(_text(study, figures, numbers, count, quick, as_markdown))
+    print(_format_study(study, figures, numbers, count, quick, as_markdown))
 
 
 def _run(name: str, data: str, key: str, raw: Mapping[str, Any]) -> Done:
@@ -82,29 +83,29 @@ def _run(name: str, data: str, key: str, raw: Mapping[str, Any]) -> Done:
         return Done(key, [], str(error))
 
 
-def _numbers(
-    figures: Sequence[Figure], places: Mapping[Key, str], done: Mapping[str, Done], seeds: int
+def _collect_numbers(
+    figures: Sequence[Figure], keys: Mapping[Key, str], done: Mapping[str, Done], seeds: int
 ) -> dict[int, list[float]]:
-    """Return the numbers of all seeds for each figure, by its place in ``figures``; none if a run has diverged."""
-    found = defaultdict[int, list[float]](list)
-    for place, figure in enumerate(figures):
+    """Return the numbers of all seeds for each figure, by its index in ``figures``; none if a run has diverged."""
+    numbers = defaultdict[int, list[float]](list)
+    for index, figure in enumerate(figures):
         settings = json.dumps(figure.settings, sort_keys=True)
-        results = [done[places[settings, seed]].rows for seed in range(seeds)]
+        results = [done[keys[settings, seed]].rows for seed in range(seeds)]
         if all(rows and rows[0][figure.metric] is not None for rows in results):
-            found[place] = [rows[0][figure.metric] for rows in results]
-    return found
+            numbers[index] = [rows[0][figure.metric] for rows in results]
+    return numbers
 
 
 def _write(path: Path, figures: Sequence[Figure], numbers: Mapping[int, Sequence[float]]) -> None:
     with writing(path.parent), path.open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")
         writer.writerow(["table", "row", "column", "published", "seed", "value"])
-        for place, figure in enumerate(figures):
-            for seed, value in enumerate(numbers.get(place, ())):
+        for index, figure in enumerate(figures):
+            for seed, value in enumerate(numbers.get(index, ())):
                 writer.writerow([figure.table, figure.row, figure.column, figure.published, seed, value])
 
 
-def _text(
+def _format_study(
     study: Published,
     figures: Sequence[Figure],
     numbers: Mapping[int, Sequence[float]],
@@ -116,21 +117,23 @@ def _text(
     source = "In brackets" if any(figure.published for figure in figures) else "Setting"
     parts = ["\n".join(map(folded, (f"{study.title}: {study.numbers}.", f"{source}: {study.paper}.")))]
     for table in dict.fromkeys(figure.table for figure in figures):
-        mine = {(figure.row, figure.column): place for place, figure in enumerate(figures) if figure.table == table}
+        mine = {(figure.row, figure.column): index for index, figure in enumerate(figures) if figure.table == table}
         columns = dict.fromkeys(column for _, column in mine)
         lines = [["", *columns]]
         for row in dict.fromkeys(row for row, _ in mine):
-            places = [mine.get((row, column)) for column in columns]
-            cells = ["" if place is None else _cell(figures[place], numbers.get(place)) for place in places]
+            indices = [mine.get((row, column)) for column in columns]
+            cells = ["" if index is None else _format_cell(figures[index], numbers.get(index)) for index in indices]
             lines.append([row, *cells])
         parts.append((f"{table}:\n\n" if table else "") + (markdown(lines) if as_markdown else aligned(lines)))
     if seeds > 1:
         parts.append(f"+-: 95 % interval over {seeds} seeds.")
-    notes = [*study.differences, *["--quick computes a part of the table, with fewer rounds or tasks."] * quick]
+    notes = list(study.differences)
+    if quick:
+        notes.append("--quick computes a part of the table, with fewer rounds or tasks.")
     return "\n\n".join([*parts, "\n".join(folded(f"* {note}", "  ") for note in notes)])
 
 
-def _cell(figure: Figure, values: Sequence[float] | None) -> str:
+def _format_cell(figure: Figure, values: Sequence[float] | None) -> str:
     """Return our number with its interval, and the published one in brackets."""
     published = f" ({figure.published})" if figure.published else ""
     if not values:
@@ -140,7 +143,7 @@ def _cell(figure: Figure, values: Sequence[float] | None) -> str:
     return f"{number(ours.mean)}{spread}{published}"
 
 
-def _duration(study: Published, workers: int = 2) -> str:
+def _describe_duration(study: Published, workers: int = 2) -> str:
     """Return how long the whole study takes on so many cores, as measured on two."""
     minutes = 2 * study.minutes / workers
     return f"about {minutes:.0f} minutes on {plural(workers, 'core')}" if minutes >= 1 else "less than a minute"

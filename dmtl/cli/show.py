@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from dmtl.cli._console import print_table, width
-from dmtl.cli._docstrings import Page, Setting, fitted, kind_of, read
+from dmtl.cli._docstrings import Page, Setting, kind_of, read, rewrap
 from dmtl.core.errors import unknown
 from dmtl.core.piece import Piece
 from dmtl.core.types import Needs
@@ -89,18 +89,15 @@ def example(page: Page) -> str:
     missing = {setting.name: setting.name.upper() for setting in page.settings if setting.required}
     spec = spec_text({"name": page.name, **missing, **given})
     kind = page.kind
-    if (
-        kind == "time-varying"
-        and page.name in names("topology")
-        and "time_varying" in vars(find("topology", page.name))
-    ):
-        kind = "topology"  # the one of that name has the links that the piece needs
+    is_also_topology = kind == "time-varying" and page.name in names("topology")
+    if is_also_topology and "time_varying" in vars(find("topology", page.name)):
+        kind = "topology"  # The topology of that name has the links that the schedule needs.
     return "dmtl run " + OPTIONS.get(kind, f"--{kind} {{}}").format(spec)
 
 
 def _print(page: Page) -> None:
     click.secho(f"{page.name} ({page.kind})", bold=True)
-    click.echo(f"\n{fitted(page.doc, width())}\n" if page.doc else "")
+    click.echo(f"\n{rewrap(page.doc, width())}\n" if page.doc else "")
     if page.settings:
         print_table("settings", [_row(setting) for setting in page.settings])
         click.echo()
@@ -123,12 +120,12 @@ def properties(page: Page) -> list[tuple[str, str]]:
     if page.piece is None:
         return [("error", page.error)]
     if page.kind == "algorithm":
-        needs = _stated(page.piece, "needs")
+        needs = _read_attribute(page.piece, "needs")
         if isinstance(needs, Needs):
             needs = "\n".join(text for flag, text in NEEDS.items() if flag in needs) or "nothing"
         return [*([] if is_place(page.name) else _standing(page)), ("needs", needs)]
     if page.kind == "attack":
-        knowledge, rushing = (_stated(page.piece, name) for name in ("knowledge", "rushing"))
+        knowledge, rushing = (_read_attribute(page.piece, name) for name in ("knowledge", "rushing"))
         if isinstance(rushing, bool):
             rushing = "yes: it receives the messages of a round before it sends" if rushing else "no"
         return [("knowledge", KNOWLEDGE.get(knowledge, knowledge)), ("rushing", rushing)]
@@ -137,12 +134,13 @@ def properties(page: Page) -> list[tuple[str, str]]:
 
 def _standing(page: Page) -> list[tuple[str, str]]:
     """Return the family of a method, and with its default settings what it accepts and does after a death."""
-    found = [("family", family_of(page.kind, page.name) + "; recommended" * is_recommended(page.kind, page.name))]
+    family = family_of(page.kind, page.name)
+    rows = [("family", f"{family}; recommended" if is_recommended(page.kind, page.name) else family)]
     if (options := accepted(page.name)) is not None:
-        found.append(("accepts", ", ".join(options) or _NO_OPTION))
+        rows.append(("accepts", ", ".join(options) or _NO_OPTION))
     if (recovery := recovery_of(page.name)) is not None:
-        found.append(("deaths", recovery.value))
-    return found
+        rows.append(("deaths", recovery.value))
+    return rows
 
 
 def _capacity(page: Page) -> list[tuple[str, str]]:
@@ -151,19 +149,20 @@ def _capacity(page: Page) -> list[tuple[str, str]]:
     if any(setting.required and setting.name not in given for setting in page.settings):
         return []
     screen = page.piece(**given)
-    least, withstood = screen.least_neighbours(), [screen.capacity(neighbours) for neighbours in _NEIGHBOURS]
-    found = [("least neighbours", str(least))] if least else []
+    least = screen.least_neighbours()
+    withstood = [screen.capacity(neighbours) for neighbours in _NEIGHBOURS]
+    rows = [("least neighbours", str(least))] if least else []
     if any(withstood):
         each = ", ".join(f"{most} of {all_}" for most, all_ in zip(withstood, _NEIGHBOURS, strict=True))
-        found.append(("capacity", f"{each} neighbours may be Byzantine"))
-    return found
+        rows.append(("capacity", f"{each} neighbours may be Byzantine"))
+    return rows
 
 
-def _stated(piece: type[Any], name: str) -> Any:
+def _read_attribute(piece: type[Any], name: str) -> Any:
     """Return an attribute that all instances of a piece share; the docstring of one that depends on the settings."""
     if isinstance(inspect.getattr_static(piece, name), property):
         return _first_line(inspect.getattr_static(piece, name))
-    return getattr(object.__new__(piece), name)  # without settings, of which some may have no default
+    return getattr(object.__new__(piece), name)  # Some settings may have no default, so none is given.
 
 
 def _first_line(documented: Any) -> str:

@@ -49,54 +49,44 @@ def _edge_weights(topology: Topology) -> list[Line]:
 
 def graph_lines(topology: Topology) -> list[Line]:
     """Return the properties of a graph and its weights."""
-    known, parts = facts(topology), components(topology.graph)
+    known = facts(topology)
+    parts = components(topology.graph)
     degrees = {"least": known.least_degree, "mean": known.mean_degree, "greatest": known.greatest_degree}
     span = format_range(str(known.least_degree), str(known.greatest_degree))
-    bipartite, stochastic = known.bipartite_without_self_weight, known.doubly_stochastic
-    cut, mu = known.vertex_connectivity, known.algebraic_connectivity
-    diameter = f"{'at least ' * (known.ranks > DENSE)}{known.diameter}"
+    diameter = f"at least {known.diameter}" if known.ranks > DENSE else str(known.diameter)
+    connected = "yes" if len(parts) == 1 else f"no: {describe_components(parts, known.directed)}"
+    bipartite = "yes: plain averaging oscillates and does not converge" if known.bipartite_without_self_weight else "no"
+    stochastic = "yes" if known.doubly_stochastic else "no: the limit of averaging weights the ranks unequally"
+    cut = known.vertex_connectivity
+    cut_text = "not computed above 200 ranks" if cut is None else f"{cut}: losing fewer ranks leaves the rest connected"
     return [
         Line("ranks", known.ranks, str(known.ranks)),
         Line("edges", known.edges, str(known.edges)),
-        Line(
-            "connected",
-            len(parts) == 1,
-            "yes" if len(parts) == 1 else f"no: {describe_components(parts, known.directed)}",
-        ),
+        Line("connected", len(parts) == 1, connected),
         Line("components", parts, ""),
         Line("directed", known.directed, "yes" if known.directed else "no"),
         *_edge_weights(topology),
         Line("degrees", degrees, f"{span}, mean {known.mean_degree:.3g}"),
         Line("diameter", known.diameter, "infinite" if known.diameter is None else diameter),
-        Line(
-            "bipartite_without_self_weight",
-            bipartite,
-            "yes: plain averaging oscillates and does not converge" if bipartite else "no",
-        ),
-        Line(
-            "doubly_stochastic",
-            stochastic,
-            "yes" if stochastic else "no: the limit of averaging weights the ranks unequally",
-        ),
+        Line("bipartite_without_self_weight", known.bipartite_without_self_weight, bipartite),
+        Line("doubly_stochastic", known.doubly_stochastic, stochastic),
         *_mixing_lines(known),
-        Line("algebraic_connectivity", mu, _number(mu)),
-        Line(
-            "vertex_connectivity",
-            cut,
-            "not computed above 200 ranks" if cut is None else f"{cut}: losing fewer ranks leaves the rest connected",
-        ),
+        Line("algebraic_connectivity", known.algebraic_connectivity, _format_number(known.algebraic_connectivity)),
+        Line("vertex_connectivity", cut, cut_text),
     ]
 
 
 def _mixing_lines(known: Facts) -> list[Line]:
     """Return how fast averaging reduces disagreement."""
-    second, gap, rounds = known.second_eigenvalue, known.spectral_gap, known.rounds_to_1e6
+    second = known.second_eigenvalue
+    gap = known.spectral_gap
+    rounds = known.rounds_to_1e6
     if second is None or gap is None:
         return [Line("second_eigenvalue", None, f"not computed above {DENSE:,} ranks unless weights are symmetric")]
     shrinks = "never" if rounds is None else f"{rounds} rounds reduce disagreement by a factor of 1e6"
     return [
-        Line("second_eigenvalue", second, _number(second)),
-        Line("spectral_gap", gap, _number(gap)),
+        Line("second_eigenvalue", second, _format_number(second)),
+        Line("spectral_gap", gap, _format_number(gap)),
         Line("rounds_to_1e6", rounds, shrinks),
     ]
 
@@ -108,5 +98,5 @@ def describe_components(parts: Sequence[Sequence[int]], directed: bool = False, 
     return f"{len(parts)} {kind}, {shown}{' and more' if len(parts) > most else ''}"
 
 
-def _number(value: float) -> str:
+def _format_number(value: float) -> str:
     return f"{value if abs(value) > 1e-12 else 0.0:.6g}"

@@ -76,14 +76,16 @@ class _Tail:
         try:
             with open_regular(self.path, LARGEST_EVENTS) as file:
                 if file.seek(0, 2) < self.offset:
-                    self.offset, self.rest, replaced = 0, b"", True
+                    self.offset = 0
+                    self.rest = b""
+                    replaced = True
                 file.seek(self.offset)
                 new = file.read()
-        except OSError:  # network file systems fail now and then; the next look reads the same bytes
+        except OSError:  # Network file systems fail now and then. The next look reads the same bytes.
             return [], False
         self.offset += len(new)
         *lines, self.rest = (self.rest + new).split(b"\n")
-        if len(self.rest) > LONGEST_LINE:  # it holds no event, and would only grow
+        if len(self.rest) > LONGEST_LINE:  # It holds no event, and would only grow.
             self.rest = b""
         return lines, replaced
 
@@ -101,11 +103,13 @@ class _Progress:
 
     def add(self, line: bytes, changed: float) -> None:
         value = parse_event(line)
-        if value is None:  # an interrupted line
+        if value is None:  # The line was interrupted.
             return
-        event, self.changed = value["event"], value.get("time") or changed
+        event = value["event"]
+        self.changed = value.get("time") or changed
         if event == "start":
-            self.start, self.state = value, "running"
+            self.start = value
+            self.state = "running"
         elif event == "round":
             self.last = value
             self.rejected += self.last.get("rejected") or 0
@@ -128,14 +132,15 @@ class Watcher:
         Raises ResultsError if there is no such folder.
         """
         files = list_events(self.folder)
-        if not self._tails.keys() <= files.keys():  # another run has begun here
-            self._tails, self._ranks = {}, {}
+        if not self._tails.keys() <= files.keys():  # Another run has begun here.
+            self._tails = {}
+            self._ranks = {}
         for path, rank in files.items():
             tail = self._tails.setdefault(path, _Tail(path, rank))
             lines, replaced = tail.look()
             if replaced:
                 self._ranks.pop(rank, None)
-            changed = _changed(path)
+            changed = _read_change_time(path)
             for line in lines:
                 whose = owner(line) if rank < 0 else rank
                 if whose >= 0:
@@ -147,23 +152,25 @@ class Watcher:
         return [self._state(rank, furthest) for rank in range(run_size(self.config, self._ranks))]
 
     def _state(self, rank: int, furthest: int) -> RankState:
-        one = self._ranks.get(rank)
-        if one is None or not one.start:
+        progress = self._ranks.get(rank)
+        if progress is None or not progress.start:
             return RankState(rank, f"rank {rank}", False, -1, nan, nan, None, 0, nan, "waiting")
-        last = one.last
+        last = progress.last
         reached = _round(last)
-        late = one.state == "running" and furthest - reached > (int(self.config.get("eval_every", 1)) or furthest / 5)
+        late = progress.state == "running" and furthest - reached > (
+            int(self.config.get("eval_every", 1)) or furthest / 5
+        )
         return RankState(
             rank=rank,
-            label=visible(str(one.start.get("label", rank))),
-            byzantine=bool(one.start.get("byzantine")),
+            label=visible(str(progress.start.get("label", rank))),
+            byzantine=bool(progress.start.get("byzantine")),
             round=reached,
             loss=_float(last.get("loss")),
             error=_float(next((last[name] for name in METRICS if name in last), None)),
-            least_trusted=_least_trusted(one.start.get("sources", []), last.get("trust") or [], reached),
-            rejected=one.rejected,
-            silence=max(0.0, time.time() - one.changed),
-            state="late" if late else one.state,
+            least_trusted=_find_least_trusted(progress.start.get("sources", []), last.get("trust") or [], reached),
+            rejected=progress.rejected,
+            silence=max(0.0, time.time() - progress.changed),
+            state="late" if late else progress.state,
         )
 
 
@@ -203,7 +210,7 @@ def _follow(watcher: Watcher, show: Callable[[list[RankState]], None]) -> None:
         return
 
 
-def _changed(path: Path) -> float:
+def _read_change_time(path: Path) -> float:
     """Return when a file was written last; now, if nobody knows."""
     try:
         return path.stat().st_mtime
@@ -219,7 +226,9 @@ def _float(value: Any) -> float:
     return float(value) if isinstance(value, int | float) else nan
 
 
-def _least_trusted(sources: Sequence[int], trust: Sequence[float | None], reached: int) -> tuple[int, float] | None:
+def _find_least_trusted(
+    sources: Sequence[int], trust: Sequence[float | None], reached: int
+) -> tuple[int, float] | None:
     """Return the neighbour with the least trust; None before the first round and if all are trusted fully."""
     if reached <= 0 or len(trust) != len(sources):
         return None
@@ -228,7 +237,7 @@ def _least_trusted(sources: Sequence[int], trust: Sequence[float | None], reache
     return (source, value) if value < 1 else None
 
 
-def _selected(states: Sequence[RankState]) -> list[RankState]:
+def _select_ranks(states: Sequence[RankState]) -> list[RankState]:
     """Return all ranks; of many, the slowest, the honest ones with the highest error, and failed ones."""
     if len(states) <= MANY:
         return list(states)
@@ -252,7 +261,7 @@ def _render(watcher: Watcher, states: Sequence[RankState], most: int) -> Group |
 
     if not states:
         return f"{watcher.folder}: no rank has written an event yet"
-    selected = _selected(states)
+    selected = _select_ranks(states)
     byzantine = {state.rank for state in states if state.byzantine}
     cells = zip(*(_cells(watcher, one, byzantine) for one in selected), strict=True)
     heads = ("task", "rank", "state", "round", "loss", "error", "least trusted", "rejected", "silent")
@@ -263,7 +272,8 @@ def _render(watcher: Watcher, states: Sequence[RankState], most: int) -> Group |
 
 
 def _cells(watcher: Watcher, one: RankState, byzantine: set[int]) -> list[str]:
-    least, rounds = "", watcher.config.get("rounds", "?")
+    least = ""
+    rounds = watcher.config.get("rounds", "?")
     if one.least_trusted:
         rank, trust = one.least_trusted
         least = f"{rank}{' Byzantine' if rank in byzantine else ''}: {trust:.2f}"

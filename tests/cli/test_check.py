@@ -12,7 +12,7 @@ from dmtl.cli._conditions import condition_lines
 from dmtl.cli._console import json_of
 from dmtl.cli._costs import measure, start_lines
 from dmtl.cli._resilience import capacity_anywhere, stands, verdict
-from dmtl.cli._rules import consensus_words, ground_of
+from dmtl.cli._rules import consensus_words, make_honest_graph
 from dmtl.cli.check import examine
 from dmtl.cli.topology import graph_lines
 from dmtl.core.types import Outbox
@@ -86,9 +86,9 @@ def test_consensus_is_guaranteed_below_a_quarter_of_mu_2_and_impossible_from_a_h
     """The example of Gaucher et al.: two cliques of 13 with 8 links across have mu_2 = 16."""
     words = [consensus_words(b, 16.0) for b in range(10)]
     assert words == ["guaranteed"] * 4 + ["possible"] * 4 + ["impossible"] * 2
-    assert ground_of(plan(load({**SMALL, "topology": "file:two-worlds-26"})), 0).mu == pytest.approx(16.0)
+    assert make_honest_graph(plan(load({**SMALL, "topology": "file:two-worlds-26"})), 0).mu == pytest.approx(16.0)
     complete = {**SMALL, "topology": "complete", "ranks": 12, "byzantine": [{"count": 2, "attack": "nan"}]}
-    assert ground_of(plan(load(complete)), None).mu == pytest.approx(10.0)  # the graph of the 10 honest ranks
+    assert make_honest_graph(plan(load(complete)), None).mu == pytest.approx(10.0)  # the graph of the 10 honest ranks
 
 
 def test_honest_ranks_that_byzantine_ones_separate_are_listed():

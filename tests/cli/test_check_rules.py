@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from dmtl.cli import _rules as rules
 from dmtl.cli._resilience import capacity_anywhere
-from dmtl.cli._rules import agreement_sections, ground_of, judged
+from dmtl.cli._rules import agreement_sections, judge_screen, make_honest_graph
 from dmtl.cli.main import cli
 from dmtl.core.types import Screen
 from dmtl.experiment import registry
@@ -46,11 +46,13 @@ def test_what_is_known_of_the_recommended_screen_depends_on_no_graph():
     """Its ball bounds any number of Byzantine neighbours, and keeps ranks with different baselines apart."""
     for topology, b in (("ring", 1), ("ring", 0), ("complete", 1), ("complete", 5)):
         made = job(topology=topology, screen="gate-cap-anchor")
-        known = judged("gate-cap-anchor", ground_of(made, b))
+        known = judge_screen("gate-cap-anchor", make_honest_graph(made, b))
         assert (known.word, known.bounded) == ("not sought", True)
         assert capacity_anywhere(made.topology, made.screen) is None
         assert b == 0 or "gate-cap-anchor" in report(b=b, topology=topology)[1]["influence_bounded"]
-    unbounded = judged("gate-cap-anchor", ground_of(made, 1), {"name": "gate-cap-anchor", "radius": float("inf")})
+    unbounded = judge_screen(
+        "gate-cap-anchor", make_honest_graph(made, 1), {"name": "gate-cap-anchor", "radius": float("inf")}
+    )
     assert (unbounded.word, unbounded.bounded) == ("not proven", False)
 
 
@@ -66,8 +68,8 @@ def test_a_reason_that_holds_of_all_screens_is_given_once():
 def test_the_findings_follow_the_number_of_byzantine_neighbours():
     words = {}
     for b in range(4):
-        graph = ground_of(job(), b)
-        words[b] = [judged(name, graph).word for name in ("average", "trimmed-mean", "cs-plus")]
+        graph = make_honest_graph(job(), b)
+        words[b] = [judge_screen(name, graph).word for name in ("average", "trimmed-mean", "cs-plus")]
     assert words == {
         0: ["guaranteed"] * 3,
         1: ["impossible", "guaranteed", "guaranteed"],  # robustness 5 >= 3, 4b - 2 = 2 < 8
@@ -166,7 +168,7 @@ def test_a_changing_graph_is_the_union_of_its_rounds_and_guarantees_nothing():
 
 def test_a_directed_graph_that_changes_keeps_its_directions():
     made = job(topology="exponential:directed=true", weights="uniform", time_varying="one-peer-exponential", ranks=8)
-    found = ground_of(made, 1)
+    found = make_honest_graph(made, 1)
     assert not np.array_equal(found.links, found.links.T)
     assert not (found.links & ~adjacency(made.topology.graph)).any()
     assert found.links.sum() == 8 * 3
@@ -179,19 +181,19 @@ def test_large_graphs_have_bounds_and_no_joint_robustness():
 
 
 def test_byzantine_ranks_without_an_honest_neighbour_do_not_count():
-    found = ground_of(job(topology="path", ranks=5, byzantine=[{"ranks": [0, 1], "attack": "nan"}]), None)
+    found = make_honest_graph(job(topology="path", ranks=5, byzantine=[{"ranks": [0, 1], "attack": "nan"}]), None)
     assert (found.b, found.neighbours.tolist(), found.byzantine.tolist()) == (1, [2, 2, 1], [1, 0, 0])
 
 
 def test_settings_that_make_another_rule_have_no_theorem_and_the_budget_is_that_of_the_graph():
-    graph = ground_of(job(), 1)
+    graph = make_honest_graph(job(), 1)
     name = "self-centred-clipping"
-    assert judged(name, graph, {"name": name, "b": 3}).word == "guaranteed"
-    assert judged(name, graph, {"name": name, "tau": 0.5}) == ("not proven", "", True, 0)
+    assert judge_screen(name, graph, {"name": name, "b": 3}).word == "guaranteed"
+    assert judge_screen(name, graph, {"name": name, "tau": 0.5}) == ("not proven", "", True, 0)
 
 
 def test_the_weights_decide_what_is_proven_of_cs_plus():
     """Two groups with equal weights 1 / 21: mu_max is 24.9, which costs half of mu_2."""
     made = job(topology="file:two-worlds-26", ranks=26)
-    words = [judged("cs-plus", ground_of(made, b)).word for b in (2, 3, 5)]
+    words = [judge_screen("cs-plus", make_honest_graph(made, b)).word for b in (2, 3, 5)]
     assert words == ["guaranteed", "possible", "impossible"]

@@ -164,6 +164,6 @@ def test_of_many_ranks_the_slowest_worst_and_failed_are_shown(tmp_path: Path) ->
 
 
 def test_the_least_trusted_neighbour_is_none_before_the_first_round_and_with_full_trust() -> None:
-    assert watch._least_trusted([1, 2], [1.0, 1.0], 4) is None
-    assert watch._least_trusted([1, 2], [0.0, 0.5], 0) is None
-    assert watch._least_trusted([1, 2], [0.5, None], 4) == (1, 0.5)
+    assert watch._find_least_trusted([1, 2], [1.0, 1.0], 4) is None
+    assert watch._find_least_trusted([1, 2], [0.0, 0.5], 0) is None
+    assert watch._find_least_trusted([1, 2], [0.5, None], 4) == (1, 0.5)
