@@ -39,11 +39,11 @@ def fit_pooled(tasks: Sequence[OwnTask], design: Design, add_up: Callable[[Vec],
         curvature, linear, (squares, count) = np.split(add_up(total), [size * size, -2])
         return Summary(curvature.reshape(size, size), linear, float(squares), int(count))
 
-    accepted = np.zeros(size)
+    accepted: Vec = np.zeros(size)
     if design.has_noise:
         return next(fit_ridges([sum_expansions(accepted)], design.has_intercept))[0]
     model = accepted
-    ridges = np.zeros(size)
+    ridges: Vec = np.zeros(size)
     objective = np.inf
     for _ in range(MOST_EVALUATIONS):
         total = sum_expansions(model)
@@ -52,7 +52,7 @@ def fit_pooled(tasks: Sequence[OwnTask], design: Design, add_up: Callable[[Vec],
             continue
         accepted = model
         ridges = np.where(design.is_slope, _choose_ridge(total, design), LEVEL_RIDGE)
-        objective = total.squares + ridges @ model**2 / 2
+        objective = total.squares + float(ridges @ model**2) / 2
         curvature = total.curvature + np.diag(ridges)
         model = np.linalg.solve(curvature, total.linear)
         if (model - accepted) @ curvature @ (model - accepted) < CONVERGED:

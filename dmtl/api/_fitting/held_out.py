@@ -106,8 +106,8 @@ def assign_folds(job: Plan, count: int) -> NDArray[np.int64]:
 
 def list_training_folds(job: Plan, folds: NDArray[np.int64], rank: int) -> NDArray[np.int64]:
     """Return the fold of each training row of a rank, from the ``folds`` of all rows."""
-    own: NDArray[np.int64] = folds[job.rows[rank]]
-    return own[own != _CALIBRATION]
+    own = folds[job.rows[rank]]
+    return np.extract(own != _CALIBRATION, own)
 
 
 def true_targets(data: Dataset) -> Vec:

@@ -96,7 +96,7 @@ class SummaryFolds:
             if seat is None:
                 return own
             answers = seat.ask(f"sums for the pooled model, step {next(steps)}", own.tobytes, bytes)
-            vectors = [np.frombuffer(answer) for answer in answers if len(answer) == own.nbytes]
+            vectors: list[Vec] = [np.frombuffer(answer) for answer in answers if len(answer) == own.nbytes]
             total: Vec = np.sum([vector for vector in vectors if np.isfinite(vector).all()] or [0 * own], axis=0)
             return total
 
@@ -116,8 +116,8 @@ class _FoldSums:
         task: Any = node.task
         rows: Observations = task._observations()
         if plan.pool.weights is not None:  # A task has dropped its rows of weight 0.
-            weights = plan.dataset(node.view.rank).weights
-            labels = np.resize(labels, len(weights.train))[weights.train > 0] if weights else labels
+            given = plan.dataset(node.view.rank).weights
+            labels = np.resize(labels, len(given.train))[given.train > 0] if given else labels
         labels = np.resize(np.where(labels < 0, count, labels), len(rows.y))
         order = np.argsort(labels.astype(np.int8), kind="stable")
         ends = np.bincount(labels, minlength=count + 1).cumsum().tolist()
