@@ -2,7 +2,9 @@
 
 import json
 import pickle
+import re
 import shlex
+from contextlib import nullcontext
 
 import numpy as np
 import pandas as pd
@@ -33,7 +35,11 @@ FAULTS = {
     "a plus and a comma": (among_numbers("Na+", "no,never"), {}, {"data.gaps", "data.text", "data.drop"}),
     "a comma in the name": (among_numbers("a,b", "-x"), {}, {"data.gaps", "data.text", "data.drop"}),
     "two spellings": (clinics("w", ["north", "North", "south"]), {}, {"data.text"}),
-    "open decimal mark": (clinics("w", ["1,234", "2,500", "3,125"]), {"sep": "\t", "float_format": "%.0f"}, {"data.decimal"}),
+    "open decimal mark": (
+        clinics("w", ["1,234", "2,500", "3,125"]),
+        {"sep": "\t", "float_format": "%.0f"},
+        {"data.decimal"},
+    ),
     "encoding": (clinics("w", ["Zürich", "Bern"]), {"encoding": "latin-1"}, {"data.encoding"}),
 }
 
@@ -96,6 +102,16 @@ def test_a_stored_note_is_spelt_by_the_entry_point_that_shows_it(way, tmp_path, 
     note = "the column 'id' is a feature; {} leaves identifiers out."
     assert note.format("--drop id") in json.loads(capsys.readouterr().out)["notes"]
     assert note.format('drop="id"') in pickle.loads(pickle.dumps(dmtl.load(tmp_path / "model"))).summary().notes
+
+
+@pytest.mark.parametrize("way", [by_keywords, by_flags])
+def test_the_advice_on_summaries_keeps_them_back(way, tmp_path):
+    clinics().to_csv(tmp_path / "t.csv", index=False)
+    way(tmp_path / "t.csv", out=tmp_path / "shared")
+    with command_line() if way is by_flags else nullcontext():
+        (advice,) = re.findall(r"\((.*) keeps them back", dmtl.load(tmp_path / "shared").summary().notes[-1])
+    way(tmp_path / "t.csv", advice, out=tmp_path / "kept")
+    assert dmtl.load(tmp_path / "kept").summary().method == "empirical-bayes"
 
 
 def test_no_setting_is_advised_that_the_entry_point_lacks():

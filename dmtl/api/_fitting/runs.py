@@ -142,6 +142,8 @@ class Fitter:
     def _plan_fit(self, seat: Collective | None) -> Plan:
         job = self._request.plan(self._settings, seat)
         warnings = (*job.warnings, *_warn_of_row_numbers(job.pool), *_warn_of_names(job.pool))
+        if self._obstacle(job) and has_biased_effects(job):
+            warnings += ("this job makes no run on the complete rows, so filled gaps can bias its effects.",)
         return job._replace(warnings=warnings, notes=(*job.notes, *_describe_large_weights(job)))
 
     def _plan(self, make_plan: Callable[[Collective | None], Plan], is_first: bool = False) -> Plan:

@@ -83,6 +83,7 @@ _FIT_ARGUMENTS = (
     help="Which ranks are neighbours: a graph from 'dmtl list topologies', or file:PATH. Default: six at random, or "
     "all with up to seven tasks.",
 )
+@click.option("--algorithm", metavar="METHOD", help="Method; see 'dmtl list algorithms'. Default: auto.")
 @click.option("--gaps", metavar="CELLS", multiple=True, help="Further cells that mean no value, such as -9,unknown.")
 @click.option("--decimal", type=click.Choice(["point", "comma"]), help="The decimal mark of numbers such as 1,234.")
 @click.option("--encoding", metavar="NAME", help="Encoding of a text file. Default: utf-8.")
