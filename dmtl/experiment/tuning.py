@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, is_dataclass, replace
 from typing import Any, NamedTuple
 
-from dmtl.algorithms.common.solvers import Brisk
+from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.wrappers.swept import Swept
 from dmtl.algorithms.wrappers.tuned import Path
 from dmtl.algorithms.wrappers.until import Until
@@ -71,7 +71,7 @@ def swept(method: Voted, text: str, task: Task) -> Voted:
     Values that the user gives may be far apart or change the solver, so each of them is trained until convergence.
     """
     solver = method.inner.inner if isinstance(method.inner, Until) else None
-    follows = isinstance(solver, Brisk) and solver.trial(task, True) > 0
+    follows = isinstance(solver, Accelerated) and solver.trial(task, True) > 0
     if not follows or "=" in text or method.trial or method.shape[1] < 2 or not method.reach.diameter:
         return method
     return Swept(**{field.name: getattr(method, field.name) for field in fields(method)})

@@ -283,14 +283,14 @@ def _unpacked(start: NodeState, arrays: Mapping[str, Any]) -> Checkpoint:
     like, view = checkpoint(start), start.view
     if "model.census.changed" not in arrays:
         return cast(Checkpoint, unflatten(like, arrays))
-    bare = regrouped.interrupted(None, view, start.x)
+    bare = regrouped.call_census(None, view, start.x)
     if np.shape(arrays.get("model.running.silent", 0)) == (0,):
-        running = regrouped.interrupted(start.model, view).kept
+        running = regrouped.call_census(start.model, view).kept
         model = unflatten(bare._replace(kept=None, running=running), arrays, "model")
         model = model._replace(kept=bare.kept if "model.kept.rank" in arrays else None)
     else:
         before = view._replace(round=unflatten(0, arrays, "round"))
-        model = regrouped.interrupted(None, before, unflatten(start.x, arrays, "model.x"))
+        model = regrouped.call_census(None, before, unflatten(start.x, arrays, "model.x"))
     return cast(Checkpoint, unflatten(like._replace(model=None), arrays))._replace(model=model)
 
 

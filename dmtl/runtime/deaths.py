@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, cast
 
-from dmtl.algorithms.wrappers.regrouped import Regrouped, State, interrupted
+from dmtl.algorithms.wrappers.regrouped import Regrouped, State, call_census
 from dmtl.core.node import Node
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.recovery import handling, regroup, rounds_needed, steps_left
@@ -45,7 +45,7 @@ class Deaths:
         regroup(self._job, self._backend.nodes)
         if not (self._files and self._files.uneven):
             return states
-        return [state._replace(model=interrupted(state.model, state.view)) for state in states]
+        return [state._replace(model=call_census(state.model, state.view)) for state in states]
 
     def lose(self, ranks: Collection[int], round: int) -> None:
         """Take note of ranks that are missing from a round on."""

@@ -17,7 +17,7 @@ from dmtl.algorithms.penalties.penalty import columns
 from dmtl.algorithms.penalties.quadratic import Mean
 from dmtl.algorithms.penalties.spectral import Clustered, LowRank, Relationship, SquaredNuclear
 from dmtl.algorithms.penalties.sums import Dirty, RobustFeatures
-from dmtl.algorithms.regularised._engines import lifted
+from dmtl.algorithms.regularised._engines import make_lifted
 from dmtl.algorithms.regularised.central import CentralFISTA, problem
 from dmtl.runtime.simulated import run_nodes
 from tests.support.networks import GRAPHS, network, quadratics
@@ -51,7 +51,9 @@ def minimum(penalty, tasks) -> float:
 )
 def test_a_lifted_form_reaches_the_minimum_of_the_original_problem(penalty, engine):
     tasks = quadratics(4)
-    method = lifted(penalty, engine, INFO) if isinstance(engine, str) else Lifted(engine, lift_of(penalty, 4), INFO)
+    method = (
+        make_lifted(penalty, engine, INFO) if isinstance(engine, str) else Lifted(engine, lift_of(penalty, 4), INFO)
+    )
     here, least = problem(tasks, penalty, INFO), minimum(penalty, tasks)
     nodes, states = network(GRAPH, method, tasks), None
     for rounds in range(50, 2000, 50):
@@ -71,7 +73,7 @@ def test_the_duals_sum_to_zero_in_every_round(engine):
     tasks, kept = quadratics(4), dict[int, list]()
     object.__setattr__(tasks[2], "hessian", 5 * tasks[2].hessian)
     object.__setattr__(tasks[2], "values", 5 * tasks[2].values)
-    nodes = network(GRAPH, lifted(SquaredNuclear(0.2), engine, INFO), tasks)
+    nodes = network(GRAPH, make_lifted(SquaredNuclear(0.2), engine, INFO), tasks)
     run_nodes(nodes, 30, lambda rank, state: kept.setdefault(state.view.round, []).append(state.model.inner.y))
     sizes = [np.abs(duals).max() for duals in kept.values()]
     assert max(sizes) > 0.1
@@ -83,7 +85,7 @@ def test_features_that_no_task_needs_are_exactly_zero_on_all_ranks():
     central = run_nodes(network(GRAPH, CentralFISTA(Rows(3.0)), tasks), 150)
     zero = ~np.any([state.x for state in central], axis=0)
     assert 0 < zero.sum() < 4
-    states = run_nodes(network(GRAPH, lifted(Rows(3.0), "nids", INFO), tasks), 150)
+    states = run_nodes(network(GRAPH, make_lifted(Rows(3.0), "nids", INFO), tasks), 150)
     assert np.array_equal(~np.stack([state.x for state in states]).any(axis=0), zero)
 
 

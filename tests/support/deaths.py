@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.wrappers.regrouped import State, interrupted
+from dmtl.algorithms.wrappers.regrouped import State, call_census
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.recovery import handling, regroup, rounds_needed, steps_left
@@ -80,7 +80,7 @@ def with_deaths(job: Plan, deaths: Sequence[Death] = (), until: int = 0) -> Ende
             refused = handled.obstacle or (regroups and rounds_needed(job, round) > job.config.rounds)
             if not refused and set(nodes[rank].view.sources) & set(running()):
                 view = saved[death].view._replace(round=round)
-                model = interrupted(saved[death].model, view) if regroups else saved[death].model
+                model = call_census(saved[death].model, view) if regroups else saved[death].model
                 states[rank] = saved[death]._replace(view=view, model=model)
                 dead.remove(rank)
         if not (ranks := running()):

@@ -8,7 +8,7 @@ from typing import ClassVar, Literal, get_args
 from dmtl.core.errors import unknown
 from dmtl.core.types import Algorithm, Method, S, Task, Vec, View
 
-__all__ = ["Accelerable", "Brisk", "Solver", "check_solver"]
+__all__ = ["Accelerable", "Accelerated", "Solver", "check_solver"]
 
 Solver = Literal["auto", "fast", "gradient"]
 """fast: by the task's proximal map or Hessian, where it has one; gradient: by gradients alone.
@@ -30,13 +30,13 @@ class Accelerable(Method):
         return self.solver == "fast"
 
 
-class Brisk(Algorithm[S]):
+class Accelerated(Algorithm[S]):
     """The algorithm of a faster solver: what it tells those who end its run, or try several settings."""
 
     __slots__ = ()
 
     first_question: ClassVar[int] = 0
-    """steps before ranks first ask whether it has settled, where ``steps_taken`` counts them; 0: as for any method"""
+    """steps before ranks first ask whether it has converged, where ``steps_taken`` counts them; 0: as for any method"""
 
     def doubt(self, state: S, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
         """How far this rank's predictions may still move, although they have not of late; 1: there is no telling.
@@ -46,7 +46,7 @@ class Brisk(Algorithm[S]):
         return 0.0
 
     def trial(self, task: Task, warm: bool) -> int:
-        """Rounds after which a setting can be judged, the same on all ranks; 0: not before it has settled.
+        """Rounds after which a setting can be judged, the same on all ranks; 0: not before it has converged.
 
         ``warm``: it starts from the state of a neighbouring value, and not from a model alone.
         """

@@ -9,7 +9,7 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.solvers import Accelerable, Brisk, Solver, check_solver
+from dmtl.algorithms.common.solvers import Accelerable, Accelerated, Solver, check_solver
 from dmtl.algorithms.coupled._couplings import use_couplings
 from dmtl.core._batched.stacked import number
 from dmtl.core.errors import ConfigError
@@ -39,7 +39,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Laplacian(Brisk[State], Accelerable):
+class Laplacian(Accelerated[State], Accelerable):
     r"""Multi-task learning with a Laplacian regulariser: each rank its own model, close to those of its neighbours.
 
     Problem: min sum_k f_k(x_k) + (strength / 2) sum_{edges kl} w_kl a_kl |x_k - x_l|^2, w the symmetric mixing weights,

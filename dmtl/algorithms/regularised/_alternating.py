@@ -8,11 +8,11 @@ from typing import cast
 
 import numpy as np
 
-from dmtl.algorithms.common.solvers import Brisk
+from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.penalties.intercepts import penalised
 from dmtl.algorithms.penalties.penalty import columns
-from dmtl.algorithms.regularised._pulled import has_hessian, pulled
+from dmtl.algorithms.regularised._pulled import has_hessian, minimise_pulled_loss
 from dmtl.algorithms.regularised._replicated import Replicated, State
 from dmtl.core._batched.stacked import each, number
 from dmtl.core.task import Proximable
@@ -20,111 +20,149 @@ from dmtl.core.types import Mask, Task, Vec, View
 
 __all__ = ["Alternating"]
 
-_RELAXED = 1.6
-"""over-relaxation, between 1 and 2"""
-_FIRST = 0.01
-_LEAST, _MOST = 1e-8, 10.0
-"""rho at the start and its bounds, relative to the largest Lipschitz constant"""
+_RELAXATION = 1.6
+"""The over-relaxation a. ADMM converges for any value below 2, and usually sooner above 1."""
+_INITIAL_RHO = 0.01
+_MIN_RHO = 1e-8
+_MAX_RHO = 10.0
+"""The first value of rho and its bounds, relative to the largest Lipschitz constant."""
 _BALANCE = 2.0
-"""rho tends to that many times |Y| / |W|"""
-_LEAP = 10.0
-"""largest factor by which rho changes in a step"""
-_PATIENCE = 10
-"""steps after which rho follows half as fast; the changes are summable, so that ADMM converges"""
-_WARM, _COLD = 2, 5
-"""steps after which a setting is judged"""
+"""The penalty parameter rho tends to this many times |Y| / |W|."""
+_MAX_FACTOR = 10.0
+"""The largest factor by which rho changes in one step."""
+_DAMPING_STEPS = 10
+"""After this many steps rho adapts half as fast. Its changes are summable, so ADMM still converges."""
+_WARM_TRIAL_STEPS = 2
+_COLD_TRIAL_STEPS = 5
+"""The steps after which a setting is judged, if it starts from the state of another one or from a model alone."""
+_NORMS = 2
+"""A message ends with this many numbers: this task's terms of |Y|^2 and |W|^2."""
 _TINY = 1e-30
+"""The least squared norm, so that their ratio exists while Y or W is 0."""
 
 
 @dataclass(frozen=True, slots=True)
-class Alternating(Replicated, Brisk[State]):
+class Alternating(Replicated, Accelerated[State]):
     """``Replicated`` with a local solve in place of the gradient step; FISTA for tasks without Hessian or proximal map.
 
-    z_t = argmin f_t(z) + rho/2 |z - w_t + y_t / rho|^2;  V = a Z + (1 - a) W + Y / rho;  W+ = prox(V, 1 / rho);
-    Y+ = rho (V - W+). The map of the penalty needs the same average as in FISTA, and Y is the slope of the certificate.
-    The curvature of the losses no longer sets the number of steps, but rho does. It follows the ratio of the sizes of Y
-    and W, which are averaged with the summaries. That rule is continuous, so ranks whose averages differ by rounding
-    keep the same rho up to rounding.
+    W has the models as its columns, Z the local solutions, and Y the multipliers of the constraint Z = W. One step is
 
-    In the state, z is the local solution, and t - 1 the number of steps.
+        z_t = argmin f_t(z) + rho/2 |z - w_t + y_t / rho|^2     on each rank alone,
+        V   = a Z + (1 - a) W + Y / rho                         with the over-relaxation a,
+        W+  = prox(V, 1 / rho)                                  with the same exact average as in FISTA,
+        Y+  = rho (V - W+).
+
+    Y is a subgradient of the penalty at W, so it is the slope that the certificate needs. The number of steps depends
+    on rho, and not on the curvature of the losses. So rho follows the ratio of the sizes of Y and W, which are averaged
+    with the summaries. That rule is continuous, so ranks whose averages differ by rounding keep the same rho up to
+    rounding.
+
+    The state is that of ``Replicated``: ``z`` is the local solution, ``slope`` is y, and ``t`` - 1 counts the steps.
+    Its ``rho`` is None for a task that cannot be solved locally, and then every step is left to ``Replicated``.
 
     Boyd, Parikh, Chu, Peleato and Eckstein, Foundations and Trends in Machine Learning 3, 2011; Lorenz and Tran-Dinh,
     "Non-stationary Douglas-Rachford and alternating direction method of multipliers", COAP 74, 2019 (rho).
     """
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return (1, q + 2), for a summary and the squares of y and w."""
-        return 1, Replicated.message_shape(self, task)[1] + _solvable(task)
+        """Return (1, q + 2), for a summary and the squared norms of y and w."""
+        length = Replicated.message_shape(self, task)[1]
+        if _is_solvable(task):
+            length += _NORMS - 1  # The norms replace the one number of FISTA's restart criterion.
+        return 1, length
 
     def rate(self, state: State) -> float:
         """Return the step of the penalty's proximal map."""
-        return Replicated.rate(self, state) if state.rho is None else 1 / state.rho
+        if state.rho is None:
+            return Replicated.rate(self, state)
+        return 1 / state.rho
 
-    def summed(self, state: State, total: Vec) -> Vec:
+    def extract_summaries(self, state: State, total: Vec) -> Vec:
         """Return the sum of the summaries."""
-        return Replicated.summed(self, state, total) if state.rho is None else total[:-2]
+        if state.rho is None:
+            return Replicated.extract_summaries(self, state, total)
+        return total[:-_NORMS]
 
     def doubt(self, state: State, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
-        """Return how far the local solution is from the model: W can stand still at 0 while Y grows."""
-        return 0.0 if state.rho is None else apart(columns(state.z, self.penalty.copies))
+        """Return the primal residual, the distance of z from the model, because W can stay at 0 while Y grows."""
+        if state.rho is None:
+            return 0.0
+        return apart(columns(state.z, self.penalty.copies))
 
     def trial(self, task: Task, warm: bool) -> int:
-        """Return the rounds of a few steps."""
-        average = max(len(self.info.roots), 1)
-        return _solvable(task) * (_WARM * average if warm else self.info.diameter + _COLD * average)
+        """Return the rounds after which a setting can be judged, or 0 if FISTA has to converge first."""
+        if not _is_solvable(task):
+            return 0
+        rounds_per_step = max(len(self.info.roots), 1)
+        if warm:
+            return _WARM_TRIAL_STEPS * rounds_per_step
+        # A cold start begins with the rounds that find the largest Lipschitz constant.
+        return self.info.diameter + _COLD_TRIAL_STEPS * rounds_per_step
 
     def warmed(self, state: State, task: Task, view: View) -> State:
-        """Keep W, Y and rho, and let rho follow at full speed again."""
-        return self._solved(state._replace(t=2.0), state.slope, task, view)
+        """Keep W, Y and rho, and count the steps from 1 again, so that rho adapts at full speed."""
+        return self._solve_local(state._replace(t=2.0), state.slope, task, view)
 
-    def _started(self, state: State, task: Task) -> State:
-        return state._replace(rho=0.0) if _solvable(task) else state
+    def _prepare_state(self, state: State, task: Task) -> State:
+        """Mark the state as one of ADMM if the task allows it; rho gets its value with the first sum."""
+        return state._replace(rho=0.0) if _is_solvable(task) else state
 
-    def _first_sum(self, state: State, task: Task, view: View) -> State:
+    def _begin_first_sum(self, state: State, task: Task, view: View) -> State:
         if state.rho is None:
-            return Replicated._first_sum(self, state, task, view)
-        rho = _FIRST * float(state.smoothness.x[0])
-        return self._solved(state._replace(rho=rho), np.zeros_like(state.w), task, view)
+            return Replicated._begin_first_sum(self, state, task, view)
+        rho = _INITIAL_RHO * float(state.smoothness.x[0])
+        return self._solve_local(state._replace(rho=rho), np.zeros_like(state.w), task, view)
 
     def _proximal_step(self, state: State, total: Vec, task: Task, view: View) -> State:
+        """Update w, y and rho from the sum ``total`` over all ranks, and begin the next step."""
         if state.rho is None:
             return Replicated._proximal_step(self, state, total, task, view)
-        w = self._local(task, view).shrink(state.v, total[:-2], 1 / state.rho)
+        w = self._local(task, view).shrink(state.v, total[:-_NORMS], 1 / state.rho)
         y = state.rho * (state.v - w)
-        rho = each(_adapted, state.rho, number(total[-2]), number(total[-1]), state.t - 1, float(state.smoothness.x[0]))
+        y_squared = number(total[-2])
+        w_squared = number(total[-1])
+        rho = each(_adapt_rho, state.rho, y_squared, w_squared, state.t - 1, float(state.smoothness.x[0]))
         state = state._replace(x=columns(w, self.penalty.copies), w=w, slope=y, t=state.t + 1, rho=rho)
-        return self._solved(state, y, task, view)
+        return self._solve_local(state, y, task, view)
 
-    def _solved(self, state: State, y: Vec, task: Task, view: View) -> State:
-        """Solve the local problem, and start the average of the summary."""
-        rho, copies, rows = cast(float, state.rho), self.penalty.copies, self._penalised(task)
+    def _solve_local(self, state: State, y: Vec, task: Task, view: View) -> State:
+        """Update z and v, and start the average of the summary of v and of the squared norms."""
+        rho = cast(float, state.rho)
+        copies = self.penalty.copies
+        is_penalised = self._mask_penalised(task)
         centre = state.w - y / rho
-        # Two parts meet the loss as their sum, and share its move equally.
-        whole = columns(centre, copies)
+        # A column may have several parts, such as a shared and an own one. The loss sees only their sum, so the
+        # problem is solved for the sum, and each part takes an equal share of its move.
+        summed_centre = columns(centre, copies)
         if has_hessian(task):
-            pull = (rho / copies * rows[: task.dim]).astype(whole.dtype)
-            model = pulled(task, columns(state.z, copies), whole, pull)
+            pull = (rho / copies * is_penalised[: task.dim]).astype(summed_centre.dtype)
+            model = minimise_pulled_loss(task, columns(state.z, copies), summed_centre, pull)
         else:
-            model = cast(Proximable, task).prox(whole, rho / copies)
-        z = centre + np.concatenate([(model - whole) / copies] * copies)
-        v = np.where(rows, _RELAXED * z + (1 - _RELAXED) * state.w + y / rho, z)
-        squares = np.array([y @ y, state.w @ (rows * state.w)], v.dtype, like=v)
-        return state._replace(z=z, v=v, mean=Averaging(np.concatenate((self._local(task, view).summary(v), squares))))
+            model = cast(Proximable, task).prox(summed_centre, rho / copies)
+        z = centre + np.concatenate([(model - summed_centre) / copies] * copies)
+        # Free intercepts are not constrained, so they keep their local solution.
+        v = np.where(is_penalised, _RELAXATION * z + (1 - _RELAXATION) * state.w + y / rho, z)
+        squared_norms = np.array([y @ y, state.w @ (is_penalised * state.w)], v.dtype, like=v)
+        terms = np.concatenate((self._local(task, view).summary(v), squared_norms))
+        return state._replace(z=z, v=v, mean=Averaging(terms))
 
-    def _penalised(self, task: Task) -> Mask:
+    def _mask_penalised(self, task: Task) -> Mask:
         """Return (D,) which entries of a column the penalty sees."""
         copies = self.penalty.copies
-        return penalised(copies * task.dim, copies, 0 if self.penalty.on_intercepts else task.intercepts)
+        free_intercepts = 0 if self.penalty.on_intercepts else task.intercepts
+        return penalised(copies * task.dim, copies, free_intercepts)
 
 
-def _solvable(task: Task) -> bool:
+def _is_solvable(task: Task) -> bool:
+    """Return whether the task can minimise its loss plus a quadratic pull."""
     return has_hessian(task) or isinstance(task, Proximable)
 
 
-def _adapted(rho: float, duals: float, models: float, steps: float, smoothness: float) -> float:
+def _adapt_rho(rho: float, y_squared: float, w_squared: float, steps: float, smoothness: float) -> float:
     """Return the next rho from |Y|^2 and |W|^2 after so many ``steps``; before the first there is no Y."""
     if not steps:
         return rho
-    wanted = _BALANCE * (max(duals, _TINY) / max(models, _TINY)) ** 0.5
-    factor = min(max(wanted / rho, 1 / _LEAP), _LEAP) ** (1 / (1 + (steps / _PATIENCE) ** 2))
-    return float(min(max(rho * factor, _LEAST * smoothness), _MOST * smoothness))
+    target = _BALANCE * (max(y_squared, _TINY) / max(w_squared, _TINY)) ** 0.5
+    ratio = min(max(target / rho, 1 / _MAX_FACTOR), _MAX_FACTOR)
+    damping = 1 / (1 + (steps / _DAMPING_STEPS) ** 2)
+    return float(min(max(rho * ratio**damping, _MIN_RHO * smoothness), _MAX_RHO * smoothness))

@@ -21,7 +21,7 @@ import numpy as np
 
 from dmtl.algorithms.penalties.intercepts import free, penalised
 from dmtl.algorithms.penalties.penalty import Penalty
-from dmtl.algorithms.regularised._pulled import has_hessian, pulled
+from dmtl.algorithms.regularised._pulled import has_hessian, minimise_pulled_loss
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
@@ -31,7 +31,8 @@ _VERSION, _SMOOTHNESS, _VECTORS = range(3)
 """The places in a record: a number that grows with each step, the task's Lipschitz constant, and then z and y."""
 _FIRST_RHO = 0.01
 """rho of the first local solve, relative to the Lipschitz constant. It is small, so z starts near the local optimum."""
-_LEAST_RHO, _MOST_RHO = 1e-8, 10.0
+_LEAST_RHO = 1e-8
+_MOST_RHO = 10.0
 """The bounds of rho, relative to the largest Lipschitz constant, for the cases that Y or Z vanishes."""
 _BALANCE = 4.0
 """rho is that many times |Y| / |Z|, which estimates the curvature of the penalty."""
@@ -114,7 +115,7 @@ def _solve_locally(task: Task, model: Vec, z: Vec, y: Vec, rho: float) -> tuple[
     centre = model - y / rho
     if has_hessian(task):
         pull = (rho * penalised(task.dim, 1, task.intercepts)).astype(z.dtype)
-        solution = pulled(task, z, centre, pull)
+        solution = minimise_pulled_loss(task, z, centre, pull)
         return solution, pull * (solution - centre)
     if isinstance(task, Proximable):
         solution = task.prox(centre, rho)

@@ -24,12 +24,16 @@ def ascend(task: Dual, alpha: Vec, c: Vec, mu: float | Vec, rows: NDArray[np.int
     Shalev-Shwartz and Zhang, "Stochastic dual coordinate ascent methods for regularized loss minimization", JMLR 14,
     2013.
     """
-    x, nu = task.rows, mu + task.ridge
+    x = task.rows
+    nu = mu + task.ridge
     moves = x / (len(x) * nu)
     """(m, d) the change of w by each dual"""
-    alpha, w = alpha.copy(), mu / nu * c + alpha @ moves
+    w = mu / nu * c + alpha @ moves
+    alpha = alpha.copy()
     for row in rows.tolist():
-        feature, move, old = x[row], moves[row], float(alpha[row])
+        feature = x[row]
+        move = moves[row]
+        old = float(alpha[row])
         new = task.dual_step(row, old, float(feature @ w), float(feature @ move))
         if new != old:
             alpha[row] = new

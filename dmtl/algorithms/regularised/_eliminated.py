@@ -7,11 +7,11 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.solvers import Brisk
+from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.lifts.lifted import NEEDS, Lifted
 from dmtl.algorithms.penalties.symmetric import length, square, triangle
-from dmtl.algorithms.regularised._pulled import ROUNDING, has_hessian, pulled, pulled_hessian, pulled_loss
+from dmtl.algorithms.regularised._pulled import ROUNDING, has_hessian, minimise_pulled_loss, pulled_hessian, pulled_loss
 from dmtl.core.task import Curved, Proximable
 from dmtl.core.types import Inbox, Mix, Needs, Recovery, Task, Vec, View
 
@@ -41,7 +41,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Eliminated(Brisk[Any]):
+class Eliminated(Accelerated[Any]):
     """The mean-regularised problem by Newton steps; by the ``lifted`` form for tasks without a small Hessian.
 
     phi_t(z) = min_w f_t(w) + strength/2 |w - z|^2 has the gradient g_t = strength (z - w_t) and the Hessian
@@ -84,7 +84,8 @@ class Eliminated(Brisk[Any]):
             return self.lifted.step(state, inbox, mix, task, view)
         roots = self.lifted.info.roots
         if not state.mean.complete(roots):
-            received, valid = inbox.messages[:, 0], inbox.valid
+            received = inbox.messages[:, 0]
+            valid = inbox.valid
             missed = np.maximum(state.missed, np.where(valid, received[:, -1] != 0, True).any())
             state = state._replace(mean=state.mean.updated(received[:, :-1], valid, roots), missed=missed)
         return self._newton_step(state, task) if state.mean.complete(roots) else state
@@ -107,7 +108,8 @@ class Eliminated(Brisk[Any]):
 
     def _newton_step(self, state: State, task: Task) -> State:
         """Go to the next mean, given the complete average."""
-        p, mean = len(state.z), state.mean.x.astype(np.float64)
+        p = len(state.z)
+        mean = state.mean.x.astype(np.float64)
         if state.missed[0]:
             z = state.z
         elif mean[-1] > 0:
@@ -119,17 +121,22 @@ class Eliminated(Brisk[Any]):
 
     def _at(self, state: State, z: Vec, task: Task) -> State:
         """Find the best model for the mean ``z``, and start the average of this rank's terms."""
-        p, eps = len(z), float(np.finfo(z.dtype).eps)
-        centre, pull = np.zeros_like(state.x), np.zeros_like(state.x)
-        centre[:p], pull[:p] = z, self.strength
-        x = pulled(task, state.x, centre, pull)
-        value, hessian = pulled_loss(task, x, centre, pull), cast(Curved, task).curvature(x)
+        p = len(z)
+        eps = float(np.finfo(z.dtype).eps)
+        centre = np.zeros_like(state.x)
+        pull = np.zeros_like(state.x)
+        centre[:p] = z
+        pull[:p] = self.strength
+        x = minimise_pulled_loss(task, state.x, centre, pull)
+        value = pulled_loss(task, x, centre, pull)
+        hessian = cast(Curved, task).curvature(x)
         # What is left of the local gradient takes part: a strong pull would multiply the rounding of x - z.
         slope = task.grad(x)
         solved = np.linalg.solve(
             pulled_hessian(hessian, pull), np.column_stack((hessian[:, :p], slope + hessian @ (centre - x)))
         )
-        schur, gradient = self.strength * solved[:p, :p], self.strength * solved[:p, p]
+        schur = self.strength * solved[:p, :p]
+        gradient = self.strength * solved[:p, p]
         # Damped by more than the rounding of an average, so that z stays where no loss holds it.
         least = eps * min(self.strength, hessian.diagonal().max()) or 1.0
         schur = schur + np.diag(eps**0.5 * schur.diagonal() + least)

@@ -11,7 +11,7 @@ from dmtl.algorithms.one_model.proximal_extra import ExtraEngine, check_smooth
 from dmtl.algorithms.penalties.penalty import Penalty
 from dmtl.core.errors import unknown
 
-__all__ = ["check_engine", "lifted"]
+__all__ = ["check_engine", "make_lifted"]
 
 _ENGINES: dict[str, Engine] = {
     "dadmm": ADMMEngine(),
@@ -30,6 +30,6 @@ def check_engine(method: str, engine: str, penalty: Penalty) -> None:
         check_smooth("extra", penalty)
 
 
-def lifted(penalty: Penalty, engine: str, info: GraphInfo) -> Lifted:
+def make_lifted(penalty: Penalty, engine: str, info: GraphInfo) -> Lifted:
     """Return the lifted form of a penalty on that graph, solved by 'nids', 'pg-extra', 'extra' or 'dadmm'."""
     return Lifted(_ENGINES[engine], lift_of(penalty, info.ranks), info)

@@ -76,7 +76,7 @@ class Factorised(Algorithm[State]):
         """Start at a factor that all ranks draw alike; ``x0`` is not used."""
         basis = common_basis(x0, self.rank, view)
         x, v, g = self._gradient(basis, np.zeros(self.rank), task)
-        return self._adapted(x, basis, v, g, g, task, view.round)
+        return self._adapt(x, basis, v, g, g, task, view.round)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the adapted factor and the tracker, column by column."""
@@ -85,9 +85,10 @@ class Factorised(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average both, then add the change of the local gradient to the tracker."""
         mixed = np.stack([mix(row) for row in range(2 * self.rank)], axis=1)
-        basis, y = mixed[:, : self.rank], mixed[:, self.rank :]
+        basis = mixed[:, : self.rank]
+        y = mixed[:, self.rank :]
         x, v, g = self._gradient(basis, state.v, task)
-        return self._adapted(x, basis, v, y + (g - state.g), g, task, view.round + 1)
+        return self._adapt(x, basis, v, y + (g - state.g), g, task, view.round + 1)
 
     def _gradient(self, basis: Mat, start: Vec, task: Task) -> tuple[Vec, Vec, Mat]:
         """Return the best model in the span of ``basis``, its coordinates, and the gradient in U."""
@@ -96,7 +97,7 @@ class Factorised(Algorithm[State]):
         g = np.outer(task.grad(x), v) + amount(self.strength) / self.ranks * basis
         return x, v, g.astype(basis.dtype)
 
-    def _adapted(self, x: Vec, basis: Mat, v: Vec, y: Mat, g: Mat, task: Task, round: int) -> State:
+    def _adapt(self, x: Vec, basis: Mat, v: Vec, y: Mat, g: Mat, task: Task, round: int) -> State:
         if self.step_size is not None:
             mu = rate(self.step_size, round)
         else:

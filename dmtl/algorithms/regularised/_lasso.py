@@ -36,17 +36,20 @@ def lasso(task: Task, strength: float, start: Vec) -> Vec:
 
     value = objective(w)
     for _ in range(STEPS):
-        h, g = cast(Curved, task).curvature(w), task.grad(w)
+        h = cast(Curved, task).curvature(w)
+        g = task.grad(w)
         near = _minimiser(h, h @ w - g, strength, w)
         step = near - w
         if np.abs(step).max() <= TOLERANCE * np.abs(near).max():
             return near
         predicted = float(g @ step) + strength * float(np.abs(near).sum() - np.abs(w).sum())
-        length, reached = 1.0, objective(near)
+        length = 1.0
+        reached = objective(near)
         while reached > value + length * predicted / 10 and length > 0.5**HALVINGS:
             length /= 2
             reached = objective(w + length * step)
-        w, value = w + length * step, reached
+        w = w + length * step
+        value = reached
     return w
 
 
@@ -61,11 +64,11 @@ def inverse(h: Mat, slack: float, rows: int) -> Mat:
     high-dimensional models", Annals of Statistics 42, 2014.
     """
     if rows > len(h):
-        found: Mat = np.linalg.pinv(h, hermitian=True)
-        return found
+        inverse: Mat = np.linalg.pinv(h, hermitian=True)
+        return inverse
     gamma = np.stack([_minimiser(h, h[j], slack, np.zeros(len(h)), j) for j in range(len(h))], axis=1)
     tau = np.diag(h) - np.sum(h * gamma, axis=0)
-    sound = tau > TOLERANCE * np.diag(h).max()  # false for a feature that is always 0
+    sound = tau > TOLERANCE * np.diag(h).max()  # This is false for a feature that is always 0.
     return np.where(sound, (np.eye(len(h)) - gamma) / np.where(sound, tau, 1.0), 0.0).T
 
 
@@ -79,8 +82,9 @@ def _minimiser(h: Mat, c: Vec, strength: float, start: Vec, barred: int | None =
 
     Lee, Battle, Raina and Ng, "Efficient sparse coding algorithms", NeurIPS 2006.
     """
-    b, least = start.copy(), TOLERANCE * float(np.abs(c).max())
-    for _ in range(10 * len(b)):  # twice as many steps as entries are rare; rounding errors might add others for ever
+    b = start.copy()
+    least = TOLERANCE * float(np.abs(c).max())
+    for _ in range(10 * len(b)):  # Two steps for each entry are rare, but rounding errors might add steps for ever.
         signs = np.sign(b)
         slope = h @ b - c + strength * signs
         if np.abs(slope[signs != 0]).max(initial=0.0) <= least:
@@ -98,7 +102,7 @@ def _minimiser(h: Mat, c: Vec, strength: float, start: Vec, barred: int | None =
             ends = np.where(b[active] * step < 0, np.abs(b[active] / step), np.inf)
         first = int(ends.argmin())
         length = min(length, ends[first])
-        if length == np.inf:  # the objective has no minimum
+        if length == np.inf:  # The objective has no minimum.
             break
         b[active] += length * step
         if length == ends[first]:
@@ -109,7 +113,8 @@ def _minimiser(h: Mat, c: Vec, strength: float, start: Vec, barred: int | None =
 def _step(h: Mat, slope: Vec, least: float) -> tuple[float, Vec]:
     """Return the length and the direction of a step to the minimum of a quadratic function, infinite along a line."""
     curvature, axes = np.linalg.eigh(h)
-    along, flat = slope @ axes, curvature <= FLAT * curvature[-1]
+    along = slope @ axes
+    flat = curvature <= FLAT * curvature[-1]
     if np.abs(along[flat]).max(initial=0.0) > least:
         return np.inf, -axes[:, flat] @ along[flat]
     return 1.0, -axes[:, ~flat] @ (along[~flat] / curvature[~flat])

@@ -68,10 +68,12 @@ class Precision(NamedTuple):
         It is P(W) - D(alpha) with r' Q^-1 r replaced by r' r / g for each parameter, Q >= g I the matrix that couples
         it in all tasks: strength K + ridge I, or ridge I for an intercept. It is infinite where a g_j is 0.
         """
-        dual, floor = cast(Dual, task), self.floor(task)
+        dual = cast(Dual, task)
+        floor = self.floor(task)
         if not (floor > 0).all():
             return math.inf
-        x, w = np.asarray(dual.rows, np.float64), np.asarray(local, np.float64)  # double: the terms almost cancel
+        x = np.asarray(dual.rows, np.float64)  # The terms almost cancel, so they need double precision.
+        w = np.asarray(local, np.float64)
         pull = np.asarray(alpha, np.float64) @ x / len(x)
         rest = self.force(task, w, np.asarray(received, np.float64), view) + dual.ridge * w - pull
         bare = task.loss(local) - dual.ridge / 2 * float(w @ w)

@@ -14,7 +14,7 @@ from dmtl.core._batched.stacked import number
 from dmtl.core.task import Curved
 from dmtl.core.types import Mat, Task, Vec
 
-__all__ = ["ROUNDING", "has_hessian", "pulled", "pulled_hessian", "pulled_loss"]
+__all__ = ["ROUNDING", "has_hessian", "minimise_pulled_loss", "pulled_hessian", "pulled_loss"]
 
 LARGEST = 300
 """most parameters of a task whose Hessian is formed and solved"""
@@ -41,18 +41,20 @@ def pulled_loss(task: Task, w: Vec, centre: Vec, pull: Vec) -> float:
 
 def pulled_hessian(hessian: Mat, pull: Vec) -> Mat:
     """Return the Hessian (d, d) of ``pulled_loss`` from that of the task; it is never singular."""
-    found: Mat = hessian + np.diag(pull + _FLAT * hessian.diagonal() + _TINY)
-    return found
+    regularised: Mat = hessian + np.diag(pull + _FLAT * hessian.diagonal() + _TINY)
+    return regularised
 
 
-def pulled(task: Task, start: Vec, centre: Vec, pull: Vec) -> Vec:
+def minimise_pulled_loss(task: Task, start: Vec, centre: Vec, pull: Vec) -> Vec:
     """Return the minimiser (d,) of ``pulled_loss``, by Newton steps from ``start``; a quadratic loss needs one."""
-    w, value = start, pulled_loss(task, start, centre, pull)
+    w = start
+    value = pulled_loss(task, start, centre, pull)
     slope = task.grad(w) + pull * (w - centre)
     enough = _SOLVED**2 * number(slope @ slope)
     for _ in range(_STEPS):
         step = np.linalg.solve(pulled_hessian(cast(Curved, task).curvature(w), pull), slope)
-        gain, noise = number(slope @ step), ROUNDING * float(np.finfo(w.dtype).eps) * abs(value)
+        gain = number(slope @ step)
+        noise = ROUNDING * float(np.finfo(w.dtype).eps) * abs(value)
         for halving in range(_HALVINGS):
             after = (w - 0.5**halving * step).astype(w.dtype)
             reached = pulled_loss(task, after, centre, pull)
@@ -60,7 +62,9 @@ def pulled(task: Task, start: Vec, centre: Vec, pull: Vec) -> Vec:
                 break
         else:
             return w
-        w, value, slope = after, reached, task.grad(after) + pull * (after - centre)
+        w = after
+        value = reached
+        slope = task.grad(after) + pull * (after - centre)
         if gain <= noise or number(slope @ slope) <= enough:
             break
     return w

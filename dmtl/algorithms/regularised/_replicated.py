@@ -21,7 +21,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Smooth
 from dmtl.core.types import Inbox, Mix, Needs, Recovery, Task, Vec, View
 
-__all__ = ["NEEDS", "Replicated", "State", "replicated"]
+__all__ = ["NEEDS", "Replicated", "State", "make_replicated"]
 
 NEEDS = Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.STATIC | Needs.SMOOTH
 """needs of every replicated method"""
@@ -85,18 +85,18 @@ class Replicated(Certified[State]):
         w[: len(x0)] = x0
         local = np.full(self.message_shape(task)[1], cast(Smooth, task).smoothness, x0.dtype)
         state = State(x0, w, w, w, np.full_like(w, np.inf), 1.0, Largest(local), Averaging(local))
-        state = self._started(state, task)
-        return self._first_sum(state, task, view) if self._ready(state) else state
+        state = self._prepare_state(state, task)
+        return self._begin_first_sum(state, task, view) if self._knows_smoothness(state) else state
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the average in progress; in the first rounds the largest Lipschitz constant."""
-        return (state.mean.x if self._ready(state) else state.smoothness.x,)
+        return (state.mean.x if self._knows_smoothness(state) else state.smoothness.x,)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take one round of the average, and one step of the method once it is complete."""
-        if not self._ready(state):
+        if not self._knows_smoothness(state):
             state = state._replace(smoothness=state.smoothness.updated(inbox.messages[:, 0], inbox.valid))
-            return self._first_sum(state, task, view) if self._ready(state) else state
+            return self._begin_first_sum(state, task, view) if self._knows_smoothness(state) else state
         mean = state.mean
         if not mean.complete(self.info.roots):
             mean = mean.updated(inbox.messages[:, 0], inbox.valid, self.info.roots)
@@ -128,25 +128,25 @@ class Replicated(Certified[State]):
 
     def is_due(self, state: State) -> bool:
         """Return whether the next round completes the average, and so takes a step."""
-        return self._ready(state) and state.mean.done + 1 >= len(self.info.roots)
+        return self._knows_smoothness(state) and state.mean.done + 1 >= len(self.info.roots)
 
-    def summed(self, state: State, total: Vec) -> Vec:
+    def extract_summaries(self, state: State, total: Vec) -> Vec:
         """Return the sum of the summaries, from the sum ``total`` of all that the ranks average."""
         return total[:-1]
 
-    def _started(self, state: State, task: Task) -> State:
+    def _prepare_state(self, state: State, task: Task) -> State:
         """Return the state before round 0."""
         return state
 
-    def _first_sum(self, state: State, task: Task, view: View) -> State:
+    def _begin_first_sum(self, state: State, task: Task, view: View) -> State:
         """Start the first average, once the largest Lipschitz constant is known."""
-        return self._next_sum(state, 0.0, task, view)
+        return self._begin_next_sum(state, 0.0, task, view)
 
-    def _ready(self, state: State) -> bool:
+    def _knows_smoothness(self, state: State) -> bool:
         """Return whether all ranks know the largest Lipschitz constant."""
         return state.smoothness.complete(self.info.diameter)
 
-    def _next_sum(self, state: State, restart: float, task: Task, view: View) -> State:
+    def _begin_next_sum(self, state: State, restart: float, task: Task, view: View) -> State:
         """Take the gradient step at z, and start the average of its summary."""
         z = state.z
         grad = task.grad(columns(z, self.penalty.copies))
@@ -158,13 +158,14 @@ class Replicated(Certified[State]):
         """Take the central method's proximal step, given the sum ``total`` over all ranks."""
         rate = self.rate(state)
         w = self._local(task, view).shrink(state.v, total[:-1], rate)
-        x, slope = columns(w, self.penalty.copies), (state.v - w) / rate
+        x = columns(w, self.penalty.copies)
+        slope = (state.v - w) / rate
         if not self.fast:
-            return self._next_sum(state._replace(x=x, w=w, z=w, slope=slope), 0.0, task, view)
-        ahead, t = momentum(state.t, bool(total[-1] > 0))
+            return self._begin_next_sum(state._replace(x=x, w=w, z=w, slope=slope), 0.0, task, view)
+        extrapolation, t = momentum(state.t, bool(total[-1] > 0))
         restart = float((state.z - w) @ (w - state.w))
-        z = w + ahead * (w - state.w)
-        return self._next_sum(state._replace(x=x, w=w, z=z, slope=slope, t=t), restart, task, view)
+        z = w + extrapolation * (w - state.w)
+        return self._begin_next_sum(state._replace(x=x, w=w, z=z, slope=slope, t=t), restart, task, view)
 
     def _local(self, task: Task, view: View) -> Summed:
         """Return the penalty for this rank's task."""
@@ -177,7 +178,7 @@ class Replicated(Certified[State]):
         return cast(Summed, free(gathered(cast(Summed, penalty), size, rank, self.info.ranks), task.intercepts))
 
 
-def replicated(name: str, penalty: Penalty | Linked, info: GraphInfo, fast: bool = True) -> Replicated:
+def make_replicated(name: str, penalty: Penalty | Linked, info: GraphInfo, fast: bool = True) -> Replicated:
     """Return the replicated method for a penalty; raise ConfigError for method ``name`` if one sum does not suffice."""
     known = penalty.linked(info) if isinstance(penalty, Linked) else penalty
     if not isinstance(known, Summed):

@@ -99,7 +99,8 @@ class CentralSolver(CentralMethod):
 
     def with_tasks(self, tasks: Sequence[Task], info: GraphInfo) -> Sequence[Central]:
         """Return the algorithm of each rank."""
-        ours, shared = problem(tasks, self.penalty, info), _Shared()
+        ours = problem(tasks, self.penalty, info)
+        shared = _Shared()
         return [Central(ours, rank, self, shared) for rank in range(len(tasks))]
 
 
@@ -119,7 +120,8 @@ class _Shared:
         """Return the state one step after ``state``."""
         known = self.before
         if known is None or not (known is state or all(map(np.array_equal, known, state))):
-            self.before, self.after = state, method.move(problem, state)
+            self.before = state
+            self.after = method.move(problem, state)
         return self.after
 
 
@@ -210,6 +212,6 @@ class CentralFISTA(CentralSolver):
         """Take one step."""
         step = 1 / problem.smoothness
         w = problem.penalty.prox(state.z - step * problem.grad(state.z), step)
-        ahead, t = momentum(state.t, state.overshoot > 0)
+        extrapolation, t = momentum(state.t, state.overshoot > 0)
         overshoot = float(np.sum((state.z - w) * (w - state.w)))
-        return Variables(w, w + ahead * (w - state.w), t, overshoot)
+        return Variables(w, w + extrapolation * (w - state.w), t, overshoot)

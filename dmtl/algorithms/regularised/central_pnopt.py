@@ -130,9 +130,10 @@ class CentralPNOPT(CentralSolver):
         residual = smoothness * _norm(state.w - problem.penalty.prox(state.w - grad / smoothness, 1 / smoothness))
         share = abs(residual - state.predicted) / state.residual if state.residual else _FORCING
         model = self._model(problem, state)
-        v, predicted = _minimised(problem, state.w, grad, model, min(_FORCING, share) * residual)
+        v, predicted = _minimise_model(problem, state.w, grad, model, min(_FORCING, share) * residual)
         w = _line_search(problem, state.w, grad, v - state.w)
-        after, d = problem.grad(w), state.steps.shape[1]
+        after = problem.grad(w)
+        d = state.steps.shape[1]
         s = columns(w - state.w, problem.penalty.copies)
         steps = np.concatenate((state.steps, s[None]))[-self.memory :]
         changes = np.concatenate((state.changes, (after - grad)[None, :d]))[-self.memory :]
@@ -153,8 +154,11 @@ def bfgs(steps: Block, changes: Block, start: Vec) -> BFGS:
 
     They begin with ``start`` (T,) times the identity. A pair of almost orthogonal vectors is ignored.
     """
-    theta, b, a = start, np.zeros_like(steps), np.zeros_like(steps)
-    inner, length = np.sum(steps * changes, axis=1), np.sum(steps**2, axis=1)
+    theta = start
+    b = np.zeros_like(steps)
+    a = np.zeros_like(steps)
+    inner = np.sum(steps * changes, axis=1)
+    length = np.sum(steps**2, axis=1)
     known = inner > _BENT * np.sqrt(length * np.sum(changes**2, axis=1))
     for fits, change, product in zip(known, changes, inner, strict=True):
         theta = np.where(fits, np.sum(change**2, axis=0) / np.where(fits, product, 1), theta)
@@ -176,26 +180,29 @@ def _outer(a: Block, p: Mat) -> Mat:
 def _top(b: Mat, a: Mat) -> float:
     """Return the largest eigenvalue of b' b - a' a, b and a (m, d), or 0; by a matrix of 2 m rows, not d."""
     r = np.linalg.qr(np.concatenate((b, a)).T)[1]
-    up, down = r[:, : len(b)], r[:, len(b) :]
+    up = r[:, : len(b)]
+    down = r[:, len(b) :]
     return float(np.linalg.eigvalsh(up @ up.T - down @ down.T).max(initial=0.0))
 
 
-def _minimised(problem: Problem, at: Mat, grad: Mat, model: Quadratic, enough: float) -> tuple[Mat, float]:
+def _minimise_model(problem: Problem, at: Mat, grad: Mat, model: Quadratic, enough: float) -> tuple[Mat, float]:
     """Return the minimiser (D, T) of model and penalty by FISTA, and its residual, which is ``enough`` or less."""
     copies = problem.penalty.copies
     rounding = _ROUNDING * float(np.finfo(at.dtype).eps)
     enough = max(enough, rounding * (_norm(grad) + copies * model.smoothness * _norm(at)))
     rate = 1 / (copies * model.smoothness)
     w = z = at
-    t, residual = 1.0, np.inf
+    t = 1.0
+    residual = np.inf
     for _ in range(_INNER):
         slope = grad + np.concatenate([model.product(columns(z - at, copies))] * copies)
-        before, w = w, problem.penalty.prox(z - rate * slope, rate)
+        before = w
+        w = problem.penalty.prox(z - rate * slope, rate)
         residual = _norm(z - w) / rate
         if residual <= enough:
             break
-        ahead, t = momentum(t, float(np.sum((z - w) * (w - before))) > 0)
-        z = w + ahead * (w - before)
+        extrapolation, t = momentum(t, float(np.sum((z - w) * (w - before))) > 0)
+        z = w + extrapolation * (w - before)
     return w, residual
 
 

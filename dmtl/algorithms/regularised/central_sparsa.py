@@ -76,7 +76,8 @@ class CentralSpaRSA(CentralSolver):
         alpha = state.alpha or smoothness
         while True:
             w = problem.penalty.prox(state.w - grad / alpha, 1 / alpha)
-            value, s = problem.objective(w), w - state.w
+            value = problem.objective(w)
+            s = w - state.w
             square = float(np.sum(s * s))
             if value <= recent.max() - self.decrease / 2 * alpha * square or alpha >= smoothness:
                 break

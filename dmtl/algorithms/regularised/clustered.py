@@ -11,8 +11,8 @@ from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.spectral import Clustered
 from dmtl.algorithms.penalties.tree import Tree
 from dmtl.algorithms.regularised._replicated import NEEDS as REPLICATED
-from dmtl.algorithms.regularised._replicated import Replicated, replicated
-from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, formed
+from dmtl.algorithms.regularised._replicated import Replicated, make_replicated
+from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, make_form
 from dmtl.core.types import Needs
 
 __all__ = ["ClusteredMTL", "Hierarchical"]
@@ -62,7 +62,7 @@ class ClusteredMTL(GraphMethod, Formed):
 
     def on_graph(self, info: GraphInfo) -> Replicated | Lifted:
         """Return the algorithm of the chosen form."""
-        return formed(self._penalty(), self.form, self.engine, info, self.solver)
+        return make_form(self._penalty(), self.form, self.engine, info, self.solver)
 
     def _penalty(self) -> Clustered:
         return Clustered(self.k, self.strength, self.eta)
@@ -104,7 +104,7 @@ class Hierarchical(GraphMethod):
 
     def on_graph(self, info: GraphInfo) -> Replicated:
         """Return the algorithm; raise ConfigError for a group with a rank that does not exist."""
-        return replicated("hierarchical", self._tree(), info)
+        return make_replicated("hierarchical", self._tree(), info)
 
     def _tree(self) -> Tree:
         return Tree(self.groups, self.own, self.group, self.common)

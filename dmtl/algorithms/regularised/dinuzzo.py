@@ -100,7 +100,7 @@ class MixedEffect(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, which does not matter for least squares."""
-        return self._solved(self._begun(x0, np.zeros_like(x0), self.settings.steps, task), task)
+        return self._solve_parts(self._begin_average(x0, np.zeros_like(x0), self.settings.steps, task), task)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the state of the average."""
@@ -113,15 +113,15 @@ class MixedEffect(Algorithm[State]):
         if not state.mean.complete(self.info.roots):
             mean = state.mean.updated(inbox.messages[:, 0], inbox.valid, self.info.roots)
             state = state._replace(mean=mean)
-        return self._solved(state, task)
+        return self._solve_parts(state, task)
 
-    def _begun(self, x: Vec, common: Vec, left: int, task: Task) -> State:
+    def _begin_average(self, x: Vec, common: Vec, left: int, task: Task) -> State:
         """Return the state with a new average, of S_t and h_t at the model ``x``."""
-        s, h = self._reduced(x, task)
+        s, h = self._compute_terms(x, task)
         terms = np.concatenate([triangle(s), h])
         return State(x, common, s, h, left, Averaging(terms.astype(x.dtype)))
 
-    def _reduced(self, x: Vec, task: Task) -> tuple[Mat, Vec]:
+    def _compute_terms(self, x: Vec, task: Task) -> tuple[Mat, Vec]:
         """Return S_t and h_t at the model ``x``."""
         hessian = cast(Curved, task).curvature(x)
         pull = hessian @ x - task.grad(x)
@@ -129,11 +129,12 @@ class MixedEffect(Algorithm[State]):
         both: Mat = np.linalg.solve(damped, np.column_stack([hessian, pull]))
         return (both[:, :-1] + both[:, :-1].T) / 2, both[:, -1]
 
-    def _solved(self, state: State, task: Task) -> State:
+    def _solve_parts(self, state: State, task: Task) -> State:
         """Solve for the common part and for that of the task, if the average is complete."""
         if not state.mean.complete(self.info.roots):
             return state
-        d, a = task.dim, self.settings.share
+        d = task.dim
+        a = self.settings.share
         total = state.mean.x.astype(np.float64) * self.info.ranks
         sums = square(total[:-d])
         common = a * np.linalg.solve(self.settings.strength * np.eye(d) + a * sums, total[-d:])
@@ -141,7 +142,7 @@ class MixedEffect(Algorithm[State]):
         x, common = (part.astype(state.x.dtype) for part in both)
         if state.left == 1:
             return state._replace(x=x, common=common, left=0)
-        return self._begun(x, common, state.left - 1, task)
+        return self._begin_average(x, common, state.left - 1, task)
 
     @property
     def _scale(self) -> float:

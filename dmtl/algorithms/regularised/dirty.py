@@ -8,7 +8,7 @@ from typing import ClassVar
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.lifts.lifted import NEEDS, Lifted
 from dmtl.algorithms.penalties.sums import Dirty
-from dmtl.algorithms.regularised._engines import check_engine, lifted
+from dmtl.algorithms.regularised._engines import check_engine, make_lifted
 from dmtl.core.strengths import Scaled, Strength
 from dmtl.core.types import Needs
 
@@ -50,4 +50,4 @@ class DirtyModel(GraphMethod, Scaled):
 
     def on_graph(self, info: GraphInfo) -> Lifted:
         """Return the algorithm for that graph."""
-        return lifted(Dirty(self.shared, self.own), self.engine, info)
+        return make_lifted(Dirty(self.shared, self.own), self.engine, info)

@@ -102,7 +102,8 @@ class DMTRL(Coupled[State], GraphMethod):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a primal step on the coupling, and then a dual step of every row."""
-        x, dual = state.x, cast(Dual, task)
+        x = state.x
+        dual = cast(Dual, task)
         received = last_received(state.received, inbox)
         pull = state.alpha @ dual.rows / len(dual.rows) - self.precision.force(task, x, received, view)
         width = np.full_like(x, _SHARE * self.precision.width(view))

@@ -108,12 +108,17 @@ class OneShot(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Solve the local lasso from ``x0``, and remove its bias."""
-        curved, settings = cast(Curved, task), self.settings
-        n, d, first = curved.training_rows, task.dim, curved.curvature(x0)
+        curved = cast(Curved, task)
+        settings = self.settings
+        n = curved.training_rows
+        d = task.dim
+        first = curved.curvature(x0)
         # Only the noise of squared losses is unknown, and these have the same Hessian everywhere.
         estimated = settings.noise is None and np.allclose(first, curved.curvature(np.ones_like(x0)))
         spread = sqrt(float(np.diag(first).mean()))
-        order, noise, b = spread * sqrt(2 * log(d) / n), settings.noise or 1.0, x0
+        order = spread * sqrt(2 * log(d) / n)
+        noise = settings.noise or 1.0
+        b = x0
         for _ in range(_REFITS if estimated and settings.lam is None else 1):
             noise = _residual(task, b, int(np.count_nonzero(b)))[0] if estimated else noise
             b = lasso(task, noise * order if settings.lam is None else amount(settings.lam), b)
@@ -121,14 +126,14 @@ class OneShot(Algorithm[State]):
         m = inverse(h, spread * order, n)
         u = b - m @ task.grad(b)
         if settings.threshold is not None:
-            return self._selected(_state(u, b, u**2, x0), task)
+            return self._select_features(_state(u, b, u**2, x0), task)
         freedom = np.inf
         if estimated:
             noise, freedom = _residual(task, *((u, d) if n > d else (b, int(np.count_nonzero(b)))))
         variance = noise**2 * np.einsum("ij,jk,ik->i", m, h, m, optimize=True) / n
         # The variance is 0 where a feature is, and then u is 0.
         squares = _normal(u**2 / np.where(variance > 0, variance, 1), freedom)
-        return self._selected(_state(u, b, squares, x0), task)
+        return self._select_features(_state(u, b, squares, x0), task)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the state of the average."""
@@ -139,13 +144,13 @@ class OneShot(Algorithm[State]):
         if state.mean.complete(self.info.roots):
             return state
         mean = state.mean.updated(inbox.messages[:, 0], inbox.valid, self.info.roots)
-        return self._selected(state._replace(mean=mean), task)
+        return self._select_features(state._replace(mean=mean), task)
 
     def ending(self, state: State) -> str:
         """Say so if no feature is in S."""
         return "no feature differs from noise, so every model is a constant" if state.features == 0 else ""
 
-    def _selected(self, state: State, task: Task) -> State:
+    def _select_features(self, state: State, task: Task) -> State:
         """Set rows below the threshold to 0, if the average is complete."""
         if not state.mean.complete(self.info.roots):
             return state
@@ -162,7 +167,7 @@ class OneShot(Algorithm[State]):
         """Return the sum of squares above which a feature is kept."""
         if self.settings.threshold is not None:
             return self.settings.threshold**2
-        from scipy.special import chdtri  # here, because only this method needs it
+        from scipy.special import chdtri  # Only this method needs it.
 
         return float(chdtri(self.info.ranks, LEVEL / d))
 

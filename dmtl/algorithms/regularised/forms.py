@@ -12,12 +12,12 @@ from dmtl.algorithms.lifts.lifted import NEEDS as LIFTED
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.penalty import Penalty, Summed
 from dmtl.algorithms.regularised._alternating import Alternating
-from dmtl.algorithms.regularised._engines import check_engine, lifted
+from dmtl.algorithms.regularised._engines import check_engine, make_lifted
 from dmtl.algorithms.regularised._replicated import NEEDS as REPLICATED
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.core.errors import ConfigError, unknown
 
-__all__ = ["NEEDS", "Form", "Formed", "check_form", "formed", "refuse_unused"]
+__all__ = ["NEEDS", "Form", "Formed", "check_form", "make_form", "refuse_unused"]
 
 NEEDS = REPLICATED & LIFTED
 """needs of both forms; the chosen form adds its own"""
@@ -67,10 +67,10 @@ def refuse_unused(method: str, setting: str, value: Any, form: str) -> None:
         raise ConfigError(f"'{method}' has {setting}={value}, which is for form={form}. Leave {setting} out.")
 
 
-def formed(
+def make_form(
     penalty: Summed, form: str, engine: str | None, info: GraphInfo, solver: Solver = "gradient"
 ) -> Replicated | Lifted:
     """Return the algorithm of that form for a penalty on that graph."""
     if form == "lifted":
-        return lifted(penalty, engine or _ENGINE, info)
+        return make_lifted(penalty, engine or _ENGINE, info)
     return (Alternating if solver == "fast" else Replicated)(penalty, info)

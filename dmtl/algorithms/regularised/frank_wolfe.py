@@ -95,7 +95,7 @@ class OnGraph(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, which the first step, of length 1, replaces."""
-        return self._begun(x0, 0, common_direction(x0, view, 0), inf, task)
+        return self._begin_power_iteration(x0, 0, common_direction(x0, view, 0), inf, task)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the state of the average."""
@@ -103,7 +103,8 @@ class OnGraph(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Continue the average; if it is complete make a power step, and after the last of these a Frank-Wolfe step."""
-        power, ranks = state.power.updated(inbox, self.info), self.info.ranks
+        power = state.power.updated(inbox, self.info)
+        ranks = self.info.ranks
         if not power.mean.complete(self.info.roots):
             return state._replace(power=power)
         if power.left > 1:
@@ -114,9 +115,9 @@ class OnGraph(Algorithm[State]):
         radius = amount(self.settings.radius)
         x = (1 - length) * state.x - length * radius * share * power.u
         gap = ranks * float(power.mean.x[-1]) + radius * power.norm(ranks)
-        return self._begun(x, state.steps + 1, power.direction, gap, task)
+        return self._begin_power_iteration(x, state.steps + 1, power.direction, gap, task)
 
-    def _begun(self, x: Vec, steps: int, u: Vec, gap: float, task: Task) -> State:
+    def _begin_power_iteration(self, x: Vec, steps: int, u: Vec, gap: float, task: Task) -> State:
         """Start the power iteration for the next step."""
         x = recentred(task, x)
         g = task.grad(x).astype(x.dtype)

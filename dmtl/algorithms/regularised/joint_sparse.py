@@ -11,7 +11,7 @@ from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.norms import Rows
 from dmtl.algorithms.regularised._asynchronous import Asynchronous
 from dmtl.algorithms.regularised._replicated import Replicated
-from dmtl.algorithms.regularised.forms import NEEDS, Formed, check_form, formed
+from dmtl.algorithms.regularised.forms import NEEDS, Formed, check_form, make_form
 from dmtl.core.strengths import Scaled, Strength, check_strength
 from dmtl.core.types import Needs
 
@@ -71,4 +71,4 @@ class JointSparse(GraphMethod, Formed, Scaled):
         """Return the algorithm for that graph."""
         if self.form == "asynchronous":
             return Asynchronous(Rows(self.strength), info.ranks)
-        return formed(Rows(self.strength), self.form, self.engine, info, self.solver)
+        return make_form(Rows(self.strength), self.form, self.engine, info, self.solver)

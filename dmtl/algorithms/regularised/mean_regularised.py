@@ -11,7 +11,7 @@ from dmtl.algorithms.lifts.lifted import NEEDS, Lifted
 from dmtl.algorithms.penalties.checks import check_weight
 from dmtl.algorithms.penalties.quadratic import Mean
 from dmtl.algorithms.regularised._eliminated import Eliminated
-from dmtl.algorithms.regularised._engines import check_engine, lifted
+from dmtl.algorithms.regularised._engines import check_engine, make_lifted
 from dmtl.core.types import Needs
 
 __all__ = ["MeanRegularised"]
@@ -58,5 +58,5 @@ class MeanRegularised(GraphMethod, Accelerable):
 
     def on_graph(self, info: GraphInfo) -> Eliminated | Lifted:
         """Return the algorithm for that graph."""
-        method = lifted(Mean(self.strength), self.engine, info)
+        method = make_lifted(Mean(self.strength), self.engine, info)
         return Eliminated(self.strength, method) if self.accelerated else method

@@ -131,7 +131,8 @@ class MOCHA(Coupled[State], Capped):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Run coordinate ascent on the local problem, and accept its model if that is better."""
-        x, dual = state.x, cast(Dual, task)
+        x = state.x
+        dual = cast(Dual, task)
         received = last_received(state.received, inbox)
         if self.cap is not None and self.strength:
             trust = np.where(inbox.valid, mix.trust(), 1) if self.asks else np.ones_like(view.couplings)
@@ -147,10 +148,10 @@ class MOCHA(Coupled[State], Capped):
 
     def _within(self, x: Vec, received: Mat, radius: Vec, task: Task, view: View) -> Mat:
         """Return the neighbours' models (k, d), each so near that its force is at most its ``radius`` (k,)."""
-        apart = received - x
-        apart[:, task.dim - task.intercepts :] = 0  # intercepts are not coupled
+        differences = received - x
+        differences[:, task.dim - task.intercepts :] = 0  # Intercepts are not coupled.
         stiffness = self.strength * view.couplings
-        return x + into_balls(apart, np.divide(radius, stiffness, out=np.zeros_like(radius), where=stiffness > 0))
+        return x + into_balls(differences, np.divide(radius, stiffness, out=np.zeros_like(radius), where=stiffness > 0))
 
     def _widths(self, dual: Dual, x: Vec, view: View) -> Vec:
         """Return mu_t of each parameter (d,)."""

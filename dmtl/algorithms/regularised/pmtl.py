@@ -129,30 +129,33 @@ class Solving(Algorithm[State]):
         """Take one round of the linear system, and one step of FISTA once it is solved."""
         dual = cast(Dual, task)
         if state.done < len(self.values):
-            state = self._solved(state, inbox, dual, view)
-        return state if state.done < len(self.values) else self._moved(state, dual)
+            state = self._step_linear_system(state, inbox, dual, view)
+        return state if state.done < len(self.values) else self._step_dual(state, dual)
 
-    def _solved(self, state: State, inbox: Inbox, dual: Dual, view: View) -> State:
+    def _step_linear_system(self, state: State, inbox: Inbox, dual: Dual, view: View) -> State:
         """Eliminate one eigenvalue from the error of the solution."""
-        valid, value, strength = inbox.valid, self.values[state.done], self.precision.strength
+        valid = inbox.valid
+        value = self.values[state.done]
+        strength = self.precision.strength
         a = view.couplings[valid]
         difference = a.sum() * state.solution - a @ inbox.messages[valid, 0]
         floor = self.precision.floor(dual).astype(state.x.dtype)
-        solution, coupled = state.solution.copy(), slice(dual.dim - dual.intercepts)
+        solution = state.solution.copy()
+        coupled = slice(dual.dim - dual.intercepts)
         rest = state.pull - strength * difference[:-1] - floor * solution[:-1]
         solution[coupled] += rest[coupled] / (strength * value + floor[coupled])
         solution[-1] -= difference[-1] / value
         return state._replace(solution=solution, done=state.done + 1)
 
-    def _moved(self, state: State, dual: Dual) -> State:
-        """Take a step of FISTA, given the model at ``ahead``."""
+    def _step_dual(self, state: State, dual: Dual) -> State:
+        """Take a step of FISTA, given the model at the extrapolated point."""
         w = state.solution[:-1]
         x = (w + state.lead * state.x) / (1 + state.lead)
         alpha = dual.dual_steps(state.ahead, dual.rows @ w, state.curve)
         lead, t = momentum(state.t, bool(state.solution[-1] > 0))
         restart = state.curve / len(alpha) * float((state.ahead - alpha) @ (alpha - state.alpha))
-        ahead = alpha + lead * (alpha - state.alpha)
-        return self._next_system(state._replace(x=x, alpha=alpha, ahead=ahead, lead=lead, t=t), restart, dual)
+        extrapolated = alpha + lead * (alpha - state.alpha)
+        return self._next_system(state._replace(x=x, alpha=alpha, ahead=extrapolated, lead=lead, t=t), restart, dual)
 
     def _next_system(self, state: State, restart: float, dual: Dual) -> State:
         """Start the system for the model at ``ahead`` with the step that needs no message."""

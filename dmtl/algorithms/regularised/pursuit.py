@@ -153,21 +153,23 @@ class Pursuit(Algorithm[State]):
         x, v = (part.astype(state.x.dtype) for part in (basis @ v, v))
         return self._next_direction(x, basis, v, state.found + 1, norm, task, view)
 
-    def _next_direction(self, x: Vec, basis: Mat, v: Vec, found: int, norm: float, task: Task, view: View) -> State:
+    def _next_direction(
+        self, x: Vec, basis: Mat, v: Vec, column_count: int, norm: float, task: Task, view: View
+    ) -> State:
         """Start the power iteration for the next direction, or after the last one for the norm of the gradients."""
         g = task.grad(x)
-        if self.damping is not None and found < self.rank:
+        if self.damping is not None and column_count < self.rank:
             hessian = cast(Curved, task).curvature(x)
             top = float(np.linalg.eigvalsh(hessian)[-1])
             g = np.linalg.solve(hessian + self.damping * top * np.eye(len(g)), g)
         g = g.astype(x.dtype)
-        power = Power.begun(common_direction(x, view, found), g, self.power_steps)
-        return State(x, basis, v, found, g, power, norm)
+        power = Power.begun(common_direction(x, view, column_count), g, self.power_steps)
+        return State(x, basis, v, column_count, g, power, norm)
 
 
 def _orthogonal(basis: Mat, u: Vec) -> Vec:
     """Return the part of the unit vector ``u`` (d,) orthogonal to ``basis``, at length 1; 0 if ``u`` is in its span."""
-    for _ in range(2):  # a single pass leaves a component of the size of rounding in the span
+    for _ in range(2):  # A single pass leaves a component of the size of rounding in the span.
         u = u - basis @ (basis.T @ u)
         size = np.linalg.norm(u)
         if not size > np.finfo(u.dtype).eps ** 0.5:

@@ -8,7 +8,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.solvers import Brisk, Solver, check_solver
+from dmtl.algorithms.common.solvers import Accelerated, Solver, check_solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.gathered import Gathered, gathered
@@ -17,7 +17,7 @@ from dmtl.algorithms.penalties.symmetric import square
 from dmtl.algorithms.regularised._replicated import NEEDS as REPLICATED
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised._replicated import State as Inner
-from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, formed
+from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, make_form
 from dmtl.algorithms.wrappers.certified import Certified
 from dmtl.core.types import Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
@@ -85,12 +85,12 @@ class Relationship(GraphMethod, Formed):
     def on_graph(self, info: GraphInfo) -> Related | Lifted:
         """Return the algorithm for that graph."""
         penalty = Penalty(self.strength, self.ridge)
-        method = formed(penalty, self.form, self.engine, info, self.solver)
+        method = make_form(penalty, self.form, self.engine, info, self.solver)
         return Related(penalty, method) if isinstance(method, Replicated) else method
 
 
 @dataclass(frozen=True, slots=True)
-class Related(Certified[State], Brisk[State]):
+class Related(Certified[State], Accelerated[State]):
     """The replicated method, with the model added to each message."""
 
     penalty: Penalty
@@ -105,7 +105,8 @@ class Related(Certified[State], Brisk[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start without relations."""
-        size, ranks = task.dim - task.intercepts, self.method.info.ranks
+        size = task.dim - task.intercepts
+        ranks = self.method.info.ranks
         whole = isinstance(gathered(self.penalty, size, 0, ranks), Gathered)
         root = np.zeros((size, ranks if whole else size), x0.dtype)
         received = np.zeros((len(view.sources), task.dim), x0.dtype)
@@ -117,7 +118,8 @@ class Related(Certified[State], Brisk[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take the replicated method's step, and keep the neighbours' models."""
-        sums, models = inbox.messages[:, :, : -task.dim], inbox.messages[:, 0, -task.dim :]
+        sums = inbox.messages[:, :, : -task.dim]
+        models = inbox.messages[:, 0, -task.dim :]
         inner = self.method.step(state.inner, inbox._replace(messages=sums), mix, task, view)
         root = state.root
         if self.method.is_due(state.inner):
@@ -139,15 +141,15 @@ class Related(Certified[State], Brisk[State]):
 
     def doubt(self, state: State, task: Task, view: View, apart: Callable[[Vec], float]) -> float:
         """Return that of the replicated method."""
-        return self.method.doubt(state.inner, task, view, apart) if isinstance(self.method, Brisk) else 0.0
+        return self.method.doubt(state.inner, task, view, apart) if isinstance(self.method, Accelerated) else 0.0
 
     def trial(self, task: Task, warm: bool) -> int:
         """Return that of the replicated method."""
-        return self.method.trial(task, warm) if isinstance(self.method, Brisk) else 0
+        return self.method.trial(task, warm) if isinstance(self.method, Accelerated) else 0
 
     def warmed(self, state: State, task: Task, view: View) -> State:
         """Go on as the replicated method does."""
-        return state._replace(inner=cast(Brisk[Inner], self.method).warmed(state.inner, task, view))
+        return state._replace(inner=cast(Accelerated[Inner], self.method).warmed(state.inner, task, view))
 
     def metrics(self, state: State, view: View) -> dict[str, Any]:
         """Return the row of Omega for this rank: its own entry, then its neighbours'."""
@@ -155,10 +157,12 @@ class Related(Certified[State], Brisk[State]):
 
     def _root(self, state: State, inbox: Inbox) -> Mat:
         """Return a root of W W' from V V': the same eigenvectors, with the shrunk singular values; or W from V."""
-        info, mean = self.method.info, state.inner.mean
+        info = self.method.info
+        mean = state.inner.mean
         if not mean.complete(info.roots):
             mean = mean.updated(inbox.messages[:, 0, : len(mean.x)], inbox.valid, info.roots)
-        total, step = self.method.summed(state.inner, mean.x * info.ranks), self.method.rate(state.inner)
+        total = self.method.extract_summaries(state.inner, mean.x * info.ranks)
+        step = self.method.rate(state.inner)
         size, columns = state.root.shape
         if columns < size:
             near: Mat = self.penalty.prox(total.reshape(columns, size).T, step)
@@ -166,8 +170,8 @@ class Related(Certified[State], Brisk[State]):
         values, vectors = np.linalg.eigh(square(total))
         sigma = np.sqrt(np.maximum(values[::-1], 0))
         shrunk = sigma * self.penalty.factors(sigma, step)
-        found: Mat = vectors[:, ::-1] * shrunk
-        return found
+        factor: Mat = vectors[:, ::-1] * shrunk
+        return factor
 
 
 def _row(local: Vec, models: Mat, root: Mat) -> Vec:
@@ -175,9 +179,10 @@ def _row(local: Vec, models: Mat, root: Mat) -> Vec:
 
     Intercepts, the last parameters, are not in D and do not count.
     """
-    local, models = local[: len(root)], models[:, : len(root)]
+    local = local[: len(root)]
+    models = models[:, : len(root)]
     vectors, sigma, _ = np.linalg.svd(root, full_matrices=False)
-    solid = sigma > sigma.max(initial=0.0) * 1e-7  # the rank of W, up to the rounding of a root
+    solid = sigma > sigma.max(initial=0.0) * 1e-7  # This finds the rank of W, up to the rounding of a root.
     if not solid.any():
         return np.zeros(len(models), local.dtype)
     axes = vectors[:, solid] / np.sqrt(sigma[solid])

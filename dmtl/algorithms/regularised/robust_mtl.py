@@ -10,7 +10,7 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.sums import Robust, RobustFeatures
 from dmtl.algorithms.regularised._replicated import Replicated
-from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, formed
+from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, make_form
 from dmtl.core.strengths import Scaled, Strength, check_strength
 from dmtl.core.types import Needs
 
@@ -62,7 +62,7 @@ class RobustMTL(GraphMethod, Formed, Scaled):
 
     def on_graph(self, info: GraphInfo) -> Replicated | Lifted:
         """Return the algorithm for that graph."""
-        return formed(Robust(self.low_rank, self.outliers), self.form, self.engine, info, self.solver)
+        return make_form(Robust(self.low_rank, self.outliers), self.form, self.engine, info, self.solver)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,4 +109,4 @@ class RMTFL(GraphMethod, Formed, Scaled):
 
     def on_graph(self, info: GraphInfo) -> Replicated | Lifted:
         """Return the algorithm for that graph."""
-        return formed(RobustFeatures(self.features, self.outliers), self.form, self.engine, info, self.solver)
+        return make_form(RobustFeatures(self.features, self.outliers), self.form, self.engine, info, self.solver)

@@ -92,7 +92,9 @@ class SharedSubspace(Algorithm[State]):
         c = task.grad(np.zeros(task.dim))
         state = State(x0, basis, np.zeros(basis.shape[1], x0.dtype), basis, np.zeros_like(basis), c)
         return (
-            self._tracked(state, np.zeros_like(basis), task) if self.warm_up else self._adapted(state, task, view.round)
+            self._track_subspace(state, np.zeros_like(basis), task)
+            if self.warm_up
+            else self._adapt(state, task, view.round)
         )
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -104,17 +106,17 @@ class SharedSubspace(Algorithm[State]):
         mixed = np.stack([mix(row) for row in range(state.basis.shape[1])], axis=1)
         state = state._replace(basis=_orthonormal(mixed))
         if view.round + 1 < self.warm_up:
-            return self._tracked(state, mixed, task)
-        return self._adapted(state, task, view.round + 1)
+            return self._track_subspace(state, mixed, task)
+        return self._adapt(state, task, view.round + 1)
 
-    def _tracked(self, state: State, mixed: Mat, task: Task) -> State:
+    def _track_subspace(self, state: State, mixed: Mat, task: Task) -> State:
         """Take one step of the tracked orthogonal iteration; the model is the best one in the current subspace."""
         c = state.c
         now = np.outer(c, c @ state.basis).astype(mixed.dtype)
         b = refit(task, state.basis, state.b).astype(mixed.dtype)
         return State(state.basis @ b, state.basis, b, mixed + (now - state.seen), now, c)
 
-    def _adapted(self, state: State, task: Task, round: int) -> State:
+    def _adapt(self, state: State, task: Task, round: int) -> State:
         basis = state.basis
         b = refit(task, basis, state.b).astype(basis.dtype)
         x = basis @ b

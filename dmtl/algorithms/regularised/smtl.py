@@ -8,7 +8,7 @@ from typing import ClassVar
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.penalties.penalty import Penalty
 from dmtl.algorithms.penalties.spectral import LowRank
-from dmtl.algorithms.regularised._replicated import NEEDS, Replicated, replicated
+from dmtl.algorithms.regularised._replicated import NEEDS, Replicated, make_replicated
 from dmtl.core.types import Needs
 
 __all__ = ["SMTL"]
@@ -42,4 +42,4 @@ class SMTL(GraphMethod):
 
     def on_graph(self, info: GraphInfo) -> Replicated:
         """Return the algorithm for that graph."""
-        return replicated("smtl", self.penalty, info, self.accelerate)
+        return make_replicated("smtl", self.penalty, info, self.accelerate)

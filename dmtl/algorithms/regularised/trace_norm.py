@@ -13,7 +13,7 @@ from dmtl.algorithms.penalties.spectral import LowRank
 from dmtl.algorithms.regularised._asynchronous import Asynchronous
 from dmtl.algorithms.regularised._factorised import Factorised
 from dmtl.algorithms.regularised._replicated import Replicated
-from dmtl.algorithms.regularised.forms import Formed, check_form, formed, refuse_unused
+from dmtl.algorithms.regularised.forms import Formed, check_form, make_form, refuse_unused
 from dmtl.core.strengths import Scaled, Strength, check_strength
 from dmtl.core.types import Needs
 
@@ -97,7 +97,7 @@ class TraceNorm(GraphMethod, Formed, Scaled):
             return Factorised(info.ranks, self.strength, self._rank)
         if self.form == "asynchronous":
             return Asynchronous(LowRank(self.strength), info.ranks)
-        return formed(LowRank(self.strength), self.form, self.engine, info, self.solver)
+        return make_form(LowRank(self.strength), self.form, self.engine, info, self.solver)
 
     @property
     def _rank(self) -> int:

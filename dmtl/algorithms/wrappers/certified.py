@@ -163,19 +163,21 @@ class CertifiedStop(Algorithm[State]):
         """Take the method's step, and one round for both numbers."""
         if state.over:
             return state._replace(told=True)
-        received, valid = inbox.messages[:, 0, -_MORE:], inbox.valid
+        received = inbox.messages[:, 0, -_MORE:]
+        valid = inbox.valid
         if state.whole and not (valid.all() and (received[:, 0] != _MISSED).all()):
             state = state._replace(whole=False, bound=np.inf)
         ended = received[valid & (received[:, 0] == _OVER), 1]
         if len(ended):
             return state._replace(x=state.held, bound=float(ended[0]), over=True)
-        inner = self.inner.step(state.inner, _shortened(inbox, *self.inner.message_shape(task)), mix, task, view)
-        mean, most = state.mean, state.most.updated(received[:, 1:], valid)
+        inner = self.inner.step(state.inner, _strip_bounds(inbox, *self.inner.message_shape(task)), mix, task, view)
+        mean = state.mean
+        most = state.most.updated(received[:, 1:], valid)
         if not mean.complete(self.info.roots):
             mean = mean.updated(received[:, :1], valid, self.info.roots)
         state = state._replace(x=inner.x, inner=inner, mean=mean, most=most)
         if state.whole and most.complete(self.info.diameter):
-            state = self._decided(state)
+            state = self._accept_bound(state)
         if state.over or not (state.whole and mean.complete(self.info.roots)):
             return state
         return state._replace(
@@ -194,7 +196,7 @@ class CertifiedStop(Algorithm[State]):
         local = min(max(local, -_ENDLESS / (2 * self.info.ranks)), _ENDLESS) if isfinite(local) else _ENDLESS
         return Averaging(np.array([local], inner.x.dtype))
 
-    def _decided(self, state: State) -> State:
+    def _accept_bound(self, state: State) -> State:
         """Return the state after all ranks agree on the bound for the models ``held``."""
         largest = float(state.most.x[0])
         if largest <= self.gap:
@@ -202,7 +204,7 @@ class CertifiedStop(Algorithm[State]):
         return state._replace(bound=largest if largest <= _KNOWN else np.inf)
 
 
-def _shortened(inbox: Inbox, f: int, d: int) -> Inbox:
+def _strip_bounds(inbox: Inbox, f: int, d: int) -> Inbox:
     """Return the method's part of the messages; those with an invalid number behind them count as missing."""
     rows = tuple(row[:, :d] for row in inbox.rows[:f])
     flat = np.concatenate(rows, axis=1) if rows else inbox.flat[:, :0]

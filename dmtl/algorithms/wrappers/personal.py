@@ -19,7 +19,7 @@ __all__ = ["Personal", "Shared", "State", "starting"]
 
 
 class Cut(NamedTuple):
-    """The places of shared and private parameters in a model."""
+    """The slices of shared and private parameters in a model."""
 
     dim: int
     shared: tuple[slice, ...]
@@ -27,7 +27,7 @@ class Cut(NamedTuple):
 
     @classmethod
     def of(cls, task: Task, private: tuple[str, ...]) -> Cut:
-        """Return the places for a task with named layers."""
+        """Return the slices for a task with named layers."""
         layers = task.layers
         kept = tuple(layer.where for name, layer in layers.items() if name in private)
         return cls(task.dim, tuple(layer.where for name, layer in layers.items() if name not in private), kept)
@@ -35,18 +35,18 @@ class Cut(NamedTuple):
     def whole(self, shared: Vec, private: Vec) -> Vec:
         """Return the model (d,) from both parts."""
         w = np.empty(self.dim, shared.dtype)
-        for part, places in ((shared, self.shared), (private, self.private)):
+        for part, spans in ((shared, self.shared), (private, self.private)):
             at = 0
-            for place in places:
-                size = place.stop - place.start
-                w[place] = part[at : at + size]
+            for span in spans:
+                size = span.stop - span.start
+                w[span] = part[at : at + size]
                 at += size
         return w
 
 
-def taken(w: Vec, places: tuple[slice, ...]) -> Vec:
-    """Return the parameters of ``w`` (d,) at ``places``, one after the other."""
-    return np.concatenate([w[place] for place in places])
+def select_parameters(w: Vec, spans: tuple[slice, ...]) -> Vec:
+    """Return the parameters of ``w`` (d,) at ``spans``, one after the other."""
+    return np.concatenate([w[span] for span in spans])
 
 
 class Shared(Halving):
@@ -60,18 +60,22 @@ class Shared(Halving):
     __slots__ = ("cut", "names", "private", "rate", "task")
 
     def __init__(self, task: Task, names: tuple[str, ...], private: Vec, rate: float = 0.0) -> None:
-        self.task, self.names, self.private, self.rate = task, names, private, rate
+        self.task = task
+        self.names = names
+        self.private = private
+        self.rate = rate
         self.cut = Cut.of(task, names)
 
     @property
     def dim(self) -> int:
         """Number of shared parameters."""
-        return sum(place.stop - place.start for place in self.cut.shared)
+        return sum(span.stop - span.start for span in self.cut.shared)
 
     @property
     def layers(self) -> Mapping[str, Layer]:
-        """The shared layers, with their places in the shared vector."""
-        layers, at = {}, 0
+        """The shared layers, with their slices of the shared vector."""
+        layers = {}
+        at = 0
         for name, layer in self.task.layers.items():
             if name not in self.names:
                 size = layer.where.stop - layer.where.start
@@ -87,8 +91,8 @@ class Shared(Halving):
         """Return the gradient by the shared parameters, and take a step on the private ones."""
         gradient = self.task.grad(self.cut.whole(w, self.private), rng)
         if self.rate:
-            self.private = self.private - self.rate * taken(gradient, self.cut.private)
-        return taken(gradient, self.cut.shared)
+            self.private = self.private - self.rate * select_parameters(gradient, self.cut.private)
+        return select_parameters(gradient, self.cut.shared)
 
     def evaluate(self, w: Vec) -> Mapping[str, float]:
         """Return the metrics of the whole model."""
@@ -112,7 +116,9 @@ class Shared(Halving):
         """Return the gradients (2, q) on both halves of the rows; 0 where the task has no halves."""
         if not isinstance(self.task, Halving):
             return np.zeros_like(pair)
-        return np.array([taken(row, self.cut.shared) for row in self.task.half_grads(self._whole(pair), rng)])
+        return np.array(
+            [select_parameters(row, self.cut.shared) for row in self.task.half_grads(self._whole(pair), rng)]
+        )
 
     def half_losses(self, models: Mat, which: int) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, q) on one half; no rows where the task has no halves."""
@@ -126,7 +132,7 @@ class Shared(Halving):
 
 def starting(task: Task, names: tuple[str, ...], seed: int) -> Shared:
     """Return the shared part of a task, with private layers as they are at the start of a run with that seed."""
-    return Shared(task, names, taken(task.start(stream(seed, Purpose.START)), Cut.of(task, names).private))
+    return Shared(task, names, select_parameters(task.start(stream(seed, Purpose.START)), Cut.of(task, names).private))
 
 
 class State(NamedTuple):
@@ -164,8 +170,8 @@ class Personal(Wrapped[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the method at the shared part of ``x0``."""
-        part = self._part(task, taken(x0, Cut.of(task, self.private).private), view)
-        inner = self.inner.init(taken(x0, part.cut.shared), part, view)
+        part = self._part(task, select_parameters(x0, Cut.of(task, self.private).private), view)
+        inner = self.inner.init(select_parameters(x0, part.cut.shared), part, view)
         return State(part.cut.whole(inner.x, part.private), inner, part.private)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -191,5 +197,5 @@ class Personal(Wrapped[State]):
 
     def _part(self, task: Task, private: Vec, view: View) -> Shared:
         step = self.inner.step_size
-        assert step is not None  # checked before round 0
+        assert step is not None  # The plan has checked this.
         return Shared(task, self.private, private, rate(step, view.round))

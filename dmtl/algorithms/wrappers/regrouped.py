@@ -40,7 +40,7 @@ from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Task, Vec, View
 
-__all__ = ["Attempt", "Network", "Regrouped", "State", "interrupted"]
+__all__ = ["Attempt", "Network", "Regrouped", "State", "call_census"]
 
 Silent = NDArray[np.int64]
 
@@ -97,7 +97,7 @@ class State(NamedTuple):
     """whether the running attempt has terminated; without one, whether the ranks have found that none can begin"""
 
 
-def interrupted(state: Any, view: View, x: Vec | None = None) -> State:
+def call_census(state: Any, view: View, x: Vec | None = None) -> State:
     """Return the state of a rank that is not in step with the others, and calls for a census in this round.
 
     ``state`` is its last one; None where only its model ``x`` is known.
@@ -118,7 +118,7 @@ class Regrouped(Wrapped[Any]):
     network: Network
 
     def __repr__(self) -> str:
-        return repr(self.inner)  # errors name the method that the user has chosen
+        return repr(self.inner)  # Errors name the method that the user has chosen.
 
     def init(self, x0: Vec, task: Task, view: View) -> Any:
         """Start the method."""
@@ -132,16 +132,17 @@ class Regrouped(Wrapped[Any]):
 
     def send(self, state: Any, view: View) -> tuple[Vec, ...] | Block:
         """Send the method's message in the shape of all others, or the census."""
-        if self.done(state):  # other ranks of its process may go on, and to them it has left
+        if self.done(state):  # Other ranks of its process may go on, and to them it has left.
             return tuple(np.full(self.shape, silence(state.x.dtype)))
         if not isinstance(state, State):
             return self.inner.send(state, view)
-        _alone(view)
+        _refuse_stack(view)
         if state.running is None:
             return tuple(state.census.message(self.shape, state.x.dtype))
-        node, rows, own = self._place(state.running, view)
+        node, rows, own = self._locate(state.running, view)
         sent = node.algorithm.send(state.running.model, own)
-        size, common = int(np.prod(node.message_shape)), isinstance(sent, tuple)
+        size = int(np.prod(node.message_shape))
+        common = isinstance(sent, tuple)
         block = np.zeros((1 if common else len(view.targets), *self.shape), state.x.dtype)
         block.reshape(len(block), -1)[[0] if common else rows, :size] = np.reshape(
             sent, (1 if common else len(rows), size)
@@ -158,68 +159,69 @@ class Regrouped(Wrapped[Any]):
         # Silence and a census both end in a NaN.
         if plain and not np.isnan(inbox.flat[1:, -1]).any():
             return self.inner.step(state, inbox, mix, task, view)
-        _alone(view)
+        _refuse_stack(view)
         if self.done(state):
             return state
-        heard, (marked, told) = inbox.age >= 0, reports(inbox, view.round, int(self.network.start[-1]))
+        heard = inbox.age >= 0
+        marked, received = reports(inbox, view.round, int(self.network.start[-1]))
         if plain and heard.all() and not marked.any():
             return self.inner.step(state, inbox, mix, task, view)
         if plain:
-            state = interrupted(state, view)._replace(census=Census.begun(-1, -1))
+            state = call_census(state, view)._replace(census=Census.begun(-1, -1))
         census = state.census.sent(capacity(self.shape, state.x.dtype))
-        latest = max((report.changed for report in told), default=-1)
+        latest = max((report.changed for report in received), default=-1)
         # A neighbour of this attempt that knows of no later change has not started with the others.
-        astray = marked[self._place(state.running, view)[1]].any() if state.running else census.changed < 0
+        astray = marked[self._locate(state.running, view)[1]].any() if state.running else census.changed < 0
         if (heard != state.heard).any() or (astray and latest <= census.changed):
             latest = view.round
         if latest > census.changed:
             census = Census.begun(latest, view.round, self.network.start[view.rank] + np.flatnonzero(~heard))
         elif state.running:
-            return self._stepped(state, state.running, inbox, view)
-        return self._counted(State(state.x, census.updated(told), heard, state.kept or state.running), view)
+            return self._step_attempt(state, state.running, inbox, view)
+        return self._begin_attempt(State(state.x, census.updated(received), heard, state.kept or state.running), view)
 
     def ending(self, state: Any) -> str:
         """Return that of the attempt whose model is shown."""
-        method, model = self._shown(state)
+        method, model = self._get_shown_attempt(state)
         return "" if model is None else method.ending(model)
 
     def optimality_gap(self, state: Any) -> float | None:
         """Return the bound of that attempt, which is for the objective of its ranks."""
-        method, model = self._shown(state)
+        method, model = self._get_shown_attempt(state)
         return None if model is None else method.optimality_gap(model)
 
     def predictors(self, state: Any) -> tuple[Mat, Vec]:
         """Return those of that attempt."""
-        method, model = self._shown(state)
+        method, model = self._get_shown_attempt(state)
         return (state.x[None], np.ones(1)) if model is None else method.predictors(model)
 
     def _inference(self, state: Any, task: Task) -> Inference | None:
-        method, model = self._shown(state)
+        method, model = self._get_shown_attempt(state)
         return None if model is None else method._inference(model, task)
 
     def evaluate(self, state: Any, task: Task) -> Mapping[str, float]:
         """Return the evaluation of that attempt."""
-        method, model = self._shown(state)
+        method, model = self._get_shown_attempt(state)
         return task.evaluate(state.x) if model is None else method.evaluate(model, task)
 
     def steps_taken(self, state: Any) -> int | None:
         """Return the steps of that attempt."""
-        method, model = self._shown(state)
+        method, model = self._get_shown_attempt(state)
         return None if model is None else method.steps_taken(model)
 
     def metrics(self, state: Any, view: View) -> Mapping[str, Any]:
         """Return the method's metrics; of a later attempt the numbers, because its arrays are for other neighbours."""
         if not isinstance(state, State):
             return self.inner.metrics(state, view)
-        _alone(view)
+        _refuse_stack(view)
         unjudged = {"trust": np.full(len(view.sources), np.nan), "distance": [], "rejected": int((~state.heard).sum())}
         if state.running is None:
             return unjudged
-        node, _, own = self._place(state.running, view)
-        found = node.algorithm.metrics(state.running.model, own)
-        return unjudged | {name: value for name, value in found.items() if np.isscalar(value)}
+        node, _, own = self._locate(state.running, view)
+        metrics = node.algorithm.metrics(state.running.model, own)
+        return unjudged | {name: value for name, value in metrics.items() if np.isscalar(value)}
 
-    def _shown(self, state: Any) -> tuple[Algorithm[Any], Any]:
+    def _get_shown_attempt(self, state: Any) -> tuple[Algorithm[Any], Any]:
         """Return the method and the state of the attempt whose model is shown."""
         attempt = (state.kept or state.running) if isinstance(state, State) else None
         if attempt is None:
@@ -227,9 +229,10 @@ class Regrouped(Wrapped[Any]):
         method = self.network.node(attempt.rank, attempt.silent)[0].algorithm if attempt.began else self.inner
         return method, attempt.model
 
-    def _counted(self, state: State, view: View) -> State:
+    def _begin_attempt(self, state: State, view: View) -> State:
         """Begin the next attempt if the census is complete."""
-        census, network = state.census, self.network
+        census = state.census
+        network = self.network
         info = network.info(view.rank, census.silent)
         if view.round < census.end(info.diameter, capacity(self.shape, state.x.dtype)):
             return state
@@ -238,33 +241,34 @@ class Regrouped(Wrapped[Any]):
             fits = np.prod(node.message_shape) <= np.prod(self.shape)
             if not fits or view.round + 1 + network.enough(census.changed, info) > network.rounds:
                 return state._replace(over=True)
-        except DmtlError:  # its settings do not suit so few ranks, as all of them find
+        except DmtlError:  # The settings do not suit so few ranks, and all of them find that.
             return state._replace(over=True)
         start = node.start(state.x if network.warm else None)
         attempt = Attempt(view.rank, census.silent, view.round + 1, start.model, start.view.trust)
         return state._replace(running=attempt)
 
-    def _stepped(self, state: State, attempt: Attempt, inbox: Inbox, view: View) -> State:
+    def _step_attempt(self, state: State, attempt: Attempt, inbox: Inbox, view: View) -> State:
         """Take a step of an attempt, with the messages of its links."""
-        node, rows, own = self._place(attempt, view)
+        node, rows, own = self._locate(attempt, view)
         f, d = node.message_shape
         block = inbox.flat[np.append(0, rows + 1), : f * d].reshape(1 + len(rows), f, d)
         messages = inbox_of(block, inbox.age[rows])
         mixer = Mixer(node.rule, own, attempt.model, ((),) * f, messages)
         model = node.algorithm.step(attempt.model, messages, mixer, node.task, own)
         state = state._replace(running=attempt._replace(model=model, trust=mixer.trusted))
-        over, info = node.algorithm.done(model), self.network.info(view.rank, attempt.silent)
+        over = node.algorithm.done(model)
+        info = self.network.info(view.rank, attempt.silent)
         if state.kept and not over and own.round + 1 < self.network.enough(state.census.changed, info):
             return state
         return state._replace(x=model.x, kept=None, over=over)
 
-    def _place(self, attempt: Attempt, view: View) -> tuple[Node, NDArray[np.intp], View]:
+    def _locate(self, attempt: Attempt, view: View) -> tuple[Node, NDArray[np.intp], View]:
         """Return the node of an attempt, the rows of its neighbours, and its view of this round."""
         node, rows = self.network.node(view.rank, attempt.silent)
         return node, rows, node.view._replace(round=view.round - attempt.began, trust=attempt.trust)
 
 
-def _alone(view: View) -> None:
+def _refuse_stack(view: View) -> None:
     """Have the members of a stack step one by one: each has a graph of its own."""
     if isinstance(cast(object, view.rank), Stacked):
         raise StackError("ranks regroup")

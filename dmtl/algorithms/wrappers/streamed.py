@@ -46,9 +46,10 @@ class Online(NamedTuple):
         """Return the figures before the first row."""
         return cls(0, 0.0, 0.0, np.full(_RECENT, np.nan))
 
-    def scored(self, task: Windowed, w: Vec, round: int) -> Online:
+    def score(self, task: Windowed, w: Vec, round: int) -> Online:
         """Return the figures after predicting the rows of that round with ``w``."""
-        (loss, error), rows = task.surprise(w), task.training_rows
+        loss, error = task.surprise(w)
+        rows = task.training_rows
         recent = self.recent.copy()
         recent[round % _RECENT] = error
         return Online(self.rows + rows, self.loss + rows * loss, self.wrong + rows * error, recent)
@@ -107,7 +108,7 @@ class Streamed(Wrapped[State]):
                 state = state._replace(inner=self.inner.serve(state.inner, inbox, view))
             return state._replace(over=True)
         window = self._window(task, view.round)
-        online = state.online.scored(cast(Windowed, window), state.x, view.round)
+        online = state.online.score(cast(Windowed, window), state.x, view.round)
         inner = self.inner.step(state.inner, inbox, mix, window, view)
         return State(inner.x, inner, online, False)
 

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.consensus.question import Question, Reach
-from dmtl.algorithms.wrappers.until import asking, held_out_loss
+from dmtl.algorithms.wrappers.until import held_out_loss, make_pause_message
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.stacked import SplitError
 from dmtl.core._batched.stacked_task import StackedTask
@@ -36,7 +36,7 @@ class Path(NamedTuple):
 
     labels: tuple[str, ...]
     first: int
-    """place of the value that the setting has while others are chosen before it"""
+    """index of the value that the setting has while others are chosen before it"""
     before: int = 0
     after: int = 0
     """values at the start and at the end that only count while the best one is next to them"""
@@ -66,7 +66,7 @@ class State(NamedTuple):
 class Tuned(Wrapped[State]):
     """A method that first tries the values of some settings, each from the last one's models, and then learns all rows.
 
-    Each run ends once its models have settled, and then all ranks learn the mean held-out loss of their models. One
+    Each run ends once its models have converged, and then all ranks learn the mean held-out loss of their models. One
     setting is chosen after the other, with the same bits on all ranks: the first value whose loss is within 2 % of the
     lowest. Strong penalties come first, and a few held-out rows tell no more. The last run is that with the chosen
     settings, on the held-out rows as well. Without messages each rank chooses alone.
@@ -80,7 +80,7 @@ class Tuned(Wrapped[State]):
     """the method with its settings as they are given"""
     paths: tuple[Path, ...]
     choice: Callable[[tuple[int, ...], bool], Choice] = field(repr=False, compare=False)
-    """from the place on each path, and whether to learn all rows, to what this rank runs"""
+    """from the index on each path, and whether to learn all rows, to what this rank runs"""
     shape: tuple[int, int]
     """that of a message"""
     reach: Reach = field(repr=False)
@@ -88,19 +88,19 @@ class Tuned(Wrapped[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with the first value of the first setting."""
         losses = np.full(sum(len(path.labels) for path in self.paths), np.inf)
-        return self._begun(x0, 0, losses, view)
+        return self._start_run(x0, 0, losses, view)
 
     def together(self, members: Sequence[Tuned]) -> Tuned:
         """Return the method of a stack whose nodes have these methods, which differ in their tasks alone."""
 
-        @lru_cache(maxsize=2)  # each has a copy of the rows
-        def of_all(places: tuple[int, ...], last: bool) -> Choice:
-            methods, tasks = zip(*[member.choice(places, last) for member in members], strict=True)
+        @lru_cache(maxsize=2)  # Each entry has a copy of the rows.
+        def of_all(indices: tuple[int, ...], last: bool) -> Choice:
+            methods, tasks = zip(*[member.choice(indices, last) for member in members], strict=True)
             if methods.count(methods[0]) < len(methods):
                 raise SplitError([*map(id, methods)])
             return Choice(methods[0], cast(Task, StackedTask(tasks)))
 
-        return replace(self, choice=lambda places, last: of_all(tuple(map(int, places)), bool(last)))
+        return replace(self, choice=lambda indices, last: of_all(tuple(map(int, indices)), bool(last)))
 
     def done(self, state: State) -> bool:
         """Return whether the last run has ended."""
@@ -110,84 +110,87 @@ class Tuned(Wrapped[State]):
         """Return the chosen settings, and how the last run ended."""
         if state.stage < len(state.losses):
             return f"{state.stage} of {len(state.losses)} settings were tried"
-        places = self._places(state)
-        chosen = ", ".join(path.labels[place] for path, place in zip(self.paths, places, strict=True))
-        return f"chosen: {chosen}; {self._current(state).algorithm.ending(state.inner)}"
+        indices = self._get_indices(state)
+        chosen = ", ".join(path.labels[index] for path, index in zip(self.paths, indices, strict=True))
+        return f"chosen: {chosen}; {self._get_choice(state).algorithm.ending(state.inner)}"
 
     def send(self, state: State, view: View) -> tuple[Vec, ...] | Block:
         """Send the method's message, or the number of the question."""
         if state.asking:
-            return asking(state.asked, self.reach, self.shape, state.x.dtype)
-        return self._current(state).algorithm.send(state.inner, self._view(state, view))
+            return make_pause_message(state.asked, self.reach, self.shape, state.x.dtype)
+        return self._get_choice(state).algorithm.send(state.inner, self._make_inner_view(state, view))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take the step of the present run, or one round of the question after it."""
         if state.over:
             return state
         if state.asking:
-            return self._answered(state._replace(asked=state.asked.updated(inbox, self.reach)), view)
-        algorithm, own = self._current(state)
-        inner = algorithm.step(state.inner, inbox, mix, own, self._view(state, view))
+            return self._end_question(state._replace(asked=state.asked.updated(inbox, self.reach)), view)
+        algorithm, own = self._get_choice(state)
+        inner = algorithm.step(state.inner, inbox, mix, own, self._make_inner_view(state, view))
         state = state._replace(x=inner.x, inner=inner)
         if not algorithm.done(inner):
             return state
         if state.stage == len(state.losses):
             return state._replace(over=True)
-        loss, known = held_out_loss(own, inner.x)
-        return self._answered(state._replace(asked=Question.begun(loss, known, inner.x.dtype), asking=True), view)
+        loss, has_rows = held_out_loss(own, inner.x)
+        return self._end_question(
+            state._replace(asked=Question.begun(loss, has_rows, inner.x.dtype), asking=True), view
+        )
 
     def predictors(self, state: State) -> tuple[Mat, Vec]:
         """Return those of the present run."""
-        return self._current(state).algorithm.predictors(state.inner)
+        return self._get_choice(state).algorithm.predictors(state.inner)
 
     def _inference(self, state: State, task: Task) -> Inference | None:
-        return self._current(state).algorithm._inference(state.inner, task)
+        return self._get_choice(state).algorithm._inference(state.inner, task)
 
     def evaluate(self, state: State, task: Task) -> Mapping[str, float]:
         """Return the evaluation of the present run."""
-        return self._current(state).algorithm.evaluate(state.inner, task)
+        return self._get_choice(state).algorithm.evaluate(state.inner, task)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the metrics of the present run."""
-        return self._current(state).algorithm.metrics(state.inner, view)
+        return self._get_choice(state).algorithm.metrics(state.inner, view)
 
     def message_task(self, state: State, task: Task) -> Task:
         """Return the task for messages of the present run."""
-        algorithm, own = self._current(state)
+        algorithm, own = self._get_choice(state)
         return algorithm.message_task(state.inner, own)
 
-    def _answered(self, state: State, view: View) -> State:
+    def _end_question(self, state: State, view: View) -> State:
         """Start the next run if the loss of the last one is known."""
         answer = state.asked.answer(self.reach)
         if answer is None:
             return state
         losses = state.losses.copy()
         losses[state.stage] = answer
-        return self._begun(state.x, state.stage + 1, losses, view._replace(round=view.round + 1))
+        return self._start_run(state.x, state.stage + 1, losses, view._replace(round=view.round + 1))
 
-    def _begun(self, x: Vec, stage: int, losses: Vec, view: View) -> State:
+    def _start_run(self, x: Vec, stage: int, losses: Vec, view: View) -> State:
         """Start a run at the model ``x``."""
         nothing = Question.begun(0.0, False, x.dtype)
         state = State(x, None, view.round, stage, losses, nothing, False, False)
-        algorithm, own = self._current(state)
-        inner = algorithm.init(x, own, self._view(state, view))
+        algorithm, own = self._get_choice(state)
+        inner = algorithm.init(x, own, self._make_inner_view(state, view))
         return state._replace(x=inner.x, inner=inner)
 
-    def _view(self, state: Any, view: View) -> View:
+    def _make_inner_view(self, state: Any, view: View) -> View:
         return view._replace(round=view.round - state.began)
 
-    def _current(self, state: Any) -> Choice:
-        return self.choice(self._places(state), state.stage == len(state.losses))
+    def _get_choice(self, state: Any) -> Choice:
+        return self.choice(self._get_indices(state), state.stage == len(state.losses))
 
-    def _places(self, state: State) -> tuple[int, ...]:
-        """Return the place on each path: the best one, the one that is tried, or the one for later settings."""
-        places, start = list[int](), 0
+    def _get_indices(self, state: State) -> tuple[int, ...]:
+        """Return the index on each path: the best one, the one that is tried, or the one for later settings."""
+        indices = list[int]()
+        start = 0
         for path in self.paths:
             end = start + len(path.labels)
             if state.stage >= end:
                 losses = state.losses[start:end]
-                places.append(int(np.argmax(losses <= AS_GOOD * losses.min())))
+                indices.append(int(np.argmax(losses <= AS_GOOD * losses.min())))
             else:
-                places.append(state.stage - start if state.stage >= start else path.first)
+                indices.append(state.stage - start if state.stage >= start else path.first)
             start = end
-        return tuple(places)
+        return tuple(indices)

@@ -1,22 +1,23 @@
-"""Termination without a server: all ranks find out together that their models have settled or are good enough.
+"""Termination without a server: all ranks find out together that their models have converged or are good enough.
 
 Theory of operation
 -------------------
-The method runs as always. After some of its rounds it pauses, and the ranks answer a question together: how much have
-the losses changed, or what is their mean error? In the pause a message holds one number in all its entries. So messages
-keep their shape, no screen is asked, and the method goes on as if there had been no pause: its models are those of a
-run with a fixed number of rounds, bit for bit.
+The method runs as always. After some of its steps it pauses for a check, in which the ranks answer one question
+together: how much have the losses changed, or what is their mean error? During a check a message holds one number in
+all its entries. So messages keep their shape, no screen is involved, and the method goes on as if there had been no
+pause: its models are those of a run with a fixed number of rounds, bit for bit.
 
-After as many rounds as the diameter every rank knows the largest number of all, with the same bits, so all ranks decide
-alike in the same round. A mean is averaged exactly before that.
+After as many rounds as the diameter of the graph, every rank knows the largest of these numbers with the same bits, so
+all ranks decide alike in the same round. If the question is about a mean, an exact average comes first.
 
-Steps count here, and not rounds: one of 'mgda' may take a hundred, in which its model stays where it is.
+Checks are scheduled by steps and not by rounds, because one step of 'mgda' may take a hundred rounds in which its model
+stays where it is.
 
-A run grows by half from one question to the next. So it is at most half as long again as needed, the pauses cost
-little, and "no change since the last question" says more than a short step would: whatever is still on its way has had
-a third of the run to show.
+A run grows by half from one check to the next. So it is at most half as long again as needed, and the pauses cost
+little. "No change since the last check" also says more than one short step would, because a slow change has had a third
+of the run to show.
 
-Ranks without messages decide alone. After the death of a rank some may end and the others go on and ask again.
+Ranks that send no messages decide alone. After the death of a rank, some ranks may end while others check again.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.common.solvers import Brisk
+from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.consensus.question import Question, Reach, vote
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.stacked import each, number
@@ -37,20 +38,35 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Block, Inbox, Mix, Task, Vec, View
 
-__all__ = ["FIRST", "SETTLED", "STALLED", "START", "Goal", "State", "Until", "asking", "held_out_loss", "steps_alone"]
+__all__ = [
+    "FIRST",
+    "SETTLED",
+    "STALLED",
+    "START",
+    "Goal",
+    "State",
+    "Until",
+    "held_out_loss",
+    "make_pause_message",
+    "steps_alone",
+]
 
-SETTLED, STALLED = "settled", "stalled"
+SETTLED = "settled"
+"""The goal that the models converge, as ``--stop`` spells it."""
+STALLED = "stalled"
+"""The goal that the mean loss stops falling."""
 FIRST = 20
-"""least steps before ranks ask whether they have reached a goal"""
+"""The ranks take at least this many steps before their first check."""
 GROWTH = 1.5
-"""length of the run at a question, relative to that at the last one"""
+"""The length of the run at a check, relative to its length at the previous one."""
 NOISE = 100
-"""A loss that never comes to rest may change by that many times the limit."""
+"""A loss that never comes to rest may change by this many times the limit."""
 _SWING = 0.1
-"""weight of the change to first order, which tasks that pull against each other hardly see in their losses"""
+"""The weight of the change to first order, which tasks that pull against each other hardly see in their losses."""
 START = 0.01
-"""share of the loss at the start that is added to a loss near 0, or no change would be small enough"""
+"""This share of the initial loss is added to a loss, because beside a loss near 0 no change would be small enough."""
 _TINY = 1e-300
+"""The least divisor, for losses that are exactly 0."""
 
 
 class Goal(NamedTuple):
@@ -65,7 +81,7 @@ class Goal(NamedTuple):
 
 
 class State(NamedTuple):
-    """The method's state, and the question in progress."""
+    """The method's state, and the check in progress."""
 
     x: Vec
     """(d,) the model"""
@@ -76,11 +92,11 @@ class State(NamedTuple):
     question: int
     """the ranks pause after that many steps"""
     before: Vec
-    """(d,) the model at the last question"""
+    """(d,) the model at the last check"""
     start: float
     """the loss at the start"""
     last: float
-    """the loss at the last question; without bounded votes, for ``stalled`` the lowest mean so far"""
+    """the loss at the last check; without bounded votes, for ``stalled`` the lowest mean so far"""
     asked: Question
     trust: Vec
     """(k,) the screen's trust before the pause"""
@@ -89,6 +105,17 @@ class State(NamedTuple):
     answer: float
     """the last answer; infinite before the first"""
     over: bool
+
+
+class _Verdict(NamedTuple):
+    """The result of a check."""
+
+    reached: bool
+    """whether the goal is reached"""
+    answer: float
+    """the figure that is reported to the user"""
+    loss: float
+    """the loss with which the next check compares"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,11 +146,11 @@ class Until(Wrapped[State]):
     """that of a message"""
     reach: Reach = field(default=Reach(), repr=False)
     first: int = FIRST
-    """rounds before the first question, where each is a step"""
+    """rounds before the first check, where each is a step"""
     noisy: bool = False
     """whether models never come to rest"""
     most: int = 0
-    """rounds after which the first question ends the run, whatever the answer; 0: no limit"""
+    """rounds after which the first check ends the run, whatever the answer; 0: no limit"""
     frozen: bool = True
     """whether a rank stops once it has reached the goal; else the others need its steps"""
     bounded: bool = False
@@ -138,13 +165,21 @@ class Until(Wrapped[State]):
         figure, limit, _ = self.goal
         if figure not in (SETTLED, STALLED):
             _check_metric(figure, self.inner.evaluate(inner, task), view.rank)
-        start, steps = number(task.loss(inner.x)), self.inner.steps_taken(inner)
-        first = self._first(steps)
+        start = number(task.loss(inner.x))
+        steps = self.inner.steps_taken(inner)
+        if figure == STALLED:
+            until_check = int(limit)
+        elif steps is None:
+            until_check = self.first
+        elif isinstance(self.inner, Accelerated):
+            until_check = self.inner.first_question or FIRST
+        else:
+            until_check = FIRST
         return State(
             x=inner.x,
             inner=inner,
             round=view.round,
-            question=(view.round if steps is None else steps) + (int(limit) if figure == STALLED else first),
+            question=(view.round if steps is None else steps) + until_check,
             before=inner.x,
             start=start,
             last=np.inf if figure == STALLED or self.noisy else start,
@@ -162,10 +197,14 @@ class Until(Wrapped[State]):
     def ending(self, state: State) -> str:
         """Return the last answer in words, and what the method says."""
         own = self.inner.ending(state.inner)
-        return self._near(state) + f"; {own}" * bool(own)
+        answer = self._describe_answer(state)
+        return f"{answer}; {own}" if own else answer
 
-    def _near(self, state: State) -> str:
-        figure, limit, answer = self.goal.figure, self._limit, state.answer
+    def _describe_answer(self, state: State) -> str:
+        """Return in words how near the last check came to the goal."""
+        figure = self.goal.figure
+        limit = self._limit
+        answer = state.answer
         if not isfinite(answer):
             return "too few to tell whether models have settled"
         if self._by_predictions:
@@ -173,52 +212,59 @@ class Until(Wrapped[State]):
                 return f"no rank's predictions changed by more than {limit:.2g} of their error in the last third"
             return f"a rank's predictions may still change by {answer:.2g} of their error"
         if figure == SETTLED:
-            what = "the mean loss" if self.noisy else "no loss" if state.over else "a loss"
-            limit *= NOISE if self.noisy else 1
-            verb, most = ("changed", f"less than {limit:.2g}") if state.over else ("still changed", f"{answer:.2g}")
-            verb, most = ("changed", f"more than {limit:.2g}") if what == "no loss" else (verb, most)
-            return f"{what} {verb} by {most} of its size in the last third"
+            return f"{self._describe_change(state)} of its size in the last third"
         if figure == STALLED and self.bounded:
             return f"losses {'no longer' if state.over else 'still'} fell within {limit:g} rounds"
         if figure == STALLED:
-            return f"the mean loss was {state.last:.4g}" + f" and no lower {limit:g} rounds later" * state.over
+            lowest = f"the mean loss was {state.last:.4g}"
+            return f"{lowest} and no lower {limit:g} rounds later" if state.over else lowest
         return f"the mean {figure} is {answer:.4g}"
+
+    def _describe_change(self, state: State) -> str:
+        """Return in words by how much the losses changed before the last check."""
+        if not state.over:
+            subject = "the mean loss" if self.noisy else "a loss"
+            return f"{subject} still changed by {state.answer:.2g}"
+        if self.noisy:
+            return f"the mean loss changed by less than {NOISE * self._limit:.2g}"
+        return f"no loss changed by more than {self._limit:.2g}"
 
     def send(self, state: State, view: View) -> tuple[Vec, ...] | Block:
         """Send the method's message, or one number in all its entries."""
         if state.pause <= 0:
-            return self.inner.send(state.inner, self._view(state, view))
-        return asking(state.asked, self.reach, self.shape, state.x.dtype)
+            return self.inner.send(state.inner, self._make_inner_view(state, view))
+        return make_pause_message(state.asked, self.reach, self.shape, state.x.dtype)
 
     def meanwhile(self, state: State, task: Task, view: View) -> State:
         """Let the method compute, unless it pauses."""
         if state.pause > 0 or (state.over and self.frozen):
             return state
-        inner = self.inner.meanwhile(state.inner, task, self._view(state, view))
+        inner = self.inner.meanwhile(state.inner, task, self._make_inner_view(state, view))
         return state if inner is state.inner else state._replace(inner=inner)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take the method's step, or one round of the question."""
+        """Take the method's step, or one round of the check."""
         if state.over and self.frozen:
             return state
         if state.pause > 0:
             trust = view.trust if state.pause == 1 else state.trust
             asked = state.asked.updated(inbox, self.reach)
-            return self._answered(state._replace(asked=asked, trust=trust, pause=state.pause + 1), task)
-        inner = self.inner.step(state.inner, inbox, mix, task, self._view(state, view))
+            return self._end_check(state._replace(asked=asked, trust=trust, pause=state.pause + 1), task)
+        inner = self.inner.step(state.inner, inbox, mix, task, self._make_inner_view(state, view))
         state = state._replace(x=inner.x, inner=inner, round=state.round + 1, pause=0)
-        steps = self._steps(state)
+        steps = self._count_steps(state)
         if steps >= state.question:
-            return each(self._asked, state, task, self._view(state, view))
-        # The first question has no earlier one whose model it could compare with.
+            return each(self._begin_check, state, task, self._make_inner_view(state, view))
+        # The first check has no earlier one, so it compares with the model at two thirds of its steps.
         early = self._by_predictions and state.answer == np.inf and GROWTH * steps <= state.question
         return state._replace(before=inner.x) if early else state
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the method's metrics; in a pause no message is judged."""
-        found = self.inner.metrics(state.inner, view)
-        paused = state.pause > 1 or state.pause < 0
-        return {**found, "trust": np.full(len(view.sources), np.nan), "distance": []} if paused else found
+        metrics = self.inner.metrics(state.inner, view)
+        if state.pause > 1 or state.pause < 0:
+            return {**metrics, "trust": np.full(len(view.sources), np.nan), "distance": []}
+        return metrics
 
     @property
     def _votes(self) -> bool:
@@ -232,108 +278,125 @@ class Until(Wrapped[State]):
 
     @property
     def _limit(self) -> float:
-        """That of the goal; models that never rest are judged by losses, which change as the square of predictions."""
+        """The goal's limit. Models that never rest are judged by losses, which change as the square of predictions."""
         return self.goal.limit**2 if self.goal.predictions and self.noisy else self.goal.limit
 
-    def _first(self, steps: int | None) -> int:
-        """Return the steps before the first question."""
-        if steps is None:
-            return self.first
-        return (isinstance(self.inner, Brisk) and self.inner.first_question) or FIRST
+    def _count_steps(self, state: State) -> int:
+        """Return the steps of the method so far; unless it counts them itself, each round is one."""
+        steps = self.inner.steps_taken(state.inner)
+        return state.round if steps is None else steps
 
-    def _steps(self, state: State) -> int:
-        taken = self.inner.steps_taken(state.inner)
-        return state.round if taken is None else taken
-
-    def _view(self, state: State, view: View) -> View:
+    def _make_inner_view(self, state: State, view: View) -> View:
         """Return the method's view: the node forgets the trust in a pause, and counts its rounds."""
         return view._replace(round=state.round, trust=state.trust if state.pause < 0 else view.trust)
 
-    def _asked(self, state: State, task: Task, view: View) -> State:
+    def _begin_check(self, state: State, task: Task, view: View) -> State:
         """Begin a pause with this rank's own figure."""
-        value, known = self._figure(state, task, view)
+        value, has_value = self._measure(state, task, view)
         if self._votes:
-            state, value = state._replace(last=value), vote(value, state.last)
-        value = value if known or self.shape[0] else np.inf  # a rank that decides alone, and has no such rows
-        return self._answered(state._replace(asked=Question.begun(value, known, state.x.dtype), pause=1), task)
+            previous = state.last
+            state = state._replace(last=value)
+            value = vote(value, previous)
+        if not (has_value or self.shape[0]):
+            value = np.inf  # A rank that decides alone cannot reach a goal on rows that it lacks.
+        question = Question.begun(value, has_value, state.x.dtype)
+        return self._end_check(state._replace(asked=question, pause=1), task)
 
-    def _answered(self, state: State, task: Task) -> State:
-        """End the pause if the answer is known."""
+    def _end_check(self, state: State, task: Task) -> State:
+        """End the pause and schedule the next one, if the answer is known."""
         answer = state.asked.answer(self.reach)
         if answer is None:
             return state
-        figure, limit, last = self.goal.figure, self._limit, state.last
-        over = answer <= limit
-        if self._votes and figure == STALLED:
-            over = answer >= 0 and isfinite(state.answer)
-        elif self._votes:
-            # The first vote has no loss to compare with. It is noted as a change by the whole size.
-            over, answer = (abs(answer) <= NOISE * limit, abs(answer)) if isfinite(state.answer) else (False, 1.0)
-        elif figure == STALLED:
-            over, last = answer >= last, min(answer, last)
-        elif figure == SETTLED and self.noisy:
-            # From agreed numbers only, because ranks that differ in a bit could decide differently.
-            change = abs(answer - last) / max(answer, _TINY) if isfinite(last) else np.inf
-            over, last, answer = change <= NOISE * limit, answer, change
-        elif figure == SETTLED:
-            last = number(task.loss(state.x))
+        verdict = self._judge(answer, state, task)
+        if self.goal.figure == STALLED:
+            next_check = self._count_steps(state) + int(self._limit)
+        else:
+            next_check = ceil(GROWTH * self._count_steps(state))
         return state._replace(
-            question=self._steps(state) + int(limit) if figure == STALLED else ceil(GROWTH * self._steps(state)),
+            question=next_check,
             before=state.x,
-            last=last,
+            last=verdict.loss,
             pause=-1 if state.pause > 1 else 0,
-            answer=answer,
-            over=state.over or over or 0 < self.most <= state.round,
+            answer=verdict.answer,
+            over=state.over or verdict.reached or 0 < self.most <= state.round,
         )
 
-    def _figure(self, state: State, task: Task, view: View) -> tuple[float, bool]:
-        """Return this rank's figure, and whether it has one."""
-        figure, x = self.goal.figure, state.x
-        if figure == SETTLED:
-            if self.noisy:
-                return float(task.loss(x)) + START * state.start, True
-            if self.goal.predictions:
-                apart = partial(_apart, task, state.start, x)
-                doubt = self.inner.doubt(state.inner, task, view, apart) if isinstance(self.inner, Brisk) else 0.0
-                return max(apart(state.before), doubt), True
-            return _change(task, x, state.before, state.last, state.start), True
+    def _judge(self, answer: float, state: State, task: Task) -> _Verdict:
+        """Return what follows from the answer on which the ranks have agreed."""
+        figure = self.goal.figure
+        if self._votes and figure == STALLED:
+            return _Verdict(answer >= 0 and isfinite(state.answer), answer, state.last)
+        if self._votes and not isfinite(state.answer):
+            # The first vote has no loss to compare with. It is noted as a change by the whole size.
+            return _Verdict(False, 1.0, state.last)
+        if self._votes:
+            return _Verdict(abs(answer) <= NOISE * self._limit, abs(answer), state.last)
         if figure == STALLED:
-            loss, known = held_out_loss(task, x)
-            return loss if known else float(task.loss(x)), True
-        found = self.inner.evaluate(state.inner, task)
-        return found.get(figure, 0.0), figure in found
+            return _Verdict(answer >= state.last, answer, min(answer, state.last))
+        if figure == SETTLED and self.noisy:
+            # Only agreed numbers enter the change, because ranks that differ in a bit could decide differently.
+            change = abs(answer - state.last) / max(answer, _TINY) if isfinite(state.last) else np.inf
+            return _Verdict(change <= NOISE * self._limit, change, answer)
+        if figure == SETTLED:
+            return _Verdict(answer <= self._limit, answer, number(task.loss(state.x)))
+        return _Verdict(answer <= self._limit, answer, state.last)
+
+    def _measure(self, state: State, task: Task, view: View) -> tuple[float, bool]:
+        """Return this rank's figure, and whether it has one."""
+        figure = self.goal.figure
+        x = state.x
+        if figure == STALLED:
+            loss, has_rows = held_out_loss(task, x)
+            return loss if has_rows else float(task.loss(x)), True
+        if figure != SETTLED:
+            metrics = self.inner.evaluate(state.inner, task)
+            return metrics.get(figure, 0.0), figure in metrics
+        if self.noisy:
+            return float(task.loss(x)) + START * state.start, True
+        if not self.goal.predictions:
+            return _measure_change(task, x, state.before, state.last, state.start), True
+        distance = partial(_measure_distance, task, state.start, x)
+        residual = 0.0
+        if isinstance(self.inner, Accelerated):
+            residual = self.inner.doubt(state.inner, task, view, distance)
+        return max(distance(state.before), residual), True
 
 
-def _change(task: Task, x: Vec, before: Vec, last: float, start: float) -> float:
+def _measure_change(task: Task, x: Vec, before: Vec, last: float, start: float) -> float:
     """Return the relative change of the loss from ``last``, that of the model ``before``; ``start`` was the first."""
     loss = float(task.loss(x))
-    # The slope as well, because a loss that swings may be where it was before.
+    # The slope counts as well, because a loss that swings may be where it was before.
     slope = _SWING * abs(float(task.grad(x) @ (x - before)))
     return max(abs(loss - last), slope) / max(loss + START * start, _TINY)
 
 
-def _apart(task: Task, start: float, x: Vec, before: Vec) -> float:
+def _measure_distance(task: Task, start: float, x: Vec, before: Vec) -> float:
     """Return how far the predictions of ``x`` are from those of ``before``, relative to their error."""
-    apart = abs(float((task.grad(x) - task.grad(before)) @ (x - before)))
-    return float((apart / max(2 * (float(task.loss(x)) + START * start), _TINY)) ** 0.5)
+    divergence = abs(float((task.grad(x) - task.grad(before)) @ (x - before)))
+    return float((divergence / max(2 * (float(task.loss(x)) + START * start), _TINY)) ** 0.5)
 
 
-@np.errstate(all="ignore")  # the data of a Byzantine rank may be anything
+@np.errstate(all="ignore")  # The data of a Byzantine rank may be anything.
 def steps_alone(task: Smooth, x: Vec, limit: float, most: int) -> int:
-    """Return after how many gradient steps of length 1 / L from ``x`` the loss has settled, at most ``most``."""
+    """Return after how many gradient steps of length 1 / L from ``x`` the loss has converged, at most ``most``."""
     start = last = float(task.loss(x))
-    steps, question = 0, FIRST
-    while question < most and task.smoothness > 0:
+    steps = 0
+    next_check = FIRST
+    while next_check < most and task.smoothness > 0:
         before = x
-        for _ in range(question - steps):
+        for _ in range(next_check - steps):
             x = x - task.grad(x) / task.smoothness
-        if not _change(task, x, before, last, start) > limit:
-            return question
-        steps, question, last = question, ceil(GROWTH * question), float(task.loss(x))
-    return min(question, most)
+        if not _measure_change(task, x, before, last, start) > limit:
+            return next_check
+        steps = next_check
+        next_check = ceil(GROWTH * steps)
+        last = float(task.loss(x))
+    return min(next_check, most)
 
 
-def asking(question: Question, reach: Reach, shape: tuple[int, int], dtype: np.dtype[Any]) -> tuple[Vec, ...]:
+def make_pause_message(
+    question: Question, reach: Reach, shape: tuple[int, int], dtype: np.dtype[Any]
+) -> tuple[Vec, ...]:
     """Return the message of a pause, in the shape (f, d) of all others."""
     f, d = shape
     return (np.full(d, question.number(reach), dtype, like=question.most.x),) * f
@@ -345,8 +408,8 @@ def held_out_loss(task: Task, x: Vec) -> tuple[float, bool]:
     return (float(losses.mean()), True) if losses.size else (0.0, False)
 
 
-def _check_metric(name: str, known: Mapping[str, float], rank: int) -> None:
+def _check_metric(name: str, metrics: Mapping[str, float], rank: int) -> None:
     """Raise ConfigError for a metric that no rank can have; one without such rows has no say."""
     part = name.rpartition("_")[0]
-    if name not in known and any(key.startswith(part) for key in known):
-        raise ConfigError(f"--stop {name}: rank {rank} has no such metric. Known: {', '.join(known)}.")
+    if name not in metrics and any(key.startswith(part) for key in metrics):
+        raise ConfigError(f"--stop {name}: rank {rank} has no such metric. Known: {', '.join(metrics)}.")

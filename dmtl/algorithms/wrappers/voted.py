@@ -28,7 +28,7 @@ from dmtl.algorithms.wrappers.tuned import AS_GOOD, Path, Tuned
 from dmtl.algorithms.wrappers.until import held_out_loss
 from dmtl.core.types import Inbox, Mix, Task, Vec, View
 
-__all__ = ["State", "Voted", "searched"]
+__all__ = ["State", "Voted", "search_path"]
 
 _ABSTAINS = 1.0
 """is sent in place of a vote; like any number beyond ``VOTE`` it does not count"""
@@ -67,7 +67,7 @@ class Voted(Tuned):
     """``Tuned`` with a bounded vote for each rank, on paths that go on while the value at an end is the best."""
 
     trial: int = 0
-    """rounds for each value, with Byzantine ranks; 0: until the models have settled"""
+    """rounds for each value, with Byzantine ranks; 0: until the models have converged"""
     rounds: int = 0
     """those of the whole run, where no goal ends it"""
 
@@ -75,7 +75,7 @@ class Voted(Tuned):
         """Start with the first value of the first setting."""
         unknown = np.full(sum(len(path.labels) for path in self.paths), np.nan)
         nothing = Question.begun(0.0, False, x0.dtype)
-        return self._next(State(x0, None, 0, 0, 0, (), unknown, unknown, x0, nothing, False, False), view)
+        return self._start_next_run(State(x0, None, 0, 0, 0, (), unknown, unknown, x0, nothing, False, False), view)
 
     def done(self, state: Any) -> bool:
         """Return whether the last run has ended."""
@@ -85,68 +85,78 @@ class Voted(Tuned):
         """Return the chosen settings, and how the last run ended."""
         if state.stage < len(state.losses):
             return f"no setting is chosen yet; values tried: {np.isfinite(state.scores).sum()}"
-        chosen = ", ".join(path.labels[place] for path, place in zip(self.paths, state.places, strict=True))
-        last = self._current(state).algorithm.ending(state.inner)
-        return f"chosen{' by this rank' * bool(self.trial)}: {chosen}" + f"; {last}" * bool(last)
+        chosen = ", ".join(path.labels[index] for path, index in zip(self.paths, state.places, strict=True))
+        last = self._get_choice(state).algorithm.ending(state.inner)
+        text = f"chosen by this rank: {chosen}" if self.trial else f"chosen: {chosen}"
+        return f"{text}; {last}" if last else text
 
     def step(self, state: Any, inbox: Inbox, mix: Mix, task: Task, view: View) -> Any:
         """Take the step of the present run, or one round of the vote after it."""
         if state.over:
             return state
         if state.asking and self.trial:
-            return self._scored(state, _median(state.asked.number(Reach()), inbox), view)
+            return self._record_score(state, _median(state.asked.number(Reach()), inbox), view)
         if state.asking:
-            return self._counted(state._replace(asked=state.asked.updated(inbox, self.reach)), view)
-        algorithm, own = self._current(state)
-        inner = algorithm.step(state.inner, inbox, mix, own, self._view(state, view))
+            return self._count_votes(state._replace(asked=state.asked.updated(inbox, self.reach)), view)
+        algorithm, own = self._get_choice(state)
+        inner = algorithm.step(state.inner, inbox, mix, own, self._make_inner_view(state, view))
         state = state._replace(x=inner.x, inner=inner, round=view.round + 1)
         if state.stage == len(state.losses):
             return state._replace(over=algorithm.done(inner))
         ended = view.round + 1 - state.began >= self.trial if self.trial else algorithm.done(inner)
-        return self._voting(state, own, view) if ended else state
+        return self._begin_vote(state, own, view) if ended else state
 
-    def _voting(self, state: State, task: Task, view: View) -> State:
+    def _begin_vote(self, state: State, task: Task, view: View) -> State:
         """Begin the vote on the value that has been tried."""
-        loss, known = held_out_loss(task, state.x)
-        losses, other = state.losses.copy(), self._beside(state)
+        loss, has_rows = held_out_loss(task, state.x)
+        losses = state.losses.copy()
+        other = self._find_reference(state)
         losses[state.stage] = loss
-        # A rank that chooses alone needs no bound.
-        own = vote(loss, losses[other], VOTE if self.shape[0] else np.inf) if known else _ABSTAINS * bool(self.trial)
-        state = state._replace(losses=losses, asked=Question.begun(own, known, state.x.dtype), asking=True)
-        return state if self.trial else self._counted(state, view)
+        if has_rows:
+            bound = VOTE if self.shape[0] else np.inf  # A rank that chooses alone needs no bound.
+            own = vote(loss, losses[other], bound)
+        else:
+            own = _ABSTAINS if self.trial else 0.0
+        state = state._replace(losses=losses, asked=Question.begun(own, has_rows, state.x.dtype), asking=True)
+        return state if self.trial else self._count_votes(state, view)
 
-    def _counted(self, state: State, view: View) -> State:
+    def _count_votes(self, state: State, view: View) -> State:
         """Go on if the mean of the votes is known."""
         mean = state.asked.answer(self.reach)
-        return state if mean is None else self._scored(state, mean, view)
+        return state if mean is None else self._record_score(state, mean, view)
 
-    def _scored(self, state: State, result: float, view: View) -> State:
+    def _record_score(self, state: State, result: float, view: View) -> State:
         """Note the result of a vote, and start the next run."""
-        scores, other, path = state.scores.copy(), self._beside(state), self._span(state.stage)
+        scores = state.scores.copy()
+        other = self._find_reference(state)
+        path = self._find_span(state.stage)
         scores[state.stage] = 0.0 if other == state.stage else scores[other] + result
         best = state.x if scores[state.stage] <= np.nanmin(scores[path]) else state.best
-        return self._next(state._replace(scores=scores, best=best), view._replace(round=view.round + 1))
+        return self._start_next_run(state._replace(scores=scores, best=best), view._replace(round=view.round + 1))
 
-    def _next(self, state: State, view: View) -> State:
+    def _start_next_run(self, state: State, view: View) -> State:
         """Start the run of the next value, or the last run."""
-        places, stage, start = list[int](), len(state.scores), 0
+        indices = list[int]()
+        stage = len(state.scores)
+        start = 0
         for path in self.paths:
-            place, chosen = path.first, True
+            index = path.first
+            chosen = True
             if stage == len(state.scores):
-                place, chosen = searched(path, state.scores[start : start + len(path.labels)], bool(self.trial))
-            stage = stage if chosen else start + place
-            places.append(place)
+                index, chosen = search_path(path, state.scores[start : start + len(path.labels)], bool(self.trial))
+            stage = stage if chosen else start + index
+            indices.append(index)
             start += len(path.labels)
-        onwards = stage == state.stage + 1 and self._span(stage) == self._span(state.stage)
-        state = state._replace(began=view.round, stage=stage, places=tuple(places), asking=False)
-        algorithm, own = self._current(state)
-        inner = algorithm.init(state.x if onwards else state.best, own, self._view(state, view))
+        onwards = stage == state.stage + 1 and self._find_span(stage) == self._find_span(state.stage)
+        state = state._replace(began=view.round, stage=stage, places=tuple(indices), asking=False)
+        algorithm, own = self._get_choice(state)
+        inner = algorithm.init(state.x if onwards else state.best, own, self._make_inner_view(state, view))
         return state._replace(x=inner.x, inner=inner)
 
-    def _places(self, state: Any) -> tuple[int, ...]:
+    def _get_indices(self, state: Any) -> tuple[int, ...]:
         return tuple(state.places)
 
-    def _span(self, stage: int) -> slice:
+    def _find_span(self, stage: int) -> slice:
         """Return the values of the path that has this one; none for the last run."""
         start = 0
         for path in self.paths:
@@ -155,9 +165,10 @@ class Voted(Tuned):
             start += len(path.labels)
         return slice(start, start)
 
-    def _beside(self, state: State) -> int:
+    def _find_reference(self, state: State) -> int:
         """Return the value with which the present one is compared; itself if it is the first on its path."""
-        path, stage = self._span(state.stage), state.stage
+        path = self._find_span(state.stage)
+        stage = state.stage
         near = (other for other in (stage - 1, stage + 1) if path.start <= other < path.stop)
         return next((other for other in near if not np.isnan(state.scores[other])), stage)
 
@@ -169,9 +180,10 @@ def _median(own: float, inbox: Inbox) -> float:
     return float(np.median(votes)) if len(votes) else 0.0
 
 
-def searched(path: Path, scores: Vec, whole: bool) -> tuple[int, bool]:
-    """Return the place to try next and False, or the chosen place and True; ``whole``: every value is tried."""
-    low, high = path.before, len(scores) - path.after
+def search_path(path: Path, scores: Vec, whole: bool) -> tuple[int, bool]:
+    """Return the index to try next and False, or the chosen index and True; ``whole``: every value is tried."""
+    low = path.before
+    high = len(scores) - path.after
     untried = np.isnan(scores)
     if whole and untried.any():
         return int(untried.argmax()), False
@@ -181,10 +193,10 @@ def searched(path: Path, scores: Vec, whole: bool) -> tuple[int, bool]:
             low -= 1
         elif high < len(scores) and part[-1] < part[:-1].min() - _SAME:
             high += 1
-        elif not part.any():  # nothing speaks against the default
+        elif not part.any():  # Nothing speaks against the default.
             return path.first, True
         else:
             # Far out the losses are flat and methods slow, so a value beyond the first grid has to earn its place.
             order = [*range(path.before, high), *reversed(range(low, path.before))]
-            return next(place for place in order if scores[place] <= part.min() + np.log(AS_GOOD)), True
+            return next(index for index in order if scores[index] <= part.min() + np.log(AS_GOOD)), True
     return low + int(untried[low:high].argmax()), False

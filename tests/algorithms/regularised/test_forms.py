@@ -13,7 +13,7 @@ from dmtl.algorithms.penalties.quadratic import Mean
 from dmtl.algorithms.penalties.spectral import Clustered, LowRank
 from dmtl.algorithms.penalties.spectral import Relationship as Relations
 from dmtl.algorithms.penalties.sums import Dirty, Robust, RobustFeatures
-from dmtl.algorithms.regularised._engines import lifted
+from dmtl.algorithms.regularised._engines import make_lifted
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised.clustered import ClusteredMTL
 from dmtl.algorithms.regularised.dirty import DirtyModel
@@ -46,13 +46,13 @@ def test_a_form_is_the_general_algorithm_for_the_penalty_of_the_method(piece, se
     plain = piece(**settings).on_graph(INFO)
     assert isinstance(plain, Certified)
     assert (plain.method if piece is Relationship else plain) == Replicated(penalty, INFO)
-    assert piece(**settings, form="lifted").on_graph(INFO) == lifted(penalty, "nids", INFO)
-    assert piece(**settings, form="lifted", engine="dadmm").on_graph(INFO) == lifted(penalty, "dadmm", INFO)
+    assert piece(**settings, form="lifted").on_graph(INFO) == make_lifted(penalty, "nids", INFO)
+    assert piece(**settings, form="lifted", engine="dadmm").on_graph(INFO) == make_lifted(penalty, "dadmm", INFO)
 
 
 def test_methods_of_a_single_form_are_the_general_algorithm_too():
-    assert MeanRegularised(0.7, "extra").on_graph(INFO) == lifted(Mean(0.7), "extra", INFO)
-    assert DirtyModel(0.9, 0.3, "pg-extra").on_graph(INFO) == lifted(Dirty(0.9, 0.3), "pg-extra", INFO)
+    assert MeanRegularised(0.7, "extra").on_graph(INFO) == make_lifted(Mean(0.7), "extra", INFO)
+    assert DirtyModel(0.9, 0.3, "pg-extra").on_graph(INFO) == make_lifted(Dirty(0.9, 0.3), "pg-extra", INFO)
     assert SMTL(Mean(0.5)).on_graph(INFO) == Replicated(Mean(0.5), INFO)
     assert SMTL(Rows(0.5), accelerate=False).on_graph(INFO) == Replicated(Rows(0.5), INFO, False)
 

@@ -7,7 +7,7 @@ import pytest
 
 from dmtl.algorithms.consensus.graph_info import graph_info
 from dmtl.algorithms.penalties.penalty import Summed
-from dmtl.algorithms.regularised._replicated import replicated
+from dmtl.algorithms.regularised._replicated import make_replicated
 from dmtl.algorithms.regularised.central import CentralFISTA, CentralISTA
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.registry import find
@@ -32,7 +32,7 @@ def test_every_iterate_is_that_of_the_central_method(name, shape):
     piece, graph, tasks = find("penalty", name), GRAPHS[shape], quadratics(8)
     penalty, info = piece(**piece.example), graph_info(graph)
     for central, fast in ((CentralFISTA, True), (CentralISTA, False)):
-        every = models(graph, replicated("smtl", penalty, info, fast), tasks, info.diameter, len(info.roots), 12)
+        every = models(graph, make_replicated("smtl", penalty, info, fast), tasks, info.diameter, len(info.roots), 12)
         assert np.allclose(every, models(graph, central(penalty), tasks, 0, 1, 12), rtol=0, atol=1e-12)
 
 
@@ -40,7 +40,7 @@ def test_every_iterate_is_that_of_the_central_method(name, shape):
 def test_few_tasks_with_many_features_send_columns_and_have_the_same_iterates(name):
     piece, graph, tasks = find("penalty", name), GRAPHS["random"], quadratics(8, 150)
     penalty, info = piece(**piece.example), graph_info(graph)
-    method = replicated("smtl", penalty, info)
+    method = make_replicated("smtl", penalty, info)
     assert method.message_shape(tasks[0]) == (1, 8 * penalty.copies * 150 + 1)
     every = models(graph, method, tasks, info.diameter, len(info.roots), 12)
     assert np.allclose(every, models(graph, CentralFISTA(penalty), tasks, 0, 1, 12), rtol=0, atol=1e-12)
@@ -48,4 +48,4 @@ def test_few_tasks_with_many_features_send_columns_and_have_the_same_iterates(na
 
 def test_a_penalty_that_needs_more_than_one_sum_is_refused():
     with pytest.raises(ConfigError, match=r"'smtl' .*Peaks"):
-        replicated("smtl", find("penalty", "l1inf")(), graph_info(GRAPHS["ring"]))
+        make_replicated("smtl", find("penalty", "l1inf")(), graph_info(GRAPHS["ring"]))

@@ -11,7 +11,7 @@ import pytest
 from dmtl.algorithms.consensus.question import VOTE
 from dmtl.algorithms.consensus.typical import SPREAD, largest_typical
 from dmtl.algorithms.wrappers.tuned import Path
-from dmtl.algorithms.wrappers.voted import searched
+from dmtl.algorithms.wrappers.voted import search_path
 from dmtl.core.types import Attack
 from dmtl.experiment.config import load
 from dmtl.experiment.nodes import common_smoothness
@@ -104,15 +104,15 @@ def test_forged_votes_stay_between_honest_ones_and_all_ranks_end_together(tmp_pa
 def test_a_grid_goes_on_while_its_end_is_the_best(best, tried):
     path, true = Path(tuple("abcdefghi"), 5, 3, 2), np.abs(np.arange(9.0) - best)
     scores, order = np.full(9, np.nan), []
-    while not (found := searched(path, scores, whole=False))[1]:
+    while not (found := search_path(path, scores, whole=False))[1]:
         order.append(found[0])
         scores[found[0]] = true[found[0]]
     assert (order, found[0]) == (tried, best)
-    assert searched(path, true, whole=True) == (best, True)
+    assert search_path(path, true, whole=True) == (best, True)
 
 
 def test_a_value_beyond_the_first_grid_must_gain_more_than_noise():
-    assert searched(Path(tuple("abcdefghi"), 5, 3, 2), 0.005 * np.arange(9.0), whole=True) == (3, True)
+    assert search_path(Path(tuple("abcdefghi"), 5, 3, 2), 0.005 * np.arange(9.0), whole=True) == (3, True)
 
 
 def test_targets_that_are_noise_get_a_ridge_beyond_the_first_grid(tmp_path):
