@@ -125,16 +125,16 @@ class Swept(Voted):
                 chosen = False
                 if not untried.any():
                     index, chosen = search_path(path, state.scores[span], False)
-                    best = state.models[start + index if chosen else self._find_reference(state, start + index)]
+                    best = state.models[start + index if chosen else self._find_reference_of(state, start + index)]
                 stage = stage if chosen else start + index
                 close = path.close
             indices.append(index)
             start = span.stop
         warm = close and not state.asking and state.inner is not None
         state = state._replace(began=view.round, stage=stage, places=tuple(indices), asking=False)
-        return self._start_run(state, None if warm else best, self._make_inner_view(state, view))
+        return self._start_trial(state, None if warm else best, self._make_inner_view(state, view))
 
-    def _start_run(self, state: State, x: Vec | None, view: View) -> State:
+    def _start_trial(self, state: State, x: Vec | None, view: View) -> State:
         """Start the present run at the model ``x``; for None, from the state of the last run."""
         algorithm, own = self._get_choice(state)
         method = cast(Accelerated[Any], cast(Until, algorithm).inner)
@@ -154,7 +154,7 @@ class Swept(Voted):
         waiting = np.flatnonzero(np.isnan(state.scores) & ~np.isnan(state.losses))
         return [int(stage) for stage in waiting[: len(state.votes.x) - 1]]
 
-    def _find_reference(self, state: State, stage: int) -> int:
+    def _find_reference_of(self, state: State, stage: int) -> int:
         """Return the value with which that one is compared; itself if it is the first on its path."""
         path = self._find_span(stage)
         if stage > path.start and not np.isnan(state.losses[stage - 1]):
@@ -166,7 +166,7 @@ class Swept(Voted):
         own = np.zeros_like(state.votes.x)
         stages = self._list_pending(state)
         own[: len(stages)] = _compute_votes(
-            state.losses[stages], state.losses[[self._find_reference(state, at) for at in stages]]
+            state.losses[stages], state.losses[[self._find_reference_of(state, at) for at in stages]]
         )
         own[-1] = self._get_choice(state).task.held_out_rows > 0
         return state._replace(votes=Averaging(own), results=Largest(own), asking=True)
@@ -183,7 +183,7 @@ class Swept(Voted):
             return state
         scores = state.scores.copy()
         for index, stage in enumerate(self._list_pending(state)):
-            other = self._find_reference(state, stage)
+            other = self._find_reference_of(state, stage)
             scores[stage] = 0.0 if other == stage else scores[other] + state.results.x[index]
         return self._start_next_stage(state._replace(scores=scores), view._replace(round=view.round + 1))
 
