@@ -42,6 +42,13 @@ SETS = {
     "deaths": GroupedSet("COUNT/medpar", "provnum", "died", "age80", "hmo white type2 type3"),
     "wheeze": GroupedSet("geepack/ohio", "id", "resp", "age", "smoke"),
     "pancreatitis": GroupedSet("medicaldata/indo_rct", "site", "outcome", "rx", "age risk gender sod pep recpanc"),
+    "houses": GroupedSet("plm/Hedonic", "townid", "mv", "lstat", "crim zn indus chas nox rm age dis rad tax ptratio"),
+    "spruces": GroupedSet("MASS/Sitka", "tree", "size", "Time", "treat"),
+    "rats": GroupedSet("nlme/BodyWeight", "Rat", "weight", "Time", "Diet"),
+    "states": GroupedSet("plm/Produc", "state", "gsp", "emp", "pcap pc unemp"),
+    "cigarettes": GroupedSet("plm/Cigar", "state", "sales", "price", "year pop cpi ndi pimin"),
+    "wages": GroupedSet("plm/Males", "nr", "wage", "exper", "school union married health"),
+    "pupils": GroupedSet("mlmRev/Hsb82", "school", "mAch", "ses", "minrty sx meanses sector"),
 }
 
 

@@ -152,6 +152,14 @@ def draw_rare_events(rng):
     return Study(site, x, y, (-4.5, 0.5, 0.7), "logistic")
 
 
+def draw_rare_level(rng):
+    """Return two classes, and an indicator that is 1 in about one row of a site."""
+    site = np.arange(12).repeat(25)
+    x = np.column_stack((rng.normal(size=300), rng.random(300) < 0.05))
+    y = draw_outcomes(rng, -1.5 + x @ [0.5, 0.5] + rng.normal(0, 0.5, 12)[site], "logistic")
+    return Study(site, x, y, (-1.5, 0.5, 0.5), "logistic")
+
+
 def draw_overdispersed(rng):
     study = draw_plain(rng, rows=30, loss="poisson")
     scores = 1.5 + study.x @ [0.3, 0.5] + rng.normal(0, 0.4, 20)[study.site]
@@ -178,6 +186,7 @@ SCENARIOS: dict[str, Callable[[np.random.Generator], Study]] = {
     "classes": partial(draw_plain, rows=30, level_sd=0.7, loss="logistic"),
     "classes, 4 rows": partial(draw_plain, sites=80, rows=4, level_sd=2.0, slope_sd=0.0, loss="logistic"),
     "rare events": draw_rare_events,
+    "rare level": draw_rare_level,
     "counts": partial(draw_plain, rows=30, effect=0.5, level_sd=0.7, slope_sd=0.0, loss="poisson"),
     "overdispersed counts": draw_overdispersed,
 }

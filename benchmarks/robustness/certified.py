@@ -17,7 +17,14 @@ import numpy as np
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from benchmarks.accuracy.simulated_sites import Study, draw_outcomes, draw_plain, find_half_widths, fit_study, list_effects
+from benchmarks.accuracy.simulated_sites import (
+    Study,
+    draw_outcomes,
+    draw_plain,
+    find_half_widths,
+    fit_study,
+    list_effects,
+)
 from benchmarks.harness import parser, table
 from dmtl._mixed.findings import Findings
 
@@ -78,12 +85,20 @@ def measure(sites: int, loss: str, draws: int, lies: list[str], seed: int) -> li
         gross = widths["shift 1,000"]
         lines.append(
             [
-                *(f"{sites}", loss, effect, f"{min(one[1] for one in held.values()):.0f}", f"{held[worst][0]:.1f}", worst),
+                *(
+                    f"{sites}",
+                    loss,
+                    effect,
+                    f"{min(one[1] for one in held.values()):.0f}",
+                    f"{held[worst][0]:.1f}",
+                    worst,
+                ),
                 *(f"{np.median(results[effect, '']):.1f}", f"{max(map(np.median, widths.values())):.1f}"),
                 *(f"{np.median(gross):.1f}", f"{100 * np.mean(gross < 100):.0f}"),
             ]
         )
-        if "--all" in sys.argv: print(effect, {lie: (*held[lie].round().tolist(), float(np.median(widths[lie]).round(1))) for lie in lies})
+        if "--all" in sys.argv:
+            print(effect, {lie: (*held[lie].round().tolist(), float(np.median(widths[lie]).round(1))) for lie in lies})
     return lines
 
 
@@ -91,8 +106,12 @@ def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("--draws", type=int, default=200)
     flags.add_argument("--sites", type=int, nargs="+", default=[10, 20, 100, 1000])
-    flags.add_argument("--losses", nargs="+", default=["least-squares"], choices=["least-squares", "logistic", "poisson"])
-    flags.add_argument("--lies", nargs="+", default=list(LIES), choices=list(LIES), help="'shift 1,000' is always tried")
+    flags.add_argument(
+        "--losses", nargs="+", default=["least-squares"], choices=["least-squares", "logistic", "poisson"]
+    )
+    flags.add_argument(
+        "--lies", nargs="+", default=list(LIES), choices=list(LIES), help="'shift 1,000' is always tried"
+    )
     flags.add_argument("--seed", type=int, default=0)
     flags.add_argument("--all", action="store_true")
     given = flags.parse_args()

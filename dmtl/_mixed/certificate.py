@@ -34,8 +34,8 @@ from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["Certificates", "certify"]
 
-UPPER = 0.975
-"""The upper end of a 95 % interval."""
+UPPER = 0.985
+"""The upper end of each subset's interval. It has 97 %, so that 2 % are left for what the argument does not cover."""
 MOST_STEPS = 5
 RIDGE = 1e-8
 """Keeps the information of a subset invertible; that of all tasks is the identity."""

@@ -224,6 +224,6 @@ def _find_scales(tasks: Tasks, design: Design) -> Scales:
         varying = np.isin(np.arange(len(varying)), design.random)
     if design.has_intercept:
         varying = np.append(varying, design.has_levels)
-    squares /= screen.find_tolerances(tasks, design)
+    squares /= screen.find_tolerances(tasks, design).mean(axis=1)
     weights = np.minimum(1.0, 9 * typical / (squares + screen.TINY)) if design.robust else np.ones(len(squares))
     return Scales(target_variance, target_variance / feature_variance, np.repeat(varying, design.scores), weights)

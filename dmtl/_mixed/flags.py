@@ -34,8 +34,17 @@ parameters would expose."""
 MOST_NOISE = 25.0
 """Times the typical residual variance up to which a task's own excuses its deviation."""
 SWAP_CANDIDATES = 6
-REPAIRED = 0.6
-"""The share of the limit of an outlier below which a task must come for a repair to count."""
+REPAIRED = 0.05
+"""The p-value that a task must reach for a repair to count."""
+TRUSTED = 0.5
+"""The weight of the screen from which on a task informs the first scale."""
+RESCALINGS = 3
+PRIOR_TASKS = 2.0
+"""The fitted variances count as so many tasks in a scale."""
+LEAST_SCALE = 0.5
+"""Of the fitted deviation. Tasks that happen to be equal must not make outliers of the others."""
+FITTING = 0.005
+"""The p-value above which a task informs the scale. Suspects would widen it, and hide in it."""
 LEAST_COLLUDING_RANK = 10
 """In fewer dimensions honest tasks often point the same way by chance."""
 COLLUDING = 0.3
@@ -57,7 +66,7 @@ def flag_tasks(fit: Fit) -> tuple[Indices, Indices]:
         return flags, columns
     judge = _Judge(fit)
     misfit = judge.misfit
-    is_outlying = misfit.excess > 1
+    is_outlying = _select_outliers(misfit.p_values)
 
     def mark(chosen: Mask, flag: Flag, features: Indices | None = None) -> None:
         flags[chosen] = flag
@@ -101,8 +110,8 @@ class _Misfit(NamedTuple):
     """(m, d) Their scores in standard deviations."""
     mean_squares: Vec
     """(m,) Of their whitened residuals."""
-    excess: Vec
-    """(m,) The larger of the two over its limit."""
+    p_values: Vec
+    """(m,) Of the more extreme of the two."""
 
 
 class _Judge:
@@ -118,43 +127,58 @@ class _Judge:
         # Shrinking the effect of a column that is constant within tasks would make outliers of the few that have it.
         prior_variances = np.where(fit.scales.varying, estimate.mean_variances, FLAT * fit.scales.target_variance)
         self._mean = estimate_mean(estimate.rows, estimate.weights, prior_variances)
-        self._scale = 1.0
-        everybody = np.ones(len(fit.used), np.bool_)
-        self.misfit = self.measure(fit.tasks, everybody)
-        # The screen shortens honest tails, so the variance is taken anew from the tasks that fit.
-        fitting = self.misfit.z_scores[self.misfit.excess <= 1]
-        self._scale = np.sqrt(np.maximum(np.square(fitting).sum(axis=0) / np.maximum((fitting != 0).sum(axis=0), 1), 1))
-        self.misfit = self.measure(fit.tasks, everybody)
+        # A group of outliers inflates the fitted variances and hides in them. So centre and scale are taken anew, first
+        # from the tasks that the screen trusts, and then from all that fit these, since it also distrusts honest tails.
+        z_scores, mean_squares = self._standardise(fit.tasks, np.ones(len(fit.used), np.bool_))
+        fitting = self._weights >= min(TRUSTED, np.median(self._weights))
+        for _ in range(RESCALINGS):
+            counts = np.maximum(np.count_nonzero(z_scores[fitting], axis=0), 1)
+            self._centres = z_scores[fitting].sum(axis=0) / (counts + PRIOR_TASKS)
+            squares = np.square((z_scores - self._centres) * (z_scores != 0))[fitting].sum(axis=0)
+            self._scales = np.sqrt((squares + PRIOR_TASKS) / (counts - 1 + PRIOR_TASKS))
+            self.misfit = self._test(z_scores, mean_squares, fit.tasks)
+            fitting = (self.misfit.p_values > FITTING) | (fitting & fit.used)
 
     def measure(self, tasks: Tasks, chosen: Mask) -> _Misfit:
         """Return the misfit of the ``chosen`` (n,) tasks of the fit, if their summaries were ``tasks``."""
-        from scipy.special import stdtrit
+        return self._test(*self._standardise(tasks, chosen), tasks)
 
-        fit = self._fit
-        between = tasks.x @ fit.independent.covariance() @ tasks.x.mT
+    def _standardise(self, tasks: Tasks, chosen: Mask) -> tuple[Mat, Vec]:
+        """Return the z-scores (m, d), 0 where the rows say nothing, and the mean squared residuals (m,)."""
+        between = tasks.x @ self._fit.independent.covariance() @ tasks.x.mT
         x, y = whiten(tasks, self._noises[chosen], self._widths[chosen, None, None] * between)
         residuals = y - x @ self._mean.value
         # A task that is part of the mean lies nearer to it, and one that is not lies farther.
         signs = 1 - 2 * self._weights[chosen, None, None]
-        hat_blocks = x @ self._mean.covariance @ x.mT
-        values, vectors = np.linalg.eigh(signs * hat_blocks)
-        covariances = vectors * np.maximum(1 + values, 1e-9)[:, None, :] @ vectors.mT
-        tolerances = self._tolerances[chosen]
+        covariances = (1 + 1e-9) * np.eye(x.shape[1]) + signs * (x @ self._mean.covariance @ x.mT)
         variances = np.einsum("nrd,nrd->nd", x, covariances @ x)
         informative = variances > 1e-6 * np.einsum("nrd,nrd->nd", x, x) + 1e-12 * variances.max(axis=1, keepdims=True)
-        deviations = self._scale * np.sqrt(np.maximum(variances * tolerances[:, None], screen.TINY))
+        tolerances = self._tolerances[chosen]
+        deviations = np.sqrt(np.maximum(variances * tolerances, screen.TINY))
+        squares = np.vecdot(residuals, np.linalg.solve(covariances, residuals[:, :, None])[:, :, 0])
         z_scores = informative * np.einsum("nr,nrd->nd", residuals, x) / deviations
-        squares = np.einsum("nr,nrs->ns", residuals, vectors) ** 2 / np.maximum(1 + values, 1e-9)
-        mean_squares = squares.sum(axis=1) / (tasks.ranks * tolerances * np.mean(np.square(self._scale)))
+        return z_scores, squares / (tasks.ranks * tolerances.mean(axis=1))
 
-        count = len(fit.used)
-        tests = np.clip(informative.sum(axis=1), 1, 2 * tasks.ranks)
-        z_limits = -stdtrit(SCALE_DOF * count, FALSE_ALARMS / 2 / count / np.arange(1, tests.max() + 1))[tests - 1]
-        normal_limit = -stdtrit(SCALE_DOF * count, FALSE_ALARMS / count)
-        limits = np.maximum(screen.chi_squared_quantile(1.0 * tasks.ranks, normal_limit), LEAST_MISFIT)
-        return _Misfit(
-            z_scores, mean_squares, np.maximum(np.abs(z_scores).max(axis=1) / z_limits, np.sqrt(mean_squares / limits))
-        )
+    def _test(self, z_scores: Mat, mean_squares: Vec, tasks: Tasks) -> _Misfit:
+        from scipy.special import stdtr
+
+        tests = np.clip(np.count_nonzero(z_scores, axis=1), 1, 2 * tasks.ranks)
+        z_scores = (z_scores - self._centres) * (z_scores != 0) / np.maximum(self._scales, LEAST_SCALE)
+        mean_squares = mean_squares / max(float(np.mean(self._scales**2)), 1.0)
+        dof = SCALE_DOF * len(self._weights)
+        # The cube root of a mean square is nearly normal (Wilson and Hilferty).
+        chance = 2 / (9 * tasks.ranks)
+        joint = np.where(mean_squares > LEAST_MISFIT, (np.cbrt(mean_squares) - 1 + chance) / np.sqrt(chance), 0.0)
+        p_values = np.minimum(2 * tests * stdtr(dof, -np.abs(z_scores).max(axis=1)), stdtr(dof, -joint))
+        return _Misfit(z_scores, mean_squares, p_values)
+
+
+def _select_outliers(p_values: Vec) -> Mask:
+    """Return the outliers by Benjamini and Hochberg's rule, under which a group needs less evidence than one task."""
+    ascending = np.sort(p_values)
+    passes = ascending <= FALSE_ALARMS * np.arange(1, len(ascending) + 1) / len(ascending)
+    is_outlying: Mask = p_values <= ascending[passes].max(initial=-1.0)
+    return is_outlying
 
 
 def _find_swaps(fit: Fit, judge: _Judge, flagged: Indices, suspicion: Mat) -> Indices:
@@ -177,10 +201,11 @@ def _find_swaps(fit: Fit, judge: _Judge, flagged: Indices, suspicion: Mat) -> In
     chosen = np.isin(np.arange(len(fit.used)), flagged)
     tasks = fit.tasks.select(chosen)
     raw = (tasks.x @ to_raw).reshape(*tasks.y.shape, design.features, design.scores)
+    oversized = ((fit.units.feature_sizes > 0) | fit.units.out_of_range)[flagged]
     usual_sizes = screen.upper_quartile(fit.columns.variances + fit.columns.means**2)
 
     best_pairs = np.full((len(flagged), 2), -1)
-    least_excess = np.full(len(flagged), REPAIRED)
+    best_fits = np.full(len(flagged), REPAIRED)
     for positions in combinations(range(suspects.shape[1]), 2):
         pairs = suspects[:, positions]
         order = np.tile(np.arange(design.features), (len(flagged), 1))
@@ -192,11 +217,13 @@ def _find_swaps(fit: Fit, judge: _Judge, flagged: Indices, suspicion: Mat) -> In
         is_ordinary &= (after.variances > 0) <= fit.columns.variances.any(axis=0)
         is_ordinary &= SUSPECT_FACTOR**4 * after.variances >= np.median(fit.columns.variances, axis=0)
         # If the columns had usual sizes before, only the task's model can show that they were swapped.
-        is_ordinary &= (judge.misfit.excess[flagged] > 1)[:, None] | fit.units.concerns[flagged]
+        is_ordinary &= (judge.misfit.p_values[flagged] < FALSE_ALARMS)[:, None] | fit.units.concerns[flagged]
         is_ordinary = np.take_along_axis(is_ordinary, pairs, axis=1).all(axis=1)
+        # Nothing else may be wrong with the task's columns.
+        is_ordinary &= np.take_along_axis(oversized, pairs, axis=1).sum(axis=1) == oversized.sum(axis=1)
         if is_ordinary.any():
-            excess = judge.measure(repaired, chosen).excess
-            is_better = is_ordinary & (excess < least_excess)
+            p_values = judge.measure(repaired, chosen).p_values
+            is_better = is_ordinary & (p_values > best_fits)
             best_pairs[is_better] = pairs[is_better]
-            least_excess[is_better] = excess[is_better]
+            best_fits[is_better] = p_values[is_better]
     return best_pairs

@@ -278,8 +278,8 @@ class _Fit:
         pulls = mean.scores @ (vectors * np.sqrt(np.maximum(values, 0.0)))
         score_variances = np.einsum("nrd,nrd->nd", x, x - own_share @ x)
         z_scores = mean.scores / np.sqrt(np.maximum(score_variances, 1e-9 * score_variances.max() + screen.TINY))
-        z_scores /= np.sqrt(self.tolerances)[:, None]
-        expected *= self.tolerances
+        z_scores /= np.sqrt(self.tolerances)
+        expected *= self.tolerances.mean(axis=1)
         self.collusion = screen.weigh_collusion(pulls, float(np.median(dof)))
         # Outliers inflate the variance between tasks and hide in it, so tasks are compared with each other. But the
         # part of a pull that is due to the noise of rows is real, even if most tasks happen to be equal.

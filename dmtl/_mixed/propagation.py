@@ -22,6 +22,9 @@ __all__ = ["propagate"]
 
 SWEEPS = 4
 DAMPING = 0.7
+MOST_GAIN = 10.0
+"""The most log-likelihood that the term of one row may promise. A surprising row has a slope and hardly any curvature,
+so its parabola would promise hundreds, and the variance between tasks would grow to collect them."""
 QUADRATURE_NODES = 24
 RANDOM_NODES = 128
 """Points at which a row of more than two classes is evaluated."""
@@ -79,7 +82,11 @@ def _match_moments(rows: Observations, means: Mat, variances: Block) -> _Terms:
     class_bends = class_shares[:, :, None] * (np.eye(len(contrasts)) + class_shares[:, None, :]) - 2 * class_products
     gradients = contrasts[labels] - class_shares @ contrasts
     # The curvature is the inverse of (inverse bend - variance), which errors of the quadrature must not make negative.
-    roots = _take_roots(contrasts.T @ class_bends @ contrasts, LEAST_CURVATURE)
+    bends = contrasts.T @ class_bends @ contrasts
+    lengths = np.maximum(np.vecdot(gradients, gradients), LEAST_CURVATURE)
+    lacking = np.maximum(1 / (2 * MOST_GAIN) - np.vecdot(gradients, _apply(bends, gradients)) / lengths**2, 0.0)
+    bends += lacking[:, None, None] * gradients[:, :, None] * gradients[:, None, :]
+    roots = _take_roots(bends, LEAST_CURVATURE)
     values, vectors = np.linalg.eigh(roots.mT @ variances @ roots)
     roots = roots @ vectors / np.sqrt(1 - np.minimum(values, 0.9))[:, None, :]
     curvatures = roots @ roots.mT

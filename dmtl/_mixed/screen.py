@@ -93,15 +93,26 @@ def describe_columns(tasks: Tasks, design: Design, unit: float = 1.0) -> Columns
     )
 
 
-def find_tolerances(tasks: Tasks, design: Design) -> Vec:
-    """Return the factors (n,) by which squared pulls may exceed their expectation, because outcomes are discrete.
+def find_tolerances(tasks: Tasks, design: Design) -> Mat:
+    """Return the factors (n, d) by which squared scores may exceed their expectation, because outcomes are discrete.
 
-    At a site that expects a tenth of an event, one event is three standard deviations, and yet nothing unusual.
+    At a site that expects a tenth of an event, one event is three standard deviations, and yet nothing unusual. The
+    slope of an indicator rests on the events of its rarer value alone.
     """
     if design.has_noise:
-        return np.ones(len(tasks.x))
-    expected_events = describe_columns(tasks, design).information / design.scores
-    tolerances: Vec = 1 + ORDINARY_EVENTS / np.maximum(expected_events, 1e-3)
+        return np.ones((len(tasks.x), design.parameters))
+    means, variances, information = describe_columns(tasks, design)
+    # A column with the two values a and b has E[x^2] = (a + b) E[x] - ab at every task.
+    squares = variances + means**2
+    centred = means - means.mean(axis=0)
+    sums = (centred * squares).sum(axis=0) / (np.square(centred).sum(axis=0) + TINY)
+    products = sums * means - squares
+    steps = sums**2 - 4 * products.mean(axis=0)  # (b - a)^2
+    is_indicator = (products.std(axis=0) < 1e-6 * steps) & (variances > 0)
+    shares = np.ones((len(means), design.features))
+    shares[:, : means.shape[1]] = np.where(is_indicator, 4 * variances / np.maximum(steps, 1e-12), 1.0)
+    expected_events = np.repeat(information[:, None] * shares, design.scores, axis=1) / design.scores
+    tolerances: Mat = 1 + ORDINARY_EVENTS / np.maximum(expected_events, 1e-3)
     return tolerances
 
 

@@ -15,6 +15,8 @@ __all__ = ["Units", "find_other_units"]
 UNUSUAL = 4.5
 """Robust z-score of a logarithmic size from which on a task differs from the others."""
 LEAST_FACTOR = 1.7
+ABSURD_FACTOR = 1000.0
+"""From here on a size needs no gap, which a ladder of liars could fill."""
 GAP = 4.0
 """Times the range of the other tasks by which a task's values must lie outside it."""
 REJECTED_FACTOR = 25.0
@@ -106,5 +108,10 @@ def _compare(variances: Mat, rows: Vec) -> Mat:
         dof = np.maximum(rows[present] - 1, 1.0)
         chance = np.sqrt(0.5 / dof) + np.where(centred < 0, 2 / dof, 0.0)
         unusual = np.abs(centred) > np.maximum(UNUSUAL * np.maximum(spread, chance), np.log(LEAST_FACTOR))
+        # Other units leave a gap. Sizes that merely thin out, as those of a skewed column do, are ordinary.
+        for side in (centred, -centred):
+            ascending = np.sort(side)
+            has_gap = (np.diff(ascending) > spread) & (ascending[1:] > 0)
+            unusual &= (side <= 0) | (side >= ascending[1:][has_gap].min(initial=np.log(ABSURD_FACTOR)))
         factors[present, column] = centred * unusual
     return factors

@@ -21,7 +21,7 @@ from dmtl.tasks.torch import Torch
 __all__ = ["plan_auto"]
 
 _FIRST_FORMAT_WITH_SUMMARIES = 4
-_MIXED_SETTINGS = ("random", "robust", "nearest")
+_MIXED_SETTINGS = ("random", "robust", "nearest", "certify")
 
 
 def plan_auto(auto: Auto, draft: Draft) -> Plan:
@@ -33,7 +33,9 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
         return _plan_median_pull(auto, draft)
     obstacle = _find_obstacle_in_settings(auto, draft.config)
     if not obstacle:
-        plan, obstacle = try_mixed_model(MixedModel(auto.random, auto.robust, auto.nearest), draft)
+        plan, obstacle = try_mixed_model(
+            MixedModel(auto.random, auto.robust, auto.nearest, certify=auto.certify), draft
+        )
     if obstacle:
         plan = draft.assemble(_make_fallback(auto, obstacle))
         if not isinstance(plan._tasks.get(plan._tasks.data.ranks[0]), Likelihood | LinearTask):
