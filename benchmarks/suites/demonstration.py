@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, get_args
 
@@ -68,22 +69,26 @@ def run_steps(out: Path, seed: int, quiet: bool = False) -> None:
         options |= step.change
         options["rounds"] = ROUNDS if options["algorithm"] == "laplacian" else None
         if isinstance(options.get("attack"), tuple):
-            errors = {attack: run_once(options | {"attack": attack}) for attack in options["attack"]}
-            options["attack"] = max(errors, key=errors.__getitem__)
-        run_once(options | {"name": step.name, "out": str(out / step.name), "overwrite": True})
+            options["attack"] = find_worst_attack(options)
+        settings = gathered(options | {"name": step.name, "out": str(out / step.name), "overwrite": True})
+        backend = MpiBackend(True, settings) if is_rank() else Local()
+        job = backend.plan(partial(load, settings)) if isinstance(backend, MpiBackend) else plan(load(settings))
+        Runner(job, backend, files=RunFiles(job), progress=False).run(judge=False)
 
 
-def run_once(options: Mapping[str, Any]) -> float:
-    """Run with these options of 'dmtl run', and return the sum of the test errors of the honest ranks."""
-    settings = gathered(options)
-    backend = MpiBackend(True, settings) if is_rank() else Local()
-    job = backend.plan(lambda: load(settings)) if isinstance(backend, MpiBackend) else plan(load(settings))
-    runner = Runner(job, backend, files=RunFiles(job) if job.config.out else None, progress=False)
-    outcome = runner.run(judge=False)
-    last = Evaluation(runner.nodes, outcome.states)
-    ranks = [state.view.rank for state in last.states]
-    errors = [one["test_rmse"] for rank, one in zip(ranks, last.numbers, strict=True) if rank not in job.byzantine]
-    return float(sum(world().allgather(sum(errors)) if is_rank() else errors))
+def find_worst_attack(options: Mapping[str, Any]) -> str:
+    """Return the attack that does most harm. MPI ranks share the trials, and each simulates the whole network."""
+    attacks = options["attack"][world().rank :: world().size] if is_rank() else options["attack"]
+    errors = {}
+    for attack in attacks:
+        job = plan(load(gathered({**options, "attack": attack, "transport": "simulated"})))
+        runner = Runner(job, progress=False)
+        outcome = runner.run(judge=False)
+        numbers = Evaluation(runner.nodes, outcome.states).numbers
+        errors[attack] = sum(one["test_rmse"] for rank, one in enumerate(numbers) if rank not in job.byzantine)
+    for part in world().allgather(errors) if is_rank() else ():
+        errors |= part
+    return str(max(options["attack"], key=errors.__getitem__))
 
 
 def read_steps(out: Path) -> tuple[list[Run], list[Summary], list[str]]:

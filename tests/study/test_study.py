@@ -328,12 +328,13 @@ def test_code_in_the_study_of_somebody_else_does_not_run(tmp_path, monkeypatch):
 @pytest.mark.mpi
 def test_runs_on_mpi_have_the_numbers_of_the_simulator(tmp_path):
     given = ["study", "--data", "synthetic:tasks=3,rows=20", "--rounds", "5", "--seeds", "1", "--topology", "complete"]
-    given += ["--over", "algorithm=local,diffusion", "-q"]
+    given += ["--over", "byzantine=0,34%", "--attack", "sign-flip", "-q"]
     command(*given, "--out", str(tmp_path / "one"), "--jobs", "1")
     command(*given, "--out", str(tmp_path / "mpi"), "--mpi")
-    same = ("algorithm", "seed", "rank", "rounds", "test_rmse", "bytes")
+    same = ("algorithm", "seed", "rank", "rounds", "test_rmse", "bytes", "is_byzantine", "alone_test_rmse")
     one, mpi = ([[row[name] for name in same] for row in table(tmp_path / name)] for name in ("one", "mpi"))
     assert one == mpi
+    assert (tmp_path / "mpi/figure.png").read_bytes() == (tmp_path / "one/figure.png").read_bytes()
 
 
 def test_a_published_table_is_repeated_beside_the_published_numbers(tmp_path, capsys, monkeypatch):

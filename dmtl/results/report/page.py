@@ -261,7 +261,8 @@ def _pictures_of_trust(runs: Sequence[Run], summaries: Sequence[Summary]) -> Ite
     from dmtl.results.report.trust_matrices import trust_matrices
 
     numbered = [(index, *pair) for index, pair in enumerate(zip(runs, summaries, strict=True))]
-    varying = [(index, run, summary) for index, run, summary in numbered if trust_varies(run)]
+    # A mixed model weighs the summaries in its last fit, so its trust has no course over the rounds.
+    varying = [one for one in numbered if one[1].algorithm != "mixed-model" and trust_varies(one[1])]
     for index, run, summary in numbered:
         if run.size > _MOST_ON_GRAPH or not (run.byzantine or trust_varies(run)):
             continue
