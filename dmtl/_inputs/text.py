@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 import unicodedata
+from collections.abc import Sequence
 from typing import Any
 
-__all__ = ["csv_cell", "folded", "latex", "markdown", "name_list", "name_order", "natural", "tidy", "visible"]
+__all__ = ["align", "csv_cell", "folded", "latex", "markdown", "name_list", "name_order", "natural", "tidy", "visible"]
 
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 """what a terminal obeys, what reverses the direction of a line, and what cannot be encoded"""
@@ -23,6 +24,13 @@ _LATEX = {letter: f"\\{letter}" for letter in "&%#_{}$"} | {
     "*": "{*}",
 }
 _MARKDOWN = re.compile(r"[\\`*\[\]|$~]|(?<![^\W_])_|_(?![^\W_])")
+
+
+def align(rows: Sequence[Sequence[str]], left: int | None = None) -> list[str]:
+    """Return the lines of a table. Its first ``left`` columns, by default all, are flush left and the others right."""
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    pads = [str.ljust if left is None or column < left else str.rjust for column in range(len(widths))]
+    return ["  ".join(pad(cell, width) for pad, cell, width in zip(pads, row, widths, strict=True)) for row in rows]
 
 
 def visible(text: str) -> str:

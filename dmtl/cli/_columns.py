@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from dmtl.results.report.formatting import fitting
+from dmtl.results.report.formatting import divide_columns
 
 if TYPE_CHECKING:
     from rich.table import Table
@@ -44,7 +44,7 @@ def tables(columns: Sequence[Column], most: int, keys: int = 1, styles: Sequence
 
     known = [column for column in columns[keys:] if any(str(cell) not in ("-", "") for cell in column.cells)]
     columns = [*columns[:keys], *known]
-    for part in fitting([column.width for column in columns], keys, most, gap=1):
+    for part in divide_columns([column.width for column in columns], keys, most, gap=1):
         table = Table(box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, padding=0)
         chosen = [columns[number] for number in part]
         highest = max(column.head.count("\n") for column in chosen)

@@ -15,6 +15,8 @@ from typing import Any, NamedTuple
 
 import click
 
+from dmtl._inputs.text import align
+
 __all__ = [
     "Line",
     "fold",
@@ -53,13 +55,12 @@ def print_table(title: str, rows: Sequence[Sequence[str]]) -> None:
         click.secho(title, bold=True)
     if not rows:
         return
-    widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]) - 1)]
-    start = 2 + sum(widths) + 2 * len(widths)
+    beginnings = align([["", *row[:-1]] for row in rows])
+    start = len(beginnings[0]) + 2
     most = width()
     if most and most - start < NARROWEST:  # The last cell then has lines of its own.
         start = 6
-    for row in rows:
-        cells = "  ".join(["", *(cell.ljust(size) for cell, size in zip(row, widths, strict=False))])
+    for row, cells in zip(rows, beginnings, strict=True):
         lines = [part for line in row[-1].splitlines() for part in fold(line, most and most - start)] or [""]
         if len(cells) + 2 > start:
             click.echo(cells.rstrip())

@@ -13,7 +13,7 @@ from dmtl.cli._console import plural
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.specs import Spec
 from dmtl.results.report.layouts import Points, layout, sides
-from dmtl.results.report.lettering import lettered, literal
+from dmtl.results.report.lettering import add_fallback_fonts, literal
 
 __all__ = ["SUFFIXES", "save_picture"]
 
@@ -37,7 +37,7 @@ def save_picture(graph: nx.Graph | nx.DiGraph, spec: Spec, path: Path) -> None:
     figure = Figure(figsize=_choose_size(graph, points), layout="constrained")
     _draw(figure.add_subplot(), graph, points, spec)
     try:
-        lettered(figure).savefig(path, dpi=150)
+        add_fallback_fonts(figure).savefig(path, dpi=150)
     except OSError as error:
         raise ConfigError(f"--draw {path}: {error.strerror or error}. Give a file that can be written.") from None
 

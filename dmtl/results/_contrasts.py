@@ -78,7 +78,7 @@ def centre_contrasts(model: Model) -> Contrasts:
         if facts.schema and column in facts.schema.categories and not facts.schema.formula:
             total = centre[features].sum()
             centre[features] = centre[features] / total if total > 0 else 1 / len(features)
-    return _by_class(model, ("level",), _standardised(model, centre)[None])
+    return _by_class(model, ("level",), _standardise(model, centre)[None])
 
 
 def variances(matrix: Mat, covariance: Mat) -> Vec:
@@ -87,7 +87,7 @@ def variances(matrix: Mat, covariance: Mat) -> Vec:
     return result
 
 
-def _standardised(model: Model, row: Vec) -> Vec:
+def _standardise(model: Model, row: Vec) -> Vec:
     """Return a row of features as the model multiplies it."""
     has_intercept, _ = layout(model)
     scaled: Vec = (row - model.mean) / model.deviation

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from statistics import fmean
 
+from dmtl._inputs.text import align
+
 __all__ = ["Defence", "RankWeight", "format_mean"]
 
 _MOST_ROWS = 7
@@ -48,9 +50,7 @@ class Defence:
 
     def format_table(self) -> str:
         """Return the rows as aligned text."""
-        rows = self.list_rows()
-        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-        return "\n".join("  ".join(["", *map(str.ljust, row, widths)]).rstrip() for row in rows if self.ranks)
+        return "\n".join(f"  {line}".rstrip() for line in align(self.list_rows()) if self.ranks)
 
 
 def format_mean(ranks: Sequence[RankWeight]) -> str:

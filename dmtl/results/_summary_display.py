@@ -7,7 +7,7 @@ from math import floor, isfinite, log10
 from textwrap import fill
 from typing import Any
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import align, visible
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
 from dmtl.results._summary import Between, Curve, Summary, Validation, describe_cut_off
@@ -45,11 +45,11 @@ def format_summary(summary: Summary, all_tasks: bool = False, task_table: bool =
     sections = [
         _heading(summary),
         _effects(summary),
-        _certified(summary),
+        _describe_certified(summary),
         _importance(summary, all_tasks),
         _curves(summary, all_tasks),
         _between(summary.between) if summary.between else [],
-        _flagged(summary),
+        _describe_flagged(summary),
         _tasks(summary, all_tasks) if task_table else [],
         _validation(summary.validation) if summary.validation else [],
         [fill(visible(f"Note: {note}"), _WIDTH, subsequent_indent="  ") for note in summary.notes],
@@ -86,7 +86,7 @@ def _effects(summary: Summary) -> Iterator[str]:
         yield fill(visible(f"Reference levels: {levels}"), _WIDTH, initial_indent="  ", subsequent_indent="    ")
 
 
-def _certified(summary: Summary) -> Iterator[str]:
+def _describe_certified(summary: Summary) -> Iterator[str]:
     if not summary.assumptions:
         return
     rows = [["", "95 % low", "95 % high", "sign survives"]]
@@ -149,7 +149,7 @@ def _between(between: Between) -> Iterator[str]:
     yield from _table([*rows, ["intraclass correlation", icc]])
 
 
-def _flagged(summary: Summary) -> Iterator[str]:
+def _describe_flagged(summary: Summary) -> Iterator[str]:
     if summary.flagged:
         yield f"Tasks that do not fit: {len(summary.flagged)} of {len(summary.tasks)}"
         yield from (visible(f"  {task.name}: {task.reason}") for task in summary.flagged)
@@ -187,12 +187,8 @@ def _validation(validation: Validation) -> Iterator[str]:
     yield from _table(rows)
 
 
-def _table(rows: Sequence[Sequence[str]]) -> Iterator[str]:
-    cells = [[*map(visible, row)] for row in rows]
-    first, *others = (max(map(len, column)) for column in zip(*cells, strict=True))
-    for name, *figures in cells:
-        aligned = (figure.rjust(width) for figure, width in zip(figures, others, strict=True))
-        yield "  ".join(["", name.ljust(first), *aligned]).rstrip()
+def _table(rows: Sequence[Sequence[str]]) -> list[str]:
+    return [f"  {line}".rstrip() for line in align([[*map(visible, row)] for row in rows], left=1)]
 
 
 def _number(value: float | None, error: float | None = None) -> str:

@@ -33,8 +33,8 @@ __all__ = ["check_claim", "check_successor", "claim", "last_start"]
 
 def last_start(folder: Path) -> int:
     """Return the number of the last start in a run folder, 0 if there was none."""
-    found = (re.fullmatch(r"\.start-(\d{4,9})", path.name) for path in folder.glob(".start-*"))
-    return max((int(match[1]) for match in found if match), default=0)
+    matches = (re.fullmatch(r"\.start-(\d{4,9})", path.name) for path in folder.glob(".start-*"))
+    return max((int(match[1]) for match in matches if match), default=0)
 
 
 def claim(folder: Path, number: int) -> int:
@@ -43,7 +43,7 @@ def claim(folder: Path, number: int) -> int:
     with writing(folder):
         if not folder.is_dir():
             make_folder(folder)
-        with contextlib.suppress(FileExistsError), _place(folder, number).open("x") as file:
+        with contextlib.suppress(FileExistsError), _path_of_start(folder, number).open("x") as file:
             file.write(f"{mine}\n")
     return mine
 
@@ -54,7 +54,7 @@ def check_claim(folder: Path, number: int, ours: Collection[int]) -> int:
     Raises ResultsError unless this job has; ``ours`` are the random numbers of all its ranks.
     """
     with writing(folder):
-        held = _place(folder, number).read_text("utf-8").strip()
+        held = _path_of_start(folder, number).read_text("utf-8").strip()
         if held not in map(str, ours):
             raise ResultsError(f"{folder}: another run has begun here at the same time. Give another --name or --out.")
         check_successor(folder, number)
@@ -63,11 +63,11 @@ def check_claim(folder: Path, number: int, ours: Collection[int]) -> int:
 
 def check_successor(folder: Path, number: int) -> None:
     """Raise ResultsError if another run has overwritten or resumed the one that began as ``number``."""
-    if os.path.exists(f"{folder}/{_name(number + 1)}"):  # each evaluation asks, and a Path takes longer than the answer
+    if os.path.exists(f"{folder}/{_name(number + 1)}"):  # A Path would be too slow for every evaluation.
         raise ResultsError(f"{folder}: another run has overwritten or resumed this one, which ends here.")
 
 
-def _place(folder: Path, number: int) -> Path:
+def _path_of_start(folder: Path, number: int) -> Path:
     return folder / _name(number)
 
 

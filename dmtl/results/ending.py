@@ -71,18 +71,18 @@ def describe_folder(folder: Path) -> str:
 def read_ending(
     folder: Path, ranks: int, byzantine: Collection[int], last_third: int = 0, judged: bool = True
 ) -> Ending:
-    """Return what the files of a run say; losses should have settled from round ``last_third`` on, unless that is 0.
+    """Return what the files of a run say; losses should have converged from round ``last_third`` on, unless that is 0.
 
     ``judged``: whether the method lowers the training loss, so that its course may be a reason for a warning.
     """
     config = read_settings(folder)
-    dead = _unfinished(folder, ranks)
-    first, last = (_honest(folder, ranks, {*byzantine, *dead}, final) for final in (False, True))
+    dead = _find_unfinished(folder, ranks)
+    first, last = (_read_honest(folder, ranks, {*byzantine, *dead}, final) for final in (False, True))
     # A method that has ended by itself says how near it came.
     whole = bool(last_third) and any(line.get("round") == config.get("rounds") for line in last.values())
-    before = _honest(folder, ranks, byzantine, True, last_third) if whole else {}
+    before = _read_honest(folder, ranks, byzantine, True, last_third) if whole else {}
     losses = [{rank: line.get("loss") for rank, line in each.items()} for each in (first, before, last)]
-    error = _describe_error(_errors(last), folder, config, ranks, byzantine, dead)
+    error = _describe_error(_collect_errors(last), folder, config, ranks, byzantine, dead)
     if successes := [line["backdoor_success"] for line in last.values() if "backdoor_success" in line]:
         error += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
     ending = judge_losses(config, losses[0], losses[1], losses[2], whole) if judged else Ending()
@@ -90,17 +90,21 @@ def read_ending(
     return ending._replace(error=error, sites=tuple(sites))
 
 
-def judge_losses(config: Mapping[str, Any], first: Losses, before: Losses, last: Losses, settles: bool) -> Ending:
+def judge_losses(
+    config: Mapping[str, Any], first: Losses, before: Losses, last: Losses, should_converge: bool
+) -> Ending:
     """Return the warnings on losses at the start, before the last third and at the end.
 
-    ``settles``: whether they should have settled in the last third.
+    ``should_converge``: whether they should have converged in the last third.
     """
-    if risen := describe_rise(config, _losses(first, last)):
+    if risen := describe_rise(config, _align_losses(first, last)):
         return Ending(risen=risen)
-    return Ending(unsettled=describe_unsettled(config["rounds"], _losses(first, before, last)) if settles else "")
+    return Ending(
+        unsettled=describe_unsettled(config["rounds"], _align_losses(first, before, last)) if should_converge else ""
+    )
 
 
-def _unfinished(folder: Path, ranks: int) -> set[int]:
+def _find_unfinished(folder: Path, ranks: int) -> set[int]:
     """Return the ranks without a final state, in a run that has lost one: their last evaluation is no result."""
     try:
         if not (folder / loss_marker(last_run(folder))).exists():
@@ -111,10 +115,10 @@ def _unfinished(folder: Path, ranks: int) -> set[int]:
     return {rank for rank in range(ranks) if f"rank-{rank:04d}.npz" not in finished}
 
 
-def _losses(*evaluations: Losses) -> list[Any]:
+def _align_losses(*evaluations: Losses) -> list[Any]:
     """Return the losses in some evaluations, of each rank that has all."""
-    found = [tuple(each.get(rank) for each in evaluations) for rank in evaluations[0]]
-    return [losses for losses in found if all(isinstance(loss, float) and isfinite(loss) for loss in losses)]
+    by_rank = [tuple(each.get(rank) for each in evaluations) for rank in evaluations[0]]
+    return [losses for losses in by_rank if all(isinstance(loss, float) and isfinite(loss) for loss in losses)]
 
 
 def _describe_error(
@@ -129,33 +133,35 @@ def _describe_error(
     honest = ranks - len(byzantine)
     # Of very many ranks a part is read, and other machines may have disks of their own.
     known = f"{len(ours.values)} of " if len(ours.values) < honest else ""
-    who = f"{known}{honest} {'honest ' if byzantine else ''}rank{'s' * (honest > 1)}"
-    alone = config.get("algorithm", {}).get("name") == "local"
-    text = f"mean {WORDS[ours.metric]} of {who}{', each alone' if alone else ''}: {ours}"
-    for other in (
-        () if alone else sorted(_baselines(folder, config), key=lambda path: better_baseline(read_settings(path)))
-    ):
-        last = _honest(other, ranks, {*byzantine, *dead}, final=True)
-        theirs = _errors(last)
+    noun = "ranks" if honest > 1 else "rank"
+    who = f"{known}{honest} honest {noun}" if byzantine else f"{known}{honest} {noun}"
+    text = f"mean {WORDS[ours.metric]} of {who}"
+    if config.get("algorithm", {}).get("name") == "local":
+        return f"{text}, each alone: {ours}"
+    text += f": {ours}"
+    for other in sorted(_find_baselines(folder, config), key=lambda path: better_baseline(read_settings(path))):
+        last = _read_honest(other, ranks, {*byzantine, *dead}, final=True)
+        theirs = _collect_errors(last)
         if (theirs.metric, len(theirs.values)) == (ours.metric, len(ours.values)) and has_ended(other, last):
             better = better_baseline(read_settings(other))
-            return f"{text}; each alone: {theirs} ({other})" + f"; a fairer baseline is {better}" * bool(better)
+            text += f"; each alone: {theirs} ({other})"
+            return f"{text}; a fairer baseline is {better}" if better else text
     return text
 
 
-def _baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
+def _find_baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
     """Yield the folders of runs without cooperation beside ``folder``, on the same test rows."""
     for path in sorted(folder.parent.glob("*/config.toml"))[:MOST_FOLDERS]:
         try:
-            found = read_settings(path.parent)
-        except NewerFormatError:  # the folder beside this one is no reason to fail
+            settings = read_settings(path.parent)
+        except NewerFormatError:  # A folder beside this one is no reason to fail.
             continue
-        same = all(found.get(key) == config.get(key) for key in TEST_SETTINGS)
-        if same and found.get("algorithm", {}).get("name") == "local":
+        same = all(settings.get(key) == config.get(key) for key in TEST_SETTINGS)
+        if same and settings.get("algorithm", {}).get("name") == "local":
             yield path.parent
 
 
-def _errors(evaluations: Mapping[int, Mapping[str, Any]]) -> _Errors:
+def _collect_errors(evaluations: Mapping[int, Mapping[str, Any]]) -> _Errors:
     """Return the test errors in these evaluations, one of each rank."""
     lines = evaluations.values()
     metric = next((name for name in METRICS if any(name in line for line in lines)), "")
@@ -163,32 +169,33 @@ def _errors(evaluations: Mapping[int, Mapping[str, Any]]) -> _Errors:
     return _Errors(metric, [float("nan") if value is None else float(value) for value in values])
 
 
-def _honest(
+def _read_honest(
     folder: Path, ranks: int, byzantine: Collection[int], final: bool, until: float = inf
 ) -> dict[int, dict[str, Any]]:
     """Return the ``final`` evaluation of each honest rank ``until`` a round, or that of round 0; none on errors."""
-    found: dict[int, dict[str, Any]] = {}
+    evaluations: dict[int, dict[str, Any]] = {}
     try:
         for path, rank in list_events(folder).items():
-            for whose, line in _evaluations(path, rank, ranks, final, until).items():
+            for whose, line in _read_evaluations(path, rank, ranks, final, until).items():
                 if final or line.get("round") == 0:
-                    found[whose] = line
+                    evaluations[whose] = line
     except (OSError, ResultsError):
         return {}
-    return {rank: line for rank, line in sorted(found.items()) if rank not in byzantine}
+    return {rank: line for rank, line in sorted(evaluations.items()) if rank not in byzantine}
 
 
-def _evaluations(path: Path, rank: int, ranks: int, final: bool, until: float) -> dict[int, dict[str, Any]]:
+def _read_evaluations(path: Path, rank: int, ranks: int, final: bool, until: float) -> dict[int, dict[str, Any]]:
     """Return the ``final`` or else the first evaluation of each rank in the file of one ``rank``, or of a host: -1."""
     with open_regular(path, LARGEST_EVENTS) as file:
         file.seek(max(0, file.seek(0, 2) - MOST) if final else 0)
         lines = file.read(MOST).split(b"\n")
-    found: dict[int, dict[str, Any]] = {}
+    evaluations: dict[int, dict[str, Any]] = {}
     for line in reversed(lines) if final else lines:
-        if len(found) == (ranks if rank < 0 else 1):
+        if len(evaluations) == (ranks if rank < 0 else 1):
             break
         whose = owner(line) if rank < 0 else rank
-        if whose not in found and whose >= 0 and b'"event": "round"' in line and (event := parse_event(line)):
+        if whose not in evaluations and whose >= 0 and b'"event": "round"' in line and (event := parse_event(line)):
             round = event.get("round")
-            found |= {} if isinstance(round, int) and round > until else {whose: event}
-    return found
+            if not (isinstance(round, int) and round > until):
+                evaluations[whose] = event
+    return evaluations

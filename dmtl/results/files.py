@@ -126,21 +126,21 @@ def read_config(folder: Path) -> dict[str, Any]:
     Raises NewerFormatError for a run of a later release.
     """
     try:
-        found = tomllib.loads(read_text(folder / "config.toml", LARGEST_CONFIG))
+        config = tomllib.loads(read_text(folder / "config.toml", LARGEST_CONFIG))
     except (OSError, ValueError, RecursionError):
         return {}
-    refuse_newer(found.get("format"), folder)
+    refuse_newer(config.get("format"), folder)
     try:
-        msgspec.convert(found, Settings)
+        msgspec.convert(config, Settings)
     except (ValueError, RecursionError, msgspec.ValidationError):
         return {}
-    return found if _is_flat(found, DEEPEST) else {}
+    return config if _is_flat(config, DEEPEST) else {}
 
 
 def read_settings(folder: Path) -> dict[str, Any]:
     """Return what ``read_config`` does, with the settings that its format did not have: to compare runs."""
-    found = read_config(folder)
-    return found and completed(numbered(found), format_of(found))
+    config = read_config(folder)
+    return config and completed(numbered(config), format_of(config))
 
 
 def _is_flat(value: Any, depth: int) -> bool:
@@ -159,14 +159,14 @@ class Log(NamedTuple):
 
 def list_ranks(folder: Path) -> dict[int, Log]:
     """Return the lines of each rank, ascending; raise ResultsError if there is no such folder."""
-    found = dict[int, Log]()
+    logs = dict[int, Log]()
     for path, whose in list_events(folder).items():
         if whose >= 0:
-            found[whose] = Log(path, [])
+            logs[whose] = Log(path, [])
         for line in _lines(path):
             rank = owner(line) if whose < 0 else whose
-            found.setdefault(rank, Log(path, [])).lines.append(line)
-    return {rank: log for rank, log in sorted(found.items()) if 0 <= rank < len(found) + MISSING}
+            logs.setdefault(rank, Log(path, [])).lines.append(line)
+    return {rank: log for rank, log in sorted(logs.items()) if 0 <= rank < len(logs) + MISSING}
 
 
 def list_events(folder: Path) -> dict[Path, int]:
@@ -191,8 +191,8 @@ def first_start(folder: Path) -> dict[str, Any]:
 
 def owner(line: bytes) -> int:
     """Return the rank of a line in a host's file; -1 for one that was cut off."""
-    found = _OWNER.match(line)
-    return int(found[1]) if found else -1
+    match = _OWNER.match(line)
+    return int(match[1]) if match else -1
 
 
 def run_size(config: Mapping[str, Any], files: Collection[int]) -> int:
@@ -206,8 +206,8 @@ def read_events(log: Log) -> tuple[list[dict[str, Any]], int]:
 
     A rank that resumes reads no earlier event and counts the seconds from its new start. Those before are added here.
     """
-    found = [parse_event(line) for line in log.lines]
-    events = [event for event in found if event is not None]
+    parsed = [parse_event(line) for line in log.lines]
+    events = [event for event in parsed if event is not None]
     # A rank may have gone on upon another host, whose file may come first.
     starts = [number for number, event in enumerate(events) if event["event"] == "start"]
     parts = [events[first:end] for first, end in pairwise([0, *starts, len(events)])]
@@ -216,12 +216,12 @@ def read_events(log: Log) -> tuple[list[dict[str, Any]], int]:
     for part in ordered:
         before = _seconds_before(part[0], whole) if part else 0.0
         whole += [{**event, "seconds": event["seconds"] + before} if event.get("seconds") else event for event in part]
-    return whole, len(found) - len(events)
+    return whole, len(parsed) - len(events)
 
 
 def _seconds_before(start: Mapping[str, Any], events: Sequence[Mapping[str, Any]]) -> float:
     """Return the seconds that a rank had run for before a start, at the last evaluation up to the resumed round."""
-    if start.get("resumed") is None or start.get("seconds") is None:  # earlier versions have added them already
+    if start.get("resumed") is None or start.get("seconds") is None:  # Earlier versions have added them already.
         return 0.0
     known = [event for event in events if event["event"] == "round" and event["round"] <= start["resumed"]]
     return float(known[-1].get("seconds") or 0.0) if known else 0.0
@@ -241,31 +241,31 @@ def _lines(path: Path) -> Iterator[bytes]:
 def parse_event(line: bytes) -> dict[str, Any] | None:
     """Return the event in a line, with the keys of this version; None if there is none."""
     try:
-        found: Any = json.loads(line.decode("utf-8", "replace"), parse_int=_number)
-        if not isinstance(found, dict):
+        parsed: Any = json.loads(line.decode("utf-8", "replace"), parse_int=_parse_integer)
+        if not isinstance(parsed, dict):
             return None
-        event = upgraded_event(found)
+        event = upgraded_event(parsed)
         known = msgspec.convert(event, Event)
     except (ValueError, RecursionError, msgspec.ValidationError):
         return None
     return event if known.event != "round" or known.round is not None else None
 
 
-def _number(digits: str) -> int | float:
+def _parse_integer(digits: str) -> int | float:
     """Return a whole number; one of more than 64 bits as a float, which no later sum can overflow."""
     return int(digits) if len(digits) < 19 else float(digits)
 
 
-def read_arrays(place: Place | None, names: Collection[str] | None = None, most: int = LARGEST) -> dict[str, Any]:
+def read_arrays(location: Place | None, names: Collection[str] | None = None, most: int = LARGEST) -> dict[str, Any]:
     """Return the arrays of an npz file, or those with ``names``; none if it is missing, incomplete or damaged.
 
     One of more than ``most`` bytes counts as damaged, and so does one with compressed arrays: dmtl writes none, and
     they may take a thousand times the memory.
     """
     try:
-        if place is None:
+        if location is None:
             return {}
-        content = place.read(most)
+        content = location.read(most)
         with zipfile.ZipFile(BytesIO(content)) as archive:
             members = archive.infolist()
             # A damaged directory may list too few members, and checksums cover only those that are listed.
@@ -276,14 +276,14 @@ def read_arrays(place: Place | None, names: Collection[str] | None = None, most:
             if sum(member.file_size for member in members) > len(content) or archive.testzip():
                 return {}
             keys = {str(member.filename).removesuffix(".npy"): member for member in members}
-            if len(keys) < len(members):  # a damaged name may be that of another array
+            if len(keys) < len(members):  # A damaged name may be that of another array.
                 return {}
-            return {key: _array(archive.read(keys[key])) for key in keys if names is None or key in names}
-    except Exception:  # a damaged archive raises many kinds of errors
+            return {key: _parse_array(archive.read(keys[key])) for key in keys if names is None or key in names}
+    except Exception:  # A damaged archive raises many kinds of errors.
         return {}
 
 
-def _array(content: bytes) -> Any:
+def _parse_array(content: bytes) -> Any:
     """Return the array in the content of an npy file; raise an error if it is shorter than it says."""
     file = BytesIO(content)
     read_header = npy.read_array_header_1_0 if npy.read_magic(file) == (1, 0) else npy.read_array_header_2_0

@@ -19,9 +19,7 @@ def final_members(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]
         shortened = node.algorithm._shorten_final(state.model)
         if shortened is None:
             continue
-        yield (
-            f"rank-{rank:04d}.npz",
-            packed(checkpoint(state)._replace(model=shortened), Origin(plan.run_identity, state.view.rank)),
-        )
+        saved = checkpoint(state)._replace(model=shortened)
+        yield f"rank-{rank:04d}.npz", packed(saved, Origin(plan.run_identity, state.view.rank))
         if model := packed_model(plan, node, state):
             yield f"rank-{rank:04d}.safetensors", model

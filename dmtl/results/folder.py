@@ -30,7 +30,7 @@ from dmtl.formats.host_files import remove_old
 from dmtl.formats.settings import resumed
 from dmtl.formats.table import FORMAT
 from dmtl.results.files import read_config
-from dmtl.results.signature import signed
+from dmtl.results.signature import sign
 
 __all__ = [
     "CONTACTS",
@@ -82,7 +82,7 @@ def prepare(plan: Plan, run: int, answers: bytes = b"") -> Path:
     with writing(folder):
         make_folder(folder)
         remove_old(folder, run)
-        for stale in (folder / ".stopped", *folder.glob(f".*{CONTACTS}")):  # each start has keys of its own
+        for stale in (folder / ".stopped", *folder.glob(f".*{CONTACTS}")):  # Each start has keys of its own.
             stale.unlink(missing_ok=True)
         for name, text in _common_files(plan, {} if run or plan.config._format == FORMAT else read_config(folder)):
             with replacing(folder / name) as file:
@@ -107,12 +107,12 @@ def read_answers(folder: Path) -> bytes:
 def _common_files(plan: Plan, earlier: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield name and text of the files to write; ``earlier`` are the settings of a resumed run of an earlier format."""
     if not earlier:
-        yield "config.toml", signed(to_toml(plan.config))
+        yield "config.toml", sign(to_toml(plan.config))
         yield "graph.json", json.dumps({**plan.topology.node_links, "format": FORMAT}, default=str)
     elif changed := resumed(earlier, msgspec.to_builtins(load(earlier)), msgspec.to_builtins(plan.config)):
         import tomli_w
 
-        yield "config.toml", signed(tomli_w.dumps(changed))
+        yield "config.toml", sign(tomli_w.dumps(changed))
 
 
 @contextlib.contextmanager
@@ -163,8 +163,8 @@ def environment() -> dict[str, Any]:
     """Return what results may depend on beside the configuration: versions, host, MPI library, threads."""
     job = {key: os.environ[key] for key in ("SLURM_JOB_ID", "PBS_JOBID", "LSB_JOBID") if key in os.environ}
     threads = {key: os.environ.get(key, "") for key in ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS")}
-    place = {"host": socket.gethostname(), "pid": os.getpid()}
-    return {**place, **_software(), "mpi": _mpi_library(), "job": job, "threads": threads}
+    process = {"host": socket.gethostname(), "pid": os.getpid()}
+    return {**process, **_software(), "mpi": _mpi_library(), "job": job, "threads": threads}
 
 
 @cache
@@ -189,7 +189,7 @@ class EventLog:
             file = open_to_write(folder / f"rank-{rank:04d}.{suffix}", append=mode == "a")
             if size := file.seek(0, SEEK_END):
                 file.seek(size - 1)
-                if file.read() != b"\n":  # or the next event would be on the same line as an interrupted one
+                if file.read() != b"\n":  # The next event must not continue an interrupted line.
                     file.write(b"\n")
             self._file = TextIOWrapper(file, "utf-8", line_buffering=True)
 
@@ -218,14 +218,14 @@ def _versions() -> dict[str, str]:
 
     ``importlib.metadata`` would read a file of each on every rank.
     """
-    found: dict[str, str] = {}
-    for place in sys.path:
+    versions: dict[str, str] = {}
+    for directory in sys.path:
         with contextlib.suppress(OSError):
-            for entry in os.listdir(place or "."):
+            for entry in os.listdir(directory or "."):
                 name, *version = entry.removesuffix(".dist-info").removesuffix(".egg-info").split("-")
                 if version and entry.endswith(("dist-info", "egg-info")):
-                    found.setdefault(name.lower().replace(".", "_"), version[0])
-    return found
+                    versions.setdefault(name.lower().replace(".", "_"), version[0])
+    return versions
 
 
 def _mpi_library() -> str:

@@ -77,7 +77,9 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
             exact = how.is_exact(how.task)
             tasks = rows_by_task(names if exact else respell_tasks(known_tasks, names))
         elif known_tasks and not task and how.task in frame.columns:
-            names_in(frame_table("the frame", frame[[how.task]], how), how.task)  # names the row without a task
+            names_in(
+                frame_table("the frame", frame[[how.task]], how), how.task
+            )  # It raises an error for the row without a task.
         table = (
             frame_table("the frame", frame, how) if how.exposure or (facts.schema and facts.schema.formula) else None
         )
@@ -154,7 +156,7 @@ def reading_for(facts: Facts, given: Reading) -> Reading:
 
 def rows_of(facts: Facts, table: Table, how: Reading, notes: list[str]) -> Mat:
     """Return the features (m, p) of a table; raise ConfigError where it does not fit, and add to ``notes``."""
-    schema = facts.schema or _by_names(facts, table)
+    schema = facts.schema or _infer_schema(facts, table)
     if table.unit == "array":
         return features(table, Schema(width=facts.columns), how, notes)
     if not (facts.columns or schema.columns):
@@ -180,26 +182,29 @@ def _check_numbered(table: Table, schema: Schema) -> None:
         )
 
 
-def _by_names(facts: Facts, table: Table) -> Schema:
+def _infer_schema(facts: Facts, table: Table) -> Schema:
     """Return the schema that the names of the features imply: ward=inner is a category of the column ward."""
-    found = dict[str, list[str]]()
+    categories = dict[str, list[str]]()
     for name in facts.features if table.unit == "column" else ():
-        starts = (name[:place] for place, letter in enumerate(name) if letter == "=")
+        starts = (name[:index] for index, letter in enumerate(name) if letter == "=")
         column = name if name in table.columns else next((one for one in starts if one in table.columns), name)
-        found.setdefault(column, []).extend([name[len(column) + 1 :]] * (column != name))
-    return Schema(tuple(found), {column: tuple(kinds) for column, kinds in found.items() if kinds})
+        levels = categories.setdefault(column, [])
+        if column != name:
+            levels.append(name[len(column) + 1 :])
+    return Schema(tuple(categories), {column: tuple(kinds) for column, kinds in categories.items() if kinds})
 
 
 def frame_rows(facts: Facts, frame: Any) -> tuple[Any, Text | None, list[str]]:
     """Return the features of a data frame, the task of each row if a column names it, and notes."""
     frame = _to_pandas(frame) if hasattr(frame, "to_pandas") else frame
-    how, notes = reading_for(facts, Reading()), list[str]()
+    how = reading_for(facts, Reading())
+    notes = list[str]()
     has_formula = facts.schema and facts.schema.formula
     whole = bool(facts.features) and {*facts.features} <= {*frame.columns} and not has_formula
     # The bundled data sets name their features, and take rows without these names too.
     unnamed = not (facts.schema or facts.target) and {*facts.features}.isdisjoint(frame.columns)
     if facts.columns and (not facts.features or unnamed or (not whole and facts.schema and facts.schema.width)):
-        return frame, None, notes  # the features have no names, so their order counts
+        return frame, None, notes  # The features have no names, so their order counts.
     table = frame_table("the frame", frame, how)
     if whole and (not facts.schema or facts.schema.categories or facts.schema.width):
         rows = frame[list(facts.features)]

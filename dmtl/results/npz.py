@@ -27,39 +27,46 @@ _MOST = 2**12
 # The records of PKWARE's APPNOTE.TXT, sections 4.3.7, 4.3.12 and 4.3.16.
 _ENTRY = Struct("<5H3L2H")
 """version, flags, method, time, date, checksum, both sizes, lengths of the name and of the extra field"""
-_PLACE = Struct("<3H2L")
-"""length of the comment, disk, both kinds of attributes, place of the local header"""
+_LOCATION = Struct("<3H2L")
+"""length of the comment, disk, both kinds of attributes, offset of the local header"""
 _END = Struct("<4s4H2LH")
-_VERSION, _UTF8, _FIRST_DAY, _READ_WRITE = 20, 1 << 11, 0x21, 0o600 << 16
-_LOCAL, _CENTRAL = b"PK\x03\x04", b"PK\x01\x02\x14\x03"
+_VERSION = 20
+_UTF8 = 1 << 11
+_FIRST_DAY = 0x21
+_READ_WRITE = 0o600 << 16
+_LOCAL = b"PK\x03\x04"
+_CENTRAL = b"PK\x01\x02\x14\x03"
 
 
 def npz_bytes(arrays: Mapping[str, NDArray[Any]]) -> bytes:
     """Return what ``np.load`` reads as these arrays, without compression."""
     values = arrays.values()
-    if (
-        len(values) > _MOST
-        or sum([array.nbytes for array in values]) > _SMALL
-        or any(a.dtype.hasobject for a in values)
-    ):
+    is_large = len(values) > _MOST or sum([array.nbytes for array in values]) > _SMALL
+    if is_large or any(array.dtype.hasobject for array in values):
         file = BytesIO()
         np.savez(file, **arrays)  # type: ignore[arg-type]
         return file.getvalue()
-    members, directory, place = list[bytes](), list[bytes](), 0
+    members = list[bytes]()
+    directory = list[bytes]()
+    offset = 0
     for key, array in arrays.items():
-        name, header, checksum = _described(key, array.dtype, array.shape, array.flags.fnc)
+        name, header, checksum = _describe_array(key, array.dtype, array.shape, array.flags.fnc)
         content = array.tobytes("A")
         size = len(header) + len(content)
         entry = _ENTRY.pack(_VERSION, _UTF8, 0, 0, _FIRST_DAY, crc32(content, checksum), size, size, len(name), 0)
         members += (_LOCAL, entry, name, header, content)
-        directory += (_CENTRAL, entry, _PLACE.pack(0, 0, 0, _READ_WRITE, place), name)
-        place += len(_LOCAL) + len(entry) + len(name) + size
+        directory += (_CENTRAL, entry, _LOCATION.pack(0, 0, 0, _READ_WRITE, offset), name)
+        offset += len(_LOCAL) + len(entry) + len(name) + size
     listed = b"".join(directory)
-    return b"".join((*members, listed, _END.pack(b"PK\x05\x06", 0, 0, len(arrays), len(arrays), len(listed), place, 0)))
+    return b"".join(
+        (*members, listed, _END.pack(b"PK\x05\x06", 0, 0, len(arrays), len(arrays), len(listed), offset, 0))
+    )
 
 
 @lru_cache(maxsize=_MOST)
-def _described(key: str, dtype: np.dtype[Any], shape: tuple[int, ...], by_columns: bool) -> tuple[bytes, bytes, int]:
+def _describe_array(
+    key: str, dtype: np.dtype[Any], shape: tuple[int, ...], by_columns: bool
+) -> tuple[bytes, bytes, int]:
     """Return the name of an array's member, the header of its npy file, and the checksum of that."""
     file = BytesIO()
     npy.write_array_header_1_0(file, {"descr": npy.dtype_to_descr(dtype), "fortran_order": by_columns, "shape": shape})

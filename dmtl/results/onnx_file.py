@@ -45,7 +45,8 @@ def write_onnx(model: Model, path: Path) -> None:
     onnx = optional_module("export", "onnx", "onnx", "onnx")
     from onnx import TensorProto, helper
 
-    facts, graph = model.facts, Graph()
+    facts = model.facts
+    graph = Graph()
     name = str(facts.task.get("name", ""))
     dictionary = model.dictionary
     other_map = None if dictionary else facts.mapping
@@ -66,7 +67,7 @@ def write_onnx(model: Model, path: Path) -> None:
     terms = []
     for w, share in zip(model.models, model.shares, strict=True):
         output = rows
-        layers = _layers(settings, w, inputs, facts.classes)
+        layers = _split_layers(settings, w, inputs, facts.classes)
         layers[-1] = facts.unit * layers[-1][0], facts.level + facts.unit * layers[-1][1]
         for number, (matrix, bias) in enumerate(layers):
             if number:
@@ -84,15 +85,14 @@ def write_onnx(model: Model, path: Path) -> None:
         graph.node("Sum", *terms, output="probabilities")
     else:
         graph.node("Squeeze", graph.node("Sum", *terms), graph.constant(np.array([1])), output="prediction")
-    shape: tuple[str, list[str | int]] = (
-        ("probabilities", ["rows", facts.classes]) if facts.classes else ("prediction", ["rows"])
-    )
-    made = helper.make_model(
+    name_of_output = "probabilities" if facts.classes else "prediction"
+    shape: list[str | int] = ["rows", facts.classes] if facts.classes else ["rows"]
+    exported = helper.make_model(
         helper.make_graph(
             graph.nodes,
             "dmtl",
             [helper.make_tensor_value_info("x", TensorProto.DOUBLE, ["rows", facts.columns])],
-            [helper.make_tensor_value_info(shape[0], TensorProto.DOUBLE, shape[1])],
+            [helper.make_tensor_value_info(name_of_output, TensorProto.DOUBLE, shape)],
             graph.constants,
         ),
         opset_imports=[helper.make_opsetid("", OPERATORS)],
@@ -101,24 +101,25 @@ def write_onnx(model: Model, path: Path) -> None:
     )
     kinds = facts.kinds or tuple(map(str, range(facts.classes)))
     names = {"features": "\n".join(facts.features), "classes": "\n".join(kinds)}
-    helper.set_model_props(made, {"task": facts.label} | names)
-    onnx.checker.check_model(made)
+    helper.set_model_props(exported, {"task": facts.label} | names)
+    onnx.checker.check_model(exported)
     with writing(path), replacing(path) as file:
-        file.write(made.SerializeToString())
+        file.write(exported.SerializeToString())
 
 
-def _layers(settings: Any, w: Vec, columns: int, classes: int) -> list[tuple[Mat, Vec]]:
+def _split_layers(settings: Any, w: Vec, columns: int, classes: int) -> list[tuple[Mat, Vec]]:
     """Return matrix and biases of each layer, in double precision; of two classes the first one has the score 0."""
     inner = [int(width) for width in getattr(settings, "hidden", "").split("x") if width]
     biased = bool(inner or settings.bias)
     outputs = (classes or 1) if inner else len(w) // (columns + biased)
-    found, at = list[tuple[Mat, Vec]](), 0
+    layers = list[tuple[Mat, Vec]]()
+    start = 0
     for inputs, width in pairwise([columns, *inner, outputs]):
-        end = at + (inputs + biased) * width
-        layer = w[at:end].astype(np.float64).reshape(-1, width)
-        found.append((layer[:inputs], layer[inputs] if biased else np.zeros(width)))
-        at = end
+        end = start + (inputs + biased) * width
+        layer = w[start:end].astype(np.float64).reshape(-1, width)
+        layers.append((layer[:inputs], layer[inputs] if biased else np.zeros(width)))
+        start = end
     if classes and outputs == 1:
-        matrix, bias = found[-1]
-        found[-1] = np.hstack([np.zeros_like(matrix), matrix]), np.append(0.0, bias)
-    return found
+        matrix, bias = layers[-1]
+        layers[-1] = np.hstack([np.zeros_like(matrix), matrix]), np.append(0.0, bias)
+    return layers

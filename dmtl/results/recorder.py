@@ -42,7 +42,8 @@ class Recorder:
         """
         self.files = files
         self._number = number
-        self._plan, self._node = plan, node
+        self._plan = plan
+        self._node = node
         self._view = node.view
         self._began = perf_counter()
         self._screened = Needs.UNSCREENED not in plan.algorithm.needs
@@ -63,9 +64,11 @@ class Recorder:
             self._write("failed", error=f"{type(error).__name__}: {error}".encode(errors="replace").decode())
 
     def observed(self, node: Node, state: NodeState) -> dict[str, Any]:
-        """Return what an evaluation says of the messages and the method of any node of the run, or of a stack."""
-        view, inbox, valid = state.view, state.inbox, state.inbox.valid
-        found: dict[str, Any] = {
+        """Return what an evaluation says of the messages and the method of any node of the run, or of a batch."""
+        view = state.view
+        inbox = state.inbox
+        valid = inbox.valid
+        values: dict[str, Any] = {
             "trust": view.trust,
             "status": worded(inbox.age, valid, view.trust, state.status) if view.round else (),
             "age": inbox.age,
@@ -74,9 +77,9 @@ class Recorder:
             **node.algorithm.metrics(state.model, view),
             **_bound(node, state),
         }
-        if len(found["trust"]) and np.isnan(found["trust"]).all():
-            found["status"] = ()  # the method judged no message in this round
-        return found
+        if len(values["trust"]) and np.isnan(values["trust"]).all():
+            values["status"] = ()  # The method judged no message in this round.
+        return values
 
     @property
     def neighbours(self) -> set[int]:
@@ -107,10 +110,11 @@ def begin_all(files: HostFiles, plan: Plan, nodes: Sequence[Node], number: int, 
 
 
 def _begin(recorders: Sequence[Recorder], resumed: int | None) -> None:
-    files, plan = recorders[0].files, recorders[0]._plan
+    files = recorders[0].files
+    plan = recorders[0]._plan
     again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0}  # see ``files.read_events``
-    common = again | _of_the_run(plan) | {"defence": name_defence(plan)}
-    notes = _of_the_defence(plan)
+    common = again | _describe_run(plan) | {"defence": name_defence(plan)}
+    notes = _describe_defence(plan)
 
     def introduce(recorder: Recorder) -> tuple[int, dict[str, Any]]:
         rank = recorder._view.rank
@@ -121,7 +125,7 @@ def _begin(recorders: Sequence[Recorder], resumed: int | None) -> None:
         files.log_all(map(introduce, recorders))
 
 
-def _of_the_defence(plan: Plan) -> dict[int, dict[str, Any]]:
+def _describe_defence(plan: Plan) -> dict[int, dict[str, Any]]:
     """Return what the first events of Byzantine and of cut-off ranks record for the table of the defence."""
     weakness = find_weakness(plan) if plan.byzantine else ""
     powerless = find_powerless(plan.method, plan.byzantine)
@@ -129,7 +133,7 @@ def _of_the_defence(plan: Plan) -> dict[int, dict[str, Any]]:
     return {**notes, **{rank: {"cut_off": True} for rank in find_cut_off(plan)}}
 
 
-def _of_the_run(plan: Plan) -> dict[str, Any]:
+def _describe_run(plan: Plan) -> dict[str, Any]:
     """Return what the first events of all ranks of a process have in common."""
     method = plan.absolute_method
     # Where strengths are relative, the configuration does not tell the numbers.
@@ -148,13 +152,15 @@ def record_all(
 
     Raises ResultsError if another run has taken over the folder.
     """
-    files, now = recorders[0].files, perf_counter()
+    files = recorders[0].files
+    now = perf_counter()
     check_successor(files.folder, recorders[0]._number)
 
     def events() -> Iterator[tuple[int, dict[str, Any]]]:
         for recorder, own, seen, added in zip(recorders, numbers, observed, more, strict=True):
-            sent, seconds = recorder._node.bytes_sent(round), now - recorder._began
-            status = _worded(tuple(seen["status"]), seen["rejected"])
+            sent = recorder._node.bytes_sent(round)
+            seconds = now - recorder._began
+            status = _describe_status(tuple(seen["status"]), seen["rejected"])
             line = {"event": "round", "round": round, **own, "bytes": sent, "seconds": seconds, **seen, **added}
             line.update(status)
             yield recorder._view.rank, line
@@ -164,15 +170,16 @@ def record_all(
 
 
 @lru_cache(maxsize=256)
-def _worded(places: tuple[int, ...], rejected: int) -> dict[str, Any]:
+def _describe_status(codes: tuple[int, ...], rejected: int) -> dict[str, Any]:
     """Return the status of each message in words, and the former keys; most nodes have the same."""
-    status = [WORDS[place] for place in places]
+    status = [WORDS[code] for code in codes]
     return {"status": status, **of_round({"status": status, "rejected": rejected})}
 
 
 def finish_all(recorders: Sequence[Recorder], states: Sequence[NodeState]) -> None:
     """Write the final states of a process, and once they are on the disk the last events."""
-    files, pairs = recorders[0].files, list(zip(recorders, states, strict=True))
+    files = recorders[0].files
+    pairs = list(zip(recorders, states, strict=True))
     check_successor(files.folder, recorders[0]._number)
 
     def end(recorder: Recorder, state: NodeState) -> dict[str, Any]:
@@ -211,6 +218,8 @@ def _bound(node: Node, state: NodeState) -> dict[str, float]:
 def _distances(inbox: Inbox) -> Vec:
     """Return (k,) the distance of each neighbour's first vector from the local one."""
     own, *others = inbox.rows[0]
-    with np.errstate(all="ignore"):  # a malicious message may overflow
-        found: Vec = np.sqrt(np.array([gap.dot(gap) for row in others for gap in (row - own,)], np.float64, like=own))
-    return found
+    with np.errstate(all="ignore"):  # A malicious message may overflow.
+        distances: Vec = np.sqrt(
+            np.array([gap.dot(gap) for row in others for gap in (row - own,)], np.float64, like=own)
+        )
+    return distances

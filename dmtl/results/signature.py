@@ -16,7 +16,7 @@ import re
 import secrets
 from pathlib import Path
 
-__all__ = ["is_signed", "names_code", "signed"]
+__all__ = ["is_signed", "names_code", "sign"]
 
 _MARK = "# signature: "
 
@@ -26,7 +26,7 @@ def names_code(text: str) -> bool:
     return bool(re.search(r"\w\.\w+:[A-Za-z_]", text))
 
 
-def signed(text: str) -> str:
+def sign(text: str) -> str:
     """Return the text of a configuration, with a signature if it names code."""
     key = _key(make=True) if names_code(text) else b""
     return f"{text}{_MARK}{_signature(key, text)}\n" if key else text
@@ -53,10 +53,10 @@ def _key(make: bool) -> bytes:
             temporary = folder / f".key.{secrets.token_hex(8)}"
             temporary.touch(0o600)
             temporary.write_bytes(secrets.token_bytes(32))
-            with contextlib.suppress(FileExistsError):  # ranks begin at once, and the first key stays
+            with contextlib.suppress(FileExistsError):  # Ranks begin at once, and the first key stays.
                 os.link(temporary, path)
             temporary.unlink()
         key = path.read_bytes()
-    except (OSError, RuntimeError):  # no home, or one that cannot be written
+    except (OSError, RuntimeError):  # There is no home, or it cannot be written.
         return b""
     return key if len(key) == 32 else b""

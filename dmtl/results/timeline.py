@@ -22,7 +22,7 @@ def write_timeline(folder: Path, out: Path) -> int:
     https://docs.google.com/document/d/1CvAClvFfyA5R-PhYUmn5OOQtYMH4h6I0nSsKchNAySU describes the format.
     """
     hosts: list[str] = []
-    events = [event for rank, start, timing in _timings(folder) for event in _spans(rank, start, timing, hosts)]
+    events = [event for rank, start, timing in _read_timings(folder) for event in _spans(rank, start, timing, hosts)]
     if not events:
         raise ResultsError(f"{folder} has no times. Run with --timeline, under mpirun.")
     with writing(out.parent):
@@ -32,7 +32,7 @@ def write_timeline(folder: Path, out: Path) -> int:
 
 def waiting(folder: Path) -> str:
     """Return a sentence on what a run was waiting for; empty if it was not timed."""
-    sums = {rank: timing["sums"] for rank, _, timing in _timings(folder)}
+    sums = {rank: timing["sums"] for rank, _, timing in _read_timings(folder)}
     total = sum(sum(each.values()) for each in sums.values())
     if not total:
         return ""
@@ -46,14 +46,14 @@ def waiting(folder: Path) -> str:
     return f"time of all ranks: {text}{why}."
 
 
-def _timings(folder: Path) -> Iterator[tuple[int, Mapping[str, Any], Mapping[str, Any]]]:
+def _read_timings(folder: Path) -> Iterator[tuple[int, Mapping[str, Any], Mapping[str, Any]]]:
     """Yield each rank with its first event and its times."""
     for rank, log in list_ranks(folder).items():
         if any(b'"event": "timeline"' in line[:60] for line in log.lines[-3:]):
             events, _ = read_events(log)
-            found: dict[str, Any] = next((event for event in reversed(events) if event["event"] == EVENT), {})
-            if isinstance(found.get("sums"), dict) and isinstance(found.get("spans"), list):
-                yield rank, events[0], found
+            timing: dict[str, Any] = next((event for event in reversed(events) if event["event"] == EVENT), {})
+            if isinstance(timing.get("sums"), dict) and isinstance(timing.get("spans"), list):
+                yield rank, events[0], timing
 
 
 def _spans(
@@ -63,12 +63,13 @@ def _spans(
     host = str(start.get("host", ""))
     if host not in hosts:
         hosts.append(host)
-    place = {"pid": hosts.index(host) + 1, "tid": rank}
-    yield {"ph": "M", "name": "process_name", **place, "args": {"name": host}}
-    yield {"ph": "M", "name": "thread_name", **place, "args": {"name": f"rank {rank}: {start.get('label', rank)}"}}
-    began, end = 1e6 * float(timing.get("began") or 0), 0.0
+    track = {"pid": hosts.index(host) + 1, "tid": rank}
+    yield {"ph": "M", "name": "process_name", **track, "args": {"name": host}}
+    yield {"ph": "M", "name": "thread_name", **track, "args": {"name": f"rank {rank}: {start.get('label', rank)}"}}
+    began = 1e6 * float(timing.get("began") or 0)
+    end = 0.0
     for phase, round, at, length in timing["spans"]:
-        if phase != "screen":  # which is a part of learning
-            yield {"ph": "X", "name": "learn", **place, "ts": began + end, "dur": at - end, "args": {"round": round}}
+        if phase != "screen":  # Screening is a part of learning.
+            yield {"ph": "X", "name": "learn", **track, "ts": began + end, "dur": at - end, "args": {"round": round}}
             end = at + length
-        yield {"ph": "X", "name": phase, **place, "ts": began + at, "dur": length, "args": {"round": round}}
+        yield {"ph": "X", "name": phase, **track, "ts": began + at, "dur": length, "args": {"round": round}}

@@ -18,7 +18,8 @@ def unpack(folder: Path, out: Path, ranks: Collection[int] = ()) -> list[Path]:
 
     Raises ResultsError if there is no such run or rank.
     """
-    logs, found = list_ranks(folder), []
+    logs = list_ranks(folder)
+    written = []
     if not logs:
         raise ResultsError(f"{folder} has no events of any rank. Give the folder of a run that has begun.")
     if missing := sorted(set(ranks) - set(logs)):
@@ -27,10 +28,10 @@ def unpack(folder: Path, out: Path, ranks: Collection[int] = ()) -> list[Path]:
     with writing(out):
         out.mkdir(parents=True, exist_ok=True)
         for name, rank in wanted.items():
-            found.append(out / f"{name}.jsonl")
-            found[-1].write_bytes(b"".join(logs[rank].lines))
-        for name, place in members(folder).items():
+            written.append(out / f"{name}.jsonl")
+            written[-1].write_bytes(b"".join(logs[rank].lines))
+        for name, member in members(folder).items():
             if name.partition(".")[0] in wanted:
-                found.append(out / name)
-                found[-1].write_bytes(place.read())
-    return found
+                written.append(out / name)
+                written[-1].write_bytes(member.read())
+    return written

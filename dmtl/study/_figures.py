@@ -15,8 +15,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
 from dmtl.results.folder import writing
 from dmtl.results.report.figures import COLOURS, metric_text, new_figure
-from dmtl.results.report.formatting import shortened
-from dmtl.results.report.lettering import lettered, literal
+from dmtl.results.report.formatting import shorten
+from dmtl.results.report.lettering import add_fallback_fonts, literal
 from dmtl.study._results import Result
 from dmtl.study.statistics import ALONE, METHOD, Row, Table, places
 from dmtl.study.tables import compares_data, describe_others
@@ -62,7 +62,7 @@ def draw(table: Table, path: Path, columns: int, results: Sequence[Result] = ())
             figure.supxlabel(text, fontsize=6.5, color="0.3")
             figure.set_figheight(figure.get_figheight() + 0.12 * len(text.splitlines()))
         path.parent.mkdir(parents=True, exist_ok=True)
-        lettered(figure).savefig(path, dpi=200)
+        add_fallback_fonts(figure).savefig(path, dpi=200)
 
 
 def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figure:
@@ -161,7 +161,7 @@ def _draw_points(table: Table, width: float) -> Figure:
         for height in heights[np.isinf(means)]:
             edge: dict[str, Any] = {"transform": axes.get_yaxis_transform(), "color": bars[0].get_color()}
             axes.text(0.99, height, "diverged", ha="right", va="center", fontsize=6, **edge)
-    labels = [shortened(", ".join(filter(None, row)), int(9 * width)) for row in table.rows]
+    labels = [shorten(", ".join(filter(None, row)), int(9 * width)) for row in table.rows]
     axes.set_yticks(range(len(labels)), [*map(literal, labels)])
     axes.set(xlabel=_name_metric(table), ylim=(len(table.rows) - 0.4, -0.6))
     axes.grid(axis="x", alpha=0.3)

@@ -12,7 +12,7 @@ from types import MappingProxyType
 
 from dmtl._inputs import text as texts
 from dmtl.core.errors import ConfigError
-from dmtl.results.report.formatting import fitting, folded, number, terminal_width
+from dmtl.results.report.formatting import divide_columns, folded, number, terminal_width
 from dmtl.study.statistics import ALONE, Cell, Table, places
 
 __all__ = ["FORMATS", "aligned", "compares_data", "describe_others", "formatted", "legend", "markdown"]
@@ -88,14 +88,8 @@ def aligned(lines: Sequence[Sequence[str]], names: int = 1) -> str:
     """
     widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
     parts = []
-    for chosen in fitting(widths, names, terminal_width(), gap=2):
-        head, *rows = [
-            "  ".join(
-                line[column].ljust(widths[column]) if column < names else line[column].rjust(widths[column])
-                for column in chosen
-            )
-            for line in lines
-        ]
+    for chosen in divide_columns(widths, names, terminal_width(), gap=2):
+        head, *rows = texts.align([[line[column] for column in chosen] for line in lines], names)
         parts.append("\n".join([head, "-" * len(head), *rows]))
     return "\n\n".join(parts)
 

@@ -17,7 +17,7 @@ from dmtl.results.report.metrics import summarise
 from dmtl.results.report.reader import read_run
 from dmtl.results.report.summary import StatusCounts, Summary
 from dmtl.results.report.trust_history import MOST_ROWS, LinkHistory, histories
-from dmtl.results.report.trust_matrices import ordered, trust_at, trust_matrices
+from dmtl.results.report.trust_matrices import order_ranks, trust_at, trust_matrices
 from tests.support.commands import dmtl
 from tests.support.runs import (
     ATTACK,
@@ -113,13 +113,13 @@ def test_histories_have_a_row_per_link_to_an_honest_receiver(tmp_path: Path) -> 
     np.testing.assert_array_equal(honest.trust[honest.links.index((1, 0))], [1.0, nan, 0.25])
 
 
-def test_many_links_are_grouped_by_mean_trust() -> None:
-    from dmtl.results.report.trust_history import _grouped
+def test_many_links_are_group_links_by_mean_trust() -> None:
+    from dmtl.results.report.trust_history import _group_links
 
     trust = np.repeat(np.linspace(0, 1, 5 * MOST_ROWS)[:, None], 3, axis=1)
     shuffled = np.random.default_rng(0).permutation(trust)
     shuffled[:, 1] = nan
-    shown = _grouped(shuffled)
+    shown = _group_links(shuffled)
     assert shown.shape == (MOST_ROWS, 3)
     np.testing.assert_allclose(shown[:, 0], trust[:, 0].reshape(MOST_ROWS, 5).mean(axis=1))
     assert np.isnan(shown[:, 1]).all()
@@ -127,7 +127,7 @@ def test_many_links_are_grouped_by_mean_trust() -> None:
 
 def test_histories_of_any_number_of_links_and_rounds_can_be_drawn(tmp_path: Path) -> None:
     from dmtl.results.report.figures import new_figure, png
-    from dmtl.results.report.trust_history import _panel, trust_history
+    from dmtl.results.report.trust_history import _draw_panel, trust_history
 
     figure = trust_history(read_run(judged_run(tmp_path / "run")), "$run$")
     assert figure is not None
@@ -136,7 +136,7 @@ def test_histories_of_any_number_of_links_and_rounds_can_be_drawn(tmp_path: Path
     assert trust_history(read_run(baseline_run(tmp_path / "baseline")), "baseline") is None
     for links, rounds in ((1, [3]), (50, [1, 2]), (MOST_ROWS + 1, [1, 2, 50])):
         axes = new_figure(4, 4).add_subplot()
-        _panel(axes, rounds, LinkHistory([(0, 1)] * links, np.full((links, len(rounds)), 0.5)), "honest")
+        _draw_panel(axes, rounds, LinkHistory([(0, 1)] * links, np.full((links, len(rounds)), 0.5)), "honest")
         drawn = axes.collections[0].get_array()
         assert drawn is not None
         assert drawn.shape == (min(links, MOST_ROWS), len(rounds))
@@ -172,14 +172,14 @@ def labelled_run(folder: Path, labels: list[str], **changes: Any) -> Any:
 def test_related_tasks_are_side_by_side_and_byzantine_ranks_last(tmp_path: Path) -> None:
     numbered = [f"rank {rank}" for rank in range(6)]
     synthetic = {"data": {"name": "synthetic", "shape": "clustered", "clusters": 2}}
-    assert ordered(labelled_run(tmp_path / "a", numbered, **synthetic, **ATTACK)) == ([0, 2, 4, 1, 5, 3], [3, 5])
-    assert ordered(labelled_run(tmp_path / "b", ["y", "x", "y", "x", "y"])) == ([1, 3, 0, 2, 4], [2])
-    assert ordered(labelled_run(tmp_path / "c", ["d", "c", "b", "a"])) == ([0, 1, 2, 3], [])
+    assert order_ranks(labelled_run(tmp_path / "a", numbered, **synthetic, **ATTACK)) == ([0, 2, 4, 1, 5, 3], [3, 5])
+    assert order_ranks(labelled_run(tmp_path / "b", ["y", "x", "y", "x", "y"])) == ([1, 3, 0, 2, 4], [2])
+    assert order_ranks(labelled_run(tmp_path / "c", ["d", "c", "b", "a"])) == ([0, 1, 2, 3], [])
     mixed = {**synthetic, "partition": {"name": "iid"}}
-    assert ordered(labelled_run(tmp_path / "d", numbered, **mixed)) == (list(range(6)), [])
+    assert order_ranks(labelled_run(tmp_path / "d", numbered, **mixed)) == (list(range(6)), [])
     for clusters in ("many", 0):  # no valid setting
         run = labelled_run(tmp_path / "e", numbered, data={"name": "synthetic", "clusters": clusters})
-        assert ordered(run) == (list(range(6)), [])
+        assert order_ranks(run) == (list(range(6)), [])
 
 
 def test_matrices_are_drawn_for_up_to_60_ranks_that_judge_messages(tmp_path: Path) -> None:

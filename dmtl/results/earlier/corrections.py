@@ -37,12 +37,12 @@ _LARGE = 2048
 """ranks above which 'erdos-renyi' drew other graphs"""
 
 
-def correction(job: Plan, node: Node | None = None) -> str:
+def correction(plan: Plan, node: Node | None = None) -> str:
     """Return a warning if a run will not reach the models of its release; else nothing.
 
     ``node`` is that of rank 0; None: it is made here, which a rank of an MPI job must not do alone.
     """
-    if job.config.format != 1 or not (faults := _faults(job, node or job.node(0))):
+    if plan.config.format != 1 or not (faults := _list_faults(plan, node or plan.node(0))):
         return ""
     return (
         f"this run has format 1, and in that version {', and '.join(faults)}. That is corrected from here on, so it "
@@ -50,50 +50,52 @@ def correction(job: Plan, node: Node | None = None) -> str:
     )
 
 
-def frees_intercepts(job: Plan, node: Node) -> bool:
+def frees_intercepts(plan: Plan, node: Node) -> bool:
     """Return whether format 1 penalised intercepts that are free now."""
-    name, penalty = job.config.algorithm["name"], getattr(job.method, "penalty", None)
+    name = plan.config.algorithm["name"]
+    penalty = getattr(plan.method, "penalty", None)
     given = isinstance(penalty, Penalty) and not penalty.on_intercepts and name != "amtl"
-    own = name in _ON_INTERCEPTS and job.config.algorithm.get("form") != "factorised"
+    own = name in _ON_INTERCEPTS and plan.config.algorithm.get("form") != "factorised"
     return node.task.intercepts > 0 and (own or given)
 
 
-def starts_anew(job: Plan, node: Node) -> bool:
+def starts_anew(plan: Plan, node: Node) -> bool:
     """Return whether the method may start anew at its models, where its state of format 1 is of no use."""
-    return job.config.algorithm["name"] == "dsml" or frees_intercepts(job, node)
+    return plan.config.algorithm["name"] == "dsml" or frees_intercepts(plan, node)
 
 
-def _faults(job: Plan, node: Node) -> list[str]:
-    config, name = job.config, job.config.algorithm["name"]
+def _list_faults(plan: Plan, node: Node) -> list[str]:
+    config = plan.config
+    name = plan.config.algorithm["name"]
     known = {
-        "each rank took its own default step, which weighted the tasks unequally": _took_own_step(job, node),
-        "the penalty shrank the intercepts": frees_intercepts(job, node),
-        f"{name!r} ignored the weights of the links": _ignored_weights(job),
-        "exact averages were unstable on this graph": _had_other_roots(job),
-        "'erdos-renyi' drew another graph": config.topology["name"] == "erdos-renyi" and job.topology.size > _LARGE,
+        "each rank took its own default step, which weighted the tasks unequally": _took_own_step(plan, node),
+        "the penalty shrank the intercepts": frees_intercepts(plan, node),
+        f"{name!r} ignored the weights of the links": _has_ignored_weights(plan),
+        "exact averages were unstable on this graph": _had_other_roots(plan),
+        "'erdos-renyi' drew another graph": config.topology["name"] == "erdos-renyi" and plan.topology.size > _LARGE,
         _METHODS.get(name, ""): name in _METHODS,
     }
     return [fault for fault, applies in known.items() if applies]
 
 
-def _took_own_step(job: Plan, node: Node) -> bool:
-    method = job.algorithm
-    common = isinstance(method, Algorithm) and method.common_step  # a central method is none yet
+def _took_own_step(plan: Plan, node: Node) -> bool:
+    method = plan.algorithm
+    common = isinstance(method, Algorithm) and method.common_step  # A central method is no Algorithm yet.
     return common and bare(method).step_size is None and isinstance(node.task, Smooth)
 
 
-def _ignored_weights(job: Plan) -> bool:
-    name = job.config.algorithm["name"]
-    ignored = name in _WITHOUT_WEIGHTS or (name == "network-lasso" and not job.screen.linear)
-    return ignored and bool((job.info.couplings != 1).any())
+def _has_ignored_weights(plan: Plan) -> bool:
+    name = plan.config.algorithm["name"]
+    ignored = name in _WITHOUT_WEIGHTS or (name == "network-lasso" and not plan.screen.linear)
+    return ignored and bool((plan.info.couplings != 1).any())
 
 
-def _had_other_roots(job: Plan) -> bool:
+def _had_other_roots(plan: Plan) -> bool:
     """Return whether an exact average no longer takes the eigenvalues of the Laplacian, as it always did."""
-    info = job.info
-    if Needs.STATIC not in job.algorithm.needs or info.ranks < 2:
+    info = plan.info
+    if Needs.STATIC not in plan.algorithm.needs or info.ranks < 2:
         return False
-    weights = info.couplings if job.config.algorithm["name"] == "pmtl" else np.ones(len(info.edges))
+    weights = info.couplings if plan.config.algorithm["name"] == "pmtl" else np.ones(len(info.edges))
     laplacian = info.laplacian(weights)
     if laplacian.values is None:
         return True

@@ -18,30 +18,31 @@ from dmtl.network.topology import as_networkx
 __all__ = ["has_data", "run_identity_as_stored"]
 
 
-def has_data(job: Plan, stored: str) -> bool:
+def has_data(plan: Plan, stored: str) -> bool:
     """Return whether ``stored`` is the digest of a plan's data and graph, in the format of its settings or today's."""
-    if stored == job.data_identity:
+    if stored == plan.data_identity:
         return True
-    return stored == job.exact_identity or (job.config.format == 1 and stored in _digests_of_format_1(job))
+    return stored == plan.exact_identity or (plan.config.format == 1 and stored in _digests_of_format_1(plan))
 
 
-def _digests_of_format_1(job: Plan) -> set[str]:
+def _digests_of_format_1(plan: Plan) -> set[str]:
     """Return the hashes of the whole pool, with the groups numbered as they are and without gaps."""
-    pool, found = job.pool, set()
-    links = repr(sorted(map(repr, as_networkx(job.topology.given).edges(data=True))))
-    schedule = (job.config.time_varying or {}).get("path")
+    pool = plan.pool
+    digests = set()
+    links = repr(sorted(map(repr, as_networkx(plan.topology.given).edges(data=True))))
+    schedule = (plan.config.time_varying or {}).get("path")
     for groups in (pool.group, np.unique(pool.group, return_inverse=True)[1]):
         digest = hashlib.sha256(links.encode())
         for array in (pool.x, pool.y, pool.task, groups, pool.test):
             if array is not None:
                 digest.update(np.ascontiguousarray(array).data)
-        for file in ([schedule] if schedule else []) + files(msgspec.to_builtins(job.config)):
+        for file in ([schedule] if schedule else []) + files(msgspec.to_builtins(plan.config)):
             digest.update(Path(file).read_bytes())
-        found.add(digest.hexdigest())
-    return found
+        digests.add(digest.hexdigest())
+    return digests
 
 
-def run_identity_as_stored(job: Plan, stored: Mapping[str, Any]) -> str:
+def run_identity_as_stored(plan: Plan, stored: Mapping[str, Any]) -> str:
     """Return ``Plan.run_identity`` as it was when its pieces had only the ``stored`` settings."""
-    settings = {**identity(load(stored)), "rounds": 0, "eval_every": 0, "ranks": job.topology.size}
-    return hashlib.sha256(msgspec.json.encode((settings, job.exact_identity), order="deterministic")).hexdigest()
+    settings = {**identity(load(stored)), "rounds": 0, "eval_every": 0, "ranks": plan.topology.size}
+    return hashlib.sha256(msgspec.json.encode((settings, plan.exact_identity), order="deterministic")).hexdigest()

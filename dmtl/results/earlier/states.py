@@ -48,7 +48,7 @@ _OF_THE_PENALTY = ("*.curve", *(f"model.{name}" for name in ("mean.*", "most.*",
 """what is no longer true when intercepts become free: a step size, and the certificate of --stop gap"""
 
 
-def upgraded_state(stored: Arrays, start: Callable[[Vec | None], Arrays], job: Plan | None, node: Node) -> Arrays:
+def upgraded_state(stored: Arrays, start: Callable[[Vec | None], Arrays], plan: Plan | None, node: Node) -> Arrays:
     """Return a state of any format as today's; raise ResultsError for a newer one.
 
     ``start`` returns the node's state before round 0, at a given model or at its own. What cannot be converted stays as
@@ -57,16 +57,16 @@ def upgraded_state(stored: Arrays, start: Callable[[Vec | None], Arrays], job: P
     number = checked(stored["format"].tolist(), "it") if "format" in stored else 2 if "origin.run" in stored else 1
     if number == FORMAT:
         is_shortened = "model.passes" in stored and "model.inference.ranks" not in stored
-        return {**_matching(start(None), ["model.inference.*"]), **stored} if is_shortened else stored
+        return {**_select(start(None), ["model.inference.*"]), **stored} if is_shortened else stored
     first = start(None)
     added = [pattern for later in range(number + 1, FORMAT + 1) for pattern in ARRAYS.get(later, ())]
     if number > 1:
-        return {**_matching(first, added), **stored}
-    state = _matching(first, added) | {_renamed(path, first): array for path, array in stored.items()}
-    if not (job and job.config.format == 1 and starts_anew(job, node)):
+        return {**_select(first, added), **stored}
+    state = _select(first, added) | {_rename_path(path, first): array for path, array in stored.items()}
+    if not (plan and plan.config.format == 1 and starts_anew(plan, node)):
         return state
     if all(path in state and fits(state[path], like) for path, like in first.items()):
-        return state | _matching(first, _OF_THE_PENALTY if frees_intercepts(job, node) else ())
+        return state | _select(first, _OF_THE_PENALTY if frees_intercepts(plan, node) else ())
     if "model.x" in state and fits(state["model.x"], first["model.x"]):
         return {**start(state["model.x"]), "round": state.get("round")}
     return state
@@ -80,11 +80,11 @@ def fits(array: Any, like: Any) -> bool:
     )
 
 
-def _matching(state: Arrays, patterns: Collection[str]) -> dict[str, Any]:
+def _select(state: Arrays, patterns: Collection[str]) -> dict[str, Any]:
     return {path: array for path, array in state.items() if any(fnmatchcase(path, one) for one in patterns)}
 
 
-def _renamed(path: str, paths: Collection[str]) -> str:
+def _rename_path(path: str, paths: Collection[str]) -> str:
     """Return the one of today's ``paths`` that a path of format 1 stands for; else the path itself."""
     head, *rest = path.split(".", _DEEPEST)
     names: Iterable[tuple[str, ...]] = product(

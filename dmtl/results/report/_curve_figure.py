@@ -10,8 +10,8 @@ import numpy as np
 
 from dmtl.results._summary import Curve, Summary
 from dmtl.results.report.figures import COLOURS, new_figure
-from dmtl.results.report.formatting import shortened
-from dmtl.results.report.lettering import lettered, literal
+from dmtl.results.report.formatting import shorten
+from dmtl.results.report.lettering import add_fallback_fonts, literal
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -55,14 +55,14 @@ def curve_plot(summary: Summary) -> Figure:
             Line2D([], [], color=_GREY, linestyle="--", linewidth=1, label="± 1 SD between tasks"),
         ]
         lower.legend(handles=handles, loc="outside lower center", ncols=3, frameon=False, fontsize=9)
-    return lettered(figure)
+    return add_fallback_fonts(figure)
 
 
 def _draw_importance(axes: Axes, summary: Summary, curves: Sequence[Curve]) -> None:
     rows = np.arange(len(curves))
     axes.barh(rows, [curve.importance for curve in curves], 0.7, color=_LIGHT_BLUE, label="with interactions")
     axes.barh(rows, [curve.curve_sd for curve in curves], 0.7, color=_BLUE, label="its curve alone")
-    axes.set_yticks(rows, [literal(shortened(curve.name), row) for row, curve in enumerate(curves)], fontsize=9)
+    axes.set_yticks(rows, [literal(shorten(curve.name), row) for row, curve in enumerate(curves)], fontsize=9)
     axes.invert_yaxis()
     axes.set_xlabel(literal(f"standard deviation that the column causes, in {summary.scale}"), fontsize=9)
     chosen = f", the first {len(curves)} of {len(summary.curves)}" if len(summary.curves) > len(curves) else ""
@@ -84,7 +84,7 @@ def _draw_curve(axes: Axes, curve: Curve) -> None:
         for side in (estimates - spreads, estimates + spreads):
             axes.hlines(side, x - 0.25, x + 0.25, color=_GREY, linestyle="--", linewidth=1)
         axes.plot(x, estimates, "o", color=_BLUE, markersize=5)
-        labels = [literal(shortened(point.text, 14), index) for index, point in enumerate(points)]
+        labels = [literal(shorten(point.text, 14), index) for index, point in enumerate(points)]
         is_crowded = len(labels) * max(map(len, labels)) > 30
         axes.set_xticks(x, labels, rotation=45 if is_crowded else 0, ha="right" if is_crowded else "center")
         axes.set_xlim(-0.6, len(x) - 0.4)
@@ -98,6 +98,6 @@ def _draw_curve(axes: Axes, curve: Curve) -> None:
         axes.plot(deciles, np.zeros(len(deciles)), "|", color="black", transform=axes.get_xaxis_transform())
         axes.locator_params(axis="x", nbins=5)
     chosen = f", {len(points)} of {len(curve.points)} levels" if len(points) < len(curve.points) else ""
-    axes.set_title(literal(shortened(curve.name, 28)) + chosen, fontsize=10)
+    axes.set_title(literal(shorten(curve.name, 28)) + chosen, fontsize=10)
     axes.spines[["top", "right"]].set_visible(False)
     axes.tick_params(labelsize=9)

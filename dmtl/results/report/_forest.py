@@ -10,8 +10,8 @@ import numpy as np
 from dmtl.core.errors import ResultsError
 from dmtl.results._summary import Effect, Summary, TaskSummary
 from dmtl.results.report.figures import COLOURS, RED, new_figure
-from dmtl.results.report.formatting import shortened, significant
-from dmtl.results.report.lettering import lettered, literal
+from dmtl.results.report.formatting import shorten, significant
+from dmtl.results.report.lettering import add_fallback_fonts, literal
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -66,7 +66,7 @@ def forest_plot(summary: Summary) -> Figure:
     _draw_population(parts[0].add_subplot(), summary, indices)
     if len(tasks) > 1:
         _draw_tasks(parts[1], summary, tasks)
-    return lettered(figure)
+    return add_fallback_fonts(figure)
 
 
 def _choose_effects(summary: Summary) -> list[int]:
@@ -112,7 +112,7 @@ def _draw_population(axes: Axes, summary: Summary, indices: Sequence[int]) -> No
     axes.hlines(rows, lows, highs, color=_BLUE, linewidth=3.0, zorder=3)
     axes.hlines(rows, *wide / scales, color=_BLUE, linewidth=0.9, zorder=3)
     axes.plot(estimates, rows, "D", color=_BLUE, markersize=6, zorder=4)
-    axes.set_yticks(rows, [literal(shortened(effect.name)) for effect in effects])
+    axes.set_yticks(rows, [literal(shorten(effect.name)) for effect in effects])
     axes.set_ylim(len(effects) - 0.4, -0.6)
     _strip_frame(axes)
     numbers = axes.secondary_yaxis("right")
@@ -169,11 +169,11 @@ def _draw_tasks(figure: SubFigure, summary: Summary, tasks: Sequence[TaskSummary
     for axes, (title, population, figures) in zip(all_axes, panels, strict=True):
         order = first_order if named else np.argsort(figures[0], kind="stable")
         _draw_panel(axes, population, figures[:, order], flagged[order], named)
-        axes.set_title(literal(shortened(title, 36)), fontsize=10)
+        axes.set_title(literal(shorten(title, 36)), fontsize=10)
 
     axes = all_axes[0]
     if named:
-        names = [literal(shortened(tasks[index].name), index) for index in first_order]
+        names = [literal(shorten(tasks[index].name), index) for index in first_order]
         axes.set_yticks(range(len(tasks)), names, fontsize=8.5)
         for label, is_flagged in zip(axes.get_yticklabels(), flagged[first_order], strict=True):
             label.set_color(RED if is_flagged else "black")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dmtl.results.report.figures import CEILING, COLOURS, RED, new_figure
-from dmtl.results.report.formatting import shortened
+from dmtl.results.report.formatting import shorten
 from dmtl.results.report.lettering import literal
 
 if TYPE_CHECKING:
@@ -29,7 +29,7 @@ def gain_plot(gains: Sequence[tuple[str, float]], metric: str) -> Figure:
     axes = figure.add_subplot()
     if named:
         axes.bar(positions, values, color=[COLOURS[2] if gain > 0 else RED for gain in values])
-        names = [literal(shortened(name, 20), index) for index, (name, _) in enumerate(ranking)]
+        names = [literal(shorten(name, 20), index) for index, (name, _) in enumerate(ranking)]
         upright = len(names) * (1 + max(map(len, names), default=0)) > 48
         axes.set_xticks(positions, names, fontsize=8.5, rotation=90 if upright else 0)
     else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dmtl.results.baseline import better_baseline
-from dmtl.results.report.formatting import MANY_RUNS, listed
+from dmtl.results.report.formatting import MANY_RUNS, join_names
 from dmtl.results.report.reader import Run
 from dmtl.results.report.summary import Summary
 
@@ -22,7 +22,9 @@ def answers(summaries: Sequence[Summary]) -> list[str]:
         gaining = sum(gain > 0 for gain in gains)
         return [f"{gaining} of {len(gains)} runs have a lower mean error than their local baseline."] if gains else []
     clauses = {
-        summary.name: "; ".join(filter(None, (_gains(summary), summary.defence.sentence if summary.defence else "")))
+        summary.name: "; ".join(
+            filter(None, (_describe_gains(summary), summary.defence.sentence if summary.defence else ""))
+        )
         for summary in summaries
     }
     return [f"{name}: {text}." for name, text in clauses.items() if text]
@@ -41,7 +43,7 @@ def baseline_advice(runs: Sequence[Run], summaries: Sequence[Summary]) -> list[s
     return [f"The baseline has a fixed ridge; a fairer one is {options}."] if options else []
 
 
-def _gains(summary: Summary) -> str:
+def _describe_gains(summary: Summary) -> str:
     """Return how many ranks gain over the baseline; for classes by the log loss first, then by the error rate."""
     if summary.classes is None or summary.classes.gain is None:
         return _count_gains(summary)
@@ -54,12 +56,14 @@ def _count_gains(summary: Summary) -> str:
     compared = [outcome for outcome in summary.outcomes if outcome.gain is not None]
     if not compared:
         return ""
-    ranks = f"{'honest ' * bool(summary.byzantine)}rank{'s' * (len(compared) > 1)}"
-    text = f"{summary.improved} of {len(compared)} {ranks} gain{'s' * (summary.improved == 1)} over {summary.baseline}"
+    ranks = "ranks" if len(compared) > 1 else "rank"
+    kind = f"honest {ranks}" if summary.byzantine else ranks
+    verb = "gains" if summary.improved == 1 else "gain"
+    text = f"{summary.improved} of {len(compared)} {kind} {verb} over {summary.baseline}"
     losing = [one.label for one in compared if one.gain is not None and not one.gain >= 0]  # NaN: diverged
     if not losing:
         return text
     if len(losing) > NAMED:
         return f"{text}, and {len(losing)} lose"
-    names = [f"task {label}" if label.isdigit() else label for label in losing]  # a bare number reads as a count
-    return f"{text}, but not {listed(names)}"
+    names = [f"task {label}" if label.isdigit() else label for label in losing]  # A number would read as a count.
+    return f"{text}, but not {join_names(names)}"

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 import io
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.results.report.lettering import lettered, literal
+from dmtl.results.report.lettering import add_fallback_fonts, literal
 from dmtl.results.report.summary import Outcome, Summary
 
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ def new_figure(width: float, height: float) -> Figure:
 def png(figure: Figure) -> bytes:
     """Return a figure as the bytes of a PNG file; equal figures give equal bytes."""
     stream = io.BytesIO()
-    lettered(figure).savefig(
+    add_fallback_fonts(figure).savefig(
         stream, format="png", dpi=160, bbox_inches="tight", facecolor="white", metadata={"Software": None}
     )
     return stream.getvalue()
@@ -68,9 +68,9 @@ def errors(summaries: Sequence[Summary]) -> Figure:
     many = ranks > MOST_BARS
     figure = new_figure(8 if many else min(16.0, max(6.5, 2 + 0.2 * ranks * len(summaries))), 4.2)
     axes = figure.add_subplot()
-    _bare(axes)
-    (_distribution if many else _bars)(axes, summaries)
-    _legend(figure, axes)
+    _style_axes(axes)
+    (_draw_distribution if many else _draw_bars)(axes, summaries)
+    _add_legend(figure, axes)
     return figure
 
 
@@ -81,21 +81,24 @@ def curves(summaries: Sequence[Summary]) -> Figure:
     figure = new_figure(1.5 + 3.5 * len(keys), 3.9)
     parts = figure.subplots(1, len(keys), squeeze=False)[0]
     for axes, key in zip(parts, keys, strict=True):
-        _bare(axes)
+        _style_axes(axes)
         for number, summary in enumerate(summaries):
             values = _drawable(getattr(summary.series, key))
-            style = {"color": run_colour(summaries, number), "linestyle": STYLES[number % len(STYLES)]}
-            axes.plot(summary.series.rounds, values, label=literal(summary.name), linewidth=1.8, **style)
-        _scale(axes)
+            axes.plot(summary.series.rounds, values, label=literal(summary.name), **_style_line(summaries, number))
+        _choose_scale(axes)
         axes.set_title(titles[key], fontsize=10)
         axes.set_xlabel("round")
-    _legend(figure, parts[0])
+    _add_legend(figure, parts[0])
     return figure
 
 
 def run_colour(summaries: Sequence[Summary], number: int) -> str:
     """Return the colour of a run in all figures."""
     return "black" if _is_baseline(summaries, summaries[number]) else COLOURS[number % len(COLOURS)]
+
+
+def _style_line(summaries: Sequence[Summary], number: int) -> dict[str, Any]:
+    return {"color": run_colour(summaries, number), "linestyle": STYLES[number % len(STYLES)], "linewidth": 1.8}
 
 
 def _is_baseline(summaries: Sequence[Summary], one: Summary) -> bool:
@@ -111,14 +114,14 @@ def metric_text(metric: str) -> str:
     return metric.replace("_", " ").replace("rmse", "RMSE") or "test error"
 
 
-def _bare(axes: Axes) -> None:
+def _style_axes(axes: Axes) -> None:
     """Remove the frame and add horizontal grid lines."""
     axes.spines[["top", "right"]].set_visible(False)
     axes.set_axisbelow(True)
     axes.grid(True, axis="y", color="#dddddd", linewidth=0.7)
 
 
-def _legend(figure: Figure, axes: Axes) -> None:
+def _add_legend(figure: Figure, axes: Axes) -> None:
     """Add a legend above the axes, with each name once."""
     handles = dict(zip(*reversed(axes.get_legend_handles_labels()), strict=True))
     if handles:
@@ -126,75 +129,70 @@ def _legend(figure: Figure, axes: Axes) -> None:
         figure.legend(handles.values(), handles.keys(), loc="outside upper center", ncols=columns, frameon=False)
 
 
-def _bars(axes: Axes, summaries: Sequence[Summary]) -> None:
-    names = {
-        one.rank: literal(one.label.removeprefix("rank "), one.rank)
-        for run in reversed(summaries)
-        for one in run.outcomes
-    }
+def _draw_bars(axes: Axes, summaries: Sequence[Summary]) -> None:
+    outcomes = [outcome for summary in reversed(summaries) for outcome in summary.outcomes]
+    names = {outcome.rank: literal(outcome.label.removeprefix("rank "), outcome.rank) for outcome in outcomes}
     x_of = {rank: float(number) for number, rank in enumerate(sorted(names))}
     drawn = [number for number, summary in enumerate(summaries) if not _is_baseline(summaries, summary)]
     width = 0.8 / max(1, len(drawn))
     for summary in summaries:
         if _is_baseline(summaries, summary):
-            _baseline_lines(axes, summary, x_of)
+            _draw_baseline(axes, summary, x_of)
     for position, number in enumerate(drawn):
         shift = (position - (len(drawn) - 1) / 2) * width
         at = {rank: x + shift for rank, x in x_of.items()}
-        _run_bars(axes, summaries[number], run_colour(summaries, number), width * 0.92, at)
+        _draw_run_bars(axes, summaries[number], run_colour(summaries, number), width * 0.92, at)
     axes.set_xticks(list(x_of.values()), [names[rank] for rank in x_of])
     axes.set_xlim(-0.6, len(x_of) - 0.4)
     if max(map(len, names.values())) > 4:
         axes.tick_params(axis="x", rotation=40)
     axes.set_xlabel("task (one per rank)")
     axes.set_ylabel(f"{_metric(summaries)}  (lower is better)")
-    heights = [value for summary in summaries for value in _known(summary.outcomes).values()]
+    heights = [value for summary in summaries for value in _drawable_errors(summary.outcomes).values()]
     if heights and max(heights) > 30 * float(np.median(heights)) > 0:
         axes.set_yscale("log")
 
 
-def _known(outcomes: Sequence[Outcome]) -> dict[int, float]:
+def _drawable_errors(outcomes: Sequence[Outcome]) -> dict[int, float]:
     """Return the errors that can be drawn, by rank."""
     return {
         outcome.rank: outcome.error for outcome in outcomes if outcome.error is not None and outcome.error <= CEILING
     }
 
 
-def _baseline_lines(axes: Axes, summary: Summary, x_of: Mapping[int, float]) -> None:
-    known = _known(summary.outcomes)
+def _draw_baseline(axes: Axes, summary: Summary, x_of: Mapping[int, float]) -> None:
+    known = _drawable_errors(summary.outcomes)
     at = np.array([x_of[rank] for rank in known])
     axes.hlines(list(known.values()), at - 0.44, at + 0.44, color="black", linewidth=2, label=BASELINE, zorder=3)
 
 
-def _run_bars(axes: Axes, summary: Summary, colour: str, width: float, at: Mapping[int, float]) -> None:
+def _draw_run_bars(axes: Axes, summary: Summary, colour: str, width: float, at: Mapping[int, float]) -> None:
     """Draw the bars of one run; those of Byzantine ranks are hollow and have a red square on top."""
-    honest = _known([outcome for outcome in summary.outcomes if not outcome.byzantine])
+    honest = _drawable_errors([outcome for outcome in summary.outcomes if not outcome.byzantine])
     if honest:
         axes.bar([at[rank] for rank in honest], list(honest.values()), width, color=colour, label=literal(summary.name))
-    byzantine = _known([outcome for outcome in summary.outcomes if outcome.byzantine])
+    byzantine = _drawable_errors([outcome for outcome in summary.outcomes if outcome.byzantine])
     if byzantine:
-        x, heights = [at[rank] for rank in byzantine], list(byzantine.values())
+        x = [at[rank] for rank in byzantine]
+        heights = list(byzantine.values())
         axes.bar(x, heights, width, color="white", edgecolor=colour, hatch="////")
         axes.scatter(x, heights, marker="s", s=26, color=RED, edgecolors="white", zorder=4, label="Byzantine")
 
 
-def _distribution(axes: Axes, summaries: Sequence[Summary]) -> None:
+def _draw_distribution(axes: Axes, summaries: Sequence[Summary]) -> None:
     """Draw for each run the cumulative distribution of the honest ranks' errors."""
     for number, summary in enumerate(summaries):
-        found = list(_known([outcome for outcome in summary.outcomes if not outcome.byzantine]).values())
-        style = STYLES[number % len(STYLES)]
-        if found:
-            axes.ecdf(
-                found, label=literal(summary.name), color=run_colour(summaries, number), linestyle=style, linewidth=1.8
-            )
-    values = [value for summary in summaries for value in _known(summary.outcomes).values()]
+        honest = list(_drawable_errors([outcome for outcome in summary.outcomes if not outcome.byzantine]).values())
+        if honest:
+            axes.ecdf(honest, label=literal(summary.name), **_style_line(summaries, number))
+    values = [value for summary in summaries for value in _drawable_errors(summary.outcomes).values()]
     if values and min(values) > 0 and max(values) > 30 * float(np.median(values)):
         axes.set_xscale("log")
     axes.set_xlabel(f"{_metric(summaries)}  (lower is better)")
     axes.set_ylabel("share of honest ranks with at most this error")
 
 
-def _scale(axes: Axes) -> None:
+def _choose_scale(axes: Axes) -> None:
     """Make the axis logarithmic if all values are positive and span more than a factor of ten."""
     values = np.concatenate([np.asarray(line.get_ydata(), dtype=float) for line in axes.get_lines()])
     values = values[np.isfinite(values)]
@@ -203,10 +201,10 @@ def _scale(axes: Axes) -> None:
         axes.set_xticks([])
         axes.set_yticks([])
     elif values.min() > 0 and values.max() > 10 * values.min():
-        _logarithmic(axes, decades=float(np.log10(values.max() / values.min())))
+        _set_log_scale(axes, decades=float(np.log10(values.max() / values.min())))
 
 
-def _logarithmic(axes: Axes, decades: float) -> None:
+def _set_log_scale(axes: Axes, decades: float) -> None:
     """Make the axis logarithmic; over few decades, write ticks as plain numbers, also at 2 and 5."""
     from matplotlib.ticker import LogLocator, NullFormatter, StrMethodFormatter
 
@@ -227,23 +225,20 @@ def streams(summaries: Sequence[Summary]) -> Figure | None:
     parts = figure.subplots(1, 2)
     titles = ("error on new rows, all rounds so far", "error on new rows, last 50 rounds")
     for axes, key, title in zip(parts, ("cumulative", "windowed"), titles, strict=True):
-        _bare(axes)
+        _style_axes(axes)
         for number, name, online in shown:
             spread = getattr(online, key)
             mean, low, high = (_drawable(values) for values in (spread.mean, spread.low, spread.high))
-            colour = run_colour(summaries, number)
-            style = STYLES[number % len(STYLES)]
-            axes.plot(spread.rounds, mean, label=literal(name), color=colour, linestyle=style, linewidth=1.8)
-            axes.fill_between(spread.rounds, low, high, color=colour, alpha=0.15, linewidth=0)
-        _scale(axes)
+            style = _style_line(summaries, number)
+            axes.plot(spread.rounds, mean, label=literal(name), **style)
+            axes.fill_between(spread.rounds, low, high, color=style["color"], alpha=0.15, linewidth=0)
+        _choose_scale(axes)
         axes.set_title(title, fontsize=10)
         axes.set_xlabel("round")
-    _legend(figure, parts[0])
+    _add_legend(figure, parts[0])
     return figure
 
 
 def _drawable(values: Sequence[float]) -> NDArray[np.float64]:
     """Return values with NaN in place of those above the ceiling."""
-    found = np.array(values, dtype=np.float64)
-    found[found > CEILING] = np.nan
-    return found
+    return np.where(np.greater(values, CEILING), np.nan, values)

@@ -19,14 +19,14 @@ __all__ = [
     "MANY_RUNS",
     "WIDTH",
     "console",
-    "fitting",
+    "divide_columns",
     "folded",
     "held_out_note",
-    "listed",
+    "join_names",
     "number",
     "quartiles",
     "short",
-    "shortened",
+    "shorten",
     "significant",
     "terminal_width",
 ]
@@ -56,17 +56,17 @@ def folded(text: str, indent: str = "") -> str:
     return fill(text, terminal_width(), subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
 
-def fitting(widths: Sequence[int], keys: int, most: int, gap: int) -> list[list[int]]:
+def divide_columns(widths: Sequence[int], keys: int, most: int, gap: int) -> list[list[int]]:
     """Divide the columns of a table that is too wide among several that are at most ``most`` wide, if they can be.
 
     The first ``keys`` columns name the rows and are in all of them; ``gap`` is the space between two columns.
     """
-    found = [list(range(keys))]
+    tables = [list(range(keys))]
     for column in range(keys, len(widths)):
-        if len(found[-1]) > keys and sum(widths[each] + gap for each in (*found[-1], column)) - gap > most:
-            found.append(list(range(keys)))
-        found[-1].append(column)
-    return found
+        if len(tables[-1]) > keys and sum(widths[each] + gap for each in (*tables[-1], column)) - gap > most:
+            tables.append(list(range(keys)))
+        tables[-1].append(column)
+    return tables
 
 
 def number(value: float | None, sign: bool = False) -> str:
@@ -90,7 +90,7 @@ def significant(value: float | None) -> str:
     return f"{value:,.0f}" if 1e3 <= abs(value) < 1e9 else f"{value:.4g}"
 
 
-def shortened(name: str, most: int = 28) -> str:
+def shorten(name: str, most: int = 28) -> str:
     """Return a name of at most ``most`` characters for a figure; its end is kept, where names often differ."""
     return name if len(name) <= most else f"{name[: most // 2]}…{name[most // 2 + 1 - most :]}"
 
@@ -101,10 +101,10 @@ def short(spec: str) -> str:
     return "+".join(part[1] if "." in part[0] and part[1:] else part[0] for part in parts) or "-"
 
 
-def listed(names: Sequence[str], most: int = 4) -> str:
+def join_names(names: Sequence[str], most: int = 4) -> str:
     """Return names for a sentence, at most ``most`` of them."""
     shown = list(names) if len(names) <= most else [*names[: most - 1], f"{len(names) - most + 1} other runs"]
-    return ", ".join(shown[:-1]) + " and " * (len(shown) > 1) + shown[-1]
+    return f"{', '.join(shown[:-1])} and {shown[-1]}" if len(shown) > 1 else shown[0]
 
 
 def held_out_note(summaries: Sequence[Summary]) -> str:
@@ -115,7 +115,7 @@ def held_out_note(summaries: Sequence[Summary]) -> str:
     if len(names) < 2:
         return ""
     parts = "; ".join(
-        f"{100 * share:.3g} % in {listed(names[share])}" for share in sorted(names, reverse=True) if share
+        f"{100 * share:.3g} % in {join_names(names[share])}" for share in sorted(names, reverse=True) if share
     )
     return f"training rows held out: {parts}. Test rows do not depend on that."
 

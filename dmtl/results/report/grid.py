@@ -47,12 +47,15 @@ class Grid:
 def grid(summaries: Sequence[Summary]) -> Grid | None:
     """Return the table of all runs with messages; None if no two of them share a screen or an attack."""
     runs = [summary for summary in summaries if short(summary.algorithm) != "local"]
-    methods, screens = _methods(runs), _shortest([run.screen for run in runs])
-    rows, columns = list(zip(methods, screens, strict=True)), _attacks(runs)
+    methods = _name_methods(runs)
+    screens = _name_briefly([run.screen for run in runs])
+    rows = list(zip(methods, screens, strict=True))
+    columns = _name_attacks(runs)
     cells: dict[tuple[tuple[str, str], str], list[Summary]] = {}
     for run, row, column in zip(runs, rows, columns, strict=True):
         cells.setdefault((row, column), []).append(run)
-    by_row, by_column = Counter(row for row, _ in cells), Counter(column for _, column in cells)
+    by_row = Counter(row for row, _ in cells)
+    by_column = Counter(column for _, column in cells)
     if max([*by_row.values(), *by_column.values()], default=0) < 2:
         return None
     down = list(dict.fromkeys(rows))
@@ -66,7 +69,8 @@ def grid(summaries: Sequence[Summary]) -> Grid | None:
         errors=tuple(map(tuple, errors)),
         runs=tuple(tuple(len(cells.get((row, column), ())) for column in across) for row in down),
         baseline=tuple(
-            _baseline([run for run, name in zip(runs, columns, strict=True) if name == column]) for column in across
+            _mean_baseline([run for run, name in zip(runs, columns, strict=True) if name == column])
+            for column in across
         ),
         cost_without_attack=tuple(
             difference(unattacked[row], unattacked.get((row[0], "average"), unattacked.get((row[0], BUILT_IN))))
@@ -75,22 +79,22 @@ def grid(summaries: Sequence[Summary]) -> Grid | None:
     )
 
 
-def _methods(runs: Sequence[Summary]) -> list[str]:
+def _name_methods(runs: Sequence[Summary]) -> list[str]:
     """Return the algorithms, with their maps of features."""
-    maps = _shortest([run.features or "" for run in runs])
-    named = zip(_shortest([run.algorithm for run in runs]), runs, maps, strict=True)
+    maps = _name_briefly([run.features or "" for run in runs])
+    named = zip(_name_briefly([run.algorithm for run in runs]), runs, maps, strict=True)
     return [f"{algorithm} on {features}" if run.features else algorithm for algorithm, run, features in named]
 
 
-def _attacks(runs: Sequence[Summary]) -> list[str]:
+def _name_attacks(runs: Sequence[Summary]) -> list[str]:
     """Return the attacks, with the number of Byzantine ranks if that differs between runs."""
-    attacks = _shortest([run.attack.replace(" ", "+") for run in runs])
+    attacks = _name_briefly([run.attack.replace(" ", "+") for run in runs])
     several = len({run.byzantine for run in runs if run.byzantine}) > 1
     named = [f"{run.byzantine} {attack}" if several else attack for run, attack in zip(runs, attacks, strict=True)]
     return [name if run.byzantine else NO_ATTACK for run, name in zip(runs, named, strict=True)]
 
 
-def _shortest(specs: Sequence[str]) -> list[str]:
+def _name_briefly(specs: Sequence[str]) -> list[str]:
     """Return names without settings where these are unique, else whole specs."""
     specs_of: dict[str, set[str]] = {}
     for spec in specs:
@@ -98,7 +102,7 @@ def _shortest(specs: Sequence[str]) -> list[str]:
     return [short(spec) if len(specs_of[short(spec)]) == 1 else spec for spec in specs]
 
 
-def _baseline(runs: Sequence[Summary]) -> float | None:
+def _mean_baseline(runs: Sequence[Summary]) -> float | None:
     """Return the mean baseline error: error + gain, each a mean over the same honest ranks."""
-    found = [run.error + run.gain for run in runs if run.error is not None and run.gain is not None]
-    return mean(value for value in found if isfinite(value))
+    errors = [run.error + run.gain for run in runs if run.error is not None and run.gain is not None]
+    return mean(value for value in errors if isfinite(value))

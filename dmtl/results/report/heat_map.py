@@ -30,14 +30,15 @@ def heat_map(grid: Grid) -> Figure:
     from matplotlib.cm import ScalarMappable
 
     rows, values = _rows(grid)
-    width, height = 2.2 + 0.075 * max(map(len, rows)) + 0.85 * len(grid.columns), 1.7 + 0.36 * len(rows)
+    width = 2.2 + 0.075 * max(map(len, rows)) + 0.85 * len(grid.columns)
+    height = 1.7 + 0.36 * len(rows)
     figure = new_figure(min(36.0, max(5.0, width)), min(24.0, max(3.0, height)))
     axes = figure.add_subplot()
     baseline = _baseline(grid)
     shown, (low, high) = _shades(values, baseline)
     colours = colormaps["viridis" if baseline is None else "RdBu_r"].with_extremes(bad="#e4e4e4")
     image = axes.imshow(np.ma.masked_invalid(shown), cmap=colours, vmin=low, vmax=high, aspect="auto")
-    _numbers(axes, values, (shown - low) / (high - low), dark_ends=baseline is not None)
+    _write_numbers(axes, values, (shown - low) / (high - low), dark_ends=baseline is not None)
     axes.set_xticks(range(len(grid.columns)), [literal(name) for name in grid.columns], rotation=35, ha="right")
     axes.set_yticks(range(len(rows)), [literal(name) for name in rows])
     axes.tick_params(length=0)
@@ -73,22 +74,22 @@ def _shades(values: Errors, baseline: Errors | None) -> tuple[Errors, tuple[floa
     """Return the value that colours each cell, and the range of the colours."""
     known = values[np.isfinite(values)]
     if baseline is None:
-        low = float(known.min(initial=np.inf)) if len(known) else 0.0
-        high = (
-            max(min(float(known.max()), (1 + SATURATION) * float(np.median(known))), low + 1e-9) if len(known) else 1.0
-        )
+        if not len(known):
+            return np.minimum(values, 1.0), (0.0, 1.0)
+        low = float(known.min())
+        high = max(min(float(known.max()), (1 + SATURATION) * float(np.median(known))), low + 1e-9)
         return np.minimum(values, high), (low, high)
     excess = np.minimum(values - baseline, SATURATION * np.abs(baseline))
     span = max(float(np.nanmax(np.abs(excess), initial=0.0)), 1e-9)
     return excess, (-span, span)
 
 
-def _numbers(axes: Axes, values: Errors, shade: Errors, dark_ends: bool) -> None:
+def _write_numbers(axes: Axes, values: Errors, shade: Errors, dark_ends: bool) -> None:
     """Write each error into its cell, black or white by the cell's ``shade`` in [0, 1]."""
     for (row, column), value in np.ndenumerate(values):
         if np.isnan(value):
             continue
-        found = float(shade[row, column])
-        dark = abs(found - 0.5) > 0.33 if dark_ends else found < 0.5
+        level = float(shade[row, column])
+        dark = abs(level - 0.5) > 0.33 if dark_ends else level < 0.5
         text = number(value) if np.isfinite(value) else "diverged"
         axes.text(column, row, text, ha="center", va="center", fontsize=9, color="white" if dark else "#1b1b1f")

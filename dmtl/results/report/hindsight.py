@@ -15,7 +15,7 @@ from numpy.linalg import LinAlgError
 from dmtl.core.errors import DmtlError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import is_sparse
-from dmtl.results.report.limits import limited
+from dmtl.results.report.limits import limit_resources
 from dmtl.results.report.reader import RankRun, Run
 from dmtl.tasks.hinge import HingeTask
 from dmtl.tasks.least_squares import LeastSquaresTask
@@ -25,7 +25,7 @@ from dmtl.tasks.newton import Function, newton
 from dmtl.tasks.rows import Part
 from dmtl.tasks.softmax import SoftmaxTask
 
-__all__ = ["Hindsight", "hindsight", "minimum_loss", "pooled", "rows_of"]
+__all__ = ["Hindsight", "hindsight", "minimum_loss", "pool_tasks", "rows_of"]
 
 LINEAR = "hinge, least-squares, logistic and softmax"
 Linear = HingeTask | LeastSquaresTask | LogisticTask | SoftmaxTask
@@ -38,7 +38,8 @@ MOST_WORK = 2e9
 """products of numbers in one Newton step above which a report would take minutes"""
 
 
-MOST_MEMORY, MOST_SECONDS = 2**31, 30.0
+MOST_MEMORY = 2**31
+MOST_SECONDS = 30.0
 """what the data may need when they are made again: the settings may be somebody else's"""
 
 
@@ -60,14 +61,14 @@ def hindsight(run: Run, rows: dict[int, int]) -> Hindsight:
     if not run.config:
         return _unknown("config.toml is missing or incomplete")
     try:
-        with checked(_refuse), limited(MOST_MEMORY, MOST_SECONDS):
-            tasks = _tasks(run, rows)
+        with checked(_refuse), limit_resources(MOST_MEMORY, MOST_SECONDS):
+            tasks = _rebuild_tasks(run, rows)
         work = sum(float(task.parts.train.x.size) * task.parts.train.x.shape[1] for task in tasks)
         if work > MOST_WORK:
             return _unknown(f"a Newton step would take {work:.0e} multiplications, too many for a report")
         local = sum(minimum_loss(task) for task in tasks)
         same = len({(type(task), task.dim) for task in tasks}) == 1
-        return Hindsight(minimum_loss(pooled(tasks)) if same else None, local, "")
+        return Hindsight(minimum_loss(pool_tasks(tasks)) if same else None, local, "")
     except NotImplementedError as error:
         return _unknown(str(error))
     except MemoryError:
@@ -80,23 +81,23 @@ def _unknown(why: str) -> Hindsight:
     return Hindsight(None, None, why.strip().rstrip("."))
 
 
-def _tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
+def _rebuild_tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
     """Return each rank's task without the ridge, on the rows that it has had."""
     from dmtl.experiment.config import load
-    from dmtl.experiment.plan import plan
+    from dmtl.experiment.plan import plan as make_plan
     from dmtl.results.earlier.digests import has_data
 
-    job = plan(load({**run.config, "force": True}), run.size)
+    plan = make_plan(load({**run.config, "force": True}), run.size)
     known = {str(rank.start.get("identity")) for rank in run.ranks if rank.start.get("identity")}
-    if not all(has_data(job, stored) for stored in known):
+    if not all(has_data(plan, stored) for stored in known):
         raise ValueError("they differ from those of the run")
-    bound: Any = job.task
+    bound: Any = plan.task
     names = {field.name for field in fields(bound)}
     settings = replace(bound, **{name: 0 for name in ("l2", "batch") if name in names})
     tasks = []
     for rank, count in rows.items():
-        task = settings.build(job.dataset(rank))
-        if is_sparse(job.pool.x):
+        task = settings.build(plan.dataset(rank))
+        if is_sparse(plan.pool.x):
             raise NotImplementedError("the best fixed model is not known for sparse data")
         if not isinstance(task, Linear):
             name = run.config["task"]["name"]
@@ -107,8 +108,8 @@ def _tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
     return tasks
 
 
-def _refuse(place: str) -> None:
-    raise NotImplementedError(f"its data or task need the code {place}, and a report runs no code")
+def _refuse(location: str) -> None:
+    raise NotImplementedError(f"its data or task need the code {location}, and a report runs no code")
 
 
 def _in_double_precision(task: Linear) -> Linear:
@@ -116,7 +117,7 @@ def _in_double_precision(task: Linear) -> Linear:
     return replace(task, parts=task.parts._replace(train=Part(x, y)))
 
 
-def pooled(tasks: Sequence[Linear]) -> Linear:
+def pool_tasks(tasks: Sequence[Linear]) -> Linear:
     """Return one task with the rows of all."""
     first = tasks[0]
     train = Part(*(np.concatenate(parts) for parts in zip(*(task.parts.train for task in tasks), strict=True)))
@@ -132,28 +133,29 @@ def minimum_loss(task: Linear) -> float:
     x, y = task.parts.train
     start = np.zeros(task.dim)
     if isinstance(task, LeastSquaresTask):
-        found = [np.linalg.lstsq(x, y)[0]]
+        candidates = [np.linalg.lstsq(x, y)[0]]
     elif isinstance(task, HingeTask):
-        found = _hinge_minimisers(x, y)
+        candidates = _hinge_minimisers(x, y)
     else:
         smoothness = top_eigenvalue(x) / (4 if isinstance(task, LogisticTask) else 2)
-        found = [start, replace(task, smoothness=smoothness).prox(start, RIDGE)]
-    return min(task.surprise(w)[0] for w in found) * task.training_rows
+        candidates = [start, replace(task, smoothness=smoothness).prox(start, RIDGE)]
+    return min(task.surprise(w)[0] for w in candidates) * task.training_rows
 
 
 def _hinge_minimisers(x: Mat, y: Vec) -> list[Vec]:
     """Return minimisers (d,) of the mean hinge loss, smoothed less and less."""
     w: Vec = np.zeros(x.shape[1])
-    found: list[Vec] = []
+    minimisers: list[Vec] = []
     for tau in SMOOTHINGS:
-        w = newton(_smoothed_hinge(x, y, tau), w)
-        found.append(w)
-    return found
+        w = newton(_smooth_hinge(x, y, tau), w)
+        minimisers.append(w)
+    return minimisers
 
 
-def _smoothed_hinge(x: Mat, y: Vec, tau: float) -> Function:
+def _smooth_hinge(x: Mat, y: Vec, tau: float) -> Function:
     """Return mean tau log(1 + exp((1 - y x'w) / tau)) + RIDGE / 2 |w|^2: at most tau log 2 above the hinge loss."""
-    count, ridge = len(y), RIDGE * np.eye(x.shape[1])
+    count = len(y)
+    ridge = RIDGE * np.eye(x.shape[1])
 
     def scaled_loss(w: Vec) -> Vec:
         loss: Vec = (1 - y * (x @ w)) / tau

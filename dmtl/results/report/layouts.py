@@ -19,7 +19,8 @@ Points = NDArray[np.float64]
 
 def layout(graph: nx.Graph | nx.DiGraph, spec: Spec) -> Points:
     """Return the positions of the ranks, roughly within the unit circle."""
-    n, name = len(graph), spec["name"]
+    n = len(graph)
+    name = spec["name"]
     if name in ("grid", "torus"):
         return _lattice(sides(spec, n))
     if name in _SHAPES:
@@ -91,7 +92,8 @@ def _two_circles(h: int, shift: float = 0.5, middle: int = 0) -> Points:
 def _cube(n: int) -> Points:
     """Return a hypercube: a direction per binary digit, of unequal lengths, or corners would coincide."""
     digits = max(n.bit_length() - 1, 1)
-    angle, length = np.pi * np.arange(digits) / digits, 1.0 + 0.2 * np.arange(digits)
+    angle = np.pi * np.arange(digits) / digits
+    length = 1.0 + 0.2 * np.arange(digits)
     steps = np.column_stack((length * np.cos(angle), length * np.sin(angle)))
     return np.asarray((np.arange(n)[:, None] >> np.arange(digits) & 1) @ steps)
 
@@ -110,10 +112,11 @@ def _octopus(n: int, head: int) -> Points:
 
 def _spring(graph: nx.Graph | nx.DiGraph) -> Points:
     """Return a spring layout; the components of a disconnected graph are side by side."""
-    plain = nx.Graph()  # without edge weights, which are similarities and no distances
+    plain = nx.Graph()  # It has no edge weights, which are similarities and not distances.
     plain.add_nodes_from(graph)
     plain.add_edges_from(graph.edges)
-    points, right = np.zeros((len(graph), 2)), 0.0
+    points = np.zeros((len(graph), 2))
+    right = 0.0
     for part in sorted(nx.connected_components(plain), key=lambda part: (-len(part), min(part))):
         ranks = sorted(part)
         radius = float(np.sqrt(len(part) / len(graph)))
@@ -126,15 +129,15 @@ def _component(graph: nx.Graph, ranks: list[int]) -> Points:
     """Return a spring layout of a connected graph; a small one starts from path lengths, against crossings."""
     small = 2 < len(ranks) <= 100
     start = nx.kamada_kawai_layout(graph) if small else None
-    place = nx.spring_layout(graph, pos=start, seed=0, iterations=15 if small else 200)
-    points = np.array([place[rank] for rank in ranks])
+    positions = nx.spring_layout(graph, pos=start, seed=0, iterations=15 if small else 200)
+    points = np.array([positions[rank] for rank in ranks])
     points -= points.mean(axis=0)
-    points = points @ np.linalg.svd(points)[2].T  # the longest extent is horizontal
-    points = _spaced(points / max(float(np.abs(points).max()), 1e-9), 0.8 / np.sqrt(len(ranks) + 9))
+    points = points @ np.linalg.svd(points)[2].T  # The longest extent becomes horizontal.
+    points = _move_apart(points / max(float(np.abs(points).max()), 1e-9), 0.8 / np.sqrt(len(ranks) + 9))
     return np.asarray(points - (points.max(axis=0) + points.min(axis=0)) / 2)
 
 
-def _spaced(points: Points, least: float) -> Points:
+def _move_apart(points: Points, least: float) -> Points:
     """Move ranks apart that are closer than ``least``."""
     for _ in range(60):
         gap = points[:, None] - points

@@ -13,7 +13,7 @@ from dmtl._inputs.text import visible
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
 
-__all__ = ["lettered", "literal"]
+__all__ = ["add_fallback_fonts", "literal"]
 
 NO_FONT = "no installed font has the letters of some names, so figures show numbers; install one, such as Noto Sans CJK"
 _SHOWN: dict[Any, int] = {}
@@ -22,30 +22,31 @@ _SHOWN: dict[Any, int] = {}
 def literal(text: str, instead: object = "") -> str:
     """Return a name for a figure; ``instead``, or its code points, with a warning if no font has its letters."""
     text = visible(text)
-    if lacking := {letter for letter in text if not letter.isascii() and _family(letter) is None}:
-        warnings.warn_explicit(NO_FONT, UserWarning, "dmtl", 0, registry=_SHOWN)  # one line, and once
+    if lacking := {letter for letter in text if not letter.isascii() and _find_family(letter) is None}:
+        warnings.warn_explicit(NO_FONT, UserWarning, "dmtl", 0, registry=_SHOWN)  # It is one line, shown once.
         text = str(instead) or "".join(ascii(letter)[1:-1] if letter in lacking else letter for letter in text)
     # matplotlib sets a formula between dollar signs, and leaves out of a legend what begins with an underscore.
-    return " " * text.startswith("_") + text.replace("$", r"\$")
+    text = text.replace("$", r"\$")
+    return f" {text}" if text.startswith("_") else text
 
 
-def lettered(figure: Figure) -> Figure:
+def add_fallback_fonts(figure: Figure) -> Figure:
     """Return a finished figure in which each text falls back on the fonts that have its letters."""
     from matplotlib.text import Text
 
     for text in figure.findobj(Text):
-        if families := {_family(letter) or "" for letter in text.get_text() if not letter.isascii()} - {""}:
+        if families := {_find_family(letter) or "" for letter in text.get_text() if not letter.isascii()} - {""}:
             text.set_fontfamily([*text.get_fontfamily(), *sorted(families)])
     return figure
 
 
 @cache
-def _family(letter: str) -> str | None:
+def _find_family(letter: str) -> str | None:
     """Return the family of a font with a letter: empty for the usual one, and None if there is none."""
-    return next((family for family, path in _fonts() if ord(letter) in _letters(path)), None)
+    return next((family for family, path in _list_fonts() if ord(letter) in _read_letters(path)), None)
 
 
-def _fonts() -> Iterator[tuple[str, str]]:
+def _list_fonts() -> Iterator[tuple[str, str]]:
     """Yield family and file of the usual font, and then of all others, the upright ones first."""
     from matplotlib import font_manager
 
@@ -69,7 +70,7 @@ def _add_new_fonts() -> None:
 
 
 @cache
-def _letters(path: str) -> frozenset[int]:
+def _read_letters(path: str) -> frozenset[int]:
     from matplotlib.ft2font import FT2Font
 
     try:

@@ -10,11 +10,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NoReturn
 
-__all__ = ["limited"]
+__all__ = ["limit_resources"]
 
 
 @contextmanager
-def limited(memory: int, seconds: float) -> Iterator[None]:
+def limit_resources(memory: int, seconds: float) -> Iterator[None]:
     """Raise MemoryError beyond so many further bytes, and TimeoutError after so many seconds.
 
     The system reports its memory on Linux only, and signals reach the main thread only; elsewhere there is no limit.

@@ -34,13 +34,13 @@ class StatusShares(NamedTuple):
 
 def count_status(run: Run) -> StatusCounts | None:
     """Return the number of messages to honest ranks by status; None if the files have none."""
-    counts: dict[bool, Counter[str]] = {False: Counter(), True: Counter()}
+    honest = Counter[str]()
+    byzantine = Counter[str]()
     for rank in run.honest:
         if rank.communicates:
             for evaluation in rank.status:
                 for source, status in zip(rank.sources, evaluation, strict=False):
-                    counts[source in run.byzantine][status] += 1
-    honest, byzantine = counts[False], counts[True]
+                    (byzantine if source in run.byzantine else honest)[status] += 1
     if not (honest or byzantine):
         return None
     unused = _share(byzantine, "rejected")
@@ -56,26 +56,26 @@ def status_shares(summaries: Sequence[Summary]) -> list[StatusShares]:
     """Return a row per run and kind of neighbours; none for a run without Byzantine ranks that kept every message."""
     rows = []
     for summary in summaries:
-        found = summary.message_status
-        if found and (found.byzantine or set(found.honest) != {"kept"}):
-            kinds = {"honest": found.honest, "Byzantine": found.byzantine}
-            rows += [_shares(summary.name, kind, counts) for kind, counts in kinds.items() if counts]
+        status = summary.message_status
+        if status and (status.byzantine or set(status.honest) != {"kept"}):
+            kinds = {"honest": status.honest, "Byzantine": status.byzantine}
+            rows += [_make_row(summary.name, kind, counts) for kind, counts in kinds.items() if counts]
     return rows
 
 
-def _received(counts: Mapping[str, int]) -> dict[str, int]:
+def _without_absent(counts: Mapping[str, int]) -> dict[str, int]:
     return {status: number for status, number in counts.items() if not status.endswith(": absent")}
 
 
 def _share(counts: Mapping[str, int], begin: str) -> float | None:
     """Return the share of the received messages whose status begins with ``begin``."""
-    received = _received(counts)
+    received = _without_absent(counts)
     total = sum(received.values())
     return sum(number for status, number in received.items() if status.startswith(begin)) / total if total else None
 
 
-def _shares(run: str, kind: str, counts: Mapping[str, int]) -> StatusShares:
-    received = _received(counts)
+def _make_row(run: str, kind: str, counts: Mapping[str, int]) -> StatusShares:
+    received = _without_absent(counts)
     kept, clipped, rejected = (_share(counts, status) or 0.0 for status in ("kept", "clipped", "rejected"))
     reasons: Counter[str] = Counter()
     for status, number in received.items():

@@ -18,7 +18,7 @@ from dmtl.results._class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._sites import site_warnings
 from dmtl.results.baseline import better_baseline
-from dmtl.results.report.formatting import listed
+from dmtl.results.report.formatting import join_names
 from dmtl.results.report.message_status import count_status
 from dmtl.results.report.reader import Column, RankRun, Run, spec_text
 from dmtl.results.report.stream import online
@@ -29,7 +29,7 @@ __all__ = ["METRICS", "compare", "describe_rise", "metric", "summarise"]
 METRICS = ("test_deviance", "test_error", "test_rmse", "test_loss")
 """the error of a run is the first of these that its ranks report"""
 
-_SETTLED = 0.02
+_CONVERGED = 0.02
 """change of the mean loss in the last third of a run that has converged; mini-batches never come to rest"""
 _RISEN = 2.0
 """times the first mean loss above which a run gets a warning; a smaller rise may be the noise of mini-batches"""
@@ -44,13 +44,13 @@ def compare(runs: Sequence[Run]) -> tuple[list[Summary], list[str]]:
     """Return the results of all runs, each compared with the local baseline that fits it best, and all warnings."""
     warnings = [warning for run in runs for warning in run.warnings]
     warnings += [f"{run.folder}: {sentence}" for run in runs for sentence in site_warnings(run.folder)]
-    names = _names(runs)
+    names = _name_runs(runs)
     baselines = [number for number, run in enumerate(runs) if run.algorithm == "local" and not _has_failed(run)]
     summaries = []
     others: dict[str, list[str]] = {}  # runs tested on other rows than the one they are compared with
     for number, run in enumerate(runs):
         chosen = min((_distance(runs[other], run), other) for other in baselines)[1] if baselines else 0
-        if differ := _differences(runs[chosen], run, TEST_SETTINGS):
+        if differ := _find_differences(runs[chosen], run, TEST_SETTINGS):
             others[names[number]] = differ
         reference = runs[chosen] if baselines and number not in baselines else None
         summary = summarise(run, reference)
@@ -61,18 +61,19 @@ def compare(runs: Sequence[Run]) -> tuple[list[Summary], list[str]]:
     risen = {name: text for name, run in named.items() if (text := describe_rise(run.config, _losses(run)))}
     warnings += [f"{name}: {text}" for name, text in risen.items()]
     ended = {name: run for name, run in named.items() if name not in risen and run.config.get("rounds") != OPEN_END}
-    moving = {name: change for name, run in ended.items() if (change := _change(run)) > _SETTLED}
+    moving = {name: share for name, run in ended.items() if (share := _measure_change(run)) > _CONVERGED}
     if moving:
+        change = f"up to {max(moving.values()):.0%}" if len(moving) > 1 else f"{max(moving.values()):.0%}"
         warnings.append(
-            f"{listed(list(moving))} had not converged: the mean training loss still changed by "
-            f"{'up to ' * (len(moving) > 1)}{max(moving.values()):.0%} in the last third. Give more --rounds, or leave "
-            f"it out."
+            f"{join_names(list(moving))} had not converged: the mean training loss still changed by {change} in the "
+            f"last third. Give more --rounds, or leave it out."
         )
     if others:
         settings = ", ".join(key for key in TEST_SETTINGS if any(key in differ for differ in others.values()))
+        compared = join_names([*others, names[baselines[0] if baselines else 0]])
         warnings.append(
-            f"{listed([*others, names[baselines[0] if baselines else 0]])} differ in {settings}: they are not tested "
-            f"on the same rows, so comparing their errors says little about the methods."
+            f"{compared} differ in {settings}: they are not tested on the same rows, so comparing their errors says "
+            f"little about the methods."
         )
     return summaries, warnings
 
@@ -90,8 +91,8 @@ def summarise(run: Run, baseline: Run | None = None) -> Summary:
         folder=str(run.folder),
         algorithm=spec_text(run.config.get("algorithm")),
         features=spec_text(run.config.get("features")),
-        screen=_screen(run),
-        attack=_attack(run),
+        screen=_name_screens(run),
+        attack=_name_attacks(run),
         byzantine=len(run.byzantine),
         ranks=run.size,
         missing=run.size - len(run.ranks),
@@ -106,11 +107,11 @@ def summarise(run: Run, baseline: Run | None = None) -> Summary:
         baseline=baseline.folder.name if baseline else None,
         gain=mean(gains),
         improved=sum(gain > 0 for gain in gains) if gains else None,
-        worsened=sum(not gain >= 0 for gain in gains) if gains else None,  # a diverged rank has the gain NaN
+        worsened=sum(not gain >= 0 for gain in gains) if gains else None,  # A diverged rank has the gain NaN.
         disagreement=next((value for value in reversed(series.disagreement) if not isnan(value)), None),
         consensus_error=_consensus_error(run),
-        trust_honest=_trust(run, byzantine=False),
-        trust_byzantine=_trust(run, byzantine=True),
+        trust_honest=_mean_trust(run, byzantine=False),
+        trust_byzantine=_mean_trust(run, byzantine=True),
         message_status=count_status(run),
         rejected=int(sum(np.nansum(rank.table.get("rejected", ())) for rank in run.honest)),
         bytes_per_rank=mean(rank.last("bytes") for rank in run.honest),
@@ -154,7 +155,7 @@ def _minimises(config: Mapping[str, Any]) -> bool:
     """Return whether the method of a run lowers the training loss; one with planned rounds has another aim."""
     spec = config.get("algorithm")
     name = spec.get("name") if isinstance(spec, Mapping) else None
-    known = isinstance(name, str) and name in BUILTIN["algorithm"]  # a report imports nobody's code
+    known = isinstance(name, str) and name in BUILTIN["algorithm"]  # A report imports nobody's code.
     return not known or getattr(find("algorithm", str(name)), "planned_rounds", 0) == 0
 
 
@@ -164,21 +165,24 @@ def _losses(run: Run) -> list[tuple[float, float]]:
     return [(float(table["loss"][0]), float(table["loss"][-1])) for table in tables if table["round"][0] == 0]
 
 
-def _change(run: Run) -> float:
+def _measure_change(run: Run) -> float:
     """Return by which share the mean loss of the honest ranks changed in the last third.
 
     0 for streams, and where settings were chosen: the last third has other ones.
     """
+    if run.config.get("stream") or run.config.get("tune") or not _minimises(run.config):
+        return 0.0
     losses = list[tuple[float, float]]()
-    for rank in () if run.config.get("stream") or run.config.get("tune") or not _minimises(run.config) else run.honest:
-        rounds, loss = rank.table.get("round", np.zeros(0)), rank.table.get("loss", np.zeros(0))
+    for rank in run.honest:
+        rounds = rank.table.get("round", np.zeros(0))
+        loss = rank.table.get("loss", np.zeros(0))
         if len(rounds) == len(loss) > 1:
             losses.append((loss[np.searchsorted(rounds, rounds[-1] * 2 / 3, side="right") - 1], loss[-1]))
     before, after = np.mean(losses, axis=0) if losses else (0.0, 0.0)
     return float(abs(after - before) / abs(after)) if after else 0.0
 
 
-def _names(runs: Sequence[Run]) -> list[str]:
+def _name_runs(runs: Sequence[Run]) -> list[str]:
     """Return the names of the runs: those of their folders where they have none or share one, or else the paths."""
     given = [str(run.config.get("name") or "") for run in runs]
     names = [
@@ -190,7 +194,7 @@ def _names(runs: Sequence[Run]) -> list[str]:
     return names
 
 
-def _differences(one: Run, other: Run, keys: Sequence[str]) -> list[str]:
+def _find_differences(one: Run, other: Run, keys: Sequence[str]) -> list[str]:
     """Return which of the settings ``keys`` differ; none if a configuration is missing."""
     both = one.config and other.config
     return [key for key in keys if _setting(one, key) != _setting(other, key)] if both else []
@@ -206,13 +210,13 @@ def _setting(run: Run, key: str) -> Any:
 
 def _distance(baseline: Run, run: Run) -> tuple[bool, ...]:
     """Return a key that is least for the baseline that fits a run best: same test rows and features, then strongest."""
-    if _differences(baseline, run, TEST_SETTINGS):
+    if _find_differences(baseline, run, TEST_SETTINGS):
         return (True,)
-    features, training = (bool(_differences(baseline, run, keys)) for keys in (("features",), TRAINING_SETTINGS))
+    features, training = (bool(_find_differences(baseline, run, keys)) for keys in (("features",), TRAINING_SETTINGS))
     return False, features, bool(better_baseline(baseline.config)), training
 
 
-def _screen(run: Run) -> str:
+def _name_screens(run: Run) -> str:
     """Return the screens that have run, with their settings."""
     specs = [spec_text(spec) for spec in run.config.get("screen", [])]
     names = "+".join(spec["name"] for spec in run.config.get("screen", []))
@@ -220,7 +224,7 @@ def _screen(run: Run) -> str:
     return used.removesuffix(names) + "+".join(specs) if used.endswith(names) else used
 
 
-def _attack(run: Run) -> str:
+def _name_attacks(run: Run) -> str:
     groups = run.config.get("byzantine", [])
     attacks = [spec_text(group.get(kind)) for group in groups for kind in ("attack", "poison")]
     return " ".join(dict.fromkeys(filter(None, attacks)))
@@ -287,11 +291,11 @@ def _links(run: Run, rank: RankRun, byzantine: bool) -> NDArray[np.bool_]:
     return np.array(kinds, dtype=bool)
 
 
-def _trust(run: Run, byzantine: bool) -> float | None:
+def _mean_trust(run: Run, byzantine: bool) -> float | None:
     """Return the mean trust of honest ranks in Byzantine or honest neighbours; None before the first messages."""
     ranks = [rank for rank in run.honest if rank.communicates and rank.round > 0]
-    found = [value for rank in ranks for value in rank.trust[_links(run, rank, byzantine)] if np.isfinite(value)]
-    return mean(map(float, found))
+    trust = [value for rank in ranks for value in rank.trust[_links(run, rank, byzantine)] if np.isfinite(value)]
+    return mean(map(float, trust))
 
 
 def _consensus_error(run: Run) -> float | None:
@@ -299,9 +303,9 @@ def _consensus_error(run: Run) -> float | None:
     models = [rank.model for rank in run.honest if rank.model is not None]
     if not models or len({model.shape for model in models}) > 1:
         return None
-    stack = np.stack(models)
-    with np.errstate(all="ignore"):  # a diverged model may overflow
-        return float(np.sqrt(np.mean(np.sum((stack - stack.mean(axis=0)) ** 2, axis=1))))
+    matrix = np.stack(models)
+    with np.errstate(all="ignore"):  # A diverged model may overflow.
+        return float(np.sqrt(np.mean(np.sum((matrix - matrix.mean(axis=0)) ** 2, axis=1))))
 
 
 def _bytes_per_link(run: Run) -> float | None:
@@ -313,27 +317,28 @@ def _bytes_per_link(run: Run) -> float | None:
 def _series(run: Run) -> Series:
     name = metric(run)
     rounds = sorted({int(number) for rank in run.honest for number in rank.table.get("round", ())})
-    squares = [_squares(run, rank) for rank in run.honest]
-    columns = [_by_round(run, rounds, [rank.table.get(key) for rank in run.honest]) for key in ("loss", name)]
-    disagreement = np.sqrt(_by_round(run, rounds, squares))
+    squares = [_square_distances(run, rank) for rank in run.honest]
+    columns = [_mean_by_round(run, rounds, [rank.table.get(key) for rank in run.honest]) for key in ("loss", name)]
+    disagreement = np.sqrt(_mean_by_round(run, rounds, squares))
     loss, error, distance = (tuple(column.tolist()) for column in (*columns, disagreement))
     return Series(tuple(rounds), loss, error, distance)
 
 
-def _squares(run: Run, rank: RankRun) -> Column | None:
+def _square_distances(run: Run, rank: RankRun) -> Column | None:
     """Return squared distances to the honest neighbours (e, k'); NaN where no message was received."""
     if not {"distance", "age"} <= rank.table.keys():
         return None
     received = rank.table["age"] >= 0
-    with np.errstate(over="ignore"):  # the means leave infinity out
+    with np.errstate(over="ignore"):  # The means leave infinity out.
         squares = np.where(received, rank.table["distance"] ** 2, np.nan)
     return squares[:, _links(run, rank, byzantine=False)]
 
 
-def _by_round(run: Run, rounds: Sequence[int], columns: Sequence[Column | None]) -> Column:
+def _mean_by_round(run: Run, rounds: Sequence[int], columns: Sequence[Column | None]) -> Column:
     """Return the mean per round over the finite entries of all honest ranks; NaN where there are none."""
     row_of = {number: row for row, number in enumerate(rounds)}
-    total, count = np.zeros(len(rounds)), np.zeros(len(rounds))
+    total = np.zeros(len(rounds))
+    count = np.zeros(len(rounds))
     for rank, column in zip(run.honest, columns, strict=True):
         if column is None:
             continue

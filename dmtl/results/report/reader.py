@@ -142,24 +142,27 @@ def read_run(path: str | Path) -> Run:
     files = append_continuations(folder, list_ranks(folder))
     if not files:
         raise ResultsError(f"{folder} has no events of any rank. Give the folder of a run that has begun.")
-    config, warnings = read_settings(folder), list[str]()
+    config = read_settings(folder)
+    warnings = list[str]()
     if not config:
         warnings.append(f"{folder}: config.toml is missing or incomplete, so the settings of the run are unknown.")
     size = run_size(config, files)
     states = members(folder)
-    found = (_read_rank(states.get(f"rank-{rank:04d}.npz"), size, rank, log, warnings) for rank, log in files.items())
-    ranks = tuple(rank for rank in found if rank)
+    readings = (
+        _read_rank(states.get(f"rank-{rank:04d}.npz"), size, rank, log, warnings) for rank, log in files.items()
+    )
+    ranks = tuple(rank for rank in readings if rank)
     if not ranks:
         raise ResultsError(f"{folder}: the first line of every rank's file is unreadable. Run the experiment again.")
     byzantine = {int(rank) for group in config.get("byzantine", []) for rank in group.get("ranks", [])}
     byzantine = {rank for rank in byzantine if rank < size} | {rank.rank for rank in ranks if rank.byzantine}
     unfinished = frozenset(rank.rank for rank in ranks if not rank.ended)
     dead = unfinished if len(unfinished) < len(ranks) else frozenset()
-    warnings += _incomplete(folder, size, files, ranks, dead)
+    warnings += _warn_of_incomplete(folder, size, files, ranks, dead)
     return Run(folder, config, size, ranks, tuple(sorted(byzantine)), tuple(warnings), dead)
 
 
-def _incomplete(
+def _warn_of_incomplete(
     folder: Path, size: int, files: Iterable[int], ranks: tuple[RankRun, ...], dead: frozenset[int]
 ) -> list[str]:
     """Return a warning for each kind of incomplete result, with the ranks that it concerns."""
@@ -167,26 +170,28 @@ def _incomplete(
     failed = [rank for rank in ranks if rank.failed]
     running = [rank.rank for rank in ranks if not (rank.failed or rank.ended)]
     without_model = [rank.rank for rank in ranks if rank.ended and rank.model is None]
-    found = [f"{folder}: no file of {_name(missing)}; the results are without them."] if missing else []
+    warnings = [f"{folder}: no file of {_name_ranks(missing)}; the results are without them."] if missing else []
     if failed:
         first = failed[0]
-        found.append(
-            f"{folder}: {_name([rank.rank for rank in failed])} failed, rank {first.rank} after the evaluation of "
-            f"round {first.round}: {first.failed}"
+        names = _name_ranks([rank.rank for rank in failed])
+        warnings.append(
+            f"{folder}: {names} failed, rank {first.rank} after the evaluation of round {first.round}: {first.failed}"
         )
     if dead:
-        names = [rank.label for rank in ranks if rank.rank in dead and rank.label != f"rank {rank.rank}"]
+        labels = [rank.label for rank in ranks if rank.rank in dead and rank.label != f"rank {rank.rank}"]
         fate = "died" if all(has_died(folder, rank) for rank in dead) else "did not finish"
-        tasks = f" ({', '.join(names[:8])})" if names else ""
-        found.append(f"{folder}: {_name(sorted(dead))}{tasks} {fate}; the means are over the other ranks.")
+        tasks = f" ({', '.join(labels[:8])})" if labels else ""
+        warnings.append(f"{folder}: {_name_ranks(sorted(dead))}{tasks} {fate}; the means are over the other ranks.")
     elif running:
-        found.append(f"{folder}: {_name(running)} did not finish; the results are those of the last evaluation.")
-    if without_model and not any(folder.glob("from-*")):  # a resumed training loop, whose log has no model
-        found.append(f"{folder}: the final model of {_name(without_model)} is missing or incomplete.")
-    return found
+        warnings.append(
+            f"{folder}: {_name_ranks(running)} did not finish; the results are those of the last evaluation."
+        )
+    if without_model and not any(folder.glob("from-*")):  # The log of a resumed training loop has no model.
+        warnings.append(f"{folder}: the final model of {_name_ranks(without_model)} is missing or incomplete.")
+    return warnings
 
 
-def _name(ranks: list[int]) -> str:
+def _name_ranks(ranks: list[int]) -> str:
     """Return ranks for a sentence, at most eight of them by number."""
     if len(ranks) == 1:
         return f"rank {ranks[0]}"
@@ -200,7 +205,7 @@ def _read_rank(state: Place | None, size: int, rank: int, log: Log, warnings: li
         warnings.append(f"{log.source}, rank {rank}: {invalid} incomplete line{'s' if invalid > 1 else ''} ignored.")
     starts = [number for number, event in enumerate(events) if event["event"] == "start"]
     head: dict[str, Any] = events[starts[-1]] if starts else {}
-    since = events[starts[-1] :] if starts else []  # a resumed run has several starts
+    since = events[starts[-1] :] if starts else []  # A resumed run has several starts.
     rows = _evaluations(events)
     try:
         start = msgspec.convert(head, Start)
@@ -211,7 +216,7 @@ def _read_rank(state: Place | None, size: int, rank: int, log: Log, warnings: li
         return None
     end: dict[str, Any] = next((event for event in since if event["event"] == "end"), {})
     k = len(start.sources)
-    table = _table(rows, k)
+    table = _tabulate(rows, k)
     seconds = end.get("seconds") or (float(table["seconds"][-1]) if "seconds" in table else 0.0)
     return RankRun(
         rank=rank,
@@ -222,11 +227,11 @@ def _read_rank(state: Place | None, size: int, rank: int, log: Log, warnings: li
         communicates=start.message[0] > 0,
         start=head,
         table=table,
-        status=tuple(_status(row.get("status"), k) for row in rows),
+        status=tuple(_read_status(row.get("status"), k) for row in rows),
         ended=bool(end),
         failed=next((str(event.get("error")) for event in since if event["event"] == "failed"), ""),
         seconds=float(seconds),
-        model=_model(read_arrays(state, ("model.x",), LARGEST_MODEL)),
+        model=_read_model(read_arrays(state, ("model.x",), LARGEST_MODEL)),
         class_scores=_read_class_scores(end),
     )
 
@@ -244,12 +249,12 @@ def _evaluations(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return [by_round[number] for number in sorted(by_round)]
 
 
-def _status(found: Any, k: int) -> tuple[str, ...]:
-    complete = isinstance(found, list) and len(found) == k
-    return tuple(str(status) for status in found) if complete else ()
+def _read_status(statuses: Any, k: int) -> tuple[str, ...]:
+    complete = isinstance(statuses, list) and len(statuses) == k
+    return tuple(str(status) for status in statuses) if complete else ()
 
 
-def _table(rows: list[dict[str, Any]], k: int) -> dict[str, Column]:
+def _tabulate(rows: list[dict[str, Any]], k: int) -> dict[str, Column]:
     """Return evaluations as columns."""
     keys = dict.fromkeys(key for row in rows for key in row if key not in ("event", "status"))
     return {key: _links(rows, key, k) if key in PER_LINK else _numbers(rows, key) for key in keys}
@@ -269,7 +274,7 @@ def _links(rows: list[dict[str, Any]], key: str, k: int) -> Column:
     return table
 
 
-def _model(arrays: Mapping[str, Any]) -> Vec | None:
+def _read_model(arrays: Mapping[str, Any]) -> Vec | None:
     """Return the model among the arrays of a final state; None if there is none."""
     model = arrays.get("model.x")
     return model.astype(np.float64) if model is not None and model.ndim == 1 and model.dtype.kind == "f" else None

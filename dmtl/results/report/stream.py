@@ -20,7 +20,7 @@ def online(run: Run) -> Online | None:
     if not ranks:
         return None
     losses = [rank.last("online_loss") for rank in ranks]
-    loss = sum(value for value in losses if value is not None) if all(map(_finite, losses)) else None
+    loss = sum(value for value in losses if value is not None) if all(map(_is_finite, losses)) else None
     best = hindsight(run, rows)
     errors = {rank.rank: value for rank in ranks if (value := rank.last("online_error")) is not None}
     worst = max(errors, key=lambda rank: (np.isnan(errors[rank]), errors[rank]), default=None)
@@ -39,7 +39,7 @@ def online(run: Run) -> Online | None:
     )
 
 
-def _finite(value: float | None) -> bool:
+def _is_finite(value: float | None) -> bool:
     return value is not None and bool(np.isfinite(value))
 
 

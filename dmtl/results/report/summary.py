@@ -230,8 +230,8 @@ class Summary:
 
 def mean(values: Iterable[float | None]) -> float | None:
     """Return the mean of the known values; None if there are none, NaN if one is NaN."""
-    found = [value for value in values if value is not None]
-    return sum(found) / len(found) if found else None
+    known = [value for value in values if value is not None]
+    return sum(known) / len(known) if known else None
 
 
 def difference(one: float | None, other: float | None) -> float | None:

@@ -94,17 +94,18 @@ def trust_history(run: Run, title: str) -> Figure | None:
     figure.suptitle(literal(title), fontsize=11)
     panels = np.atleast_1d(figure.subplots(len(parts), 1, sharex=True, height_ratios=heights))
     for axes, (name, kind) in zip(panels, parts, strict=True):
-        _panel(axes, rounds, kind, name)
+        _draw_panel(axes, rounds, kind, name)
     panels[-1].set_xlabel("round")
     figure.colorbar(ScalarMappable(Normalize(0, 1), trust_colours()), ax=list(panels), label=TRUST)
     return figure
 
 
-def _panel(axes: Axes, rounds: Sequence[int], kind: LinkHistory, name: str) -> None:
+def _draw_panel(axes: Axes, rounds: Sequence[int], kind: LinkHistory, name: str) -> None:
     """Draw the links of one kind of neighbours, the first on top."""
-    count, shown = len(kind.links), kind.trust
+    count = len(kind.links)
+    shown = kind.trust
     if count > MOST_ROWS:
-        shown = _grouped(shown)
+        shown = _group_links(shown)
     drawn = np.ma.masked_invalid(shown)
     axes.pcolormesh(_edges(rounds), np.arange(len(drawn) + 1), drawn, cmap=trust_colours(), vmin=0, vmax=1)
     axes.invert_yaxis()
@@ -120,7 +121,7 @@ def _panel(axes: Axes, rounds: Sequence[int], kind: LinkHistory, name: str) -> N
     axes.set_title(f"{name} senders: {count} links{more}", fontsize=9, loc="left")
 
 
-def _grouped(trust: Trust) -> Trust:
+def _group_links(trust: Trust) -> Trust:
     """Return means over links with similar mean trust, the least trusted first; (MOST_ROWS, rounds)."""
     known = np.isfinite(trust)
     total = np.where(known, trust, 0.0)

@@ -43,7 +43,7 @@ def trust_map(run: Run, title: str) -> Figure:
     """Return the graph; each arrow has the colour of the receiver's trust in the sender at the last evaluation."""
     figure = new_figure(4.4, 4.0) if run.size <= _FEW else new_figure(6.4, 5.4)
     axes = figure.add_subplot()
-    _legend(figure, axes, run, draw_trust(axes, run, title))
+    _add_legend(figure, axes, run, draw_trust(axes, run, title))
     return figure
 
 
@@ -60,9 +60,9 @@ def draw_trust(axes: Axes, run: Run, title: str) -> ScalarMappable:
     size = float(np.clip(4400 / run.size, 25, 220))
     colours = ScalarMappable(Normalize(0, 1), trust_colours())
     for rank in run.ranks:
-        _arrows(axes, run, rank, positions, (size, colours))
+        _draw_arrows(axes, run, rank, positions, (size, colours))
     for number in range(run.size):
-        _node(axes, run, number, positions[number], size)
+        _draw_node(axes, run, number, positions[number], size)
     return colours
 
 
@@ -76,12 +76,13 @@ def _layout(run: Run) -> Positions:
     return dict(enumerate(layout(graph, {"name": "ring"} if is_small_random else spec)))
 
 
-def _arrows(axes: Axes, run: Run, rank: RankRun, positions: Positions, look: tuple[float, ScalarMappable]) -> None:
+def _draw_arrows(axes: Axes, run: Run, rank: RankRun, positions: Positions, look: tuple[float, ScalarMappable]) -> None:
     """Draw the in-links of one rank, curved so that the two directions of a link do not overlap."""
     from matplotlib.patches import FancyArrowPatch
 
     size, colours = look
-    many, byzantine = run.size > MOST_NAMES, rank.rank in run.byzantine
+    many = run.size > MOST_NAMES
+    byzantine = rank.rank in run.byzantine
     for source, trust in zip(rank.sources, rank.trust.tolist(), strict=True):
         unjudged = np.isnan(trust)
         arrow = FancyArrowPatch(
@@ -94,17 +95,19 @@ def _arrows(axes: Axes, run: Run, rank: RankRun, positions: Positions, look: tup
             color=UNJUDGED if unjudged else colours.to_rgba(np.array([trust]))[0],
             shrinkA=size**0.5 / 2,
             shrinkB=size**0.5 / 2 + 1,
-            zorder=1 if unjudged or byzantine else 2 - trust / 2,  # links with little trust are on top
+            zorder=1 if unjudged or byzantine else 2 - trust / 2,  # Links with little trust are on top.
         )
         axes.add_patch(arrow)
 
 
-def _node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size: float) -> None:
+def _draw_node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size: float) -> None:
     known = next((rank for rank in run.ranks if rank.rank == number), None)
     label, marker, colour = ("Byzantine", "s", RED) if number in run.byzantine else ("honest", "o", "#1d3557")
     if not known:
-        label, colour = "no file", "#999999"
-    x, y = float(at[0]), float(at[1])
+        label = "no file"
+        colour = "#999999"
+    x = float(at[0])
+    y = float(at[1])
     axes.scatter([x], [y], s=size, marker=marker, color=colour, edgecolors="white", zorder=3, label=label)
     if run.size > MOST_NAMES:
         return
@@ -117,7 +120,7 @@ def _node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size: floa
         axes.annotate(name, (x, y), offset, textcoords="offset points", ha="center", va="center", fontsize=9, zorder=4)
 
 
-def _legend(figure: Figure, axes: Axes, run: Run, colours: ScalarMappable) -> None:
+def _add_legend(figure: Figure, axes: Axes, run: Run, colours: ScalarMappable) -> None:
     handles = dict(zip(*reversed(axes.get_legend_handles_labels()), strict=True))
     figure.legend(handles.values(), handles.keys(), loc="outside lower center", ncols=3, frameon=False, markerscale=0.6)
     if any(rank.communicates for rank in run.ranks):

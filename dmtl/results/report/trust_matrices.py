@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["ordered", "trust_at", "trust_matrices"]
+__all__ = ["order_ranks", "trust_at", "trust_matrices"]
 
 MOST_RANKS = 60
 """ranks up to which there is a figure"""
@@ -38,15 +38,15 @@ def trust_matrices(run: Run, title: str) -> Figure | None:
     rounds, trust = trust_at(run)
     if not rounds or run.size > MOST_RANKS:
         return None
-    order, borders = ordered(run)
+    order, borders = order_ranks(run)
     receivers = [rank for rank in order if rank not in run.byzantine]
     figure = new_figure(min(14.0, 2.0 + 2.5 * len(rounds)), 3.3)
     figure.suptitle(literal(title), fontsize=11)
     panels = np.atleast_1d(figure.subplots(1, len(rounds), sharey=True))
     for axes, round, matrix in zip(panels, rounds, trust, strict=True):
-        _panel(axes, matrix[np.ix_(receivers, order)], borders, len(receivers))
+        _draw_panel(axes, matrix[np.ix_(receivers, order)], borders, len(receivers))
         axes.set_title(f"round {round}", fontsize=9)
-        _names(axes, run, order, receivers)
+        _draw_names(axes, run, order, receivers)
     panels[0].set_ylabel("receiver")
     figure.supxlabel("sender (red: Byzantine)" if run.byzantine else "sender", fontsize=10)
     colours = ScalarMappable(Normalize(0, 1), trust_colours(UNLINKED))
@@ -72,14 +72,14 @@ def trust_at(run: Run) -> tuple[list[int], NDArray[np.float64]]:
     return [rounds[at] for at in chosen], trust
 
 
-def ordered(run: Run) -> tuple[list[int], list[int]]:
+def order_ranks(run: Run) -> tuple[list[int], list[int]]:
     """Return the ranks with related tasks side by side and Byzantine ranks last, and where each further group begins.
 
     Related are tasks with the same label, and those of one cluster of 'synthetic' data.
     """
     labels = {rank.rank: rank.label for rank in run.ranks if rank.rank not in run.byzantine}
-    grouped = len(set(labels.values())) < len(labels)  # if all labels differ, they say nothing about groups
-    clusters = _clusters(run)
+    grouped = len(set(labels.values())) < len(labels)  # Labels that all differ say nothing about groups.
+    clusters = _count_clusters(run)
 
     def group(rank: int) -> tuple[bool, int, str]:
         if rank in run.byzantine:
@@ -91,7 +91,7 @@ def ordered(run: Run) -> tuple[list[int], list[int]]:
     return order, [at for at in range(1, len(order)) if groups[at] != groups[at - 1]]
 
 
-def _clusters(run: Run) -> int:
+def _count_clusters(run: Run) -> int:
     """Return the number of clusters, to which 'synthetic' data assign tasks in turn; 1 for other data."""
     data: Any = run.config.get("data")
     partition: Any = run.config.get("partition") or {}
@@ -102,7 +102,7 @@ def _clusters(run: Run) -> int:
     return count if isinstance(count, int) and count >= 1 else 1
 
 
-def _panel(axes: Axes, matrix: NDArray[np.float64], borders: Sequence[int], rows: int) -> None:
+def _draw_panel(axes: Axes, matrix: NDArray[np.float64], borders: Sequence[int], rows: int) -> None:
     shown = np.ma.masked_invalid(matrix)
     axes.pcolormesh(shown, cmap=trust_colours(UNLINKED), vmin=0, vmax=1)
     axes.set_aspect("equal")
@@ -115,7 +115,7 @@ def _panel(axes: Axes, matrix: NDArray[np.float64], borders: Sequence[int], rows
             axes.axhline(border, color="white", linewidth=1.0)
 
 
-def _names(axes: Axes, run: Run, order: Sequence[int], receivers: Sequence[int]) -> None:
+def _draw_names(axes: Axes, run: Run, order: Sequence[int], receivers: Sequence[int]) -> None:
     many = len(order) > MOST_NAMES
     axes.set_xticks([] if many else np.arange(len(order)) + 0.5, [] if many else [str(rank) for rank in order])
     axes.set_yticks([] if many else np.arange(len(receivers)) + 0.5, [] if many else [str(rank) for rank in receivers])

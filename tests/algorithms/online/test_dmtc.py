@@ -16,7 +16,7 @@ from dmtl.core.schedules import rate
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
 from dmtl.network.weights import metropolis
-from dmtl.results.report.hindsight import minimum_loss, pooled
+from dmtl.results.report.hindsight import minimum_loss, pool_tasks
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.median import Median
 from dmtl.tasks.many import Many
@@ -165,7 +165,7 @@ def test_the_regret_grows_no_faster_than_the_root_of_the_rounds(algorithm):
         online = [state.model.online for state in states]
         assert [each.rows for each in online] == [node.task.training_rows for node in nodes]
         without = Many("hinge", l2=0.0)
-        best = minimum_loss(pooled([without.build(made.dataset(rank)) for rank in range(4)]))
+        best = minimum_loss(pool_tasks([without.build(made.dataset(rank)) for rank in range(4)]))
         found.append((sum(each.loss for each in online) - best) / 4 / np.sqrt(online[0].rows))
     assert min(found) > 0
     assert max(found) < 1.5 * found[0]
