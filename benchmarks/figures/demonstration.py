@@ -21,14 +21,14 @@ from benchmarks.suites.demonstration import STEPS, name_change, read_steps, run_
 from dmtl.results.report.figures import COLOURS, RED, new_figure, png
 from dmtl.results.report.formatting import number
 from dmtl.results.report.reader import Run
-from dmtl.results.report.summary import Summary
+from dmtl.results.report.summary import RunReport
 from dmtl.results.report.trust_map import draw_trust
 
 ON_GRAPH = ("3-attacked", "4-screened", "5-primal-dual")
 """The steps whose graph is drawn: they have the same attack, and differ in the defence."""
 
 
-def draw(runs: Sequence[Run], summaries: Sequence[Summary]) -> bytes:
+def draw(runs: Sequence[Run], summaries: Sequence[RunReport]) -> bytes:
     """Return the trust on the edges in some steps, above the errors of all steps."""
     figure = new_figure(10, 5.9)
     above, below = figure.subfigures(2, height_ratios=(3.5, 2.4))

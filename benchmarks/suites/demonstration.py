@@ -30,7 +30,7 @@ from dmtl.runtime.runner import Runner
 
 if TYPE_CHECKING:
     from dmtl.results.report.reader import Run
-    from dmtl.results.report.summary import Summary
+    from dmtl.results.report.summary import RunReport
 
 SETTINGS = Path(__file__).with_suffix(".toml")
 ROUNDS = 600
@@ -91,7 +91,7 @@ def find_worst_attack(options: Mapping[str, Any]) -> str:
     return str(max(options["attack"], key=errors.__getitem__))
 
 
-def read_steps(out: Path) -> tuple[list[Run], list[Summary], list[str]]:
+def read_steps(out: Path) -> tuple[list[Run], list[RunReport], list[str]]:
     """Return the runs of all steps, their results and the warnings."""
     from dmtl.results.report.metrics import compare
     from dmtl.results.report.reader import read_run
@@ -110,7 +110,7 @@ def name_change(step: Step, run: Run) -> str:
     return f"{'method' if setting == 'algorithm' else setting} {value.partition(':')[0]}"
 
 
-def describe_steps(summaries: Sequence[Summary]) -> Iterator[str]:
+def describe_steps(summaries: Sequence[RunReport]) -> Iterator[str]:
     """Yield a sentence on each step: what has become of the error, and of the attack."""
     from dmtl.results.report.formatting import number
 
@@ -131,7 +131,7 @@ def describe_steps(summaries: Sequence[Summary]) -> Iterator[str]:
 def print_report(out: Path) -> None:
     """Print one table and a sentence for each step, and write the page."""
     from dmtl.results.report._fitted import read_fitted
-    from dmtl.results.report.formatting import folded, number
+    from dmtl.results.report.formatting import fold_to_terminal, number
     from dmtl.results.report.page import write_page
     from dmtl.study.tables import aligned
 
@@ -146,7 +146,7 @@ def print_report(out: Path) -> None:
     print("error: mean test RMSE of the honest ranks, about in percent of the product.")
     print("gain: by how much it is below that of the same ranks alone.\n")
     for sentence in describe_steps(summaries):
-        print(folded(sentence, "   "), flush=True)
+        print(fold_to_terminal(sentence, "   "), flush=True)
     for sentence in warnings:
         print(f"demonstration: warning: {sentence}", file=sys.stderr)
     fitted = read_fitted(runs, [summary.name for summary in summaries])

@@ -48,12 +48,12 @@ def site_lines(pool: Pool, config: Config) -> list[Line]:
     return [*_common_lines(pool), _site_line(pool, config, {label: (0, np.arange(len(pool.y)))})]
 
 
-def run_lines(job: Plan) -> list[Line]:
+def run_lines(plan: Plan) -> list[Line]:
     """Report on the first sites of a run; nothing if its tasks keep nothing from each other."""
-    if job.pool.min_count == 1 or not job.several_tasks:
+    if plan.pool.min_count == 1 or not plan.several_tasks:
         return []
-    sites = {job.label(rank): (rank, rows) for rank, rows in enumerate(job.rows[:_MOST_SITES])}
-    return [*_common_lines(job.pool), _site_line(job.pool, job.config, sites)]
+    sites = {plan.label(rank): (rank, rows) for rank, rows in enumerate(plan.rows[:_MOST_SITES])}
+    return [*_common_lines(plan.pool), _site_line(plan.pool, plan.config, sites)]
 
 
 def _common_lines(pool: Pool) -> list[Line]:

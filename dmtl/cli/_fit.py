@@ -41,16 +41,16 @@ _LISTS = ("drop", "categories", "random")
 class _BriefConsole(Console):
     """Says before the result how the target is read and which method runs; the rest can wait, unless it is urgent."""
 
-    def __init__(self, job: Plan, backend: Backend, quiet: bool, held: list[Message]) -> None:
-        super().__init__(job, backend, quiet)
+    def __init__(self, plan: Plan, backend: Backend, quiet: bool, held: list[Message]) -> None:
+        super().__init__(plan, backend, quiet)
         self._held = held
-        self._powerless = warn_of_powerless(job.method, job.byzantine)
+        self._powerless = warn_of_powerless(plan.method, plan.byzantine)
 
     def begun(self) -> None:
         if self._backend.first and not self._quiet:
-            say(describe_target(self._job))
-            say(describe_method(self._job))
-            for warning in (*warn_of_cuts(self._job, is_fit=True), *self._powerless):
+            say(describe_target(self._plan))
+            say(describe_method(self._plan))
+            for warning in (*warn_of_cuts(self._plan, is_fit=True), *self._powerless):
                 say(warning, warning=True)
 
     def evaluated(self, evaluation: Evaluation) -> None:
@@ -58,7 +58,7 @@ class _BriefConsole(Console):
 
     def told(self, message: Message) -> None:
         # The summary has the notes on the data.
-        is_note = message.text in (*self._job.pool.notes, describe_target(self._job), *self._powerless)
+        is_note = message.text in (*self._plan.pool.notes, describe_target(self._plan), *self._powerless)
         if message.urgent:
             super().told(message)
         elif not (self._quiet or is_note):
@@ -75,11 +75,11 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
 
     held = list[Message]()
 
-    def run(job: Plan, backend: Backend) -> Outcome:
-        console = _BriefConsole(job, backend, quiet, held)
-        runner = Runner(job, backend, [console], files=RunFiles(job), signals=True, progress=False)
+    def run(plan: Plan, backend: Backend) -> Outcome:
+        console = _BriefConsole(plan, backend, quiet, held)
+        runner = Runner(plan, backend, [console], files=RunFiles(plan), signals=True, progress=False)
         # The judgement reads the files back. It can find only test errors, losses that should fall, and lost sites.
-        return runner.run(judge=not quiet and bool(job.config.test or minimises(job) or job.seat))
+        return runner.run(judge=not quiet and bool(plan.config.test or minimises(plan) or plan.seat))
 
     stages = Stages(not quiet, say)
     fitter = Fitter(request, stages, finalise=True)

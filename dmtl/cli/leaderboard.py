@@ -16,7 +16,7 @@ from dmtl.cli._console import plural
 from dmtl.cli.check import cores
 from dmtl.cli.options import reader
 from dmtl.core.errors import ConfigError
-from dmtl.results.report.formatting import folded
+from dmtl.results.report.formatting import fold_to_terminal
 from dmtl.study.board import NONE, Board, Errors, Place
 from dmtl.study.kept import BOARD_SEEDS, Kept, measured
 from dmtl.study.leaderboard import SCREENS
@@ -66,7 +66,7 @@ def print_leaderboard(
             )
     print(markdown(lines) if as_markdown else aligned(lines, 2))
     about = f"{board.about()} 'place' is the mean over the settings, of {plural(seeds, 'seed')}."
-    print(f"\n{folded(about)}")
+    print(f"\n{fold_to_terminal(about)}")
 
 
 def _measure_methods(board: Kept, rows: Sequence[str], seeds: int | None, data: str, jobs: int) -> Errors:

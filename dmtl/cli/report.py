@@ -1,7 +1,7 @@
 """``dmtl report``: compares runs in a table, as JSON, or as a page with figures.
 
 The JSON document has four keys: ``version`` (2; it rises when a key is removed or changes its meaning), ``warnings``
-(sentences), ``runs`` (in the order given, with the keys of ``results.report.summary.Summary``, and ``flagged``: the
+(sentences), ``runs`` (in the order given, with the keys of ``results.report.summary.RunReport``, and ``flagged``: the
 name and reason of each task that does not fit) and ``grid`` (errors by screen and attack, with the keys of
 ``results.report.grid.Grid``; null if no two runs share a screen or an attack).
 ``legacy.keys`` adds the keys of version 1.
@@ -24,7 +24,7 @@ from dmtl.results.report.formatting import (
     MANY_RANKS,
     MANY_RUNS,
     console,
-    folded,
+    fold_to_terminal,
     held_out_note,
     number,
     quartiles,
@@ -35,7 +35,7 @@ from dmtl.results.report.message_status import StatusShares, status_shares
 from dmtl.results.report.metrics import compare
 from dmtl.results.report.page import errors_by_task, write_page
 from dmtl.results.report.reader import read_run
-from dmtl.results.report.summary import Classes, Outcome, Summary, judge_gain
+from dmtl.results.report.summary import Classes, Outcome, RunReport, judge_gain
 from dmtl.results.report.trust_history import trust_varies
 from dmtl.results.timeline import waiting
 
@@ -84,7 +84,7 @@ def print_report(folders: tuple[str, ...], as_json: bool, html: bool, out: str |
 
 
 def _print_tables(
-    summaries: Sequence[Summary], table: Grid | None, answer: Sequence[str], everything: bool, with_trust: bool
+    summaries: Sequence[RunReport], table: Grid | None, answer: Sequence[str], everything: bool, with_trust: bool
 ) -> None:
     output = console()
 
@@ -96,7 +96,7 @@ def _print_tables(
 
     def explain(sentences: Sequence[str]) -> None:
         for sentence in filter(None, sentences):
-            output.print(folded(sentence, "  "), style="dim")
+            output.print(fold_to_terminal(sentence, "  "), style="dim")
 
     grid_only = table if len(summaries) > MANY_RUNS else None
     show(_grid(grid_only) if grid_only else _overview(summaries))
@@ -105,7 +105,7 @@ def _print_tables(
         show(_classes(summaries))
         output.print()
     for sentence in answer:
-        output.print(folded(sentence, "  "))
+        output.print(fold_to_terminal(sentence, "  "))
     defences = {summary.name: summary.defence for summary in summaries if summary.defence}
     for name, defence in defences.items() if (everything and not grid_only) or len(defences) == 1 else ():
         output.print(f"\ndefence of {name}\n{defence.format_table()}", soft_wrap=True)
@@ -128,7 +128,7 @@ def _print_tables(
     explain([*_explanations(summaries), held_out_note(summaries), STATUS if shares else "", COST if table else ""])
 
 
-def _overview(summaries: Sequence[Summary]) -> list[Column]:
+def _overview(summaries: Sequence[RunReport]) -> list[Column]:
     """Return a table with a row per run: what it reached, and how."""
     gains = [_colour_gain(one.gain, one.classes.gain if one.classes else None) for one in summaries]
     attacks = [
@@ -153,7 +153,7 @@ def _colour_gain(gain: float | None, log_loss_gain: float | None = None) -> Text
     return Text(number(gain, sign=True), {"good": "green", "bad": "red", "": ""}[judge_gain(gain, log_loss_gain)])
 
 
-def _classes(summaries: Sequence[Summary]) -> list[Column]:
+def _classes(summaries: Sequence[RunReport]) -> list[Column]:
     """Return a table of how good the predicted probabilities are."""
     scored = [(summary, summary.classes) for summary in summaries if summary.classes]
     return [
@@ -166,7 +166,7 @@ def _classes(summaries: Sequence[Summary]) -> list[Column]:
     ]
 
 
-def _traffic(summaries: Sequence[Summary], with_trust: bool) -> list[Column]:
+def _traffic(summaries: Sequence[RunReport], with_trust: bool) -> list[Column]:
     """Return a table of the messages and the time of each run."""
     trust = [
         _numbers("trust\nhonest", (one.trust_honest for one in summaries)),
@@ -181,7 +181,7 @@ def _traffic(summaries: Sequence[Summary], with_trust: bool) -> list[Column]:
     ]
 
 
-def _names(summaries: Sequence[Summary]) -> Column:
+def _names(summaries: Sequence[RunReport]) -> Column:
     return Column("run", [in_lines(one.name) for one in summaries], left=True)
 
 
@@ -189,19 +189,19 @@ def _numbers(head: str, values: Iterable[float | None]) -> Column:
     return Column(head, list(map(number, values)))
 
 
-def _method(summary: Summary) -> str:
+def _method(summary: RunReport) -> str:
     return short(summary.algorithm) + (f"\non {short(summary.features)}" if summary.features else "")
 
 
-def _format_changes(summary: Summary | Classes) -> str:
+def _format_changes(summary: RunReport | Classes) -> str:
     return "-" if summary.improved is None else f"{summary.improved}/{summary.worsened}"
 
 
-def _metrics(summaries: Sequence[Summary]) -> str:
+def _metrics(summaries: Sequence[RunReport]) -> str:
     return ", ".join(dict.fromkeys(summary.metric or "unknown" for summary in summaries))
 
 
-def _explanations(summaries: Sequence[Summary]) -> list[str]:
+def _explanations(summaries: Sequence[RunReport]) -> list[str]:
     metrics = _metrics(summaries)
     sentences = [
         f"attack: number of Byzantine ranks and what they do. error: {metrics}, lower is better; mean and worst over "
@@ -223,7 +223,7 @@ def _explanations(summaries: Sequence[Summary]) -> list[str]:
     return sentences
 
 
-def _online(summaries: Sequence[Summary]) -> list[Column]:
+def _online(summaries: Sequence[RunReport]) -> list[Column]:
     """Return a table of the runs that learned from a stream; without columns if there are none."""
     streams = [(summary.name, summary.online) for summary in summaries if summary.online]
     if not streams:
@@ -269,7 +269,7 @@ def _grid(table: Grid) -> list[Column]:
     ]
 
 
-def _errors(summaries: Sequence[Summary]) -> list[Column]:
+def _errors(summaries: Sequence[RunReport]) -> list[Column]:
     """Return errors by task, or quartiles for many ranks; one column per run."""
     heads = [in_lines(summary.name, most=13) for summary in summaries]
     if max(summary.ranks for summary in summaries) > MANY_RANKS:

@@ -16,7 +16,7 @@ from dmtl.cli._console import plural, print_table
 from dmtl.cli.study import free_cores
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.results.folder import installed_version, json_value, writing
-from dmtl.results.report.formatting import folded, number
+from dmtl.results.report.formatting import fold_to_terminal, number
 from dmtl.study.published import STUDIES, Figure, Published, find
 from dmtl.study.runs import Done, compute, known, shown
 from dmtl.study.statistics import interval
@@ -115,7 +115,7 @@ def _format_study(
 ) -> str:
     """Return all tables, with what a reader has to know of them."""
     source = "In brackets" if any(figure.published for figure in figures) else "Setting"
-    parts = ["\n".join(map(folded, (f"{study.title}: {study.numbers}.", f"{source}: {study.paper}.")))]
+    parts = ["\n".join(map(fold_to_terminal, (f"{study.title}: {study.numbers}.", f"{source}: {study.paper}.")))]
     for table in dict.fromkeys(figure.table for figure in figures):
         mine = {(figure.row, figure.column): index for index, figure in enumerate(figures) if figure.table == table}
         columns = dict.fromkeys(column for _, column in mine)
@@ -130,7 +130,7 @@ def _format_study(
     notes = list(study.differences)
     if quick:
         notes.append("--quick computes a part of the table, with fewer rounds or tasks.")
-    return "\n\n".join([*parts, "\n".join(folded(f"* {note}", "  ") for note in notes)])
+    return "\n\n".join([*parts, "\n".join(fold_to_terminal(f"* {note}", "  ") for note in notes)])
 
 
 def _format_cell(figure: Figure, values: Sequence[float] | None) -> str:

@@ -42,13 +42,13 @@ SECONDS = 5.0
 
 def say(text: str, warning: bool = False) -> None:
     """Print a line to standard error, by one write: other ranks print too."""
-    print(f"dmtl: {'warning: ' * warning}{text}\n", end="", file=sys.stderr, flush=True)
+    print(f"dmtl: {'warning: ' if warning else ''}{text}\n", end="", file=sys.stderr, flush=True)
 
 
-def describe_method(job: Plan) -> str:
+def describe_method(plan: Plan) -> str:
     """Return the first line of a run."""
-    config = job.config
-    return f"method {config.algorithm['name']}, graph {config.topology['name']}, screen {name_defence(job)}"
+    config = plan.config
+    return f"method {config.algorithm['name']}, graph {config.topology['name']}, screen {name_defence(plan)}"
 
 
 def say_findings(folder: Path, summary: Summary | None, quiet: bool) -> None:
@@ -64,26 +64,26 @@ def say_findings(folder: Path, summary: Summary | None, quiet: bool) -> None:
 class Console(Observer):
     """Prints what a run tells, and its progress where no terminal shows a bar."""
 
-    def __init__(self, job: Plan, backend: Backend, quiet: bool, default_method: bool = False) -> None:
-        self._job = job
+    def __init__(self, plan: Plan, backend: Backend, quiet: bool, default_method: bool = False) -> None:
+        self._plan = plan
         self._backend = backend
         self._quiet = quiet
         self._default_method = default_method
-        self._of = "" if job.config.stop else f" of {job.config.rounds}"
+        self._of = "" if plan.config.stop else f" of {plan.config.rounds}"
         self._printed = monotonic()
 
     def begun(self) -> None:
         """Name the method, and warn a user who has brought tasks and left it to the default."""
         if self._quiet or not self._backend.first:
             return
-        config = self._job.config
+        config = self._plan.config
         method = config.algorithm["name"]
-        say(describe_method(self._job))
-        for note in self._job.notes:
+        say(describe_method(self._plan))
+        for note in self._plan.notes:
             say(note)
-        for warning in warn_of_cuts(self._job):
+        for warning in warn_of_cuts(self._plan):
             say(warning, warning=True)
-        if self._default_method and self._job.several_tasks and make("data", config.data).own:
+        if self._default_method and self._plan.several_tasks and make("data", config.data).own:
             say(
                 f"--algorithm was left to its default, {method}, which trains one common model for all tasks; "
                 f"you probably mean --algorithm auto or 'dmtl fit'.",
@@ -108,7 +108,7 @@ def start(settings: Settings, quiet: bool = False, resume: str = "") -> int:
     ``resume`` is the folder of the run to resume, empty for a new one. Raises DmtlError where this process runs alone;
     among several, one prints the errors before round 0 of all that have the same.
     """
-    keep_pages()  # first, because it concerns later allocations only
+    keep_pages()  # It comes first, because it concerns later allocations only.
     raw, settings = _read_once(settings)
     default_method = "algorithm" not in raw
     backend: Connected
@@ -116,13 +116,13 @@ def start(settings: Settings, quiet: bool = False, resume: str = "") -> int:
         from dmtl.runtime.tcp.backend import Launched
         from dmtl.runtime.tcp.meeting import RankAssignment
 
-        backend = Launched(msgspec.json.decode(os.environ.pop(SEAT), type=RankAssignment))  # not for children
+        backend = Launched(msgspec.json.decode(os.environ.pop(SEAT), type=RankAssignment))  # Children must not see it.
     else:
         transport = raw.get("transport")
         if not (is_rank(transport) or transport in ("sync", "async")):
-            job = plan_for_runner(load(settings()))
-            processes = processes_for(job)
-            return _run(job, Forked(processes) if processes > 1 else Local(), quiet, resume, default_method)
+            plan = plan_for_runner(load(settings()))
+            processes = processes_for(plan)
+            return _run(plan, Forked(processes) if processes > 1 else Local(), quiet, resume, default_method)
         backend = MpiBackend(True, raw)
     try:
         code = _run(backend.plan(lambda: load(settings())), backend, quiet, resume, default_method)
@@ -141,21 +141,21 @@ def _read_once(settings: Settings) -> tuple[Mapping[str, Any], Settings]:
     except DmtlError as error:
         failure = error
 
-        def failed() -> Mapping[str, Any]:
+        def fail() -> Mapping[str, Any]:
             raise failure
 
-        return {"transport": simulator_named(sys.argv)}, failed
+        return {"transport": simulator_named(sys.argv)}, fail
     return raw, lambda: raw
 
 
-def _run(job: Plan, backend: Backend, quiet: bool, resume: str, default_method: bool) -> int:
-    files = RunFiles(job, Path(resume) if resume else None)
-    console = Console(job, backend, quiet, default_method)
-    outcome = Runner(job, backend, [console], files=files, signals=True, progress=not quiet).run(not quiet)
+def _run(plan: Plan, backend: Backend, quiet: bool, resume: str, default_method: bool) -> int:
+    files = RunFiles(plan, Path(resume) if resume else None)
+    console = Console(plan, backend, quiet, default_method)
+    outcome = Runner(plan, backend, [console], files=files, signals=True, progress=not quiet).run(not quiet)
     if backend.first and backend.closes and not outcome.stopped:
         from dmtl.results.ending import describe_folder  # Other processes need not load it.
 
-        say_findings(files.folder, read_model_summary(files.folder, job.config.algorithm["name"]), quiet)
+        say_findings(files.folder, read_model_summary(files.folder, plan.config.algorithm["name"]), quiet)
         if not quiet:
             say(describe_folder(files.folder))
     return outcome.exit_code
@@ -166,7 +166,9 @@ def rejoin(settings: Mapping[str, Any], rank: int, quiet: bool) -> int:
     from dmtl.runtime.tcp.backend import Rejoining
 
     backend = Rejoining(load(settings), rank)
-    job, state = backend.job, backend.state
-    files, console = RunningFiles(job, state.view.round), Console(job, backend, quiet)
-    runner = Runner(job, backend, [console], files=files, states=[state], signals=True, progress=not quiet)
+    plan = backend.job
+    state = backend.state
+    files = RunningFiles(plan, state.view.round)
+    console = Console(plan, backend, quiet)
+    runner = Runner(plan, backend, [console], files=files, states=[state], signals=True, progress=not quiet)
     return runner.run().exit_code

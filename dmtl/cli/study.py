@@ -86,15 +86,17 @@ def print_study(
     those of their job. Each writes a file of its own, and the one that ends last finds all runs done and writes the
     table. With ``mpi`` each run is a job of MPI ranks.
     """
-    place = Path(folder)
-    number = read_format(place)
+    path = Path(folder)
+    number = read_format(path)
     grid, runs, why = _plan_runs(study, number, dry, mpi)
-    done = _read_done(place, runs)
-    here, (first, count) = launcher(), _part(part)
+    done = _read_done(path, runs)
+    here = launcher()
+    first, count = _parse_part(part)
     if not here.size and here.rank and not part:
         raise ConfigError(f"{here.name} does not say how many processes share the study. Start each with --part K/N.")
     here = here if here.size else here._replace(rank=0, size=1)
-    first, count = first * here.size + here.rank, count * here.size
+    first = first * here.size + here.rank
+    count *= here.size
     silent = quiet or here.rank > 0
     mine = set(list(runs)[first::count])
     todo = {key: raw for key, raw in runs.items() if key in mine and key not in done}
@@ -102,30 +104,29 @@ def print_study(
     run = run_on_mpi if mpi else run_once
     workers = jobs or max(1, free_cores() // (max(1, _ranks(runs)) if mpi else 1))
     if dry:
-        _list(why, silent)
+        _say_reasons(why, silent)
         if todo:
             seconds, peak = estimate(todo, workers, run)
             memory = format_bytes(peak * min(workers, len(todo)))
             _say(f"they take about {_duration(seconds)} and {memory} of memory, {workers} side by side", silent)
         return
-    grid.write(place, number)
+    grid.write(path, number)
     name = f"runs-{first + 1}.jsonl" if count > 1 else FILE
-    for found in shown(compute(todo, place, workers, name, run), len(todo), silent):
-        done[found.key] = found
+    done |= {result.key: result for result in shown(compute(todo, path, workers, name, run), len(todo), silent)}
     if count > 1:
-        done = _read_done(place, runs)
+        done = _read_done(path, runs)
         if len(done) < len(runs):
             _say(f"part {first + 1} of {count} is done; the part that ends last writes the table", silent)
             return
     rows = grid.list_rows(done)
     if not rows:
         raise DmtlError(f"no run has results. {next((one.why for one in done.values() if one.why), '')}")
-    _write(place / TABLE, rows)
-    _list([one.why for one in done.values()], quiet)
+    _write(path / TABLE, rows)
+    _say_reasons([one.why for one in done.values()], quiet)
     _warn(done.values(), quiet)
-    _say(f"results are in {place / TABLE}; see: dmtl report {place}", quiet)
+    _say(f"results are in {path / TABLE}; see: dmtl report {path}", quiet)
     if "byzantine" in grid.over:
-        _write_paper(place, grid, grid.list_results(done), quiet)
+        _write_paper(path, grid, grid.list_results(done), quiet)
 
 
 def _plan_runs(study: Study, number: int, dry: bool, mpi: bool) -> tuple[Grid, dict[str, Mapping[str, Any]], list[str]]:
@@ -146,7 +147,7 @@ def _plan_runs(study: Study, number: int, dry: bool, mpi: bool) -> tuple[Grid, d
         if "byzantine" in over:  # Leaving out the seeds on which a screen is overwhelmed would flatter it.
             raw.setdefault("force", True)
         if dry or not values["seed"]:
-            reason = _impossible(raw)
+            reason = _find_incompatibility(raw)
             if dry and reason:
                 why.append(reason)
                 continue
@@ -205,7 +206,7 @@ def count_runs(study: Study) -> int:
     chosen = list(combinations(study))
     for values in chosen:
         if not values["seed"]:
-            _impossible(_settings(study, values))
+            _find_incompatibility(_settings(study, values))
     return len(chosen)
 
 
@@ -224,12 +225,12 @@ def report_study(
     worst: str = "",
 ) -> None:
     """Print a table of a study's results, and draw it into a file; with ``html`` write the page instead."""
-    place = Path(folder)
-    grid = read_grid(place)
-    runs = known(place)
+    path = Path(folder)
+    grid = read_grid(path)
+    runs = known(path)
     results = grid.list_results(runs)
     if html:
-        page = Path(out or place) / "study.html"
+        page = Path(out or path) / "study.html"
         write_page(results, grid.over, page)
         print(f"page: {page}")
         return
@@ -242,7 +243,7 @@ def report_study(
     table = summarise(results, grid.over, _choose_layout(grid, layout))
     print(formatted(table, form), end="")
     done = [runs[key] for key in grid.runs if key in runs]
-    _list([one.why for one in done if one.why.startswith(DIVERGED)], False)
+    _say_reasons([one.why for one in done if one.why.startswith(DIVERGED)], False)
     _warn(done, False)
     if figure:
         draw(table, Path(figure), width, results)
@@ -302,12 +303,12 @@ def _duration(seconds: float) -> str:
     return plural(max(1, round(seconds)), "second")
 
 
-def _part(text: str) -> tuple[int, int]:
+def _parse_part(text: str) -> tuple[int, int]:
     """Return K - 1 and N of a text such as 3/16; empty: all in one."""
-    found = re.fullmatch(r"([1-9]\d{0,5})/([1-9]\d{0,5})", text or "1/1")
-    if not found or int(found[1]) > int(found[2]):
+    match = re.fullmatch(r"([1-9]\d{0,5})/([1-9]\d{0,5})", text or "1/1")
+    if not match or int(match[1]) > int(match[2]):
         raise ConfigError(f"--part is {text!r}. Write K/N, the K-th of N jobs, such as 3/16.")
-    return int(found[1]) - 1, int(found[2])
+    return int(match[1]) - 1, int(match[2])
 
 
 def free_cores() -> int:
@@ -315,7 +316,7 @@ def free_cores() -> int:
     return max(1, cores() // local_ranks(os.environ))
 
 
-def _list(reasons: Iterable[str], quiet: bool) -> None:
+def _say_reasons(reasons: Iterable[str], quiet: bool) -> None:
     """Print why runs have no results, each kind of reason once."""
     for count, example, reason in _group(filter(None, reasons)):
         if reason.startswith(DIVERGED):
@@ -339,11 +340,10 @@ def _group(sentences: Iterable[str]) -> Iterator[tuple[int, str, str]]:
         yield len(alike), ", for example" if len(set(alike)) > 1 else "", alike[0]
 
 
-def _impossible(raw: Mapping[str, Any]) -> str:
+def _find_incompatibility(raw: Mapping[str, Any]) -> str:
     """Return why pieces do not go together; empty if they do. Raises ConfigError for wrong input."""
     try:
-        job = plan(load(raw))
-        job.node(0)
+        plan(load(raw)).node(0)
     except CompatibilityError as error:
         return str(error)
     return ""

@@ -18,7 +18,7 @@ from dmtl._inputs.text import visible
 from dmtl.cli._columns import Column, in_lines, tables
 from dmtl.experiment.config import OPEN_END
 from dmtl.results.files import LARGEST_EVENTS, LONGEST_LINE, list_events, owner, parse_event, read_config, run_size
-from dmtl.results.report.formatting import console, folded, number
+from dmtl.results.report.formatting import console, fold_to_terminal, number
 from dmtl.results.report.metrics import METRICS
 
 if TYPE_CHECKING:
@@ -268,7 +268,7 @@ def _render(watcher: Watcher, states: Sequence[RankState], most: int) -> Group |
     columns = [Column(head, list(column), head in ("task", "state")) for head, column in zip(heads, cells, strict=True)]
     colours = {"failed": "red", "late": "yellow", "ended": "green"}
     styles = [colours.get(one.state, "") for one in selected]
-    return Group(*tables(columns, most, 1, styles), folded(_caption(watcher, states, len(selected)), "  "))
+    return Group(*tables(columns, most, 1, styles), fold_to_terminal(_caption(watcher, states, len(selected)), "  "))
 
 
 def _cells(watcher: Watcher, one: RankState, byzantine: set[int]) -> list[str]:

@@ -41,7 +41,7 @@ from dmtl.formats.settings import numbered, with_pieces
 from dmtl.formats.table import FORMAT
 from dmtl.network.weights import eccentricity
 from dmtl.results.earlier.digests import has_data, run_identity_as_stored
-from dmtl.results.earlier.states import fits, upgraded_state
+from dmtl.results.earlier.states import fits, upgrade_state
 from dmtl.results.files import first_start, list_ranks, read_arrays, read_config, read_events
 from dmtl.results.folder import run_folder, writing
 from dmtl.results.npz import npz_bytes
@@ -58,7 +58,7 @@ __all__ = [
     "flatten",
     "guaranteed_round",
     "loss_marker",
-    "packed",
+    "pack_state",
     "ranks_behind",
     "resume_round",
     "saved_settings",
@@ -101,8 +101,8 @@ class Origin(NamedTuple):
 
 def checkpoint(state: NodeState) -> Checkpoint:
     """Return the part of a node's state that has to be saved."""
-    view, inbox = state.view, state.inbox
-    received = (inbox.flat, inbox.age) if view.colluders else ()
+    view = state.view
+    received = (state.inbox.flat, state.inbox.age) if view.colluders else ()
     return Checkpoint(view.round, view.trust, state.model, state.memory, state.attack, received, state.channel)
 
 
@@ -140,7 +140,8 @@ def unflatten(like: Any, arrays: Mapping[str, Any], path: str = "") -> Any:
         raise ResultsError(f"the checkpoint has no {path!r}. It is of another method or version.")
     if hasattr(like, "from_checkpoint"):  # an object that ``flatten`` has converted to an array
         return like.from_checkpoint(arrays[path])
-    value, expected = arrays[path], np.asarray(like)
+    value = arrays[path]
+    expected = np.asarray(like)
     if not fits(value, expected):
         raise ResultsError(
             f"the checkpoint has {path!r} as {value.dtype} of shape {value.shape}, not as {expected.dtype} of shape "
@@ -149,7 +150,7 @@ def unflatten(like: Any, arrays: Mapping[str, Any], path: str = "") -> Any:
     return value if isinstance(like, np.ndarray) else value.item()
 
 
-def packed(state: Any, origin: Origin | None = None) -> bytes:
+def pack_state(state: Any, origin: Origin | None = None) -> bytes:
     """Return the arrays of a state as the content of an npz file."""
     return npz_bytes({**flatten(state), **flatten(origin, "origin"), "format": np.asarray(FORMAT)})
 
@@ -159,7 +160,8 @@ class Checkpointer:
 
     def __init__(self, files: HostFiles, guaranteed: GuaranteedRound, run: str = "") -> None:
         """``run``: its ``Plan.run_identity``; empty: the checkpoints do not say which run they are of."""
-        self._files, self._run = files, run
+        self._files = files
+        self._run = run
         self._guaranteed = guaranteed
         self._saved = -1
 
@@ -170,46 +172,48 @@ class Checkpointer:
             if round != self._saved:
                 for state in states:
                     rank = state.view.rank
-                    content = packed(checkpoint(state), Origin(self._run, rank) if self._run else None)
+                    content = pack_state(checkpoint(state), Origin(self._run, rank) if self._run else None)
                     self._files.add(f"rank-{rank:04d}.ckpt-{round:06d}.npz", content, round)
                 self._files.sync()
                 self._saved = round
         reached = self._guaranteed(round)
-        with suppress(OSError):  # a checkpoint too many is no reason to end a run
+        with suppress(OSError):  # A checkpoint too many is no reason to end a run.
             self._files.drop(lambda rounds: [known for known in rounds if known < reached][:-1])
 
 
-def guaranteed_round(job: Plan, node: Node) -> GuaranteedRound:
+def guaranteed_round(plan: Plan, node: Node) -> GuaranteedRound:
     """Return how a rank finds out which round all ranks must have reached, without asking them."""
-    if job.config.asynchronous:
-        return lambda round: round  # each rank resumes from its own last round
+    if plan.config.asynchronous:
+        return lambda round: round  # Each rank resumes from its own last round.
     if not node.message_shape[0]:
-        return lambda round: 0  # without messages no rank waits for another
-    if job.changing:
-        return lambda round: _reached_by_all(job, node.view.rank, round)
+        return lambda round: 0  # Without messages no rank waits for another.
+    if plan.changing:
+        return lambda round: _reached_by_all(plan, node.view.rank, round)
     # On a static graph the lag is the same in every round.
-    if any(kind.attack and kind.attack.rushing for kind in job.byzantine.values()):
-        lag = _NEVER - _reached_by_all(job, node.view.rank, _NEVER)
-    else:  # each link is visited once, and not once for each round of the lag
-        lag = eccentricity(job.topology.mixing.links, [node.view.rank])
+    if any(kind.attack and kind.attack.rushing for kind in plan.byzantine.values()):
+        lag = _NEVER - _reached_by_all(plan, node.view.rank, _NEVER)
+    else:  # Each link is visited once, and not once for each round of the lag.
+        lag = eccentricity(plan.topology.mixing.links, [node.view.rank])
     return lambda round: max(0, round - lag)
 
 
-def _reached_by_all(job: Plan, rank: int, round: int) -> int:
+def _reached_by_all(plan: Plan, rank: int, round: int) -> int:
     """Return the latest round that all ranks must have reached when ``rank`` has reached ``round``.
 
     A rank that has ended a round has received the messages of its neighbours in that round, so these have reached it.
     One exception: a rushing rank uses the last round's messages of other rushing ranks, which may be a round behind.
     """
-    topology, changing = job.topology, job.changing
+    topology = plan.topology
+    changing = plan.changing
     links = changing.links if changing else topology.mixing.links.pairs
     both_ways = links if topology.directed else np.concatenate((links, links[:, ::-1]))
     source, target = both_ways.T
     rushing = np.zeros(topology.size, np.bool_)
-    rushing[[one for one, kind in job.byzantine.items() if kind.attack and kind.attack.rushing]] = True
+    rushing[[one for one, kind in plan.byzantine.items() if kind.attack and kind.attack.rushing]] = True
     late = rushing[source] & rushing[target]
     # Ranks that must have reached ``round``, and those that must have reached the round before it.
-    reached, reached_before = np.arange(len(rushing)) == rank, np.zeros_like(rushing)
+    reached = np.arange(len(rushing)) == rank
+    reached_before = np.zeros_like(rushing)
     while round > 0 and not reached.all():
         round -= 1
         active = np.resize(changing.active(round), len(both_ways)) if changing else True
@@ -225,35 +229,36 @@ class Saved:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._places: dict[int, list[Place]] = {}
-        for name, place in members(folder).items() if folder.is_dir() else ():
-            if found := _STATE.fullmatch(name):
-                self._places.setdefault(int(found[1]), []).append(place)
+        self._members: dict[int, list[Place]] = {}
+        for name, member in members(folder).items() if folder.is_dir() else ():
+            if match := _STATE.fullmatch(name):
+                self._members.setdefault(int(match[1]), []).append(member)
 
     def places(self, rank: int) -> dict[int, Place]:
         """Return the complete states of a rank, by round."""
-        rounds = ((read_arrays(place, ("round",)).get("round"), place) for place in self._places.get(rank, ()))
+        rounds = ((read_arrays(member, ("round",)).get("round"), member) for member in self._members.get(rank, ()))
         known = (
-            (int(round), place)
-            for round, place in rounds
+            (int(round), member)
+            for round, member in rounds
             if round is not None and round.dtype == int and not round.ndim
         )
-        return {round: place for round, place in known if 0 <= round < _NEVER}
+        return {round: member for round, member in known if 0 <= round < _NEVER}
 
     def rounds(self, rank: int) -> list[int]:
         """Return the rounds from which a rank can resume, the latest first."""
         return sorted(self.places(rank), reverse=True)
 
-    def load(self, node: Node, round: int, job: Plan | None = None, newest: bool = False) -> NodeState:
+    def load(self, node: Node, round: int, plan: Plan | None = None, newest: bool = False) -> NodeState:
         """Return the state before ``round``; on a rank that lacks it, its last state before that, or its start.
 
         ``newest``: its last state takes the place of that before ``round``, even if it is a later one.
 
         Raises ResultsError for the state of another rank, method, size or precision, of a newer format, or of another
-        run than ``job``.
+        run than ``plan``.
         """
-        start, folder = node.start(), self._folder
-        files = {known: place for known, place in self.places(node.view.rank).items() if newest or known <= round}
+        start = node.start()
+        folder = self._folder
+        files = {known: member for known, member in self.places(node.view.rank).items() if newest or known <= round}
         if node.channel and node.channel.feedback and round != max(files, default=None):
             raise ResultsError(
                 f"{folder}: a compressor with feedback needs the same copies on both ends of a link, and rank "
@@ -261,26 +266,27 @@ class Saved:
             )
         if not files:
             return start._replace(view=node.at_round(start.view._replace(round=round)))
-        place = files[max(files)]
+        member = files[max(files)]
         size = sum(array.nbytes for array in flatten(checkpoint(start)).values())
-        arrays = read_arrays(place, most=GROWTH * size + 2**28)
+        arrays = read_arrays(member, most=GROWTH * size + 2**28)
         try:
-            today = upgraded_state(
-                arrays, lambda x: flatten(checkpoint(start if x is None else node.start(x))), job, node
+            today = upgrade_state(
+                arrays, lambda x: flatten(checkpoint(start if x is None else node.start(x))), plan, node
             )
-            _check_origin(folder, node, arrays, job)
-            saved = _unpacked(start, today)
+            _check_origin(folder, node, arrays, plan)
+            saved = _unpack(start, today)
         except ResultsError as error:
-            raise ResultsError(f"{place}, rank {node.view.rank}, round {max(files)}: {error}") from None
-        return _restored(node, start, saved, round)
+            raise ResultsError(f"{member}, rank {node.view.rank}, round {max(files)}: {error}") from None
+        return _restore(node, start, saved, round)
 
 
-def _unpacked(start: NodeState, arrays: Mapping[str, Any]) -> Checkpoint:
+def _unpack(start: NodeState, arrays: Mapping[str, Any]) -> Checkpoint:
     """Return the checkpoint in ``arrays``, of a rank whose state before round 0 is ``start``.
 
     A resumed run has all ranks. So of a rank that had regrouped without some of them only the model is of use.
     """
-    like, view = checkpoint(start), start.view
+    like = checkpoint(start)
+    view = start.view
     if "model.census.changed" not in arrays:
         return cast(Checkpoint, unflatten(like, arrays))
     bare = regrouped.call_census(None, view, start.x)
@@ -294,7 +300,7 @@ def _unpacked(start: NodeState, arrays: Mapping[str, Any]) -> Checkpoint:
     return cast(Checkpoint, unflatten(like._replace(model=None), arrays))._replace(model=model)
 
 
-def _restored(node: Node, start: NodeState, saved: Checkpoint, round: int) -> NodeState:
+def _restore(node: Node, start: NodeState, saved: Checkpoint, round: int) -> NodeState:
     """Return the state of a checkpoint; ``start`` has what was not saved."""
     view = node.at_round(start.view._replace(round=round, trust=saved.trust))
     state = start._replace(
@@ -303,7 +309,8 @@ def _restored(node: Node, start: NodeState, saved: Checkpoint, round: int) -> No
     if saved.received:
         flat, age = saved.received
         box = Mailbox(node.view, node.message_shape, node.dtype)
-        box.sent[:], box.received[:] = flat[0].reshape(box.sent.shape), flat[1:].reshape(box.received.shape)
+        box.sent[:] = flat[0].reshape(box.sent.shape)
+        box.received[:] = flat[1:].reshape(box.received.shape)
         state = state._replace(inbox=box.open(age))
     return state
 
@@ -334,13 +341,13 @@ def ranks_behind(rounds: Sequence[Sequence[int]], since: int = 0) -> Mapping[int
     return {rank: round for rank, round in last.items() if round != start}
 
 
-def _check_origin(folder: Path, node: Node, arrays: Mapping[str, Any], job: Plan | None) -> None:
+def _check_origin(folder: Path, node: Node, arrays: Mapping[str, Any], plan: Plan | None) -> None:
     """Raise ResultsError if a checkpoint is known to be of another run or rank."""
     rank = node.view.rank
     if "origin.rank" in arrays:
         if str(arrays["origin.rank"]) != str(rank):
             raise ResultsError(f"it is the state of rank {arrays['origin.rank']}. Bring back the file of rank {rank}.")
-        if job and str(arrays.get("origin.run")) not in _identities(folder, job):
+        if plan and str(arrays.get("origin.run")) not in _identities(folder, plan):
             raise ResultsError("it is the state of another run. Bring back the file of this one, or start a new run.")
         return
     log = list_ranks(folder).get(rank)
@@ -352,10 +359,10 @@ def _check_origin(folder: Path, node: Node, arrays: Mapping[str, Any], job: Plan
             raise ResultsError("its model has another loss than this rank had in that round. Bring back its own file.")
 
 
-def _identities(folder: Path, job: Plan) -> Iterator[str]:
+def _identities(folder: Path, plan: Plan) -> Iterator[str]:
     """Yield the digests under which a run has saved its states: a piece may have gained a setting since."""
-    yield job.run_identity
-    yield run_identity_as_stored(job, saved_settings(folder))
+    yield plan.run_identity
+    yield run_identity_as_stored(plan, saved_settings(folder))
     for log in list_ranks(folder).values():
         yield from (event["run"] for event in read_events(log)[0] if event["event"] == "start" and "run" in event)
 
@@ -370,9 +377,10 @@ def saved_settings(folder: Path) -> dict[str, Any]:
     return numbered(settings, folder / "config.toml")
 
 
-def check_same(folder: Path, job: Plan) -> None:
-    """Raise ResultsError if ``job`` is not the run in that folder; it may have more rounds and not fewer."""
-    config, before = job.config, _explicit(load(saved_settings(folder)))
+def check_same(folder: Path, plan: Plan) -> None:
+    """Raise ResultsError if ``plan`` is not the run in that folder; it may have more rounds and not fewer."""
+    config = plan.config
+    before = _add_later_defaults(load(saved_settings(folder)))
     if run_folder(config) != folder:
         raise ResultsError(
             f"--resume {folder}: a run resumes in its own folder, not in {run_folder(config)}. Leave out --out."
@@ -388,16 +396,16 @@ def check_same(folder: Path, job: Plan) -> None:
             )
 
 
-def _explicit(config: Config) -> Config:
+def _add_later_defaults(config: Config) -> Config:
     """Return a stored configuration with the defaults of the settings that its pieces have gained since."""
     given = {key: value for key, value in msgspec.to_builtins(config).items() if value is not None}
     return load(with_pieces(given, lambda kind, spec: describe(kind, make(kind, spec))) | {"format": FORMAT})
 
 
-def check_identity(folder: Path, job: Plan) -> None:
+def check_identity(folder: Path, plan: Plan) -> None:
     """Raise ResultsError if data or graph have changed since the run began.
 
     All ranks began with the same, so the first of their events is enough: each rank of a resumed run comes here.
     """
-    if (stored := first_start(folder).get("identity")) and not has_data(job, stored):
+    if (stored := first_start(folder).get("identity")) and not has_data(plan, stored):
         raise ResultsError(f"--resume {folder}: data or graph are not those of that run. Bring back the files it read.")

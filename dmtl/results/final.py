@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
-from dmtl.results.checkpoints import Origin, checkpoint, packed
+from dmtl.results.checkpoints import Origin, checkpoint, pack_state
 from dmtl.results.model_file import packed_model
 
 __all__ = ["final_members"]
@@ -20,6 +20,6 @@ def final_members(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]
         if shortened is None:
             continue
         saved = checkpoint(state)._replace(model=shortened)
-        yield f"rank-{rank:04d}.npz", packed(saved, Origin(plan.run_identity, state.view.rank))
+        yield f"rank-{rank:04d}.npz", pack_state(saved, Origin(plan.run_identity, state.view.rank))
         if model := packed_model(plan, node, state):
             yield f"rank-{rank:04d}.safetensors", model

@@ -12,7 +12,7 @@ from types import MappingProxyType
 
 from dmtl._inputs import text as texts
 from dmtl.core.errors import ConfigError
-from dmtl.results.report.formatting import divide_columns, folded, number, terminal_width
+from dmtl.results.report.formatting import divide_columns, fold_to_terminal, number, terminal_width
 from dmtl.study.statistics import ALONE, Cell, Table, places
 
 __all__ = ["FORMATS", "aligned", "compares_data", "describe_others", "formatted", "legend", "markdown"]
@@ -114,7 +114,7 @@ def _plain(cell: Cell, sign: str = "+-") -> str:
 
 def _text(table: Table) -> str:
     lines = _lines(table, lambda cell: _plain(cell) + "*" * cell.best, texts.visible)
-    return f"{aligned(lines, len(table.layout.rows))}\n\n{folded(legend(table))}\n"
+    return f"{aligned(lines, len(table.layout.rows))}\n\n{fold_to_terminal(legend(table))}\n"
 
 
 def _markdown(table: Table) -> str:

@@ -19,7 +19,7 @@ from dmtl.results.report import metrics
 from dmtl.results.report.formatting import held_out_note
 from dmtl.results.report.metrics import summarise
 from dmtl.results.report.reader import read_run
-from dmtl.results.report.summary import Summary
+from dmtl.results.report.summary import RunReport
 from tests.support.runs import attacked_run, baseline_run, end, evaluation, start, write_config, write_rank
 
 
@@ -62,7 +62,7 @@ def test_every_number_of_a_run_is_computed_from_its_files(tmp_path: Path) -> Non
     assert isnan(series.disagreement[0])
     assert series.disagreement[1:] == pytest.approx((1.0, sqrt(50 / 6)))
     plain = json.loads(json.dumps(summary.plain(), allow_nan=False))
-    assert set(plain) == {field.name for field in fields(Summary)}
+    assert set(plain) == {field.name for field in fields(RunReport)}
     assert plain["series"]["disagreement"][0] is None
 
 

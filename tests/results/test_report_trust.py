@@ -15,7 +15,7 @@ from dmtl.results.report.grid import NO_ATTACK, Grid, grid
 from dmtl.results.report.message_status import status_shares
 from dmtl.results.report.metrics import summarise
 from dmtl.results.report.reader import read_run
-from dmtl.results.report.summary import StatusCounts, Summary
+from dmtl.results.report.summary import RunReport, StatusCounts
 from dmtl.results.report.trust_history import MOST_ROWS, LinkHistory, histories
 from dmtl.results.report.trust_matrices import order_ranks, trust_at, trust_matrices
 from tests.support.commands import dmtl
@@ -193,12 +193,12 @@ def test_matrices_are_drawn_for_up_to_60_ranks_that_judge_messages(tmp_path: Pat
 # screens and attacks
 
 
-def outcome(screen: str, attack: str, error: float | None, **changes: Any) -> Summary:
+def outcome(screen: str, attack: str, error: float | None, **changes: Any) -> RunReport:
     plain = replace(summary_of([error]), screen=screen, attack=attack, error=error, byzantine=2 if attack else 0)
     return replace(plain, **{"algorithm": "diffusion:step_size=0.1", "gain": None, **changes})
 
 
-def several() -> list[Summary]:
+def several() -> list[RunReport]:
     """A baseline with the error 0.4, and three screens without and with an attack."""
     errors = {"average": (0.2, 0.9), "median": (0.25, 0.3), "cs-plus:b=2": (0.22, None)}
     found = [

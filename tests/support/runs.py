@@ -11,7 +11,7 @@ import tomli_w
 
 from dmtl.formats.host_files import event_files, members
 from dmtl.results.files import read_arrays
-from dmtl.results.report.summary import Outcome, Series, Summary
+from dmtl.results.report.summary import Outcome, RunReport, Series
 from dmtl.results.unpack import unpack
 
 CONFIG: dict[str, Any] = {
@@ -130,10 +130,10 @@ def baseline_run(folder: Path, errors: tuple[float | None, ...] = (0.4, 0.2, 0.3
     return folder
 
 
-def summary_of(errors: list[float | None], name: str = "run", baseline: str | None = None) -> Summary:
+def summary_of(errors: list[float | None], name: str = "run", baseline: str | None = None) -> RunReport:
     """A summary with these errors, a diverged series, and None for all else."""
     outcomes = tuple(Outcome(rank, f"school {rank}", False, error, 1.0, None) for rank, error in enumerate(errors))
     series = Series((0, 1), (1e300, 1.0), (1e300, 1.0), (float("nan"), 1e300))
-    fields = dict.fromkeys(Summary.__dataclass_fields__)
+    fields = dict.fromkeys(RunReport.__dataclass_fields__)
     fields |= {"name": name, "baseline": baseline, "metric": "test_rmse", "ranks": len(errors), "outcomes": outcomes}
-    return Summary(**{**fields, "series": series})  # type: ignore[arg-type]
+    return RunReport(**{**fields, "series": series})  # type: ignore[arg-type]

@@ -48,10 +48,10 @@ def print_plan(settings: dict[str, Any], ranks: int = 0) -> int:
     from dmtl.experiment.plan import plan
     from dmtl.results.earlier.corrections import correction
 
-    job = plan(load(settings), ranks)
-    if text := correction(job):
+    planned = plan(load(settings), ranks)
+    if text := correction(planned):
         say(text, warning=True)
-    click.echo(to_toml(job.config), nl=False)
+    click.echo(to_toml(planned.config), nl=False)
     return 0
 
 

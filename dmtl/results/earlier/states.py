@@ -14,7 +14,7 @@ from dmtl.formats.numbers import checked
 from dmtl.formats.table import ARRAYS, FORMAT
 from dmtl.results.earlier.corrections import frees_intercepts, starts_anew
 
-__all__ = ["fits", "upgraded_state"]
+__all__ = ["fits", "upgrade_state"]
 
 Arrays = Mapping[str, Any]
 
@@ -48,7 +48,7 @@ _OF_THE_PENALTY = ("*.curve", *(f"model.{name}" for name in ("mean.*", "most.*",
 """what is no longer true when intercepts become free: a step size, and the certificate of --stop gap"""
 
 
-def upgraded_state(stored: Arrays, start: Callable[[Vec | None], Arrays], plan: Plan | None, node: Node) -> Arrays:
+def upgrade_state(stored: Arrays, start: Callable[[Vec | None], Arrays], plan: Plan | None, node: Node) -> Arrays:
     """Return a state of any format as today's; raise ResultsError for a newer one.
 
     ``start`` returns the node's state before round 0, at a given model or at its own. What cannot be converted stays as

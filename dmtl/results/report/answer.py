@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dmtl.results.baseline import better_baseline
 from dmtl.results.report.formatting import MANY_RUNS, join_names
 from dmtl.results.report.reader import Run
-from dmtl.results.report.summary import Summary
+from dmtl.results.report.summary import RunReport
 
 __all__ = ["answers", "baseline_advice"]
 
@@ -15,7 +15,7 @@ NAMED = 3
 """most ranks that a sentence names"""
 
 
-def answers(summaries: Sequence[Summary]) -> list[str]:
+def answers(summaries: Sequence[RunReport]) -> list[str]:
     """Return a sentence on each run that has a local baseline or Byzantine neighbours; one on all of many runs."""
     if len(summaries) > MANY_RUNS:
         gains = [summary.gain for summary in summaries if summary.gain is not None]
@@ -30,7 +30,7 @@ def answers(summaries: Sequence[Summary]) -> list[str]:
     return [f"{name}: {text}." for name, text in clauses.items() if text]
 
 
-def baseline_advice(runs: Sequence[Run], summaries: Sequence[Summary]) -> list[str]:
+def baseline_advice(runs: Sequence[Run], summaries: Sequence[RunReport]) -> list[str]:
     """Return a sentence if there is no local baseline, or if gains count against one that could be stronger."""
     if not any(summary.metric for summary in summaries):  # Without test rows there are no gains.
         return []
@@ -43,7 +43,7 @@ def baseline_advice(runs: Sequence[Run], summaries: Sequence[Summary]) -> list[s
     return [f"The baseline has a fixed ridge; a fairer one is {options}."] if options else []
 
 
-def _describe_gains(summary: Summary) -> str:
+def _describe_gains(summary: RunReport) -> str:
     """Return how many ranks gain over the baseline; for classes by the log loss first, then by the error rate."""
     if summary.classes is None or summary.classes.gain is None:
         return _count_gains(summary)
@@ -51,7 +51,7 @@ def _describe_gains(summary: Summary) -> str:
     return f"in log loss, {_count_gains(summary.by_log_loss())}; {by_error}"
 
 
-def _count_gains(summary: Summary) -> str:
+def _count_gains(summary: RunReport) -> str:
     """Return how many ranks have a lower error than in the baseline, and which have a higher one."""
     compared = [outcome for outcome in summary.outcomes if outcome.gain is not None]
     if not compared:

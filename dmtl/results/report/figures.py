@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.results.report.lettering import add_fallback_fonts, literal
-from dmtl.results.report.summary import Outcome, Summary
+from dmtl.results.report.summary import Outcome, RunReport
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -62,7 +62,7 @@ def png(figure: Figure) -> bytes:
     return stream.getvalue()
 
 
-def errors(summaries: Sequence[Summary]) -> Figure:
+def errors(summaries: Sequence[RunReport]) -> Figure:
     """Return test errors by rank, a bar per run and a black line for the baseline; distributions for many ranks."""
     ranks = max(len(summary.outcomes) for summary in summaries)
     many = ranks > MOST_BARS
@@ -74,7 +74,7 @@ def errors(summaries: Sequence[Summary]) -> Figure:
     return figure
 
 
-def curves(summaries: Sequence[Summary]) -> Figure:
+def curves(summaries: Sequence[RunReport]) -> Figure:
     """Return training loss, test error and disagreement of the honest ranks by round."""
     titles = {"loss": "training loss", "error": _metric(summaries), "disagreement": "disagreement of neighbours"}
     keys = [key for key in titles if any(np.isfinite(getattr(one.series, key)).any() for one in summaries)] or ["loss"]
@@ -92,20 +92,20 @@ def curves(summaries: Sequence[Summary]) -> Figure:
     return figure
 
 
-def run_colour(summaries: Sequence[Summary], number: int) -> str:
+def run_colour(summaries: Sequence[RunReport], number: int) -> str:
     """Return the colour of a run in all figures."""
     return "black" if _is_baseline(summaries, summaries[number]) else COLOURS[number % len(COLOURS)]
 
 
-def _style_line(summaries: Sequence[Summary], number: int) -> dict[str, Any]:
+def _style_line(summaries: Sequence[RunReport], number: int) -> dict[str, Any]:
     return {"color": run_colour(summaries, number), "linestyle": STYLES[number % len(STYLES)], "linewidth": 1.8}
 
 
-def _is_baseline(summaries: Sequence[Summary], one: Summary) -> bool:
+def _is_baseline(summaries: Sequence[RunReport], one: RunReport) -> bool:
     return any(summary.baseline == one.name for summary in summaries)
 
 
-def _metric(summaries: Sequence[Summary]) -> str:
+def _metric(summaries: Sequence[RunReport]) -> str:
     return metric_text(", ".join(dict.fromkeys(summary.metric for summary in summaries)))
 
 
@@ -129,7 +129,7 @@ def _add_legend(figure: Figure, axes: Axes) -> None:
         figure.legend(handles.values(), handles.keys(), loc="outside upper center", ncols=columns, frameon=False)
 
 
-def _draw_bars(axes: Axes, summaries: Sequence[Summary]) -> None:
+def _draw_bars(axes: Axes, summaries: Sequence[RunReport]) -> None:
     outcomes = [outcome for summary in reversed(summaries) for outcome in summary.outcomes]
     names = {outcome.rank: literal(outcome.label.removeprefix("rank "), outcome.rank) for outcome in outcomes}
     x_of = {rank: float(number) for number, rank in enumerate(sorted(names))}
@@ -160,13 +160,13 @@ def _drawable_errors(outcomes: Sequence[Outcome]) -> dict[int, float]:
     }
 
 
-def _draw_baseline(axes: Axes, summary: Summary, x_of: Mapping[int, float]) -> None:
+def _draw_baseline(axes: Axes, summary: RunReport, x_of: Mapping[int, float]) -> None:
     known = _drawable_errors(summary.outcomes)
     at = np.array([x_of[rank] for rank in known])
     axes.hlines(list(known.values()), at - 0.44, at + 0.44, color="black", linewidth=2, label=BASELINE, zorder=3)
 
 
-def _draw_run_bars(axes: Axes, summary: Summary, colour: str, width: float, at: Mapping[int, float]) -> None:
+def _draw_run_bars(axes: Axes, summary: RunReport, colour: str, width: float, at: Mapping[int, float]) -> None:
     """Draw the bars of one run; those of Byzantine ranks are hollow and have a red square on top."""
     honest = _drawable_errors([outcome for outcome in summary.outcomes if not outcome.byzantine])
     if honest:
@@ -179,7 +179,7 @@ def _draw_run_bars(axes: Axes, summary: Summary, colour: str, width: float, at: 
         axes.scatter(x, heights, marker="s", s=26, color=RED, edgecolors="white", zorder=4, label="Byzantine")
 
 
-def _draw_distribution(axes: Axes, summaries: Sequence[Summary]) -> None:
+def _draw_distribution(axes: Axes, summaries: Sequence[RunReport]) -> None:
     """Draw for each run the cumulative distribution of the honest ranks' errors."""
     for number, summary in enumerate(summaries):
         honest = list(_drawable_errors([outcome for outcome in summary.outcomes if not outcome.byzantine]).values())
@@ -216,7 +216,7 @@ def _set_log_scale(axes: Axes, decades: float) -> None:
     axes.yaxis.set_minor_formatter(StrMethodFormatter("{x:g}") if decades < 2 else NullFormatter())
 
 
-def streams(summaries: Sequence[Summary]) -> Figure | None:
+def streams(summaries: Sequence[RunReport]) -> Figure | None:
     """Return errors on new rows by round, over all rows and over a window; None if no run has a stream."""
     shown = [(number, one.name, one.online) for number, one in enumerate(summaries) if one.online]
     if not shown:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dmtl.results.report.summary import Summary
+from dmtl.results.report.summary import RunReport
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -20,7 +20,7 @@ __all__ = [
     "WIDTH",
     "console",
     "divide_columns",
-    "folded",
+    "fold_to_terminal",
     "held_out_note",
     "join_names",
     "number",
@@ -51,7 +51,7 @@ def terminal_width() -> int:
     return get_terminal_size((WIDTH, 0)).columns
 
 
-def folded(text: str, indent: str = "") -> str:
+def fold_to_terminal(text: str, indent: str = "") -> str:
     """Return a sentence in lines that fit the terminal; words are never broken, and later lines are indented."""
     return fill(text, terminal_width(), subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
 
@@ -107,7 +107,7 @@ def join_names(names: Sequence[str], most: int = 4) -> str:
     return f"{', '.join(shown[:-1])} and {shown[-1]}" if len(shown) > 1 else shown[0]
 
 
-def held_out_note(summaries: Sequence[Summary]) -> str:
+def held_out_note(summaries: Sequence[RunReport]) -> str:
     """Return a sentence on the runs that learnt from fewer rows than others; empty if there are none."""
     names: dict[float, list[str]] = {}
     for summary in summaries:
@@ -120,7 +120,7 @@ def held_out_note(summaries: Sequence[Summary]) -> str:
     return f"training rows held out: {parts}. Test rows do not depend on that."
 
 
-def quartiles(summary: Summary) -> list[float | None]:
+def quartiles(summary: RunReport) -> list[float | None]:
     """Return the lowest, lower quartile, median, upper quartile and highest error of the honest ranks."""
     errors = [outcome.error for outcome in summary.outcomes if not outcome.byzantine and outcome.error is not None]
     if not errors:

@@ -11,7 +11,7 @@ from typing import Any
 from dmtl.experiment._safeguard import BUILT_IN
 from dmtl.results.folder import json_value
 from dmtl.results.report.formatting import short
-from dmtl.results.report.summary import Summary, difference, mean
+from dmtl.results.report.summary import RunReport, difference, mean
 
 __all__ = ["NO_ATTACK", "Grid", "grid"]
 
@@ -44,14 +44,14 @@ class Grid:
         return plain
 
 
-def grid(summaries: Sequence[Summary]) -> Grid | None:
+def grid(summaries: Sequence[RunReport]) -> Grid | None:
     """Return the table of all runs with messages; None if no two of them share a screen or an attack."""
     runs = [summary for summary in summaries if short(summary.algorithm) != "local"]
     methods = _name_methods(runs)
     screens = _name_briefly([run.screen for run in runs])
     rows = list(zip(methods, screens, strict=True))
     columns = _name_attacks(runs)
-    cells: dict[tuple[tuple[str, str], str], list[Summary]] = {}
+    cells: dict[tuple[tuple[str, str], str], list[RunReport]] = {}
     for run, row, column in zip(runs, rows, columns, strict=True):
         cells.setdefault((row, column), []).append(run)
     by_row = Counter(row for row, _ in cells)
@@ -79,14 +79,14 @@ def grid(summaries: Sequence[Summary]) -> Grid | None:
     )
 
 
-def _name_methods(runs: Sequence[Summary]) -> list[str]:
+def _name_methods(runs: Sequence[RunReport]) -> list[str]:
     """Return the algorithms, with their maps of features."""
     maps = _name_briefly([run.features or "" for run in runs])
     named = zip(_name_briefly([run.algorithm for run in runs]), runs, maps, strict=True)
     return [f"{algorithm} on {features}" if run.features else algorithm for algorithm, run, features in named]
 
 
-def _name_attacks(runs: Sequence[Summary]) -> list[str]:
+def _name_attacks(runs: Sequence[RunReport]) -> list[str]:
     """Return the attacks, with the number of Byzantine ranks if that differs between runs."""
     attacks = _name_briefly([run.attack.replace(" ", "+") for run in runs])
     several = len({run.byzantine for run in runs if run.byzantine}) > 1
@@ -102,7 +102,7 @@ def _name_briefly(specs: Sequence[str]) -> list[str]:
     return [short(spec) if len(specs_of[short(spec)]) == 1 else spec for spec in specs]
 
 
-def _mean_baseline(runs: Sequence[Summary]) -> float | None:
+def _mean_baseline(runs: Sequence[RunReport]) -> float | None:
     """Return the mean baseline error: error + gain, each a mean over the same honest ranks."""
     errors = [run.error + run.gain for run in runs if run.error is not None and run.gain is not None]
     return mean(value for value in errors if isfinite(value))

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from dmtl.results.report.reader import Run
-from dmtl.results.report.summary import StatusCounts, Summary
+from dmtl.results.report.summary import RunReport, StatusCounts
 
 __all__ = ["StatusShares", "count_status", "status_shares"]
 
@@ -52,7 +52,7 @@ def count_status(run: Run) -> StatusCounts | None:
     )
 
 
-def status_shares(summaries: Sequence[Summary]) -> list[StatusShares]:
+def status_shares(summaries: Sequence[RunReport]) -> list[StatusShares]:
     """Return a row per run and kind of neighbours; none for a run without Byzantine ranks that kept every message."""
     rows = []
     for summary in summaries:

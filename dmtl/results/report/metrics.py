@@ -22,7 +22,7 @@ from dmtl.results.report.formatting import join_names
 from dmtl.results.report.message_status import count_status
 from dmtl.results.report.reader import Column, RankRun, Run, spec_text
 from dmtl.results.report.stream import online
-from dmtl.results.report.summary import Classes, Outcome, Series, Summary, difference, mean
+from dmtl.results.report.summary import Classes, Outcome, RunReport, Series, difference, mean
 
 __all__ = ["METRICS", "compare", "describe_rise", "metric", "summarise"]
 
@@ -40,7 +40,7 @@ TRAINING_SETTINGS = ("held_out", "standardise")
 _READING_RULES = ("guessed", "min_count", "min_groups")
 
 
-def compare(runs: Sequence[Run]) -> tuple[list[Summary], list[str]]:
+def compare(runs: Sequence[Run]) -> tuple[list[RunReport], list[str]]:
     """Return the results of all runs, each compared with the local baseline that fits it best, and all warnings."""
     warnings = [warning for run in runs for warning in run.warnings]
     warnings += [f"{run.folder}: {sentence}" for run in runs for sentence in site_warnings(run.folder)]
@@ -78,7 +78,7 @@ def compare(runs: Sequence[Run]) -> tuple[list[Summary], list[str]]:
     return summaries, warnings
 
 
-def summarise(run: Run, baseline: Run | None = None) -> Summary:
+def summarise(run: Run, baseline: Run | None = None) -> RunReport:
     """Return the results of one run; gains are against ``baseline``, a run without messages."""
     outcomes = _outcomes(run, baseline)
     honest = [outcome for outcome in outcomes if not outcome.byzantine]
@@ -86,7 +86,7 @@ def summarise(run: Run, baseline: Run | None = None) -> Summary:
     worst = max(measured, key=_badness, default=None)
     gains = [outcome.gain for outcome in honest if outcome.gain is not None]
     series = _series(run)
-    return Summary(
+    return RunReport(
         name=visible(run.folder.name),
         folder=str(run.folder),
         algorithm=spec_text(run.config.get("algorithm")),

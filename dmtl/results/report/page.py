@@ -21,7 +21,7 @@ from dmtl.results.report.formatting import MANY_RANKS, MANY_RUNS, held_out_note,
 from dmtl.results.report.grid import Grid
 from dmtl.results.report.message_status import status_shares
 from dmtl.results.report.reader import Run
-from dmtl.results.report.summary import Outcome, Summary, difference, judge_gain
+from dmtl.results.report.summary import Outcome, RunReport, difference, judge_gain
 from dmtl.results.report.trust_history import trust_history, trust_varies
 
 __all__ = ["errors_by_task", "write_page"]
@@ -56,7 +56,7 @@ class Picture:
 
 def write_page(
     runs: Sequence[Run],
-    summaries: Sequence[Summary],
+    summaries: Sequence[RunReport],
     table: Grid | None,
     warnings: Sequence[str],
     folder: Path,
@@ -74,12 +74,12 @@ def write_page(
     with writing(folder):
         folder.mkdir(parents=True, exist_ok=True)
         for name, content in (*((one.file, one.content) for one in pictures), ("report.html", html.encode())):
-            with replacing(folder / name) as file:  # a link in somebody else's folder may lead to any file
+            with replacing(folder / name) as file:  # A link in somebody else's folder may lead to any file.
                 file.write(content)
     return folder / "report.html"
 
 
-def errors_by_task(summaries: Sequence[Summary]) -> list[tuple[str, list[Outcome | None]]]:
+def errors_by_task(summaries: Sequence[RunReport]) -> list[tuple[str, list[Outcome | None]]]:
     """Return a row per rank: its label, and its result in each run, None if the run has no such rank."""
     by_rank = [{outcome.rank: outcome for outcome in summary.outcomes} for summary in summaries]
     rows = []
@@ -91,7 +91,7 @@ def errors_by_task(summaries: Sequence[Summary]) -> list[tuple[str, list[Outcome
 
 def _render(
     runs: Sequence[Run],
-    summaries: Sequence[Summary],
+    summaries: Sequence[RunReport],
     table: Grid | None,
     warnings: Sequence[str],
     pictures: Sequence[Picture],
@@ -132,33 +132,33 @@ def _render(
         many_ranks=max(summary.ranks for summary in summaries) > MANY_RANKS,
         quartiles=[quartiles(summary) for _, summary in shown],
         metrics=", ".join(dict.fromkeys(metric_text(summary.metric) for summary in summaries)),
-        first_command=_command(runs[0]),
-        setups=[_setup(run, summary) for run, summary in shown],
+        first_command=_format_command(runs[0]),
+        setups=[_describe_setup(run, summary) for run, summary in shown],
     )
 
 
-def _grid_only(summaries: Sequence[Summary], table: Grid | None) -> bool:
+def _grid_only(summaries: Sequence[RunReport], table: Grid | None) -> bool:
     """Return whether there are so many runs that the table of screens and attacks represents them."""
     return len(summaries) > MANY_RUNS and table is not None
 
 
-def _setup(run: Run, summary: Summary) -> dict[str, Any]:
+def _describe_setup(run: Run, summary: RunReport) -> dict[str, Any]:
     """Return what is needed to reproduce a run."""
     try:
         toml = read_text(run.folder / "config.toml", LARGEST_CONFIG)
     except (OSError, UnicodeDecodeError):
         toml = ""
-    facts = {"features": summary.features or "as in the data", **_environment(run)}
-    return {"name": summary.name, "toml": toml, "command": _command(run), "facts": facts}
+    facts = {"features": summary.features or "as in the data", **_describe_environment(run)}
+    return {"name": summary.name, "toml": toml, "command": _format_command(run), "facts": facts}
 
 
-def _command(run: Run) -> str:
+def _format_command(run: Run) -> str:
     """Return the command that repeats a run."""
     launcher = f"mpirun -n {run.size} " if any(rank.start.get("mpi") for rank in run.ranks) else ""
     return f"{launcher}dmtl run --config {shlex.quote(str(run.folder / 'config.toml'))} --out again"
 
 
-def _environment(run: Run) -> Mapping[str, str]:
+def _describe_environment(run: Run) -> Mapping[str, str]:
     """Return the environments of all ranks, each value once."""
     starts = [rank.start for rank in run.ranks]
 
@@ -206,7 +206,7 @@ def _pictures_of_models(fitted: Sequence[Fitted]) -> Iterator[Picture]:
             yield Picture(section, _file_name(kind, index, fit.name), png(figure), fit.name, alt, caption, fit.name)
 
 
-def _pictures(runs: Sequence[Run], summaries: Sequence[Summary], table: Grid | None) -> list[Picture]:
+def _pictures(runs: Sequence[Run], summaries: Sequence[RunReport], table: Grid | None) -> list[Picture]:
     from dmtl.results.report.figures import curves, png, streams
     from dmtl.results.report.heat_map import heat_map
 
@@ -229,7 +229,7 @@ def _pictures(runs: Sequence[Run], summaries: Sequence[Summary], table: Grid | N
     ]
 
 
-def _pictures_of_test_rows(summaries: Sequence[Summary]) -> Iterator[Picture]:
+def _pictures_of_test_rows(summaries: Sequence[RunReport]) -> Iterator[Picture]:
     """Yield the errors by task, each run's gains and the calibration. Probabilities are judged by their log loss."""
     from dmtl.results.report._score_figures import calibration_plot, gain_plot
     from dmtl.results.report.figures import MOST_BARS, errors, metric_text, png, run_colour
@@ -254,7 +254,7 @@ def _pictures_of_test_rows(summaries: Sequence[Summary]) -> Iterator[Picture]:
         yield Picture("calibration", "calibration.png", content, "Calibration", _CALIBRATION_ALT, _CALIBRATION)
 
 
-def _pictures_of_trust(runs: Sequence[Run], summaries: Sequence[Summary]) -> Iterator[Picture]:
+def _pictures_of_trust(runs: Sequence[Run], summaries: Sequence[RunReport]) -> Iterator[Picture]:
     """Yield the graphs of runs with Byzantine ranks or varying trust, then that trust over time and as matrices."""
     from dmtl.results.report.figures import png
     from dmtl.results.report.trust_map import trust_map
@@ -336,17 +336,17 @@ _HEAT = (
 )
 
 
-def _errors_alt(summaries: Sequence[Summary]) -> str:
+def _errors_alt(summaries: Sequence[RunReport]) -> str:
     parts = [f"{one.name} {number(one.error)} (worst {number(one.worst)})" for one in summaries]
     return f"Errors of each rank by run. Means: {', '.join(parts)}. The numbers are in the table by task."
 
 
-def _curves_alt(summaries: Sequence[Summary]) -> str:
+def _curves_alt(summaries: Sequence[RunReport]) -> str:
     parts = [f"{one.name}: loss {number(one.loss)}, disagreement {number(one.disagreement)}" for one in summaries]
     return f"Loss, test error and disagreement by round. At the end, {'; '.join(parts)}."
 
 
-def _trust_caption(summary: Summary) -> str:
+def _trust_caption(summary: RunReport) -> str:
     ranks = f"{summary.name}: {summary.ranks} ranks, {summary.byzantine or 'none'} of them Byzantine"
     if summary.defence and summary.error is not None:
         ranks += f"; error {number(summary.error)}; attack: {summary.defence.verdict}"
@@ -356,16 +356,13 @@ def _trust_caption(summary: Summary) -> str:
     return f"{ranks}. Mean trust in honest neighbours {summary.trust_honest:.2f}{byzantine}."
 
 
-def _status_caption(summary: Summary) -> str:
-    found = summary.message_status
-    if found is None:
+def _status_caption(summary: RunReport) -> str:
+    counts = summary.message_status
+    if counts is None:
         return f"{summary.name}: share of each message that was used, by round."
-    parts = [
-        f"{100 * share:.3g} % of {messages}"
-        for share, messages in (
-            (found.false_rejections, "honest messages rejected"),
-            (found.false_acceptances, "Byzantine messages used at least in part"),
-        )
-        if share is not None
-    ]
+    shares = {
+        "honest messages rejected": counts.false_rejections,
+        "Byzantine messages used at least in part": counts.false_acceptances,
+    }
+    parts = [f"{100 * share:.3g} % of {messages}" for messages, share in shares.items() if share is not None]
     return f"{summary.name}: {', '.join(parts) or 'no message was received'}."

@@ -18,10 +18,10 @@ __all__ = [
     "Classes",
     "Online",
     "Outcome",
+    "RunReport",
     "Series",
     "Spread",
     "StatusCounts",
-    "Summary",
     "difference",
     "judge_gain",
     "mean",
@@ -136,7 +136,7 @@ class Online:
 
 
 @dataclass(frozen=True, slots=True)
-class Summary:
+class RunReport:
     """The results of a run; means are over honest ranks."""
 
     name: str
@@ -204,7 +204,7 @@ class Summary:
     defence: Defence | None = None
     """None without Byzantine ranks"""
 
-    def by_log_loss(self) -> Summary:
+    def by_log_loss(self) -> RunReport:
         """Return the results with the log loss as their error, if there is one.
 
         It is the fairer measure of a gain: on few test rows the error rate moves in large steps, and by chance.
