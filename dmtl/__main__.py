@@ -50,9 +50,9 @@ def _fail(error: BaseException) -> int:
     import click
 
     from dmtl.core.errors import DmtlError, RevokedError
-    from dmtl.runtime.mpi.world import is_awaited, started
+    from dmtl.runtime.mpi.world import has_started, is_awaited
 
-    if isinstance(error, click.ClickException | DmtlError) and not started():
+    if isinstance(error, click.ClickException | DmtlError) and not has_started():
         if is_awaited(sys.argv[1:]):
             return _fail_together(error)
         if isinstance(error, DmtlError):
@@ -62,7 +62,7 @@ def _fail(error: BaseException) -> int:
         return error.exit_code
     # The rank that failed first has printed the error and gives the job its exit code.
     code = 0 if isinstance(error, RevokedError) else _fail_alone(error)
-    if started():  # the other ranks would wait for this one for ever
+    if has_started():  # the other ranks would wait for this one for ever
         from dmtl.runtime.mpi.shutdown import bring_down
 
         bring_down(code)
@@ -73,7 +73,7 @@ def _fail_together(error: click.ClickException | DmtlError) -> int:
     """Print an error once that all ranks have: before MPI has started, they fail on the same configuration."""
     from dmtl.core.errors import ConfigError, DmtlError, TransportError
     from dmtl.runtime.mpi.handshake import agree
-    from dmtl.runtime.mpi.world import launcher, started, world
+    from dmtl.runtime.mpi.world import has_started, launcher, world
 
     expected = error if isinstance(error, DmtlError) else ConfigError(error.format_message())
     try:
@@ -88,7 +88,7 @@ def _fail_together(error: click.ClickException | DmtlError) -> int:
         return _fail_together(broken)
     if text:
         _say(text)
-    if started():
+    if has_started():
         from dmtl.runtime.mpi.shutdown import finalize
 
         finalize(code)

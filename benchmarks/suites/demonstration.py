@@ -72,7 +72,9 @@ def run_steps(out: Path, seed: int, quiet: bool = False) -> None:
             options["attack"] = find_worst_attack(options)
         settings = gathered(options | {"name": step.name, "out": str(out / step.name), "overwrite": True})
         backend = MpiBackend(True, settings) if is_rank() else Local()
-        job = backend.plan(partial(load, settings)) if isinstance(backend, MpiBackend) else plan(load(settings))
+        job = (
+            backend.plan_together(partial(load, settings)) if isinstance(backend, MpiBackend) else plan(load(settings))
+        )
         Runner(job, backend, files=RunFiles(job), progress=False).run(judge=False)
 
 

@@ -139,7 +139,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
     def _fit(self, data: Arrays) -> None:
         """Run the network on these rows and keep its models."""
         runner, outcome = self._run_on_mpi(data) if self._is_rank() else _run(plan_for_runner(self._configure(data)))
-        job = runner.job
+        job = runner.plan
         trained = (model_of(job, node, state) for node, state in zip(runner.nodes, outcome.states, strict=True))
         models = {model.facts.label: model for model in trained if model}
         self.network_ = Trained.in_memory(models, list_evaluations(outcome.history, models))
@@ -191,7 +191,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
 
         backend = MpiBackend(settings=gathered(self.settings or {}))
         try:
-            return _run(backend.plan(lambda: self._configure(data)), backend)
+            return _run(backend.plan_together(lambda: self._configure(data)), backend)
         except AgreedError as error:
             error.exit()
 

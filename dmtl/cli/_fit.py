@@ -46,21 +46,21 @@ class _BriefConsole(Console):
         self._held = held
         self._powerless = warn_of_powerless(plan.method, plan.byzantine)
 
-    def begun(self) -> None:
+    def on_begin(self) -> None:
         if self._backend.first and not self._quiet:
             say(describe_target(self._plan))
             say(describe_method(self._plan))
             for warning in (*warn_of_cuts(self._plan, is_fit=True), *self._powerless):
                 say(warning, warning=True)
 
-    def evaluated(self, evaluation: Evaluation) -> None:
+    def on_evaluation(self, evaluation: Evaluation) -> None:
         """Leave the progress to the stages of the fit."""
 
-    def told(self, message: Message) -> None:
+    def on_message(self, message: Message) -> None:
         # The summary has the notes on the data.
         is_note = message.text in (*self._plan.pool.notes, describe_target(self._plan), *self._powerless)
         if message.urgent:
-            super().told(message)
+            super().on_message(message)
         elif not (self._quiet or is_note):
             self._held.append(message)
 

@@ -24,7 +24,7 @@ from dmtl.core.errors import TransportError
 from dmtl.legacy.keys import in_doctor
 from dmtl.results.folder import installed_version
 from dmtl.runtime.mpi.launchers import is_child
-from dmtl.runtime.mpi.world import Launch, find_mpirun, launcher, machine, started, world
+from dmtl.runtime.mpi.world import Launch, find_mpirun, has_started, launcher, machine, world
 
 __all__ = ["examine", "extras", "load_separately", "packages_check", "print_doctor"]
 
@@ -55,7 +55,7 @@ def examine(launched: Launch, environment: Mapping[str, str]) -> list[Check]:
     if not launched.size:  # Only MPI knows the size.
         launched = launched._replace(size=max(loaded.size, launched.rank + 1))
     library = diagnosis.library_check(launched, loaded)
-    ranks, available = machine() if started() else (diagnosis.local_ranks(environment), cores())
+    ranks, available = machine() if has_started() else (diagnosis.local_ranks(environment), cores())
     if _rank(launched):
         return [library]
     mpirun = find_mpirun()
@@ -137,7 +137,7 @@ def _load_here() -> Loaded:
 
 
 def _rank(launched: Launch) -> int:
-    return world().rank if started() else launched.rank
+    return world().rank if has_started() else launched.rank
 
 
 def _versions(names: Iterable[str]) -> dict[str, str]:

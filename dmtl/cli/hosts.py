@@ -35,7 +35,7 @@ from dmtl.results._flagged import read_model_summary
 from dmtl.results._sites import Site, describe_sites, name_sites
 from dmtl.results.ending import Ending, read_ending
 from dmtl.runtime.backend import AgreedError
-from dmtl.runtime.links.failures import listed
+from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.mpi.stalls import LEAST_PATIENCE
 from dmtl.runtime.signals import SIGNALS
 from dmtl.runtime.tcp.backend import Closing
@@ -223,7 +223,7 @@ class _Network:
         if silent := [str(line.host) for line in self.lines if self._silence(line) > 2 * PULSE]:
             return ", ".join(silent)
         late = {line: [rank for rank in line.ranks if rank not in asked] for line in self.lines}
-        return " and ".join(f"{listed(ranks[:8])} on {line.host}" for line, ranks in late.items() if ranks)
+        return " and ".join(f"{name_ranks(ranks[:8])} on {line.host}" for line, ranks in late.items() if ranks)
 
     def _silence(self, line: HostLine) -> float:
         return self._inbox.clock - line.last_heard

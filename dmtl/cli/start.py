@@ -72,7 +72,7 @@ class Console(Observer):
         self._of = "" if plan.config.stop else f" of {plan.config.rounds}"
         self._printed = monotonic()
 
-    def begun(self) -> None:
+    def on_begin(self) -> None:
         """Name the method, and warn a user who has brought tasks and left it to the default."""
         if self._quiet or not self._backend.first:
             return
@@ -90,12 +90,12 @@ class Console(Observer):
                 warning=True,
             )
 
-    def told(self, message: Message) -> None:
+    def on_message(self, message: Message) -> None:
         """Print a sentence."""
         if message.urgent or not self._quiet:
             say(message.text, message.warning)
 
-    def evaluated(self, evaluation: Evaluation) -> None:
+    def on_evaluation(self, evaluation: Evaluation) -> None:
         """Print a plain line every few seconds: a batch log keeps every line, and a bar has control characters."""
         if monotonic() - self._printed > SECONDS and self._backend.first and not (self._quiet or sys.stderr.isatty()):
             self._printed = monotonic()
@@ -125,7 +125,7 @@ def start(settings: Settings, quiet: bool = False, resume: str = "") -> int:
             return _run(plan, Forked(processes) if processes > 1 else Local(), quiet, resume, default_method)
         backend = MpiBackend(True, raw)
     try:
-        code = _run(backend.plan(lambda: load(settings())), backend, quiet, resume, default_method)
+        code = _run(backend.plan_together(lambda: load(settings())), backend, quiet, resume, default_method)
     except AgreedError as error:
         if str(error):
             say(f"error: {error}")
@@ -166,7 +166,7 @@ def rejoin(settings: Mapping[str, Any], rank: int, quiet: bool) -> int:
     from dmtl.runtime.tcp.backend import Rejoining
 
     backend = Rejoining(load(settings), rank)
-    plan = backend.job
+    plan = backend.plan
     state = backend.state
     files = RunningFiles(plan, state.view.round)
     console = Console(plan, backend, quiet)

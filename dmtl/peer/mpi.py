@@ -71,7 +71,7 @@ class MpiPeerBackend:
 
         backend = self._backend
         try:
-            job = backend.plan(load_config, ways=[OWN_LOOP])
+            job = backend.plan_together(load_config, ways=[OWN_LOOP])
             (node,) = backend.nodes
             backend.nodes = [LoggingNode(node, self._loop)]
             runner = Runner(job, backend, [Warner()], files=RunFiles(job), progress=False)

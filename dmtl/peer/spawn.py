@@ -177,7 +177,7 @@ class _Network:
             logged = [rank_loop.metrics for rank_loop in rank_loops]
             for rank_loop in rank_loops:  # nothing was known at the start
                 rank_loop.metrics = {}
-            runner.add_files(RunFiles(runner.job), [node.start() for node in runner.nodes])
+            runner.add_files(RunFiles(runner.plan), [node.start() for node in runner.nodes])
             for rank_loop, metrics in zip(rank_loops, logged, strict=True):
                 rank_loop.metrics = metrics
                 rank_loop.has_new_metrics = bool(metrics)
@@ -248,7 +248,7 @@ class _ThreadRank:
         network = self._network
         network.open()
         assert network.runner is not None
-        return Connection(network.runner.job, network.nodes[self.rank], self, bound_diameter(network.runner.job))
+        return Connection(network.runner.plan, network.nodes[self.rank], self, bound_diameter(network.runner.plan))
 
     def others_exchange(self, can_serve: bool) -> bool:
         """Return whether other ranks exchange."""

@@ -99,30 +99,30 @@ COLUMNS: Mapping[str, Sequence[Way]] = {
 """the entry points of the manual -> the ways that their runs are checked against"""
 
 
-def check(job: Plan, ways: Sequence[Way], resumes: bool = False) -> None:
+def check(plan: Plan, ways: Sequence[Way], resumes: bool = False) -> None:
     """Raise CompatibilityError if a run asks for something that one of the ``ways`` lacks."""
-    config = job.config
+    config = plan.config
     asked = {
         Feature.SIMULATED: config.transport.startswith("simulated"),
         Feature.ASYNC: config.transport == "async",
         Feature.VIRTUAL_TIME: config.transport == "simulated-async",
-        Feature.TIMED: job.conditions.timed,
-        Feature.ANY_TIME: job.conditions.later,
+        Feature.TIMED: plan.conditions.timed,
+        Feature.ANY_TIME: plan.conditions.later,
         Feature.CONTINUE: config.on_failure == "continue",
         Feature.CHECKPOINTS: config.checkpoint_every,
         Feature.RESUME: resumes,
         Feature.PLACE: config.place,
         Feature.TIMELINE: config.timeline,
         Feature.TRACE: config.trace,
-        Feature.CENTRAL: isinstance(job.algorithm, CentralMethod),
+        Feature.CENTRAL: isinstance(plan.algorithm, CentralMethod),
         Feature.PROTOCOL: any(
-            isinstance(part, ProtocolAttack) for one in job.byzantine.values() for part in parts(one.attack)
+            isinstance(part, ProtocolAttack) for one in plan.byzantine.values() for part in parts(one.attack)
         ),
     }
     for way in ways:
         for feature, error in way.items():
             if asked[feature]:
-                raise CompatibilityError(error.format(method=config.algorithm["name"], ranks=job.topology.size))
+                raise CompatibilityError(error.format(method=config.algorithm["name"], ranks=plan.topology.size))
 
 
 def has(ways: Sequence[Way], feature: Feature) -> bool:

@@ -106,22 +106,23 @@ class Backend(ABC):
     """what precedes ``dmtl run`` in the command that resumes the run"""
     nodes: Sequence[Node] = ()
 
-    def open(self, job: Plan) -> None:
+    def open(self, plan: Plan) -> None:
         """Take a plan that fits the ``ways``, and make the nodes."""
-        self.job, self.stop = job, self._stop(job.config.rounds)
+        self.plan = plan
+        self.stop = self._stop(plan.config.rounds)
         self.signals = StopSignals(self.stop, self.earliest_stop, self.on_signal)
 
     def _stop(self, rounds: int) -> Stop:
         return Stop(rounds)
 
     @abstractmethod
-    def ways(self, job: Plan) -> Sequence[Way]:
+    def ways(self, plan: Plan) -> Sequence[Way]:
         """Return what this backend lacks for a plan."""
 
     @property
     def ranks(self) -> Sequence[Sequence[int]]:
         """The ranks of each process whose checkpoints this process looks for."""
-        return [[rank] for rank in range(self.job.topology.size)]
+        return [[rank] for rank in range(self.plan.topology.size)]
 
     def together(self, work: Callable[[], T]) -> T:
         """Return the result of ``work`` once it has succeeded in all processes."""
@@ -134,7 +135,7 @@ class Backend(ABC):
     def gather_hashes(self, own: Mapping[int, bytes]) -> Mapping[int, bytes]:
         """Return the SHA-256 hashes that the processes announce for some of their own ranks; collective."""
         entries = [[rank, *np.frombuffer(digest, "<u4").tolist()] for rank, digest in own.items()]
-        process_of = self.job.process.tolist()
+        process_of = self.plan.process.tolist()
         most = min(max(sum(count) for count in self.gather([len(entries)])), len(process_of))
         hashes = {}
         for start in range(0, most, _HASHES_AT_ONCE):
@@ -151,7 +152,8 @@ class Backend(ABC):
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Open the connections for a run that begins at ``states``; ``stack`` is closed at its end."""
-        self.run, self.begin = run, states[0].view.round
+        self.run = run
+        self.begin = states[0].view.round
 
     @abstractmethod
     def play(self, states: States) -> States:
@@ -187,7 +189,7 @@ class Backend(ABC):
 
     def describe_stop(self, round: int) -> str:
         """Return how to resume a run that a signal has stopped."""
-        command = f"{self.launcher}dmtl run --resume {run_folder(self.job.config)}"
+        command = f"{self.launcher}dmtl run --resume {run_folder(self.plan.config)}"
         return f"stopped by {Signals(self.signal).name} after {round} rounds; go on with: {command}"
 
     def timeline(self) -> dict[str, Any]:
@@ -213,7 +215,8 @@ def shape_mismatch(shapes: Sequence[tuple[int, int]]) -> str:
     rank = next((rank for rank, shape in enumerate(shapes) if shape != shapes[0]), 0)
     if not rank:
         return ""
-    (f, d), (f0, d0) = shapes[rank], shapes[0]
+    f, d = shapes[rank]
+    f0, d0 = shapes[0]
     mine, first = (str(d), str(d0)) if f == f0 == 1 else (f"{f} x {d}", f"{f0} x {d0}")
     return (
         f"rank {rank} would send messages of {mine} numbers and rank 0 of {first}: their tasks have different numbers "
@@ -234,6 +237,6 @@ def disagreement(digests: Sequence[str], shapes: Sequence[tuple[int, int]]) -> s
     )
 
 
-def minimises(job: Plan) -> bool:
+def minimises(plan: Plan) -> bool:
     """Return whether the training loss says how well a run went: a method that plans its rounds does not lower it."""
-    return not job.method.planned_rounds
+    return not plan.method.planned_rounds

@@ -40,15 +40,16 @@ class Board:
     def deliver(self) -> None:
         """Fill the blocks of all stacks; what comes from a node in no stack is silence so far."""
         for stack, sources in zip(self._stacks, self._sources, strict=True):
-            self._rows.take(sources, 0, stack.block, "clip")  # with "raise" numpy would copy twice
+            self._rows.take(sources, 0, stack.block, "clip")  # With "raise" numpy would copy twice.
 
-    def sent(self, rank: int) -> Block:
+    def get_messages(self, rank: int) -> Block:
         """Return (k_out, f, d) the last messages of a member, one for each target."""
         targets = len(self._views[rank].targets)
         if self._edges:
             return self._rows[self._edges[rank] : self._edges[rank] + targets]
         row = self._rows[self._common[rank]]
-        return np.ndarray((targets, *row.shape), row.dtype, row, 0, (0, *row.strides))  # sooner than ``broadcast_to``
+        # This is faster than ``broadcast_to``.
+        return np.ndarray((targets, *row.shape), row.dtype, row, 0, (0, *row.strides))
 
     def _post(self, rank: int, nodes: int, outbox: Outbox) -> None:
         """Copy in the messages of so many members, from a rank on."""
@@ -58,7 +59,8 @@ class Board:
         for row, vectors in enumerate(outbox.common):
             common[:, row] = vectors
         if self._edges:
-            first, targets = self._edges[rank], len(self._views[rank].targets)
+            first = self._edges[rank]
+            targets = len(self._views[rank].targets)
             edges = self._rows[first : first + nodes * targets].reshape(nodes, targets, *common.shape[1:])
             edges[...] = common[:, None] if outbox.edges is None else outbox.edges
 

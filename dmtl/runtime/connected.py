@@ -44,18 +44,20 @@ class Connected(Backend):
     unit: Node | Group
     exchange: Exchange
     _timing: Timing | None = None
-    _place = 0
+    _local_rank = 0
     private_output = False
     command = ""
     """how a user starts a ``{size}`` of such processes"""
     address: str | None = None
     """where this process may listen; empty: on all addresses of its host, None: nowhere"""
 
-    def __init__(self, collective: Collective, place: int) -> None:
-        """``place`` is the number of this process on its machine."""
-        self.collective, self.first, self._place = collective, collective.rank == 0, place
+    def __init__(self, collective: Collective, local_rank: int) -> None:
+        """``local_rank`` is the number of this process on its machine."""
+        self.collective = collective
+        self.first = collective.rank == 0
+        self._local_rank = local_rank
 
-    def plan(
+    def plan_together(
         self, settings: Callable[[], Config], planner: Planner = plan_for_runner, ways: Sequence[Way] = ()
     ) -> Plan:
         """Plan the run together with the other processes, and make the nodes of this one.
@@ -63,26 +65,26 @@ class Connected(Backend):
         ``settings`` is called where its errors reach all processes. Raises AgreedError.
         """
         try:
-            job = self._planned(settings(), planner, ways)
+            plan = self._plan_and_make_nodes(settings(), planner, ways)
         except DmtlError as error:
             self.compare(error)
             raise
         shape = self.unit.message_shape
         parts = (
-            job.job_identity,
+            plan.job_identity,
             repr(shape),
             __version__,
-            order_of_sums(self.nodes[0], job.config.sums),
+            order_of_sums(self.nodes[0], plan.config.sums),
         )
         self.compare(None, hashlib.sha256("".join(parts).encode()).hexdigest(), shape)
-        if self.listens(job, [*ways, *self.ways(job)]):
-            one_machine = len({found for (found,) in self.gather([int(machine(), 16)])}) == 1
-            self.address = self.together(lambda: address_of(job.config.interface, one_machine))
-        return job
+        if self.listens(plan, [*ways, *self.ways(plan)]):
+            one_machine = len({host for (host,) in self.gather([int(machine(), 16)])}) == 1
+            self.address = self.together(lambda: address_of(plan.config.interface, one_machine))
+        return plan
 
-    def listens(self, job: Plan, ways: Sequence[Way]) -> bool:
+    def listens(self, plan: Plan, ways: Sequence[Way]) -> bool:
         """Return whether processes of this job may open a port; the same in all of them."""
-        return has(ways, Feature.ANY_TIME) and job.config.returns and not job.config.asynchronous
+        return has(ways, Feature.ANY_TIME) and plan.config.returns and not plan.config.asynchronous
 
     def publish(self, arrivals: Arrivals, stack: ExitStack) -> None:
         """Keep the port open, and the address book of this rank in the run folder, until ``stack`` is closed."""
@@ -91,8 +93,9 @@ class Connected(Backend):
         arrivals.book.keep_in(self.folder, {*view.sources, *view.targets})
         stack.callback(arrivals.book.note_leave)
 
-    def _planned(self, config: Config, planner: Planner, ways: Sequence[Way]) -> Plan:
-        collective, later = self.collective, config.join.count(ANY_TIME)
+    def _plan_and_make_nodes(self, config: Config, planner: Planner, ways: Sequence[Way]) -> Plan:
+        collective = self.collective
+        later = config.join.count(ANY_TIME)
         if later and not config.returns:
             raise CompatibilityError(f"--join {config.join} needs open ports. Leave out --no-returns.")
         if 0 < config.ranks < collective.size + later:
@@ -100,27 +103,26 @@ class Connected(Backend):
                 f"--ranks is {config.ranks} and {collective.size} processes were started. "
                 f"Start: {self.command.format(size=config.ranks - later)} ..."
             )
-        job = self.take(planner(config, 0, collective), ways)
-        job.agree()
-        places = places_of(job, collective.size, collective) if self.grouped(job) else None
-        self.nodes = [job.node(rank) for rank in job.held]
+        plan = self.take(planner(config, 0, collective), ways)
+        plan.agree()
+        places = places_of(plan, collective.size, collective) if self.has_groups(plan) else None
+        self.nodes = [plan.node(rank) for rank in plan.held]
         self.unit = Group(self.nodes, places, collective.rank) if places else self.nodes[0]
-        job.data_identity  # noqa: B018  # it asks the others
         self.end_questions()
-        return job
+        return plan
 
-    def take(self, job: Plan, ways: Sequence[Way] = ()) -> Plan:
+    def take(self, plan: Plan, ways: Sequence[Way] = ()) -> Plan:
         """Return a plan with its task on the device of this process; raise CompatibilityError if it cannot run here."""
-        check(job, [*ways, *self.ways(job)])
-        if not job.task.uses_device:
-            return job
-        keep_pages(sparing=True)  # a network's gradients need the memory more than the time
-        return replace(job, task=job.task.on(self._place))
+        check(plan, [*ways, *self.ways(plan)])
+        if not plan.task.uses_device:
+            return plan
+        keep_pages(sparing=True)  # A network's gradients need the memory more than the time.
+        return replace(plan, task=plan.task.on(self._local_rank))
 
-    def grouped(self, job: Plan) -> bool:
+    def has_groups(self, plan: Plan) -> bool:
         """Return whether a process may have other ranks than the one with its number."""
-        has_more_ranks = job.topology.size > self.collective.size + len(job.conditions.later)
-        return has_more_ranks or job.config.place or job.steps_jointly
+        has_more_ranks = plan.topology.size > self.collective.size + len(plan.conditions.later)
+        return has_more_ranks or plan.config.place or plan.steps_jointly
 
     def end_questions(self) -> None:
         """Tell the other processes that this one has no more questions about their data."""
@@ -135,24 +137,25 @@ class Connected(Backend):
     def together(self, work: Callable[[], T]) -> T:
         """Return the result of ``work`` once it has succeeded in all processes."""
         try:
-            found = work()
+            result = work()
         except DmtlError as error:
             self.compare(error)
             raise
         self.compare(None)
-        return found
+        return result
 
     @property
     def ranks(self) -> Sequence[Sequence[int]]:
         """The ranks of this process."""
         return [[node.view.rank for node in self.nodes]]
 
-    def open(self, job: Plan) -> None:
-        """Take the plan that ``plan`` has returned."""
-        super().open(job)
-        self.folder, self._reached = run_folder(job.config), guaranteed_round(job, self.nodes[0])
-        waits = self.unit.message_shape[0] and not (job.changing or job.topology.directed)
-        self.reach = job.topology.size + 2 if waits else inf
+    def open(self, plan: Plan) -> None:
+        """Take the plan that ``plan_together`` has returned."""
+        super().open(plan)
+        self.folder = run_folder(plan.config)
+        self._reached = guaranteed_round(plan, self.nodes[0])
+        waits = self.unit.message_shape[0] and not (plan.changing or plan.topology.directed)
+        self.reach = plan.topology.size + 2 if waits else inf
         """rounds by which another process may be ahead"""
 
     def reached_by_all(self, round: int) -> int:
@@ -161,7 +164,7 @@ class Connected(Backend):
 
     def earliest_stop(self) -> int:
         """Return the first round before which the loop can stop: it may have begun the one after ``stop.state``."""
-        if self.job.config.asynchronous:
+        if self.plan.config.asynchronous:
             return 0
         return self.stop.state.view.round + 2 if self.stop.state else self.begin + 1
 
@@ -172,7 +175,8 @@ class Connected(Backend):
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Open the exchange, inside those that trace, pace and time it."""
         super().connect(run, states, stack)
-        job, config, unit = self.job, self.job.config, self.unit
+        config = self.plan.config
+        unit = self.unit
         trace = None
         if config.trace:
             trace = stack.enter_context(
@@ -181,17 +185,18 @@ class Connected(Backend):
         self.exchange = self.transport(states, stack, trace.write if trace else None)
         if trace:
             self.exchange = TracedExchange(self.exchange, unit.view, unit.message_bytes, trace.write)
-        if job.conditions.timed or config.seconds:
+        if self.plan.conditions.timed or config.seconds:
             # A method without messages waits for no other rank.
             view = unit.view if unit.message_shape[0] else unit.view._replace(sources=())
-            self.exchange = PacedExchange(self.exchange, view, job.conditions, self.stop, config.seconds)
+            self.exchange = PacedExchange(self.exchange, view, self.plan.conditions, self.stop, config.seconds)
         if config.timeline:
             self._timing = Timing([*self.nodes])
             self.exchange = TimedExchange(self.exchange, self._timing)
 
     def play(self, states: States) -> States:
         """Play rounds; a single node takes the loop that has no list in it."""
-        unit, config = self.unit, self.job.config
+        unit = self.unit
+        config = self.plan.config
         if isinstance(unit, Group):
             return unit.run(self.exchange, config.rounds, self._evaluate, config.every, states, self.stop)
 

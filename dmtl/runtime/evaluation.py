@@ -23,7 +23,9 @@ class Evaluation:
 
     def __init__(self, nodes: Sequence[Node], states: Sequence[NodeState], clocks: Sequence[float] = ()) -> None:
         """``clocks`` are the virtual times of the nodes; empty: the run has none."""
-        self.nodes, self.states, self.clocks = nodes, states, clocks
+        self.nodes = nodes
+        self.states = states
+        self.clocks = clocks
         self.round = round_of(states)
 
     def reuse(self, earlier: Evaluation | None) -> None:

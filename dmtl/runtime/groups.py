@@ -32,7 +32,7 @@ from dmtl.data.collective import Collective
 from dmtl.experiment.plan import Plan
 from dmtl.network.weights import Links
 from dmtl.runtime._joint import JointNodes
-from dmtl.runtime.simulated import LocalRound, terminated
+from dmtl.runtime.simulated import LocalRound, have_terminated
 from dmtl.runtime.stacks import round_of
 
 __all__ = ["Group", "GroupState", "Places", "places_of"]
@@ -57,32 +57,32 @@ class Places(NamedTuple):
 
     def ranks(self, process: int) -> list[int]:
         """Return the ranks of a process, ascending."""
-        found: list[int] = np.flatnonzero(self.process == process).tolist()
-        return found
+        ranks: list[int] = np.flatnonzero(self.process == process).tolist()
+        return ranks
 
     def slots(self) -> NDArray[np.int64]:
         """Return (m, 4) what travels between processes: from process, to process, source, and target or ``ALL``.
 
         In that order, so both ends agree on it.
         """
-        source, target = self.links.source, self.links.target
-        ends = self.process[source], self.process[target]
+        source = self.links.source
+        ends = self.process[source], self.process[self.links.target]
         single = np.isin(source, np.fromiter(self.edgewise, np.int64, len(self.edgewise)))
-        rows = np.column_stack((*ends, source, np.where(single, target, ALL)))
+        rows = np.column_stack((*ends, source, np.where(single, self.links.target, ALL)))
         return np.unique(rows[ends[0] != ends[1]], axis=0)
 
 
-def places_of(job: Plan, processes: int, seat: Collective | None = None) -> Places:
-    """Return the places of a run's ranks: with a ``seat`` those of the plan, else among so many new ``processes``."""
-    links, byzantine = job.topology.mixing.links, job.byzantine
-    if job.steps_jointly:
-        return Places(job.process, links, (), ())
-    attacking = [rank for rank, parts in byzantine.items() if parts.attack]
-    node = next((job.node(rank) for rank in job.held if rank not in attacking), None)
+def places_of(plan: Plan, processes: int, collective: Collective | None = None) -> Places:
+    """Return the places of the ranks: the plan's with a ``collective``, otherwise among new ``processes``."""
+    links = plan.topology.mixing.links
+    if plan.steps_jointly:
+        return Places(plan.process, links, (), ())
+    attacking = [rank for rank, parts in plan.byzantine.items() if parts.attack]
+    node = next((plan.node(rank) for rank in plan.held if rank not in attacking), None)
     by_edge = node is not None and node.send(node.start())[0].edges is not None
-    by_edge = any(seat.ask("edgewise", lambda: by_edge, bool)) if seat else by_edge
-    rushing = [rank for rank in attacking if (attack := byzantine[rank].attack) and attack.rushing]
-    process = job.process if seat else job.divided(processes)
+    by_edge = any(collective.ask("edgewise", lambda: by_edge, bool)) if collective else by_edge
+    rushing = [rank for rank in attacking if (attack := plan.byzantine[rank].attack) and attack.rushing]
+    process = plan.process if collective else plan.divided(processes)
     return Places(process, links, range(links.size) if by_edge else attacking, rushing)
 
 
@@ -102,7 +102,9 @@ class GroupState(NamedTuple):
 class Group:
     """The nodes of one process, as one node of the transport."""
 
-    rushing, attack, channel = False, None, None
+    rushing = False
+    attack = None
+    channel = None
 
     def __init__(self, nodes: Sequence[Node], places: Places, process: int) -> None:
         """``nodes`` are those of ``places.ranks(process)``, in that order."""
@@ -112,7 +114,8 @@ class Group:
         """of all processes"""
         self.slot, self.dtype = nodes[0].message_format
         """shape and type of a rank's message"""
-        slots, size = places.slots(), prod(self.slot)
+        slots = places.slots()
+        size = prod(self.slot)
         longest = np.unique(slots[:, :2], axis=0, return_counts=True)[1].max(initial=0)
         self.message_shape = (1, int(longest) * size + 1 if size else 0)
         """one number more than the slots take: the last one must not look like silence"""
@@ -155,18 +158,16 @@ class Group:
 
     def done(self, model: Sequence[NodeState]) -> bool:
         """Return whether the methods of all nodes have terminated."""
-        return terminated(self.nodes.values(), model)
+        return have_terminated(self.nodes.values(), model)
 
     def run(
         self, exchange: Exchange, rounds: int, record: Record | None, every: int, states: States, stop: Stop | None
     ) -> States:
         """Play rounds like ``loop.run``, from the states of all nodes."""
         recording: Any = (lambda state: record(state.nodes)) if record else None
-        found: Any = run(
-            cast("Any", self), exchange, rounds, recording, every, cast("Any", self.state(states)), stop, self.play
-        )
-        after: GroupState = found
-        return after.nodes
+        start = cast("Any", self.state(states))
+        end: Any = run(cast("Any", self), exchange, rounds, recording, every, start, stop, self.play)
+        return cast(GroupState, end).nodes
 
     def play(self, _: object, exchange: Exchange, state: GroupState) -> GroupState:
         """Play one round; see ``loop.Play``."""
@@ -186,7 +187,9 @@ class _Border:
 
     def __init__(self, group: Group, exchange: Exchange) -> None:
         self.rushing = group.rushing_ranks
-        self._group, self._exchange, self._silence = group, exchange, silence(group.dtype)
+        self._group = group
+        self._exchange = exchange
+        self._silence = silence(group.dtype)
         self._room: Block = np.zeros((len(group.view.targets), *group.message_shape), group.dtype)
         size = prod(group.slot)
         views = {rank: node.view for rank, node in group.nodes.items()}
@@ -199,7 +202,7 @@ class _Border:
             for row, process in enumerate(group.view.targets)
             for at, (source, target) in enumerate(group.out[process])
         ]
-        """(source, place of its message, slot)"""
+        """(source, index of its message, slot)"""
         self._in: list[list[tuple[int, list[tuple[int, Mat]]]]] = []
         """for each process and slot: source, and the ranks here that receive from it, with their rows"""
 
@@ -219,15 +222,15 @@ class _Border:
 
     def swap(self, sent: Mapping[int, Block | None], late: bool) -> None:
         """Exchange one message with each neighbouring process."""
-        for source, place, slot in self._out:
+        for source, index, slot in self._out:
             messages = sent[source]
-            slot[...] = self._silence if messages is None else messages[place]
+            slot[...] = self._silence if messages is None else messages[index]
         self._exchange.send(Outbox((), self._room))
         inbox = self._exchange.receive()
         for row, slots in enumerate(self._in):
-            if inbox.age[row] < 0:  # that process has died
+            if inbox.age[row] < 0:  # That process has died.
                 continue
-            shape = (len(slots), *self._group.slot)  # a method without messages has slots of size 0
+            shape = (len(slots), *self._group.slot)  # A method without messages has slots of size 0.
             contents = inbox.messages[row, 0, : prod(shape)].reshape(shape)
             for (source, targets), content in zip(slots, contents, strict=True):
                 rushing = source in self.rushing

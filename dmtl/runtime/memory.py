@@ -10,8 +10,10 @@ from contextlib import contextmanager
 
 __all__ = ["collect_rarely", "keep_pages"]
 
-_TRIM_THRESHOLD, _MMAP_THRESHOLD = -1, -3
-_LARGEST, _SMALL = 32 * 1024 * 1024, 1024 * 1024
+_TRIM_THRESHOLD = -1
+_MMAP_THRESHOLD = -3
+_LARGEST = 32 * 1024 * 1024
+_SMALL = 1024 * 1024
 """glibc's own limit for blocks from the heap, and the limit where memory is scarcer than time"""
 _OBJECTS_BETWEEN_COLLECTIONS = 200_000
 
@@ -38,6 +40,6 @@ def keep_pages(sparing: bool = False) -> bool:
         return False
     try:
         mallopt = ctypes.CDLL(None).mallopt
-    except (OSError, AttributeError):  # a C library without mallopt, such as musl
+    except (OSError, AttributeError):  # Some C libraries, such as musl, have no mallopt.
         return False
     return bool(mallopt(_MMAP_THRESHOLD, _SMALL if sparing else _LARGEST)) and bool(mallopt(_TRIM_THRESHOLD, 2**31 - 1))

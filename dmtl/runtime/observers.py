@@ -28,9 +28,11 @@ class RunWarning(UserWarning):
 
 def warn(texts: Iterable[str], category: type[Warning] = RunWarning) -> None:
     """Issue warnings at the nearest line outside dmtl and its decorators."""
-    frame, level = sys._getframe(), 1
+    frame = sys._getframe()
+    level = 1
     while frame.f_back and str(frame.f_globals.get("__name__")).partition(".")[0] in ("dmtl", "contextlib"):
-        frame, level = frame.f_back, level + 1
+        frame = frame.f_back
+        level = level + 1
     for text in texts:
         warnings.warn(text, category, stacklevel=level)
 
@@ -47,13 +49,13 @@ class Message(NamedTuple):
 class Observer:
     """Hears of a run; every method does nothing by default."""
 
-    def begun(self) -> None:
+    def on_begin(self) -> None:
         """Take note that the run has passed its checks, before any other sentence about it."""
 
-    def evaluated(self, evaluation: Evaluation) -> None:
+    def on_evaluation(self, evaluation: Evaluation) -> None:
         """Take an evaluation."""
 
-    def told(self, message: Message) -> None:
+    def on_message(self, message: Message) -> None:
         """Take a sentence for the user."""
 
     def close(self) -> None:
@@ -63,9 +65,10 @@ class Observer:
 class Warner(Observer):
     """Issues each warning at once, for a run that the caller's own loop drives."""
 
-    def told(self, message: Message) -> None:
+    def on_message(self, message: Message) -> None:
         """Warn of a warning."""
-        warn([message.text] * message.warning)
+        if message.warning:
+            warn([message.text])
 
 
 class History(Observer):
@@ -75,7 +78,7 @@ class History(Observer):
         self._rows: dict[int, dict[int, Mapping[str, float]]] = {}
         """round -> rank -> numbers"""
 
-    def evaluated(self, evaluation: Evaluation) -> None:
+    def on_evaluation(self, evaluation: Evaluation) -> None:
         """Keep the numbers."""
         ranks = [node.view.rank for node in evaluation.nodes]
         self._rows.setdefault(evaluation.round, {}).update(zip(ranks, evaluation.numbers, strict=True))
@@ -85,10 +88,10 @@ class History(Observer):
         rounds = sorted(self._rows)
         rows = [self._rows[round] for round in rounds]
         ranks = sorted({rank for row in rows for rank in row})
-        found: dict[str, NDArray[Any]] = {"round": np.array(rounds)}
+        arrays: dict[str, NDArray[Any]] = {"round": np.array(rounds)}
         for name in dict.fromkeys(name for row in rows for numbers in row.values() for name in numbers):
-            found[name] = np.array([[row.get(rank, {}).get(name, np.nan) for rank in ranks] for row in rows])
-        return found
+            arrays[name] = np.array([[row.get(rank, {}).get(name, np.nan) for rank in ranks] for row in rows])
+        return arrays
 
 
 class Outcome(NamedTuple):
@@ -123,6 +126,6 @@ class Outcome(NamedTuple):
         return 128 + self.signal if self.stopped else 0
 
     def warn(self, unsettled: type[Warning] = RunWarning) -> None:
-        """Issue all warnings; ``unsettled`` is the category for models that have not settled."""
+        """Issue all warnings; ``unsettled`` is the category for models that have not converged."""
         warn(text for text in self.warnings if text != self.unsettled)
         warn(filter(None, [self.unsettled]), unsettled)

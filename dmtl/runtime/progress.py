@@ -21,11 +21,13 @@ class ProgressBar(Observer):
 
     def __init__(self, rounds: int, wanted: Callable[[], bool]) -> None:
         """``rounds`` 0: their number is not known."""
-        self._rounds, self._wanted = rounds, wanted
-        self._began, self._done = monotonic(), 0
+        self._rounds = rounds
+        self._wanted = wanted
+        self._began = monotonic()
+        self._done = 0
         self._bar: Any = None
 
-    def evaluated(self, evaluation: Evaluation) -> None:
+    def on_evaluation(self, evaluation: Evaluation) -> None:
         """Show the round, and the loss of the first node."""
         if self._bar is None and monotonic() - self._began >= LONG and self._wanted() and sys.stderr.isatty():
             # Not at the top: a batch job never needs it, and every rank would load it.

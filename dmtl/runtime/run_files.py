@@ -27,7 +27,7 @@ from dmtl.results.folder import PRIVATE, check_free, is_first, prepare, run_fold
 from dmtl.results.recorder import Recorder, begin_all, finish_all, record_all
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.links.failures import listed
+from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.observers import Observer
 
 __all__ = ["RunFiles", "RunningFiles"]
@@ -36,10 +36,11 @@ __all__ = ["RunFiles", "RunningFiles"]
 class RunFiles(Observer):
     """Writes the files of a run. All processes call ``check``, ``claim`` and ``open`` together, in this order."""
 
-    def __init__(self, job: Plan, resume: Path | None = None) -> None:
+    def __init__(self, plan: Plan, resume: Path | None = None) -> None:
         """``resume`` is the folder of the run that goes on; None: a new run."""
-        self.folder, self.resume = run_folder(job.config), resume
-        self._job = job
+        self.folder = run_folder(plan.config)
+        self.resume = resume
+        self._plan = plan
         self._number = 0
         """of this start"""
         self._resumed: int | None = None
@@ -66,10 +67,10 @@ class RunFiles(Observer):
             sorted(set.intersection(*(set(self._saved.rounds(rank)) for rank in ranks)), reverse=True)
             for ranks in backend.ranks
         ]
-        found = backend.gather([last, int((self.folder / loss_marker(last_run(self.folder))).exists()), *own[0]])
-        self._number = 1 + max(last for last, *_ in found)
-        rounds = [known for _, _, *known in found] if len(own) == 1 else own
-        since = self._since(rounds, backend) if any(lost for _, lost, *_ in found) else 0
+        reports = backend.gather([last, int((self.folder / loss_marker(last_run(self.folder))).exists()), *own[0]])
+        self._number = 1 + max(last for last, *_ in reports)
+        rounds = [known for _, _, *known in reports] if len(own) == 1 else own
+        since = self._since(rounds, backend) if any(lost for _, lost, *_ in reports) else 0
         return self._goes_on(rounds, own[0], since, backend, run)
 
     def _since(self, rounds: list[list[int]], backend: Backend) -> int:
@@ -78,38 +79,43 @@ class RunFiles(Observer):
         The last checkpoint of all ranks gives the models of an undisturbed run. But it is of no use where the survivors
         have come far since, and can take the others back.
         """
-        job, shared = self._job, resume_round(rounds)
-        later = shared + job.config.checkpoint_every + job.topology.size
-        node = backend.nodes[0] if backend.nodes else job.node(0)
-        return later if 0 < resume_round(rounds, later) < job.config.rounds and not handling(job, node).obstacle else 0
+        plan = self._plan
+        shared = resume_round(rounds)
+        later = shared + plan.config.checkpoint_every + plan.topology.size
+        node = backend.nodes[0] if backend.nodes else plan.node(0)
+        return (
+            later if 0 < resume_round(rounds, later) < plan.config.rounds and not handling(plan, node).obstacle else 0
+        )
 
     def _last_start(self) -> int:
-        last = last_start(self.folder)  # first: a run that begins from here on is found below or by its claim
+        last = last_start(self.folder)  # A run that begins after this line is found below or by its claim.
         if self.resume is None:
-            check_free(self._job.config)
+            check_free(self._plan.config)
         else:
-            check_same(self.resume, self._job)
-            check_identity(self.resume, self._job)
+            check_same(self.resume, self._plan)
+            check_identity(self.resume, self._plan)
         return last
 
     def _goes_on(self, rounds: list[list[int]], own: list[int], since: int, backend: Backend, run: Run) -> bool:
         """Choose the round to resume from; a crash may have left ranks with different saved ``rounds``."""
-        config = self._job.config
-        if config.asynchronous:  # each rank resumes from its own round
-            first, late, self._resumed = min(max(saved, default=0) for saved in rounds), {}, max(own, default=0)
+        config = self._plan.config
+        if config.asynchronous:  # Each rank resumes from its own round.
+            first = min(max(saved, default=0) for saved in rounds)
+            late = {}
+            self._resumed = max(own, default=0)
         else:
             first = self._resumed = resume_round(rounds, since)
             late = dict(ranks_behind(rounds, since))
         self.uneven = bool(late)
         behind = [rank for rank, round in late.items() if round < first]
         if first >= config.rounds and self._is_finished(behind, backend):
-            deaths = f"; {listed(behind)} died on the way, start a new run to have all" if behind else ""
+            deaths = f"; {name_ranks(behind)} died on the way, start a new run to have all" if behind else ""
             run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{deaths}")
             return False
         run.tell(f"{self.folder} goes on from round {first}")
         if late:
             starts = ", ".join(f"rank {rank} from its own round {round}" for rank, round in late.items())
-            run.tell(f"no {'recent ' * bool(since)}round was saved by all ranks: {starts}", warning=True)
+            run.tell(f"no {'recent round' if since else 'round'} was saved by all ranks: {starts}", warning=True)
         return True
 
     def _is_finished(self, behind: list[int], backend: Backend) -> bool:
@@ -117,12 +123,12 @@ class RunFiles(Observer):
 
         Raises ResultsError if honest ranks are ``behind``: their neighbours have no rounds left to take them back.
         """
-        job = self._job
+        plan = self._plan
 
         def has_models() -> bool:
-            if missing := [rank for rank in behind if rank not in job.byzantine]:
+            if missing := [rank for rank in behind if rank not in plan.byzantine]:
                 raise ResultsError(
-                    f"--resume {self.folder}: the other ranks have done all {job.config.rounds} rounds, and "
+                    f"--resume {self.folder}: the other ranks have done all {plan.config.rounds} rounds, and "
                     f"{self._name(missing)} ended on the way without a model. Give more --rounds, or start a new run."
                 )
             return bool(behind) or has_ended(self.folder, [rank for ranks in backend.ranks for rank in ranks])
@@ -130,24 +136,24 @@ class RunFiles(Observer):
         return all(ended for (ended,) in backend.gather([int(backend.together(has_models))]))
 
     def _name(self, ranks: Sequence[int]) -> str:
-        return name_sites(ranks, {rank: Site(rank, self._job.label(rank)) for rank in ranks})
+        return name_sites(ranks, {rank: Site(rank, self._plan.label(rank)) for rank in ranks})
 
     def load(self, nodes: Sequence[Node]) -> list[NodeState]:
         """Return the states to resume from; empty before round 0.
 
         Raises ResultsError if they are of different rounds, and the method would end at wrong models.
         """
-        job = self._job
+        plan = self._plan
         if not self._resumed:
             return []
         # With Byzantine ranks the run has warned of a broken sum already.
-        accepted = job.config.force or (job.byzantine and job.algorithm.broken_sum())
-        if self.uneven and not accepted and (obstacle := handling(job, nodes[0]).obstacle):
+        accepted = plan.config.force or (plan.byzantine and plan.algorithm.broken_sum())
+        if self.uneven and not accepted and (obstacle := handling(plan, nodes[0]).obstacle):
             raise ResultsError(
                 f"--resume {self.folder}: no round was saved by all ranks, and {obstacle}. "
                 f"Start a new run with --checkpoint-every, or go on at the risk of wrong models: --force."
             )
-        return [self._saved.load(node, self._resumed, job, newest=self.uneven) for node in nodes]
+        return [self._saved.load(node, self._resumed, plan, newest=self.uneven) for node in nodes]
 
     def claim(self, backend: Backend) -> None:
         """Take the folder; a full disk or missing write access shows only now, and perhaps on one machine only."""
@@ -156,27 +162,28 @@ class RunFiles(Observer):
         mine = backend.together(lambda: claim(self.folder, self._number))
         ours = [one for (one,) in backend.gather([mine])]
 
-        def prepared() -> int:
+        def prepare_folder() -> int:
             run = self._number if self.resume is None else last_run(self.folder) or self._number
-            if check_claim(self.folder, self._number, ours) == mine:  # one does it for all that share the folder
-                prepare(self._job, run if self.resume is None else 0, self._job.answers() if backend.admits else b"")
+            # One process does it for all that share the folder.
+            if check_claim(self.folder, self._number, ours) == mine:
+                prepare(self._plan, run if self.resume is None else 0, self._plan.answers() if backend.admits else b"")
             return run
 
-        self._run = backend.together(prepared)
+        self._run = backend.together(prepare_folder)
 
     def open(self, backend: Backend, stack: ExitStack) -> None:
         """Write the first event of each node; an error that closes the ``stack`` becomes their last one."""
         # States and models hold statistics of the other sites, which these keep from everybody else.
-        mode = PRIVATE if self._job.pool.min_count > 1 else 0o666
+        mode = PRIVATE if self._plan.pool.min_count > 1 else 0o666
         files = self._files = HostFiles(self.folder, self._run, mode)
         stack.callback(files.close)
-        self._checkpoints = Checkpointer(files, backend.reached_by_all, self._job.run_identity)
-        made = backend.together(lambda: begin_all(files, self._job, backend.nodes, self._number, self._resumed))
+        self._checkpoints = Checkpointer(files, backend.reached_by_all, self._plan.run_identity)
+        made = backend.together(lambda: begin_all(files, self._plan, backend.nodes, self._number, self._resumed))
         self._recorders = {node.view.rank: recorder for node, recorder in zip(backend.nodes, made, strict=True)}
         for rank in self._recorders if self._resumed is not None else ():
             (self.folder / unwritten_marker(rank)).unlink(missing_ok=True)
 
-        def closed(kind: object, error: BaseException | None, _: object) -> None:
+        def close_files(kind: object, error: BaseException | None, _: object) -> None:
             self.unwritten = isinstance(error, ResultsError) and isinstance(error.__cause__, OSError)
             if not self.unwritten:
                 for recorder in made:
@@ -186,12 +193,12 @@ class RunFiles(Observer):
                 is_first(self.folder, unwritten_marker(rank))
                 with suppress(ResultsError):
                     recorder.__exit__(kind, error, None)
-            if len(made) < self._job.topology.size:
+            if len(made) < self._plan.topology.size:
                 raise ResultsError(f"{self._name([*self._recorders])}: {error}") from error
 
-        stack.push(closed)
+        stack.push(close_files)
 
-    def evaluated(self, evaluation: Evaluation) -> None:
+    def on_evaluation(self, evaluation: Evaluation) -> None:
         """Write a line for each node."""
         recorders = [self._recorders[node.view.rank] for node in evaluation.nodes]
         more = [{"clock": clock} for clock in evaluation.clocks] or [{}] * len(recorders)
@@ -230,10 +237,12 @@ class RunFiles(Observer):
 class RunningFiles(RunFiles):
     """The files of a rank that takes part in a run which others have begun, from round ``begin`` on."""
 
-    def __init__(self, job: Plan, begin: int) -> None:
-        super().__init__(job)
-        self._number, self._resumed = last_start(self.folder), begin
-        self._run, self.uneven = last_run(self.folder) or self._number, True
+    def __init__(self, plan: Plan, begin: int) -> None:
+        super().__init__(plan)
+        self._number = last_start(self.folder)
+        self._resumed = begin
+        self._run = last_run(self.folder) or self._number
+        self.uneven = True
 
     def check(self, backend: Backend, run: Run) -> bool:
         """Check nothing: the neighbours have compared the run with theirs."""

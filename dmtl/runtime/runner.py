@@ -38,16 +38,16 @@ from dmtl.runtime.observers import History, Message, Observer, Outcome, Reason
 from dmtl.runtime.progress import ProgressBar
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.signals import next_checkpoint
-from dmtl.runtime.simulated import terminated
-from dmtl.runtime.stacks import round_of, started
+from dmtl.runtime.simulated import have_terminated
+from dmtl.runtime.stacks import round_of, start_nodes
 
 __all__ = ["Runner", "describe_target"]
 
 
-def describe_target(job: Plan) -> str:
+def describe_target(plan: Plan) -> str:
     """Return how the target of a table was read, which is the last note on it, and the loss; empty for other data."""
-    loss = (job.config.task or {}).get("name", "")
-    return f"{job.pool.notes[-1]}; the loss is {loss}" if job.pool.notes else ""
+    loss = (plan.config.task or {}).get("name", "")
+    return f"{plan.pool.notes[-1]}; the loss is {loss}" if plan.pool.notes else ""
 
 
 class Runner:
@@ -55,7 +55,7 @@ class Runner:
 
     def __init__(
         self,
-        job: Plan,
+        plan: Plan,
         backend: Backend | None = None,
         observers: Sequence[Observer] = (),
         *,
@@ -66,26 +66,33 @@ class Runner:
         progress: bool = True,
         ways: Sequence[Way] = (),
     ) -> None:
-        """``backend`` None: all ranks are in this process. Without ``files`` nothing is written.
+        """Without a ``backend`` all ranks are in this process, and without ``files`` nothing is written.
 
-        ``states`` are those to go on from. ``history``: the outcome has all evaluations. ``signals``: a signal stops
-        the run with a checkpoint. ``progress``: a terminal shows a bar. ``ways`` are limits of the entry point.
+        The run goes on from ``states``, if there are any. With ``history`` the outcome has all evaluations, with
+        ``signals`` a signal stops the run at a checkpoint, and with ``progress`` a terminal shows a bar. ``ways`` are
+        the limits of the entry point.
         """
-        self.job, self.backend, self.files = job, backend or Local(), files
+        self.plan = plan
+        self.backend = backend or Local()
+        self.files = files
         self.states: States = states or ()
         self.warnings: list[str] = []
         self._history = History() if history else None
-        bar = ProgressBar(0 if job.config.stop else job.config.rounds, lambda: progress and self.backend.first)
-        self._observers = [*observers, *filter(None, [self._history]), bar]
-        self._signals, self._ways = signals, ways
-        self._stack, self._connected = ExitStack(), False
+        bar = ProgressBar(0 if plan.config.stop else plan.config.rounds, lambda: progress and self.backend.first)
+        self._observers = [*observers, self._history, bar] if self._history else [*observers, bar]
+        self._signals = signals
+        self._ways = ways
+        self._stack = ExitStack()
+        self._connected = False
         self._growth: dict[int, Growth] = {}
         self._last_evaluation: Evaluation | None = None
         """kept only for methods whose models rarely change"""
         self._edge_events: list[dict[str, Any]] = []
         """the losses and returns of neighbours"""
-        self._losses: list[dict[int, float]] = [{}, {}, {}]
-        """rank -> its loss at the start, before the last third, and at the end"""
+        self._first_losses: dict[int, float] = {}
+        self._earlier_losses: dict[int, float] = {}
+        """rank -> its loss before the last third of the run"""
+        self._last_losses: dict[int, float] = {}
 
     @property
     def nodes(self) -> Sequence[Node]:
@@ -112,13 +119,13 @@ class Runner:
         def work() -> Outcome:
             with self:
                 self._begin()
-                self.advance(self.job.config.rounds)
+                self.advance(self.plan.config.rounds)
                 return self.finish()
 
         if not self._check():
-            return Outcome((), {}, tuple(self.warnings), "rounds", self.job.config.rounds)
+            return Outcome((), {}, tuple(self.warnings), "rounds", self.plan.config.rounds)
         outcome = self.backend.launch(self, work)
-        return self._judged(outcome) if judge else outcome
+        return self._report_ending(outcome) if judge else outcome
 
     def open(self) -> None:
         """Do all that comes before the first round, for a caller that then calls ``advance``."""
@@ -131,54 +138,60 @@ class Runner:
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: Any) -> None:
         try:
             self._stack.__exit__(kind, error, trace)
-        finally:  # after the files have been told, because nothing may run in this process afterwards
+        finally:  # The files are told first, because nothing may run in this process afterwards.
             if error is not None and self._connected:
                 self._report(finished=False)
                 self.backend.fail(error)
 
     def _check(self) -> bool:
         """Check backend and folder, and return whether there is anything to run."""
-        job, backend, files = self.job, self.backend, self.files
-        ways = [*self._ways, *backend.ways(job), *([] if files else [NO_FOLDER])]
-        backend.together(lambda: check(job, ways, bool(self.states or (files and files.resume))))
-        backend.open(job)
-        return files is None or files.check(backend, self)
+        ways = [*self._ways, *self.backend.ways(self.plan)]
+        if self.files is None:
+            ways.append(NO_FOLDER)
+        resumes = bool(self.states or (self.files and self.files.resume))
+        self.backend.together(lambda: check(self.plan, ways, resumes))
+        self.backend.open(self.plan)
+        return self.files is None or self.files.check(self.backend, self)
 
     def _begin(self) -> None:
-        job, backend, files = self.job, self.backend, self.files
-        given = self.states or (backend.together(lambda: files.load(self.nodes)) if files else ())
+        """Load or make the states, open the files, connect to the other processes, and evaluate the start."""
+        files = self.files
+        given = self.states
+        if files and not given:
+            given = self.backend.together(lambda: files.load(self.nodes))
         self._nodes = {node.view.rank: node for node in self.nodes}
         if files and files.resume:
             saved = {state.view.rank: state.model for state in given}
-            self.nodes[0].algorithm._resume(saved, backend.gather_hashes)
+            self.nodes[0].algorithm._resume(saved, self.backend.gather_hashes)
         if files:
             self._open(files)
         for observer in self._observers:
-            observer.begun()
-        if backend.first and (corrected := correction(job, self.nodes[0])):
-            self.tell(corrected, warning=True, urgent=True)
-        for note in filter(None, [*job.pool.notes[:-1], describe_target(job)]):
-            self.tell(note)
-        for warning in (*job.warnings, *job.data_warnings()):
-            self.tell(warning, warning=True)
-        self._tell_private_notes()
+            observer.on_begin()
+        self._tell_notes()
         for observer in self._observers:
             self._stack.callback(observer.close)
         self._connected = True
-        self._deaths = Deaths(job, backend, files)
-        self.states = self._deaths.prepared(given or started(self.nodes))
-        backend.connect(self, self.states, self._stack)
-        if self._signals and backend.handles_signals:
-            self._stack.enter_context(backend.signals)
+        self._deaths = Deaths(self.plan, self.backend, files)
+        self.states = self._deaths.prepare(given or start_nodes(self.nodes))
+        self.backend.connect(self, self.states, self._stack)
+        if self._signals and self.backend.handles_signals:
+            self._stack.enter_context(self.backend.signals)
         if not given:
             self.evaluate(self.states)
         elif not files:
             self._remember(Evaluation(self.nodes, self.states))
 
-    def _tell_private_notes(self) -> None:
-        """Tell what only the sites of this process may read; among several processes, tell only where to read it."""
+    def _tell_notes(self) -> None:
+        """Tell the user what the plan has noted about the data and the settings."""
+        if self.backend.first and (corrected := correction(self.plan, self.nodes[0])):
+            self.tell(corrected, warning=True, urgent=True)
+        for note in filter(None, [*self.plan.pool.notes[:-1], describe_target(self.plan)]):
+            self.tell(note)
+        for warning in (*self.plan.warnings, *self.plan.data_warnings()):
+            self.tell(warning, warning=True)
+        # Private notes are for the sites of this process. If the output leaves the machine, it says where they are.
         ranks = [node.view.rank for node in self.nodes]
-        notes = self.job.private_notes(ranks)
+        notes = self.plan.private_notes(ranks)
         if self.backend.private_output:
             for note in notes:
                 self.tell(note, urgent=not self.backend.first)
@@ -197,44 +210,46 @@ class Runner:
         self.files = files
         files.check(self.backend, self)
         self._open(files)
-        files.evaluated(Evaluation(self.nodes, starts))
+        files.on_evaluation(Evaluation(self.nodes, starts))
 
     def advance(self, until: int) -> None:
         """Play rounds until that many are done, the method terminates, or the run is stopped."""
-        backend, every = self.backend, self.job.config.checkpoint_every
+        backend = self.backend
+        every = self.plan.config.checkpoint_every
         while self.round < until and not (backend.signal or self._deaths.stops):
             end = next_checkpoint(self.round, every, until)
             backend.signals.set_stop(end)
             self.states = self._deaths.sound(backend.play(self.states))
             if every and self.round % every == 0:
                 self.save(self.states)
-            if self.round < end or terminated(self.nodes, self.states):
+            if self.round < end or have_terminated(self.nodes, self.states):
                 break
 
     def finish(self) -> Outcome:
         """Write the last files, take leave of the other processes, and return the outcome."""
-        backend, files = self.backend, self.files
-        if self._reason() == "signal" and not self._deaths.stops:
-            self.states = self._deaths.sound(backend.stop_together(self.states))
-        reason, ending = self._reason(), ""
-        if events := backend.timeline():
+        if self._find_reason() == "signal" and not self._deaths.stops:
+            self.states = self._deaths.sound(self.backend.stop_together(self.states))
+        reason = self._find_reason()
+        is_finished = reason not in ("signal", "left")
+        ending = ""
+        if events := self.backend.timeline():
             self.note("timeline", **events)
-        if reason in ("signal", "left"):
-            self._stop(Signals(backend.signal).name if backend.signal else "")
-        else:
+        if is_finished:
             if self._deaths.stops:
                 self._evaluate(self.states)
             self._deaths.report(self, self.states)
-            if files:
-                files.finish(self.states)
-            ending = "" if reason == "death" else self._ending()
-        self._report(finished=reason not in ("signal", "left"))
-        backend.leave(self.states)
-        missed = ending if self.job.config.stop and reason != "goal" else ""
+            if self.files:
+                self.files.finish(self.states)
+            ending = "" if reason == "death" else self._tell_goal()
+        else:
+            self._stop(Signals(self.backend.signal).name if self.backend.signal else "")
+        self._report(is_finished)
+        self.backend.leave(self.states)
+        missed = ending if self.plan.config.stop and reason != "goal" else ""
         history = self._history.arrays() if self._history else {}
-        folder = files.folder if files else None
+        folder = self.files.folder if self.files else None
         outcome = Outcome(
-            self.states, history, tuple(self.warnings), reason, self.round, ending, missed, backend.signal, folder
+            self.states, history, tuple(self.warnings), reason, self.round, ending, missed, self.backend.signal, folder
         )
         return outcome._replace(cut_off=self._is_cut_off())
 
@@ -248,7 +263,7 @@ class Runner:
 
     def _is_cut_off(self) -> bool:
         """Return whether an edge between honest ranks has fallen silent and was not made again."""
-        byzantine = self.job.byzantine
+        byzantine = self.plan.byzantine
         if all(node.view.rank in byzantine for node in self.nodes):
             return False
         gaps = find_gaps(self._edge_events, self.round) if self._edge_events else []
@@ -257,22 +272,24 @@ class Runner:
     @property
     def halted(self) -> bool:
         """Whether the run cannot go on without a rank that it has lost."""
-        return self._reason() == "death"
+        return self._find_reason() == "death"
 
-    def _reason(self) -> Reason:
-        if not self.backend.signal and self._deaths.halted(self.states):
+    def _find_reason(self) -> Reason:
+        if not self.backend.signal and self._deaths.has_halted(self.states):
             return "death"
-        if terminated(self.nodes, self.states):
+        if have_terminated(self.nodes, self.states):
             return "goal"
-        if self.round >= self.job.config.rounds:
+        if self.round >= self.plan.config.rounds:
             return "rounds"
         if self.backend.signal:
             return "signal"
-        return "left" if self.backend.abandoned else "time" if self.job.config.seconds else "rounds"
+        if self.backend.abandoned:
+            return "left"
+        return "time" if self.plan.config.seconds else "rounds"
 
     def _stop(self, signal: str) -> None:
         """Save the states, or the work since the last checkpoint would be lost."""
-        resumable = VIRTUAL_CLOCK not in self.backend.ways(self.job)
+        resumable = VIRTUAL_CLOCK not in self.backend.ways(self.plan)
         if resumable:
             self.save(self.states)
         if self.files:
@@ -280,34 +297,42 @@ class Runner:
             if resumable and self.backend.first and self.backend.says_stop:
                 self.tell(self.backend.describe_stop(self.round), urgent=True)
 
-    def _ending(self) -> str:
+    def _tell_goal(self) -> str:
         """Tell and return how near the run came to its goal, where it has one."""
-        algorithm, model = self.nodes[0].algorithm, self.states[0].model
-        bound, done, near = algorithm.optimality_gap(model), algorithm.done(model), algorithm.ending(model)
-        if bound is not None:
+        algorithm = self.nodes[0].algorithm
+        model = self.states[0].model
+        bound = algorithm.optimality_gap(model)
+        done = algorithm.done(model)
+        if bound is None:
+            near = algorithm.ending(model)
+        elif isfinite(bound):
+            # The models have moved since, and not every method lowers the objective in every round.
+            near = f"the optimality gap {'is' if done else 'of earlier models is'} at most {bound:.3g}"
+        else:
             near = "no bound on the optimality gap is known"
-            if isfinite(bound):
-                # The models have moved since, and not every method lowers the objective in every round.
-                near = f"the optimality gap {'is' if done else 'of earlier models is'} at most {bound:.3g}"
         if not near:
             return ""
         text = f"{'stopped after' if done else 'did not terminate within'} {self.round} rounds: {near}"
         self.tell(text)
         return text
 
-    def _judged(self, outcome: Outcome) -> Outcome:
+    def _report_ending(self, outcome: Outcome) -> Outcome:
         """Tell what the honest ranks have reached, once all processes have written their files."""
         if outcome.stopped or (self.files and not (self.backend.first and self.backend.closes)):
             return outcome
-        from dmtl.results.ending import Ending, judge_losses, read_ending  # other processes need not load it
+        from dmtl.results.ending import Ending, judge_losses, read_ending  # Other processes need not load it.
 
-        job, (first, before, last) = self.job, self._losses
+        plan = self.plan
         if self.files:
-            ending = read_ending(self.files.folder, job.topology.size, job.byzantine, job.last_third, minimises(job))
+            ending = read_ending(
+                self.files.folder, plan.topology.size, plan.byzantine, plan.last_third, minimises(plan)
+            )
+        elif minimises(plan):
+            settings = {key: getattr(plan.config, key) for key in ("stream", "start_from", "rounds")}
+            whole = bool(plan.last_third) and outcome.round == plan.config.rounds
+            ending = judge_losses(settings, self._first_losses, self._earlier_losses, self._last_losses, whole)
         else:
-            settings = {key: getattr(job.config, key) for key in ("stream", "start_from", "rounds")}
-            whole = bool(job.last_third) and outcome.round == job.config.rounds
-            ending = judge_losses(settings, first, before, last, whole) if minimises(job) else Ending()
+            ending = Ending()
         for text, warning in ending.lines(None):
             self.tell(text, warning)
         return outcome._replace(warnings=tuple(self.warnings), unsettled=outcome.unsettled or ending.unsettled)
@@ -319,12 +344,12 @@ class Runner:
 
     def evaluate(self, states: States) -> None:
         """Pass the models of some nodes to the observers; raise DivergedError if a loss grows without bound."""
-        if not self._deaths.stops:  # else they are of a round in which a message was missing
+        if not self._deaths.stops:  # Otherwise the states are of a round in which a message was missing.
             self._evaluate(states)
 
     def _evaluate(self, states: States) -> None:
         nodes = self.nodes if len(states) == len(self.nodes) else [self._nodes[state.view.rank] for state in states]
-        if self._growth and not all(node.task.has_news for node in nodes):  # a user's loop has logged nothing
+        if self._growth and not all(node.task.has_news for node in nodes):  # A user's loop has logged nothing.
             states = [state for node, state in zip(nodes, states, strict=True) if node.task.has_news]
             nodes = [self._nodes[state.view.rank] for state in states]
         if not nodes:
@@ -334,23 +359,22 @@ class Runner:
             evaluation.reuse(self._last_evaluation)
             self._last_evaluation = evaluation
         for observer in self._observers:
-            observer.evaluated(evaluation)
+            observer.on_evaluation(evaluation)
         self._remember(evaluation)
 
     def _remember(self, evaluation: Evaluation) -> None:
         """Check the losses against the earlier ones, and keep those that the ending needs."""
-        job, (first, before, last) = self.job, self._losses
-        for place, (node, loss) in enumerate(zip(evaluation.nodes, evaluation.losses, strict=True)):
+        for index, (node, loss) in enumerate(zip(evaluation.nodes, evaluation.losses, strict=True)):
             rank = node.view.rank
             if rank not in self._growth:
-                self._growth[rank] = Growth(node.algorithm, job.config.rounds)
+                self._growth[rank] = Growth(node.algorithm, self.plan.config.rounds)
             if not self._growth[rank].is_calm(loss):
-                self._growth[rank].check(evaluation.states[place], loss)
-            if rank not in job.byzantine:
-                first.setdefault(rank, float(loss))
-                last[rank] = float(loss)
-                if evaluation.round <= job.last_third:
-                    before[rank] = last[rank]
+                self._growth[rank].check(evaluation.states[index], loss)
+            if rank not in self.plan.byzantine:
+                self._first_losses.setdefault(rank, float(loss))
+                self._last_losses[rank] = float(loss)
+                if evaluation.round <= self.plan.last_third:
+                    self._earlier_losses[rank] = float(loss)
 
     def save(self, states: States) -> None:
         """Write a checkpoint, if there is a folder."""
@@ -372,4 +396,4 @@ class Runner:
         if warning:
             self.warnings.append(text)
         for observer in self._observers if urgent or self.backend.first else ():
-            observer.told(Message(text, warning, urgent))
+            observer.on_message(Message(text, warning, urgent))

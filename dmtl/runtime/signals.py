@@ -37,7 +37,7 @@ class StopSignals:
         self._before: dict[int, Any] = {}
 
     def __enter__(self) -> StopSignals:
-        if threading.current_thread() is threading.main_thread():  # elsewhere Python refuses
+        if threading.current_thread() is threading.main_thread():  # Python refuses it in other threads.
             self._before = {number: signal.signal(number, self._handle) for number in SIGNALS}
         return self
 
@@ -53,7 +53,7 @@ class StopSignals:
     def set_stop(self, round: int) -> None:
         """Let the loop stop before ``round``, or earlier where a signal has come."""
         self._stop.round = round
-        if self.number:  # read after the stop round is set, because the signal may come in between
+        if self.number:  # It is read after the stop round is set, because a signal may come in between.
             self._stop.round = min(round, self.round)
 
     def _handle(self, number: int, frame: FrameType | None) -> None:
@@ -63,7 +63,7 @@ class StopSignals:
             return
         self.round = self._earliest()
         self._stop.round = min(self._stop.round, self.round)
-        self.number = number  # last, because ``set_stop`` reads ``round`` only if this is set
+        self.number = number  # This comes last, because ``set_stop`` reads ``round`` only if it is set.
         if self._on_signal:
             self._on_signal(self.round, number)
 

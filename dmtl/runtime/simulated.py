@@ -22,7 +22,7 @@ from dmtl.runtime._joint import JointNodes
 from dmtl.runtime.board import Board
 from dmtl.runtime.stacks import Stack, StackStates, States, stacks_of
 
-__all__ = ["Border", "LocalRound", "RecordRank", "run_nodes", "terminated"]
+__all__ = ["Border", "LocalRound", "RecordRank", "have_terminated", "run_nodes"]
 
 T = TypeVar("T")
 
@@ -30,7 +30,7 @@ RecordRank = Callable[[int, NodeState], None]
 """Called with a rank and its state after a round."""
 
 
-@np.errstate(over="ignore", invalid="ignore")  # malicious messages may hold anything, as in ``loop.run``
+@np.errstate(over="ignore", invalid="ignore")  # Malicious messages may hold anything, as in ``loop.run``.
 def run_nodes(
     nodes: Sequence[Node],
     rounds: int,
@@ -52,7 +52,7 @@ def run_nodes(
                 record(rank, state)
     stop = stop or Stop(rounds)
     round = states[0].view.round
-    over = terminated(nodes, states)
+    over = have_terminated(nodes, states)
     if round >= stop.round or over:
         return list(states)
     network: JointNodes | LocalRound
@@ -63,7 +63,7 @@ def run_nodes(
     while round < stop.round and not over:
         states = network.play(states)
         round += 1
-        over = terminated(nodes, states)
+        over = have_terminated(nodes, states)
         if over or due(round, every, rounds):
             if evaluate:
                 evaluate(states)
@@ -73,7 +73,7 @@ def run_nodes(
     return list(states)
 
 
-def terminated(nodes: Iterable[Node], states: Iterable[NodeState]) -> bool:
+def have_terminated(nodes: Iterable[Node], states: Iterable[NodeState]) -> bool:
     """Return whether the methods of all ranks have terminated."""
     if isinstance(states, States) and states.stacked and (first := states.stacked[0]).together is not None:
         try:
@@ -134,7 +134,7 @@ class LocalRound:
         self.others = [rank for rank in self._single if not nodes[rank].rushing]
         self._honest = frozenset(nodes) - frozenset(self.rushing)
         self._late = bool(self.rushing) if border is None else bool(border.rushing)
-        self.sent: dict[int, Block | None] = _LazyDict(self._board.sent, keep=False) if self._board else {}
+        self.sent: dict[int, Block | None] = _LazyDict(self._board.get_messages, keep=False) if self._board else {}
         """The last messages of each rank, one for each target."""
         self.sent.update({rank: states[rank].channel.sent for rank in self._single})
         # Views, and made once, because that takes longer than to copy a short message.

@@ -40,7 +40,7 @@ from dmtl.core.piece import Piece
 from dmtl.core.types import Inbox, Mask, Outbox
 from dmtl.experiment._batching import batching_enabled, log_fallback
 
-__all__ = ["Stack", "StackStates", "States", "of_all", "round_of", "stacks_of", "started"]
+__all__ = ["Stack", "StackStates", "States", "of_all", "round_of", "stacks_of", "start_nodes"]
 
 T = TypeVar("T")
 
@@ -169,16 +169,16 @@ class _StackedInbox(Inbox):
 class StackStates:
     """The states of a stack's members after a round: as one stacked state (``together``), as a list, or as both."""
 
-    def __init__(self, stack: Stack, together: NodeState | None, apart: list[NodeState] | None = None) -> None:
+    def __init__(self, stack: Stack, together: NodeState | None, separate: list[NodeState] | None = None) -> None:
         self.stack = stack
         self.together = together
         self.statuses: list[Any] | None = None
         """The screen's status codes of each member, if they do not fit into one array."""
-        if apart is not None:
-            self.apart = apart
+        if separate is not None:
+            self.separate = separate
 
     @cached_property
-    def apart(self) -> list[NodeState]:
+    def separate(self) -> list[NodeState]:
         """The state of each member."""
         state = self.together
         assert state is not None
@@ -256,14 +256,14 @@ class Stack:
         """Adopt the states of another stack with the same members, without stacking their rows again."""
         if "node" in vars(states.stack):
             self.node = states.stack.node
-        return StackStates(self, states.together, states.apart)
+        return StackStates(self, states.together, states.separate)
 
     def send(self, states: StackStates) -> tuple[StackStates, Outbox | list[Outbox]]:
         """Return the states from which the members will step, and one stacked outbox or an outbox for each member."""
         if self._rounds_until_retry <= 0:
             try:
                 if not states.together:
-                    states = StackStates(self, self._stack_states(states.apart), states.apart)
+                    states = StackStates(self, self._stack_states(states.separate), states.separate)
                 assert states.together is not None
                 common, edges = self.node.send(states.together)[0]
                 count = len(self.nodes)
@@ -272,8 +272,8 @@ class Stack:
             except Exception as error:
                 self._fall_back(error)
         self._rounds_until_retry -= 1
-        outboxes = [node.send(state)[0] for node, state in zip(self.nodes, states.apart, strict=True)]
-        return StackStates(self, None, states.apart), outboxes
+        outboxes = [node.send(state)[0] for node, state in zip(self.nodes, states.separate, strict=True)]
+        return StackStates(self, None, states.separate), outboxes
 
     def step(self, states: StackStates) -> StackStates:
         """Return the states after the messages in ``block``."""
@@ -286,7 +286,7 @@ class Stack:
                 return self._step_together(states.together, inbox)
             except Exception as error:
                 self._fall_back(error)
-        members = zip(self.nodes, states.apart, self.block, unstacked(inbox.age, len(self.nodes)), strict=True)
+        members = zip(self.nodes, states.separate, self.block, unstacked(inbox.age, len(self.nodes)), strict=True)
         after = [node.step(state, inbox_of(block.copy(), age)) for node, state, block, age in members]
         return StackStates(self, None, after)
 
@@ -414,7 +414,7 @@ class States(Sequence[NodeState]):
     def _all(self) -> list[NodeState]:
         by_rank = dict(self.single)
         for states in self.stacked:
-            by_rank.update(zip([node.view.rank for node in states.stack.nodes], states.apart, strict=True))
+            by_rank.update(zip([node.view.rank for node in states.stack.nodes], states.separate, strict=True))
         return [by_rank[rank] for rank in self.indices]
 
     def __len__(self) -> int:
@@ -431,7 +431,7 @@ class States(Sequence[NodeState]):
         return self._all[index]
 
 
-def started(nodes: Sequence[Node]) -> Sequence[NodeState]:
+def start_nodes(nodes: Sequence[Node]) -> Sequence[NodeState]:
     """Return the states before round 0. Those of many nodes are stacked, so that the first evaluation is batched."""
     states = {node.view.rank: node.start() for node in nodes}
     indices = {rank: index for index, rank in enumerate(states)}
@@ -465,10 +465,9 @@ def of_all(function: Callable[[Node, NodeState], T], nodes: Sequence[Node], stat
 
 
 def _apply_to_members(function: Callable[[Node, NodeState], T], states: StackStates) -> list[T]:
-    stack = states.stack
     if states.together is not None and states.statuses is None:
         try:
-            return unstacked(function(stack.node, states.together), len(stack.nodes), listed=True)
+            return unstacked(function(states.stack.node, states.together), len(states.stack.nodes), listed=True)
         except Exception as error:  # A real error is raised again below.
-            stack.log_fallback("an evaluation", error)
-    return [function(node, state) for node, state in zip(stack.nodes, states.apart, strict=True)]
+            states.stack.log_fallback("an evaluation", error)
+    return [function(node, state) for node, state in zip(states.stack.nodes, states.separate, strict=True)]

@@ -27,7 +27,7 @@ def shown(capsys, monkeypatch, first=True, quiet=False):
     console = start.Console(job, SimpleNamespace(first=first), quiet)
     for round in range(1, 101):
         now[0] += 0.5
-        console.evaluated(SimpleNamespace(round=round, losses=[1 / round]))
+        console.on_evaluation(SimpleNamespace(round=round, losses=[1 / round]))
     return capsys.readouterr().err.splitlines()
 
 

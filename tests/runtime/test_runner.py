@@ -47,7 +47,7 @@ def test_observers_get_all_nodes_of_a_round_at_once():
     seen = []
 
     class Sizes(Observer):
-        def evaluated(self, evaluation):
+        def on_evaluation(self, evaluation):
             seen.append((evaluation.round, len(evaluation.numbers)))
 
     Runner(planned(eval_every=6), observers=[Sizes()]).run()

@@ -154,7 +154,7 @@ def test_the_switch_turns_all_batching_off_and_changes_no_bit(monkeypatch):
     def train():
         job = plan(load({"data": "synthetic:features=4,rows=16", "ranks": 70, "algorithm": "laplacian", "rounds": 4}))
         nodes = job.nodes(range(70))
-        return [state.x.tobytes() for state in simulated.run_nodes(nodes, 4, states=stacks.started(nodes))]
+        return [state.x.tobytes() for state in simulated.run_nodes(nodes, 4, states=stacks.start_nodes(nodes))]
 
     created = []
     initialise = Stacked.__init__
@@ -220,7 +220,7 @@ def test_stacked_values_have_a_repr_but_never_become_part_of_a_string():
 
 def test_the_start_is_evaluated_in_stacks_which_the_rounds_take_over():
     nodes = network(lattice(70), Diffusion(0.1), linear_tasks(70))
-    states, alone = stacks.started(nodes), [node.start() for node in nodes]
+    states, alone = stacks.start_nodes(nodes), [node.start() for node in nodes]
     assert [*map(bits, states)] == [*map(bits, alone)]
     losses = stacks.of_all(lambda node, state: node.task.loss(state.model.psi), nodes, states)
     assert losses == [node.task.loss(state.model.psi) for node, state in zip(nodes, alone, strict=True)]

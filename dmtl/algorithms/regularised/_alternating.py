@@ -148,9 +148,8 @@ class Alternating(Replicated, Accelerated[State]):
 
     def _mask_penalised(self, task: Task) -> Mask:
         """Return (D,) which entries of a column the penalty sees."""
-        copies = self.penalty.copies
         free_intercepts = 0 if self.penalty.on_intercepts else task.intercepts
-        return penalised(copies * task.dim, copies, free_intercepts)
+        return penalised(self.penalty.copies * task.dim, self.penalty.copies, free_intercepts)
 
 
 def _is_solvable(task: Task) -> bool:

@@ -148,9 +148,8 @@ class Replicated(Certified[State]):
 
     def _begin_next_sum(self, state: State, restart: float, task: Task, view: View) -> State:
         """Take the gradient step at z, and start the average of its summary."""
-        z = state.z
-        grad = task.grad(columns(z, self.penalty.copies))
-        v = z - self.rate(state) * np.concatenate([grad] * self.penalty.copies)
+        grad = task.grad(columns(state.z, self.penalty.copies))
+        v = state.z - self.rate(state) * np.concatenate([grad] * self.penalty.copies)
         terms = np.append(self._local(task, view).summary(v), v.dtype.type(restart))
         return state._replace(v=v, mean=Averaging(terms))
 

@@ -134,16 +134,14 @@ class Solving(Algorithm[State]):
 
     def _step_linear_system(self, state: State, inbox: Inbox, dual: Dual, view: View) -> State:
         """Eliminate one eigenvalue from the error of the solution."""
-        valid = inbox.valid
         value = self.values[state.done]
-        strength = self.precision.strength
-        a = view.couplings[valid]
-        difference = a.sum() * state.solution - a @ inbox.messages[valid, 0]
+        a = view.couplings[inbox.valid]
+        difference = a.sum() * state.solution - a @ inbox.messages[inbox.valid, 0]
         floor = self.precision.floor(dual).astype(state.x.dtype)
         solution = state.solution.copy()
         coupled = slice(dual.dim - dual.intercepts)
-        rest = state.pull - strength * difference[:-1] - floor * solution[:-1]
-        solution[coupled] += rest[coupled] / (strength * value + floor[coupled])
+        rest = state.pull - self.precision.strength * difference[:-1] - floor * solution[:-1]
+        solution[coupled] += rest[coupled] / (self.precision.strength * value + floor[coupled])
         solution[-1] -= difference[-1] / value
         return state._replace(solution=solution, done=state.done + 1)
 

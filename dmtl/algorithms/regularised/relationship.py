@@ -106,9 +106,8 @@ class Related(Certified[State], Accelerated[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start without relations."""
         size = task.dim - task.intercepts
-        ranks = self.method.info.ranks
-        whole = isinstance(gathered(self.penalty, size, 0, ranks), Gathered)
-        root = np.zeros((size, ranks if whole else size), x0.dtype)
+        whole = isinstance(gathered(self.penalty, size, 0, self.method.info.ranks), Gathered)
+        root = np.zeros((size, self.method.info.ranks if whole else size), x0.dtype)
         received = np.zeros((len(view.sources), task.dim), x0.dtype)
         return State(x0, self.method.init(x0, task, view), root, received)
 

@@ -111,10 +111,9 @@ class SharedSubspace(Algorithm[State]):
 
     def _track_subspace(self, state: State, mixed: Mat, task: Task) -> State:
         """Take one step of the tracked orthogonal iteration; the model is the best one in the current subspace."""
-        c = state.c
-        now = np.outer(c, c @ state.basis).astype(mixed.dtype)
+        now = np.outer(state.c, state.c @ state.basis).astype(mixed.dtype)
         b = refit(task, state.basis, state.b).astype(mixed.dtype)
-        return State(state.basis @ b, state.basis, b, mixed + (now - state.seen), now, c)
+        return State(state.basis @ b, state.basis, b, mixed + (now - state.seen), now, state.c)
 
     def _adapt(self, state: State, task: Task, round: int) -> State:
         basis = state.basis

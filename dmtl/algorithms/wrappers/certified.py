@@ -164,17 +164,16 @@ class CertifiedStop(Algorithm[State]):
         if state.over:
             return state._replace(told=True)
         received = inbox.messages[:, 0, -_MORE:]
-        valid = inbox.valid
-        if state.whole and not (valid.all() and (received[:, 0] != _MISSED).all()):
+        if state.whole and not (inbox.valid.all() and (received[:, 0] != _MISSED).all()):
             state = state._replace(whole=False, bound=np.inf)
-        ended = received[valid & (received[:, 0] == _OVER), 1]
+        ended = received[inbox.valid & (received[:, 0] == _OVER), 1]
         if len(ended):
             return state._replace(x=state.held, bound=float(ended[0]), over=True)
         inner = self.inner.step(state.inner, _strip_bounds(inbox, *self.inner.message_shape(task)), mix, task, view)
         mean = state.mean
-        most = state.most.updated(received[:, 1:], valid)
+        most = state.most.updated(received[:, 1:], inbox.valid)
         if not mean.complete(self.info.roots):
-            mean = mean.updated(received[:, :1], valid, self.info.roots)
+            mean = mean.updated(received[:, :1], inbox.valid, self.info.roots)
         state = state._replace(x=inner.x, inner=inner, mean=mean, most=most)
         if state.whole and most.complete(self.info.diameter):
             state = self._accept_bound(state)

@@ -28,9 +28,8 @@ class Cut(NamedTuple):
     @classmethod
     def of(cls, task: Task, private: tuple[str, ...]) -> Cut:
         """Return the slices for a task with named layers."""
-        layers = task.layers
-        kept = tuple(layer.where for name, layer in layers.items() if name in private)
-        return cls(task.dim, tuple(layer.where for name, layer in layers.items() if name not in private), kept)
+        kept = tuple(layer.where for name, layer in task.layers.items() if name in private)
+        return cls(task.dim, tuple(layer.where for name, layer in task.layers.items() if name not in private), kept)
 
     def whole(self, shared: Vec, private: Vec) -> Vec:
         """Return the model (d,) from both parts."""

@@ -174,11 +174,10 @@ class Swept(Voted):
     def _step_poll(self, state: State, inbox: Inbox, view: View) -> State:
         """Take one round of the poll, and go on once its results are known."""
         received = inbox.messages[:, 0, : len(state.votes.x)]
-        valid = inbox.valid
         if not state.votes.complete(self.reach.roots):
-            votes = state.votes.updated(received, valid, self.reach.roots)
+            votes = state.votes.updated(received, inbox.valid, self.reach.roots)
             return state._replace(votes=votes, results=Largest(votes.x / np.maximum(votes.x[-1], _NO_RANKS)))
-        state = state._replace(results=state.results.updated(received, valid))
+        state = state._replace(results=state.results.updated(received, inbox.valid))
         if not state.results.complete(self.reach.diameter):
             return state
         scores = state.scores.copy()

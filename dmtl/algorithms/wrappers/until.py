@@ -269,8 +269,7 @@ class Until(Wrapped[State]):
     @property
     def _votes(self) -> bool:
         """Whether the answer is a mean of bounded votes."""
-        figure = self.goal.figure
-        return self.bounded and (figure == STALLED or (figure == SETTLED and self.noisy))
+        return self.bounded and (self.goal.figure == STALLED or (self.goal.figure == SETTLED and self.noisy))
 
     @property
     def _by_predictions(self) -> bool:

@@ -168,9 +168,8 @@ class Voted(Tuned):
     def _find_reference(self, state: State) -> int:
         """Return the value with which the present one is compared; itself if it is the first on its path."""
         path = self._find_span(state.stage)
-        stage = state.stage
-        near = (other for other in (stage - 1, stage + 1) if path.start <= other < path.stop)
-        return next((other for other in near if not np.isnan(state.scores[other])), stage)
+        near = (other for other in (state.stage - 1, state.stage + 1) if path.start <= other < path.stop)
+        return next((other for other in near if not np.isnan(state.scores[other])), state.stage)
 
 
 def _median(own: float, inbox: Inbox) -> float:

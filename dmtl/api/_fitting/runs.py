@@ -153,7 +153,9 @@ class Fitter:
             self._stages.show()
         if not isinstance(self.backend, MpiBackend):
             return make_plan(None)
-        return self.backend.plan(lambda: self._request.configure(self._settings), lambda _, __, seat: make_plan(seat))
+        return self.backend.plan_together(
+            lambda: self._request.configure(self._settings), lambda _, __, seat: make_plan(seat)
+        )
 
     def _obstacle(self, job: Plan) -> str:
         """Return why the processes cannot make further runs together; the same in all of them."""

@@ -38,7 +38,7 @@ from dmtl.peer._checkpoints import archive
 from dmtl.peer._checkpoints.member import CheckpointPeer, allgather_values, choose_log_folder
 from dmtl.peer._checkpoints.parts import extract_state, get_generator_states, load_state, set_generator_states
 from dmtl.peer._exchange.states import is_of_earlier_auto
-from dmtl.runtime.links.failures import listed
+from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.observers import warn
 
 __all__ = ["Checkpoints"]
@@ -173,7 +173,7 @@ class Checkpoints:
             if died and peer.rank in behind:
                 values |= _majority_counters([head.counters for head in heads])
             self._warn_on_rank_0(
-                f"{self._out} goes on from step {target.step}, which {listed(behind)} did not save. Each such rank "
+                f"{self._out} goes on from step {target.step}, which {name_ranks(behind)} did not save. Each such rank "
                 f"takes its own last state or its start{', and the counters of the others' if died else ''}."
             )
         if target.ranks > peer.size:
@@ -266,7 +266,7 @@ class Checkpoints:
         if all(head.first for head in heads):
             return None
         raise ResultsError(
-            f"{listed(lacking)} cannot go on from step {target.step}: there is no checkpoint in "
+            f"{name_ranks(lacking)} cannot go on from step {target.step}: there is no checkpoint in "
             f"{self._out}/saved-rank-{lacking[0]:04d}. Bring that folder back, or copy that of another rank, {advice}."
         )
 

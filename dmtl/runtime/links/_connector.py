@@ -73,7 +73,7 @@ class Connector:
 
     def refuse_outdated(self) -> None:
         """Raise EarlierReleaseError if a neighbour does not encrypt; for a rank that has not begun its rounds."""
-        if outdated := self.arrivals.outdated.copy():  # the threads of the calls add to it
+        if outdated := self.arrivals.outdated.copy():  # The threads of the calls add to it.
             raise outdated[min(outdated)]
 
     def call(self, neighbours: Collection[int]) -> None:
@@ -110,10 +110,9 @@ class Connector:
 
     def collect(self, missing: Collection[int], round: int) -> list[Connection]:
         """Return the new connections to ``missing`` neighbours; ``round`` is the first that this rank has not begun."""
-        connections = self._answered(round)
-        rank = self.arrivals.book.rank
+        connections = self._collect_answers(round)
         expected = set(missing) - {one.neighbour for one in connections}
-        expected -= {neighbour for neighbour in self._asked if neighbour < rank}
+        expected -= {neighbour for neighbour in self._asked if neighbour < self.arrivals.book.rank}
         for arrival in self.arrivals.proven(expected):
             if self._fits(round, arrival.round):
                 self._forget(arrival.rank)
@@ -134,7 +133,7 @@ class Connector:
         self.hang_up()
         self.arrivals.close()
 
-    def _answered(self, round: int) -> list[Connection]:
+    def _collect_answers(self, round: int) -> list[Connection]:
         connections = []
         for neighbour, (reached, deadline) in list(self._asked.items()):
             with suppress(OSError):
@@ -153,7 +152,7 @@ class Connector:
     def _fits(self, own_round: int, other_round: int) -> bool:
         """Return whether ranks that name these rounds get an edge; both ends find the same."""
         if RETURNING in (own_round, other_round):
-            return own_round != other_round  # a returning rank needs one that knows the round
+            return own_round != other_round  # A returning rank needs one that knows the round.
         return self._may_begin(max(own_round, other_round))
 
     def _reach(self, neighbour: int, call: Future[Reached | None]) -> None:

@@ -15,7 +15,8 @@ from dmtl.core.errors import ConfigError, TransportError
 
 __all__ = ["ALL", "AUTO", "address_of", "interfaces", "is_loopback", "machine", "open_port", "source_address"]
 
-AUTO, ALL = "auto", "all"
+AUTO = "auto"
+ALL = "all"
 """values of the setting ``interface`` that name none"""
 BACKLOG = 1024
 
@@ -27,25 +28,25 @@ def machine() -> str:
     """Return 14 hexadecimal digits that are equal for the processes which reach each other on loopback."""
     try:
         name = f"{Path('/proc/sys/kernel/random/boot_id').read_text()} {os.stat('/proc/self/ns/net').st_ino}"
-    except OSError:  # not Linux
+    except OSError:  # Only Linux has this.
         name = socket.gethostname()
     return hashlib.sha256(name.encode()).hexdigest()[:14]
 
 
 def interfaces() -> list[tuple[str, str]]:
     """Return (device, address) for the addresses of this host, those of IPv4 first."""
-    found = []
+    addresses = []
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         for _, name in socket.if_nameindex():
-            with suppress(OSError):  # it has none
+            with suppress(OSError):  # The device has no IPv4 address.
                 answer = fcntl.ioctl(probe, _GET_ADDRESS, struct.pack("256s", name.encode()))
-                found.append((name, socket.inet_ntoa(answer[20:24])))
-    with suppress(OSError):  # no IPv6
+                addresses.append((name, socket.inet_ntoa(answer[20:24])))
+    with suppress(OSError):  # The host has no IPv6.
         for line in Path("/proc/net/if_inet6").read_text().splitlines():
             digits, *_, name = line.split()
-            if not (address := IPv6Address(int(digits, 16))).is_link_local:  # another host could not name its link
-                found.append((name, str(address)))
-    return found
+            if not (address := IPv6Address(int(digits, 16))).is_link_local:  # Another host could not name its link.
+                addresses.append((name, str(address)))
+    return addresses
 
 
 def is_loopback(address: str) -> bool:
@@ -63,21 +64,21 @@ def address_of(interface: str, one_machine: bool) -> str:
     here = interfaces()
     try:
         network = ip_network(interface, strict=False)
-        found = [address for _, address in here if ip_address(address) in network]
+        matches = [address for _, address in here if ip_address(address) in network]
     except ValueError:
-        found = [address for name, address in here if name == interface]
-    if not found:
+        matches = [address for name, address in here if name == interface]
+    if not matches:
         has = ", ".join(f"{name} ({address})" for name, address in here)
         raise ConfigError(
             f"--interface is {interface!r}, and {socket.gethostname()} has no such address: it has {has}. "
             f"Give a device that all hosts have, a network such as 10.1.0.0/16, {ALL} or {AUTO}."
         )
-    if is_loopback(found[0]) and not one_machine:
+    if is_loopback(matches[0]) and not one_machine:
         raise ConfigError(
             f"--interface is {interface!r}, which other hosts cannot reach, and the job has several. "
             f"Give a device of their common network, or {AUTO}."
         )
-    return found[0]
+    return matches[0]
 
 
 def source_address(destination: str) -> str:
@@ -106,5 +107,7 @@ def open_port(address: str, port: int = 0) -> tuple[socket.socket, tuple[str, ..
         ) from None
     if address:
         return listener, (address,)
-    outer = [found for _, found in interfaces() if not is_loopback(found) and (both or ":" not in found)]
+    outer = [
+        candidate for _, candidate in interfaces() if not is_loopback(candidate) and (both or ":" not in candidate)
+    ]
     return listener, ("127.0.0.1", *outer)

@@ -64,7 +64,9 @@ RETURNING = -1
 ENCRYPTS = b"AES-GCM1"
 """The mark of a rank that encrypts its frames. It leaves 24 random bytes in each number of the handshake."""
 
-_NONCE, _RANK, _MAC = 32, 4, 32
+_NONCE = 32
+_RANK = 4
+_MAC = 32
 _HELLO = _RANK + _NONCE + _MAC
 _OFFER = struct.Struct("<qH")
 """round and port of the caller"""
@@ -95,7 +97,7 @@ class Reached:
     def ask(self, round: int, port: int) -> None:
         """Ask for an edge from ``round`` on; the caller listens on ``port``."""
         offer = _OFFER.pack(round, port)
-        with suppress(OSError):  # the answer will show it
+        with suppress(OSError):  # The answer will show it.
             self.connection.sendall(offer + _mac(self._secret, "proof", offer))
 
     def answer(self) -> int | None:
@@ -165,7 +167,7 @@ class Arrivals:
 
     def proven(self, expected: Container[int]) -> list[Arrival]:
         """Return the ranks in ``expected`` that have shown their proof; never waits."""
-        with suppress(OSError):  # nobody is there, or the port is closed
+        with suppress(OSError):  # Nobody is there, or the port is closed.
             for _ in range(MOST):
                 self._open.append(_Visitor(self._listener.accept()[0]))
         if not self._open:
@@ -193,7 +195,7 @@ class Arrivals:
     def welcome(self, arrival: Arrival, round: int) -> None:
         """Take a caller in; ``round`` is the first that this rank has not begun."""
         answer = _ANSWER.pack(round)
-        with suppress(OSError):  # it has gone again, which its link will show
+        with suppress(OSError):  # It has gone again, which its link will show.
             arrival.connection.sendall(answer + _mac(arrival.secret, "welcome", answer))
             if arrival.round == RETURNING and arrival.port:
                 address = ip_address(arrival.connection.getpeername()[0])
@@ -211,7 +213,7 @@ class Arrivals:
         """Take the steps of the handshake that are possible now; return whether the visitor may stay."""
         try:
             if visitor.offer:
-                return not visitor.read(1)  # raises if it has hung up
+                return not visitor.read(1)  # This raises if the caller has hung up.
             if visitor.rank is None and (hello := visitor.read(_HELLO)):
                 rank = int.from_bytes(hello[:_RANK], "little")
                 theirs = hello[_RANK:-_MAC]
@@ -224,7 +226,7 @@ class Arrivals:
                 ours = _draw_nonce()
                 visitor.rank = rank
                 visitor.secret = _secret(key, theirs + ours, rank, self.book.rank, self.identity)
-                visitor.deadline = float("inf")  # it asks between two of its rounds, however slow they are
+                visitor.deadline = float("inf")  # It asks between two of its rounds, however slow they are.
                 visitor.connection.sendall(ours + _mac(visitor.secret, "challenge"))
             elif visitor.rank is not None and (proof := visitor.read(_OFFER.size + _MAC)):
                 if not hmac.compare_digest(proof[-_MAC:], _mac(visitor.secret, "proof", proof[:-_MAC])):
@@ -251,7 +253,8 @@ class _Records:
             self._received += _part(self.connection, length - len(self._received))
         if len(self._received) < length:
             return b""
-        record, self._received = self._received, b""
+        record = self._received
+        self._received = b""
         return record
 
 

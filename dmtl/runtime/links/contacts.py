@@ -119,12 +119,12 @@ class AddressBook:
         if earlier and earlier[0].port == port and address in earlier[0].routes():
             return
         self.contacts[neighbour] = [contact, *earlier]
-        with suppress(OSError):  # the next evaluation reports a full disk
+        with suppress(OSError):  # The next evaluation reports a full disk.
             self._append(_Entry(self.rank, self.own, self.keys, self.contacts))
 
     def note_leave(self) -> None:
         """Write that this rank listens no longer."""
-        with suppress(OSError):  # its closed port says the same
+        with suppress(OSError):  # Its closed port says the same.
             self._append(_Entry(self.rank, None))
 
     def _append(self, entry: _Entry) -> None:

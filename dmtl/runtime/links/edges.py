@@ -24,7 +24,7 @@ import numpy as np
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
 from dmtl.runtime.links._connector import Connector
-from dmtl.runtime.links.failures import OnLoss, stalled
+from dmtl.runtime.links.failures import OnLoss, log_stall
 from dmtl.runtime.links.link import Link
 
 __all__ = ["LEFT", "Edges"]
@@ -64,7 +64,9 @@ class Edges:
         self.links: dict[int, Link] = {}
         self.lost: dict[int, LostEdge] = {}
         """neighbours whose link was given up"""
-        self._view, self._mailbox, self._connector = view, mailbox, connector
+        self._view = view
+        self._mailbox = mailbox
+        self._connector = connector
         self._neighbours = {*view.sources, *view.targets}
         self._calls = calls
         self._per_edge = False
@@ -76,13 +78,16 @@ class Edges:
         self._patience = patience
         self.stall_warning = 0.0
         """seconds after which a wait is logged, once; 0: never"""
-        self._on_loss, self._on_return, self._idle = on_loss, on_return, idle
+        self._on_loss = on_loss
+        self._on_return = on_return
+        self._idle = idle
         self._rows = {source: row for row, source in enumerate(view.sources)}
-        self._places = {target: place for place, target in enumerate(view.targets)}
+        self._target_index = {target: index for index, target in enumerate(view.targets)}
 
     def add(self, rank: int, link: Link, first: int) -> None:
         """Use a link from round ``first`` on."""
-        self.links[rank], self.first[rank] = link, first
+        self.links[rank] = link
+        self.first[rank] = first
         self._latest_first = max(self._latest_first, first)
         self.lost.pop(rank, None)
 
@@ -132,7 +137,7 @@ class Edges:
             now = monotonic()
             for rank, link in list(self.links.items()):
                 if rank not in self._rows:
-                    link.receive()  # it sends no messages, but heartbeats and its end
+                    link.receive()  # It sends no messages, but heartbeats and its end.
                 # A neighbour that has answered is not looked at: if it fails now, it is silent from the next round on.
                 watched = rank in waiting or not link.flushed or (rank not in self._rows and link.failure)
                 if watched and (why := self._fault(link, began, now, rank in waiting)):
@@ -148,7 +153,7 @@ class Edges:
                 self._collect(self._neighbours - self.links.keys(), round + 1)
             if 0 < stall < now - began:
                 stall = 0.0
-                stalled(self._view.rank, now - began, sorted(waiting), round)
+                log_stall(self._view.rank, now - began, sorted(waiting), round)
             if self._idle:
                 self._idle(chain)
             _wait_for([self.links[rank] for rank in waiting], unsent)
@@ -165,7 +170,7 @@ class Edges:
 
     def leave(self) -> None:
         """Send what is left, wait until the neighbours have finished too, and close all links."""
-        self._connector.close()  # first, or a caller would wait for an answer
+        self._connector.close()  # This comes first, or a caller would wait for an answer.
         for link in self.links.values():
             link.finish()
         began = monotonic()
@@ -198,18 +203,18 @@ class Edges:
             self.heartbeat(chain)
 
     def _message(self, rank: int) -> bytes:
-        mailbox = self._mailbox
-        is_own = self._per_edge and rank in self._places
-        message: bytes = (mailbox.edges[self._places[rank]] if is_own else mailbox.sent).tobytes()
+        is_own = self._per_edge and rank in self._target_index
+        message: bytes = (self._mailbox.edges[self._target_index[rank]] if is_own else self._mailbox.sent).tobytes()
         return message
 
     def _fault(self, link: Link, began: float, now: float, awaited: bool) -> str:
         """Return why a link is given up, empty if it is not; ``awaited``: its message of this round is missing."""
         if link.finished and not awaited and link.failure:
-            return ""  # it has had all that it needed
+            return ""  # It has had all that it needed.
         if link.failure or (link.finished and awaited):
             return link.failure or LEFT
-        quiet, longest = now - max(began, link.last_sign), (PATIENCE_WITH_HEARTBEATS + link.chain) * self._patience
+        quiet = now - max(began, link.last_sign)
+        longest = (PATIENCE_WITH_HEARTBEATS + link.chain) * self._patience
         late = self._patience and (quiet > self._patience or now - began > longest)
         return f"did not answer for {now - began:.0f} s" if late else ""
 

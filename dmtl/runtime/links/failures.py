@@ -22,9 +22,9 @@ __all__ = [
     "fault_tolerant",
     "handle_of",
     "is_silence",
-    "listed",
+    "log_stall",
+    "name_ranks",
     "pid_space",
-    "stalled",
 ]
 
 DIED = "died"
@@ -53,7 +53,7 @@ def failed_ranks(comm: MPI.Intracomm) -> list[int]:
     """
     try:
         failed = comm.Get_failed()
-    except RuntimeError:  # what MPI.Exception and NotImplementedError have in common
+    except RuntimeError:  # MPI.Exception and NotImplementedError both derive from it.
         return []
     ranks: list[int] = []
     if failed.size:
@@ -70,25 +70,25 @@ def handle_of(pid: int) -> int | None:
     again; None where there is none."""
     try:
         return os.pidfd_open(pid)
-    except (AttributeError, OSError, ValueError, OverflowError):  # not Linux, another name space, no number
-        return None
+    except (AttributeError, OSError, ValueError, OverflowError):
+        return None  # This is not Linux, or the number is none of this name space.
 
 
 def pid_space() -> int:
     """Return the name space of this process's number: ranks in containers have one each."""
     try:
         return os.stat("/proc/self/ns/pid").st_ino
-    except OSError:  # not Linux
+    except OSError:  # Only Linux has this.
         return 0
 
 
-def listed(ranks: Iterable[int]) -> str:
+def name_ranks(ranks: Iterable[int]) -> str:
     """Return "rank 3" or "ranks 3, 5" for a message."""
     numbers = [str(rank) for rank in ranks]
     return f"rank {numbers[0]}" if len(numbers) == 1 else f"ranks {', '.join(numbers)}"
 
 
-def stalled(rank: int, seconds: float, late: Sequence[int], round: int) -> None:
+def log_stall(rank: int, seconds: float, late: Sequence[int], round: int) -> None:
     """Log which ranks this one waits for, so that a person sees which rank hangs."""
-    whom = listed(late) if late else "its messages to be received"
+    whom = name_ranks(late) if late else "its messages to be received"
     logging.getLogger("dmtl").warning("dmtl: rank %d has waited %.0f s for %s in round %d.", rank, seconds, whom, round)

@@ -51,7 +51,7 @@ class Link:
     def __init__(self, connection: Keyed, size: int) -> None:
         """``size``: bytes of a message."""
         connection.setblocking(False)
-        with suppress(OSError):  # some systems refuse it once the other end has gone, which reading will show
+        with suppress(OSError):  # Some systems refuse it once the other end has gone, which reading will show.
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._socket = connection
         payloads = {_MESSAGE: size, _HEARTBEAT: _CHAIN_BYTES, _END: 0, _DROP: 0}
@@ -59,7 +59,8 @@ class Link:
         """kind -> bytes of a whole frame"""
         self._ahead = 2 * max(self._lengths.values())
         """bytes that are read before they are needed"""
-        self._outgoing, self._incoming = bytearray(), bytearray()
+        self._outgoing = bytearray()
+        self._incoming = bytearray()
         self._closed = ""
         self.failure = ""
         """why no message will come any more; empty while one may"""
@@ -132,7 +133,7 @@ class Link:
                 del self._outgoing[: self._socket.send(self._outgoing)]
         except BlockingIOError:
             pass
-        except OSError:  # reading finds that out too, after the neighbour's last frames
+        except OSError:  # Reading finds that out too, after the neighbour's last frames.
             self._outgoing.clear()
         try:
             while len(self._incoming) < self._ahead and not self._closed:

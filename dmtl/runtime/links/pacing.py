@@ -108,7 +108,9 @@ class PacedExchange(ExchangeWrapper):
     ) -> None:
         """``seconds``: when to set ``stop`` to 0, 0: never."""
         super().__init__(exchange)
-        self._view, self._conditions, self._stop = view, conditions, stop
+        self._view = view
+        self._conditions = conditions
+        self._stop = stop
         self._factor = conditions.slow.get(view.rank, 1.0)
         self._end = monotonic() + seconds if seconds else float("inf")
         self._round = 0

@@ -21,13 +21,14 @@ class Timing:
     """The spans of a rank."""
 
     def __init__(self, nodes: list[Node]) -> None:
-        self._began, self._clock = perf_counter(), time()
+        self._began = perf_counter()
+        self._clock = time()
         self.round = 0
         self._spans: list[tuple[str, int, float, float]] = []
         """phase, round, and microseconds since the beginning and in length"""
         self._sums: dict[str, float] = {}
         for node in nodes:
-            node.rule.screen = self._timed(node.rule.screen)
+            node.rule.screen = self._time_screen(node.rule.screen)
 
     @contextmanager
     def span(self, phase: str) -> Iterator[None]:
@@ -51,14 +52,14 @@ class Timing:
             at = round(1e6 * (start - self._began), 1)
             self._spans.append((phase, self.round, at, round(1e6 * length, 1)))
 
-    def _timed(self, screen: Any) -> Any:
-        def judged(*arguments: Any) -> Mixed:
+    def _time_screen(self, screen: Any) -> Any:
+        def call_screen(*arguments: Any) -> Mixed:
             start = perf_counter()
-            found: Mixed = screen(*arguments)
+            mixed: Mixed = screen(*arguments)
             self._add("screen", start)
-            return found
+            return mixed
 
-        return judged
+        return call_screen
 
 
 class TimedExchange(ExchangeWrapper):

@@ -22,17 +22,17 @@ class TracedComm(NamedTuple):
 
     def __getattr__(self, name: str) -> Any:
         """Return the communicator's attribute; a method is logged when it is called."""
-        found = getattr(self.comm, name)
-        if not callable(found):
-            return found
+        attribute = getattr(self.comm, name)
+        if not callable(attribute):
+            return attribute
 
-        def logged(*args: Any, **kwargs: Any) -> Any:
+        def call_and_log(*args: Any, **kwargs: Any) -> Any:
             self.write("call", name=name)
-            made = found(*args, **kwargs)
+            made = attribute(*args, **kwargs)
             # The exchange works on a duplicate, which must be logged as well.
             return TracedComm(made, self.write) if name in ("Dup", "Split") else made
 
-        return logged
+        return call_and_log
 
 
 class TracedExchange(ExchangeWrapper):
@@ -41,7 +41,9 @@ class TracedExchange(ExchangeWrapper):
     def __init__(self, exchange: Exchange, view: View, size: int, write: Write) -> None:
         """``size`` is that of one message in bytes."""
         super().__init__(exchange)
-        self._view, self._size, self._write = view, size, write
+        self._view = view
+        self._size = size
+        self._write = write
         self._round = 0
 
     def send(self, outbox: Outbox) -> None:

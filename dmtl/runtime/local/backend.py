@@ -28,16 +28,17 @@ class Local(Backend):
 
     def __init__(self, nodes: Sequence[Node] = ()) -> None:
         """``nodes`` are those of all ranks; none: the plan makes them."""
-        self.nodes, self._now = nodes, 0.0
+        self.nodes = nodes
+        self._now = 0.0
 
-    def ways(self, job: Plan) -> Sequence[Way]:
+    def ways(self, plan: Plan) -> Sequence[Way]:
         """Return what one process lacks."""
-        return (ONE_PROCESS, VIRTUAL_CLOCK) if job.config.asynchronous else (ONE_PROCESS,)
+        return (ONE_PROCESS, VIRTUAL_CLOCK) if plan.config.asynchronous else (ONE_PROCESS,)
 
-    def open(self, job: Plan) -> None:
+    def open(self, plan: Plan) -> None:
         """Make the nodes of all ranks; raise CompatibilityError if their messages differ."""
-        super().open(job)
-        self.nodes = self.nodes or [job.node(rank) for rank in range(job.topology.size)]
+        super().open(plan)
+        self.nodes = self.nodes or [plan.node(rank) for rank in range(plan.topology.size)]
         if message := shape_mismatch([node.message_shape for node in self.nodes]):
             raise CompatibilityError(message)
 
@@ -49,25 +50,26 @@ class Local(Backend):
 
     def play(self, states: States) -> States:
         """Play the rounds of all ranks."""
-        config, nodes = self.job.config, self.nodes
+        config = self.plan.config
         if config.asynchronous:
-            timing, until = self.job.conditions, config.seconds or inf
+            timing = self.plan.conditions
+            until = config.seconds or inf
             return simulate_async(
-                nodes, config.rounds, timing, config.max_age, self._at, config.every, until, self.stop
+                self.nodes, config.rounds, timing, config.max_age, self._at, config.every, until, self.stop
             )
-        return run_nodes(nodes, config.rounds, None, config.every, states, self.stop, self.run.evaluate)
+        return run_nodes(self.nodes, config.rounds, None, config.every, states, self.stop, self.run.evaluate)
 
     def _at(self, rank: int, state: NodeState, now: float) -> None:
         """Have one asynchronous rank evaluated."""
         self._now = now
-        if state.view.round:  # the runner has evaluated the start
+        if state.view.round:  # The runner has evaluated the start.
             self.run.evaluate([state])
 
     def clocks(self, states: States) -> Sequence[float]:
         """Return the virtual times, where ranks are asynchronous or a condition is in seconds."""
-        if self.job.config.asynchronous:
+        if self.plan.config.asynchronous:
             return [self._now] * len(states)
-        if not self.job.conditions.timed or self.job.config.rounds == OPEN_END:
+        if not self.plan.conditions.timed or self.plan.config.rounds == OPEN_END:
             return ()
         times: list[float] = self._times[round_of(states)].tolist()
         return times
@@ -76,7 +78,7 @@ class Local(Backend):
     def _times(self) -> Mat:
         """(rounds + 1, n) when each synchronous rank has done so many rounds; without messages none waits."""
         views = [node.view if node.message_shape[0] else node.view._replace(sources=()) for node in self.nodes]
-        return synchronous_times(views, self.job.config.rounds, SynchronousTiming(self.job.conditions))
+        return synchronous_times(views, self.plan.config.rounds, SynchronousTiming(self.plan.conditions))
 
 
 class SynchronousTiming(NamedTuple):

@@ -46,11 +46,11 @@ MANY = 256
 """simulated ranks from which on all cores are used"""
 
 
-def processes_for(job: Plan) -> int:
+def processes_for(plan: Plan) -> int:
     """Return the number of processes for a simulation: as many as there are cores if there are many ranks."""
-    if job.topology.size < MANY or job.config.asynchronous or job.conditions.timed or job.task.uses_device:
+    if plan.topology.size < MANY or plan.config.asynchronous or plan.conditions.timed or plan.task.uses_device:
         return 1
-    if job.setup:  # Its ranks share their work within a process, and each process would repeat it.
+    if plan.setup:  # Its ranks share their work within a process, and each process would repeat it.
         return 1
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") and hasattr(os, "fork") else 1
 
@@ -63,7 +63,7 @@ class Forked(Backend):
     def __init__(self, processes: int) -> None:
         self._processes = processes
 
-    def ways(self, job: Plan) -> Sequence[Way]:
+    def ways(self, plan: Plan) -> Sequence[Way]:
         """Return what a simulation lacks."""
         return (ONE_PROCESS,)
 
@@ -72,15 +72,15 @@ class Forked(Backend):
 
     def launch(self, run: Run, work: Callable[[], T]) -> T:
         """Claim the folder and fork; each process makes its own nodes."""
-        job, processes = self.job, self._processes
-        job.settle()
-        places = places_of(job, processes)
-        self._fork = Fork(places, processes, *job.node(0).message_format)
+        plan = self.plan
+        plan.settle()
+        places = places_of(plan, self._processes)
+        self._fork = Fork(places, self._processes, *plan.node(0).message_format)
         run.claim()
 
         def part(process: int) -> T:
             self.first = self.handles_signals = not process
-            self.nodes = job.nodes(places.ranks(process))
+            self.nodes = plan.nodes(places.ranks(process))
             self._group = Group(self.nodes, places, process)
             self._exchange = SharedExchange(self._fork, self._group)
             try:
@@ -88,16 +88,16 @@ class Forked(Backend):
             finally:
                 self._exchange.close()
 
-        return fork(processes, part)
+        return fork(self._processes, part)
 
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Say where the ranks are."""
         super().connect(run, states, stack)
-        run.tell(f"{self.job.topology.size} ranks in {self._processes} processes; mpirun gives each its own")
+        run.tell(f"{self.plan.topology.size} ranks in {self._processes} processes; mpirun gives each its own")
 
     def play(self, states: States) -> States:
         """Play the rounds of the ranks of this process."""
-        config = self.job.config
+        config = self.plan.config
         return self._group.run(self._exchange, config.rounds, self.run.evaluate, config.every, states, self.stop)
 
     def reached_by_all(self, round: int) -> int:
@@ -119,7 +119,7 @@ class Forked(Backend):
 
     def stop_together(self, states: States) -> States:
         """Play on to the round that the parent has chosen."""
-        self.stop.round = self.job.config.rounds
+        self.stop.round = self.plan.config.rounds
         return self.play(states)
 
 
@@ -157,11 +157,13 @@ class Fork:
 
     def __init__(self, places: Places, processes: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> None:
         """``shape`` (f, d) and ``dtype`` are those of a rank's message."""
-        self.places, self.processes = places, processes
+        self.places = places
+        self.processes = processes
         self.parts = [places.ranks(process) for process in range(processes)]
         slots = places.slots()
         pairs, counts = np.unique(slots[:, :2], axis=0, return_counts=True)
-        size = int(counts.max(initial=0)) * prod(shape) + 1 if prod(shape) else 0  # as ``Group.message_shape``
+        # This equals ``Group.message_shape``.
+        size = int(counts.max(initial=0)) * prod(shape) + 1 if prod(shape) else 0
         length = max(1, 2 * size * dtype.itemsize)
         self.rooms: dict[tuple[int, int], Block] = {
             (int(of), int(to)): np.frombuffer(mmap(-1, length), dtype, 2 * size).reshape(2, 1, size) for of, to in pairs
@@ -176,8 +178,11 @@ class SharedExchange(Exchange):
 
     def __init__(self, fork: Fork, group: Group) -> None:
         """Close what other processes need: where one dies, its neighbours must notice."""
-        me, self._turn = group.view.rank, 0
-        self._rooms, self._view, self._mailbox = fork.rooms, group.view, group.mailbox()
+        me = group.view.rank
+        self._turn = 0
+        self._rooms = fork.rooms
+        self._view = group.view
+        self._mailbox = group.mailbox()
         self._sockets: dict[int, socket] = {}
         for (one, other), ends in fork.sockets.items():
             for owner, neighbour, end in ((one, other, ends[0]), (other, one, ends[1])):
@@ -225,7 +230,7 @@ def fork(processes: int, work: Callable[[int], T]) -> T:
     children: dict[int, Connection] = {}
     for process in range(1, processes):
         ours, theirs = Pipe(duplex=False)
-        with warnings.catch_warnings():  # the other threads of this process, if any, do not touch the simulation
+        with warnings.catch_warnings():  # The other threads of this process, if any, do not touch the simulation.
             warnings.simplefilter("ignore", DeprecationWarning)
             child = os.fork()
         if not child:
@@ -233,8 +238,8 @@ def fork(processes: int, work: Callable[[int], T]) -> T:
         theirs.close()
         children[child] = ours
     try:
-        found = work(0)
-    except TransportError:  # because another one has failed
+        result = work(0)
+    except TransportError:  # Another process has failed.
         _collect(children)
         raise
     except BaseException:
@@ -244,18 +249,18 @@ def fork(processes: int, work: Callable[[int], T]) -> T:
             os.waitpid(child, 0)
         raise
     _collect(children)
-    return found
+    return result
 
 
 def _child(process: int, work: Callable[[int], object], parent: Connection) -> None:
     """Do the work of a process, and end it."""
     error: BaseException | None = None
     try:
-        for number in SIGNALS:  # a launcher sends them to all processes, and the parent decides
+        for number in SIGNALS:  # A launcher sends them to all processes, and the parent decides.
             signal.signal(number, signal.SIG_IGN)
         work(process)
-    except BaseException as found:
-        error = found
+    except BaseException as raised:
+        error = raised
     with suppress(BaseException):
         parent.send_bytes(pickle.dumps(error))
     sys.stderr.flush()
@@ -267,7 +272,7 @@ def _collect(children: Mapping[int, Connection]) -> None:
     errors: list[BaseException] = []
     for child, answer in children.items():
         try:
-            error = pickle.loads(answer.recv_bytes())  # from this very program
+            error = pickle.loads(answer.recv_bytes())  # The bytes come from this very program.
         except EOFError:
             error = TransportError("a process of the simulation was killed. Run it again, or with --resume.")
         os.waitpid(child, 0)

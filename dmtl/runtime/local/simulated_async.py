@@ -37,7 +37,7 @@ class Timing(Protocol):
         """Return how long the message of ``source``'s own ``round`` is in flight, at least 0; infinity: it is lost."""
 
 
-@np.errstate(over="ignore", invalid="ignore")  # as in ``simulated.run_nodes``
+@np.errstate(over="ignore", invalid="ignore")  # The reason is that of ``simulated.run_nodes``.
 def simulate_async(
     nodes: Sequence[Node],
     rounds: int,
@@ -63,14 +63,15 @@ def simulate_async(
     if record:
         for rank, state in enumerate(states):
             record(rank, state, 0.0)
-    limit = min(until, sys.float_info.max)  # an event at infinity never happens
+    limit = min(until, sys.float_info.max)  # An event at infinity never happens.
     events = [(end, rank) for rank in range(len(nodes)) if rounds and (end := timing.cost(rank, 0)) <= limit]
     heapify(events)
     stop = stop or Stop(rounds)
     while events and stop.round:
         now, rank = heappop(events)
         done = states[rank].view.round + 1
-        exchanges[rank].now, exchanges[rank].round = now, done - 1
+        exchanges[rank].now = now
+        exchanges[rank].round = done - 1
         # One round at a time, so that ranks take turns in the order of virtual time.
         states[rank] = run(nodes[rank], exchanges[rank], done, state=states[rank])
         end = now + timing.cost(rank, done) if done < rounds else math.inf
@@ -125,14 +126,16 @@ class _VirtualExchange(Exchange):
         self, node: Node, links: dict[tuple[int, int], _Link], timing: Timing, last: int, max_age: int
     ) -> None:
         """``last`` is the number of the last round, the same for all ranks."""
-        view = node.view
-        self.rank, self.timing, self.last, self.max_age = view.rank, timing, last, max_age
+        self.rank = node.view.rank
+        self.timing = timing
+        self.last = last
+        self.max_age = max_age
         self.mailbox = node.mailbox()
         self.mailbox.clear()
         self.now = 0.0
         self.round = 0
-        self.incoming = [links[source, self.rank] for source in view.sources]
-        self.outgoing = [(target, links[self.rank, target]) for target in view.targets]
+        self.incoming = [links[source, self.rank] for source in node.view.sources]
+        self.outgoing = [(target, links[self.rank, target]) for target in node.view.targets]
         self.since = np.zeros(len(self.incoming), dtype=np.int64)
         """the round in which each row was new"""
         self.final = np.zeros(len(self.incoming), dtype=np.bool_)
@@ -151,17 +154,16 @@ class _VirtualExchange(Exchange):
 
     def receive(self) -> Inbox:
         """Return the newest messages that have arrived."""
-        mailbox = self.mailbox
         for row, link in enumerate(self.incoming):
             message = link.receive(self.now)
             if message:
-                mailbox.received[row] = message.vectors
+                self.mailbox.received[row] = message.vectors
                 self.since[row] = self.round
                 self.final[row] = message.round == self.last
         age = np.where(self.final, 0, self.round - self.since)
         if self.max_age:
-            mailbox.received[age > self.max_age] = silence(mailbox.received.dtype)
-        return mailbox.open(age if age.any() else None)
+            self.mailbox.received[age > self.max_age] = silence(self.mailbox.received.dtype)
+        return self.mailbox.open(age if age.any() else None)
 
     def close(self) -> None:
         """Do nothing: there is nothing to free."""

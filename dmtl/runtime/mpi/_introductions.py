@@ -29,7 +29,7 @@ def exchange_contacts(comm: MPI.Intracomm, own: Contact, neighbours: Sequence[in
         for request in requests:
             request.Wait()
     for neighbour, record in received.items():
-        with suppress(msgspec.DecodeError):  # that edge then cannot be made again
+        with suppress(msgspec.DecodeError):  # That edge then cannot be made again.
             key, contact = msgspec.json.decode(record, type=tuple[bytes, Contact])
             book.contacts[neighbour] = [contact]
             if neighbour < comm.rank:

@@ -63,7 +63,7 @@ class Endpoints(NamedTuple):
     remote: frozenset[int] = frozenset()
     """in-neighbours on other machines"""
     outgoing: tuple[tuple[int, Outgoing], ...] = ()
-    """(place among all targets, end) of the targets on other machines"""
+    """(index among all targets, end) of the targets on other machines"""
 
 
 def connect_async(
@@ -87,12 +87,12 @@ def connect_async(
     guard()
     with collective_setup(comm):
         private = comm.Dup()
-        private.Set_errhandler(MPI.ERRORS_RETURN)  # or the death of a neighbour would end this rank too
+        private.Set_errhandler(MPI.ERRORS_RETURN)  # Otherwise the death of a neighbour would end this rank too.
         f, d = node.message_format[0]
         ends = _endpoints(private, node, network) if f * d else Endpoints()
     revocable(private)
     sources = ends.sources
-    if delay and sources:  # a method without messages has none
+    if delay and sources:  # A method without messages has none.
         sources = tuple(
             DelayedSource(source, partial(delay, rank)) for rank, source in zip(node.view.sources, sources, strict=True)
         )
@@ -100,34 +100,38 @@ def connect_async(
 
 
 def _endpoints(comm: MPI.Intracomm, node: Node, network: bool) -> Endpoints:
-    sources, targets, form = node.view.sources, node.view.targets, node.message_format
-    places = np.zeros(comm.size, np.int64)
-    places[list(targets)] = range(len(targets))
-    comm.Alltoall(places.copy(), places)  # from now on: this rank's place among the targets of each other rank
-    memory, writer, near = None, None, dict[int, Reader]()
+    sources = node.view.sources
+    targets = node.view.targets
+    form = node.message_format
+    indices = np.zeros(comm.size, np.int64)
+    indices[list(targets)] = range(len(targets))
+    comm.Alltoall(indices.copy(), indices)  # They become this rank's index among the targets of each other rank.
+    memory = None
+    writer = None
+    near = dict[int, Reader]()
     if not network:
         rows = _rows(node)
         memory = SharedMemory(comm, segment_size(rows, *form))
-        if any(rank in memory.place for rank in targets):
+        if any(rank in memory.local_rank for rank in targets):
             writer = Writer(memory.segment(comm.rank), rows, *form, memory.fence)
-        memory.barrier()  # a reader looks at the layout that the writer has noted in its segment
+        memory.barrier()  # A reader looks at the layout that the writer has noted in its segment.
         for rank in sources:
-            if rank in memory.place:
-                near[rank] = Reader(memory.segment(rank), int(places[rank]), *form, memory.fence)
+            if rank in memory.local_rank:
+                near[rank] = Reader(memory.segment(rank), int(indices[rank]), *form, memory.fence)
     remote = {rank: Incoming(comm, rank, *form) for rank in sources if rank not in near}
-    outgoing = ((place, rank) for place, rank in enumerate(targets) if memory is None or rank not in memory.place)
+    outgoing = ((index, rank) for index, rank in enumerate(targets) if memory is None or rank not in memory.local_rank)
     return Endpoints(
         memory,
         writer,
         tuple(near.get(rank) or remote[rank] for rank in sources),
         frozenset(remote),
-        tuple((place, Outgoing(comm, rank, *form)) for place, rank in outgoing),
+        tuple((index, Outgoing(comm, rank, *form)) for index, rank in outgoing),
     )
 
 
 def _rows(node: Node) -> int:
     """Return how many messages a node sends in a round: 1, or one per target for an attacker or an edge-wise method."""
-    messages = node.algorithm.send(node.start().model, node.view)  # a tuple: the same for all targets
+    messages = node.algorithm.send(node.start().model, node.view)  # A tuple is the same for all targets.
     return 1 if isinstance(messages, tuple) and node.attack is None else len(node.view.targets)
 
 
@@ -153,40 +157,44 @@ class AsynchronousExchange(Exchange):
         """this rank's own rounds"""
         self.lost: dict[int, LostEdge] = {}
         """neighbours that were given up, with the round of this rank in which it noticed"""
-        self._comm, self._ends, self._sources = comm, ends, sources
-        self._ranks, self._targets = node.view.sources, node.view.targets
+        self._comm = comm
+        self._ends = ends
+        self._sources = sources
+        self._ranks = node.view.sources
+        self._targets = node.view.targets
         self._max_age = max_age or float("inf")
         self._patience = patience or float("inf")
-        self._on_loss, self._poll = on_loss, poll
+        self._on_loss = on_loss
+        self._poll = poll
         self._age = [-1] * len(sources)
         self._discard = Discard(comm)
         self._left = False
 
     def send(self, outbox: Outbox) -> None:
         """Publish this round's messages in place of the last round's."""
-        mailbox, ends = self.mailbox, self._ends
+        mailbox = self.mailbox
         per_edge = mailbox.post(outbox)
-        if ends.writer:
-            ends.writer.send(mailbox.edges if per_edge else mailbox.sent)
-        for place, target in ends.outgoing:
-            target.send(mailbox.edges[place] if per_edge else mailbox.sent)
+        if self._ends.writer:
+            self._ends.writer.send(mailbox.edges if per_edge else mailbox.sent)
+        for index, target in self._ends.outgoing:
+            target.send(mailbox.edges[index] if per_edge else mailbox.sent)
 
     def receive(self) -> Inbox:
         """Return the newest message of each neighbour."""
-        mailbox, age = self.mailbox, self._age
+        age = self._age
         # Into the mailbox directly: a row without news keeps its message.
         for row, source in enumerate(self._sources):
             if self._ranks[row] not in self.lost:
-                new = source.read(mailbox.received[row])
+                new = source.read(self.mailbox.received[row])
                 age[row] = 0 if new or source.finished else self._age_without_news(row, source)
-        for _, target in self._ends.outgoing:  # a message that had to wait may leave now
+        for _, target in self._ends.outgoing:  # A message that had to wait may leave now.
             target.progress()
         if age and 0 not in age:
-            sched_yield()  # where ranks share a core, let a neighbour run that may have something new
+            sched_yield()  # Where ranks share a core, let a neighbour run that may have something new.
         self.round += 1
         if self.lost or self.round % CHECK_ROUNDS == 0:
             self.drain()
-        return mailbox.open(np.array(age)) if any(age) else mailbox.open()
+        return self.mailbox.open(np.array(age)) if any(age) else self.mailbox.open()
 
     def give_up(self, rank: int, why: str) -> None:
         """Give up the edge to a neighbour."""
@@ -209,14 +217,14 @@ class AsynchronousExchange(Exchange):
         self._left = True
         if self._ends.writer:
             self._ends.writer.finish()
-        outgoing = {self._targets[place]: target for place, target in self._ends.outgoing}
-        sources = dict(zip(self._ranks, self._ends.sources, strict=False))  # none for a method without messages
+        outgoing = {self._targets[index]: target for index, target in self._ends.outgoing}
+        sources = dict(zip(self._ranks, self._ends.sources, strict=False))  # A method without messages has none.
         for target in outgoing.values():
             target.finish()
         progress = dict.fromkeys((*sources, *outgoing), monotonic())
         # Neighbours still send, and one between machines goes on only when its message is received.
         spare = np.empty_like(self.mailbox.sent)
-        while waiting := self._unfinished(sources, outgoing):
+        while waiting := self._find_unfinished(sources, outgoing):
             for rank, target in outgoing.items():
                 if target.progress():
                     progress[rank] = monotonic()
@@ -243,7 +251,7 @@ class AsynchronousExchange(Exchange):
         """Return the age of a row whose sender has sent nothing new, and silence the row if it is too old."""
         failure = source.failure()
         if failure:
-            if source.read(self.mailbox.received[row]):  # sent between the first look and the death
+            if source.read(self.mailbox.received[row]):  # It may have sent one between the first look and its death.
                 return 0
             self._give_up(self._ranks[row], failure)
         # -1 stays -1: where nothing was ever received, no round makes it older.
@@ -257,7 +265,7 @@ class AsynchronousExchange(Exchange):
         if self._on_loss:
             self._on_loss(rank, self.lost[rank])
 
-    def _unfinished(self, sources: dict[int, Source], outgoing: dict[int, Outgoing]) -> set[int]:
+    def _find_unfinished(self, sources: dict[int, Source], outgoing: dict[int, Outgoing]) -> set[int]:
         """Return the neighbours that have not sent their last message, or not received this rank's."""
         waiting = {rank for rank, target in outgoing.items() if not target.done}
         waiting |= {rank for rank, source in sources.items() if not (source.finished or source.failure())}

@@ -77,7 +77,7 @@ class MpiBackend(Connected):
 
         The ``settings`` of the run, which need not be checked, bound the waits before round 0.
         """
-        departure.announce()  # from an earlier run
+        departure.announce()  # An earlier run may have left it.
         stalls.set_limits(settings or {})
         self.comm = world(not fault_tolerant() if finalize is None else finalize)
         super().__init__(MpiCollective(self.comm), local_rank())
@@ -92,9 +92,10 @@ class MpiBackend(Connected):
         self._save_at = inf
         """when to save without a vote, by a monotonic clock"""
 
-    def ways(self, job: Plan) -> Sequence[Way]:
+    def ways(self, plan: Plan) -> Sequence[Way]:
         """Return what this job lacks."""
-        return [MPI, *[SEVERAL_TASKS] * self.grouped(job), *[WITHOUT_ULFM] * (not fault_tolerant())]
+        ways = [MPI, SEVERAL_TASKS] if self.has_groups(plan) else [MPI]
+        return ways if fault_tolerant() else [*ways, WITHOUT_ULFM]
 
     def end_questions(self) -> None:
         """Ask the last question."""
@@ -110,14 +111,15 @@ class MpiBackend(Connected):
 
     def gather(self, numbers: Sequence[int]) -> list[list[int]]:
         """Return the ``numbers`` of each process."""
-        awaited, self._awaited = self._awaited, False  # after an error all ranks know of it
-        found = gather_rounds(self.comm, numbers)
+        awaited = self._awaited
+        self._awaited = False  # After an error all ranks know of it.
+        gathered = gather_rounds(self.comm, numbers)
         self._awaited = awaited
-        return found
+        return gathered
 
-    def open(self, job: Plan) -> None:
-        """Take the plan that ``plan`` has returned."""
-        super().open(job)
+    def open(self, plan: Plan) -> None:
+        """Take the plan that ``plan_together`` has returned."""
+        super().open(plan)
         unit = self.unit
         self.admits = fault_tolerant() and isinstance(unit, Node) and not (unit.channel and unit.channel.feedback)
         self.says_stop = False
@@ -131,9 +133,12 @@ class MpiBackend(Connected):
         from dmtl.runtime.mpi.sync import connect
 
         with collective_setup(self.comm):
-            self.notices = Notices(self.comm)  # before the exchange, which calls ``_poll``
+            self.notices = Notices(self.comm)  # This precedes the exchange, which calls ``_poll``.
         comm = cast("Intracomm", TracedComm(self.comm, trace)) if trace else self.comm
-        config, conditions, node, rank = self.job.config, self.job.conditions, cast(Node, self.unit), self.comm.rank
+        config = self.plan.config
+        conditions = self.plan.conditions
+        node = cast(Node, self.unit)
+        rank = self.comm.rank
         if config.asynchronous:
             from dmtl.runtime.mpi.asynchronous import connect_async
 
@@ -157,7 +162,7 @@ class MpiBackend(Connected):
         listener, contact = listen(self.address)
         stack.enter_context(listener)
         book = exchange_contacts(self.comm, replace(contact, in_mpi_job=True), sorted(self._neighbours))
-        arrivals = Arrivals(listener, book, self.job.run_identity)
+        arrivals = Arrivals(listener, book, self.plan.run_identity)
         self.publish(arrivals, stack)
         return arrivals
 
@@ -170,17 +175,17 @@ class MpiBackend(Connected):
         """Run to the latest round that any rank has voted for, if all vote in time."""
         from dmtl.runtime.mpi.shutdown import stop_round
 
-        config = self.job.config
+        config = self.plan.config
         soon = min(SOON, max(0.0, self._save_at - monotonic()))
         self._save_at = inf
         self._vote()
-        found = stop_round(self.notices, self.reach, soon)  # usually there at once, and then nothing is saved twice
-        if found is None:
+        agreement = stop_round(self.notices, self.reach, soon)  # It is usually there at once, which saves a checkpoint.
+        if agreement is None:
             if self._killed_soon:
                 self._save_now(states)
-            found = stop_round(self.notices, self.reach, config.patience or inf)
-        if found is not None:
-            last, together = found
+            agreement = stop_round(self.notices, self.reach, config.patience or inf)
+        if agreement is not None:
+            last, together = agreement
             self.alone = not together
             if not config.asynchronous:
                 self.stop.round = min(last, config.rounds)
@@ -208,17 +213,18 @@ class MpiBackend(Connected):
             self._awaited = False
         else:
             self._depart()
-        if hasattr(self, "job") and self.job.config.on_failure == "continue" and isinstance(error, Exception):
+        if hasattr(self, "job") and self.plan.config.on_failure == "continue" and isinstance(error, Exception):
             why = f" {error}" if isinstance(error, DmtlError) else f"\n{''.join(traceback.format_exception(error))}"
             logging.getLogger("dmtl").error("dmtl: rank %d gives up:%s", self.comm.rank, why)
-            os.kill(os.getpid(), signal.SIGKILL)  # an orderly exit without MPI_Finalize would end the whole job
+            os.kill(os.getpid(), signal.SIGKILL)  # An orderly exit without MPI_Finalize would end the whole job.
 
     def _depart(self) -> None:
         """Have the others go on without this rank, which is somewhere inside a round."""
         from dmtl.runtime.mpi.notices import Notice, Status
         from dmtl.runtime.mpi.shutdown import farewell
 
-        notices, config = self.notices, self.job.config
+        notices = self.notices
+        config = self.plan.config
         notice = Notice(Status.FAILED, self.stop.state.view.round if self.stop.state else self.begin)
         if notices.mine.status < Status.FINISHED:
             # Without fault tolerance MPI_Finalize waits for the others; with it they may not have taken the notice.
@@ -250,7 +256,7 @@ class MpiBackend(Connected):
 
         if not (fault_tolerant() and hasattr(self, "exchange")) or self.run.halted:
             return False
-        return not farewell(self.notices, self.notices.others, self.job.config.patience, self.exchange, with_lost=True)
+        return not farewell(self.notices, self.notices.others, self.plan.config.patience, self.exchange, with_lost=True)
 
     def leave(self, states: States) -> None:
         """Wait for the ranks that still need this one and free what can be freed."""
@@ -262,10 +268,12 @@ class MpiBackend(Connected):
         from dmtl.runtime.mpi.notices import Notice, Status
         from dmtl.runtime.mpi.shutdown import LONGEST, farewell
 
-        if self.alone:  # the others may not finish for long
+        if self.alone:  # The others may not finish for long.
             return False
-        exchange, notices, config = self.exchange, self.notices, self.job.config
-        exchange.leave()  # first, because neighbours may wait for this rank's last message
+        exchange = self.exchange
+        notices = self.notices
+        config = self.plan.config
+        exchange.leave()  # This comes first, because neighbours may wait for this rank's last message.
         lost = self._neighbours & exchange.lost.keys()
         notices.say(Notice(Status.FINISHED_WITH_LOSS if lost else Status.FINISHED, round), self._neighbours)
         # An attacker without edges is here long before the others, and must neither end the job nor look dead to them.
@@ -278,14 +286,14 @@ class MpiBackend(Connected):
             self._report_dead()
             return False
         if config.asynchronous and not lost:
-            patience = 0.0  # others may finish long after this rank
+            patience = 0.0  # Others may finish long after this rank.
         together = farewell(notices, notices.others, patience, exchange, with_lost=True)
         statuses = {notice.status for notice in (notices.mine, *notices.heard.values())}
         if together and statuses == {Status.FINISHED}:
             exchange.close()
             notices.close()
             return True
-        return Status.FAILED in statuses or notices.meet(LONGEST, exchange.drain)  # one that has failed does not come
+        return Status.FAILED in statuses or notices.meet(LONGEST, exchange.drain)  # One that has failed does not come.
 
     def _report_dead(self) -> None:
         """Tell which neighbours have died, unless another rank has."""
@@ -318,26 +326,27 @@ class MpiBackend(Connected):
         from dmtl.runtime.mpi.shutdown import majority_signal
 
         heard = self.notices.read()
-        for rank in self.notices.flooding:  # it may neither slow this rank down nor be waited for
+        for rank in self.notices.flooding:  # It may neither slow this rank down nor be waited for.
             self.exchange.give_up(rank, FLOODS)
-        for rank in self._gone():
+        for rank in self._find_finished():
             self.exchange.give_up(rank, f"has left after {self.notices.heard[rank].round} rounds")
         if heard and not self.signals.number and (number := majority_signal(self.notices)):
-            signal.raise_signal(number)  # it takes the same way as a signal from outside
+            signal.raise_signal(number)  # It takes the same way as a signal from outside.
         if self.signals.number:
             self._vote()
         if monotonic() > self._save_at:
             self._save_at = inf
             self._save_now(self.before(self.stop))
 
-    def _gone(self) -> list[int]:
+    def _find_finished(self) -> list[int]:
         """Return the neighbours that have finished before the present round: they send nothing more."""
         from dmtl.runtime.mpi.notices import Status
 
         if self.stop.state is None:
             return []
-        round, known = self.stop.state.view.round, self.notices.heard.items()
-        if self.job.config.asynchronous:  # its last message says that it has finished, unless it has left by an error
+        round = self.stop.state.view.round
+        known = self.notices.heard.items()
+        if self.plan.config.asynchronous:  # Its last message says that it has finished, unless it has left by an error.
             return [rank for rank, notice in known if notice.status == Status.FAILED]
         gone = [rank for rank, notice in known if notice.status >= Status.FINISHED and notice.round <= round]
         return [rank for rank in gone if rank in self._neighbours and rank not in self.exchange.lost]
@@ -353,7 +362,7 @@ class MpiBackend(Connected):
 
         if states:
             self.run.save(states)
-            if majority_signal(self.notices) or not fault_tolerant():  # else the others may go on
+            if majority_signal(self.notices) or not fault_tolerant():  # Otherwise the others may go on.
                 self._tell_stop(states[0].view.round)
 
     def _tell_stop(self, round: int) -> None:

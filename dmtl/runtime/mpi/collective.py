@@ -1,4 +1,4 @@
-"""The seat of an MPI rank: questions before round 0 by collective operations.
+"""The ``Collective`` of an MPI rank: it asks questions before round 0 by collective operations.
 
 Theory of operation
 -------------------
@@ -38,7 +38,8 @@ class MpiCollective(Collective):
     def __init__(self, comm: MPI.Intracomm) -> None:
         """All ranks of ``comm`` take part."""
         super().__init__(comm.rank, comm.size)
-        self._comm, self._open = comm, True
+        self._comm = comm
+        self._open = True
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
         """Return the answers of all ranks; raise ElsewhereError if one has failed."""

@@ -40,7 +40,7 @@ def plan(tell: Callable[[], object], wait: Callable[[], object] | None = None) -
     process = os.getpid()
 
     def at_exit() -> None:
-        if os.getpid() == process:  # and not a copy of it
+        if os.getpid() == process:  # A forked copy of the process is no rank.
             announce()
             if wait:
                 with suppress(DmtlError, RuntimeError):
@@ -59,7 +59,7 @@ def announce() -> None:
     """Tell the other ranks now what is still to be told."""
     with _lock:
         while _pending:
-            with suppress(DmtlError, RuntimeError):  # of MPI: the job has ended, and its reason is printed
+            with suppress(DmtlError, RuntimeError):  # MPI fails if the job has ended, whose reason is printed.
                 _pending.pop()()
 
 

@@ -10,7 +10,10 @@ from numpy.typing import DTypeLike, NDArray
 
 __all__ = ["Frame"]
 
-_FRONT, _LAST, _CHECKSUM, _BACK = 0, 1, -2, -1
+_FRONT = 0
+_LAST = 1
+_CHECKSUM = -2
+_BACK = -1
 _AROUND = 2
 """64-bit words before the payload, and after it"""
 

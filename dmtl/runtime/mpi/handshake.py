@@ -22,7 +22,7 @@ from numpy.typing import NDArray
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.runtime._site_log import text_for_others
 from dmtl.runtime.backend import disagreement
-from dmtl.runtime.links.failures import listed
+from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.mpi import departure
 
 if TYPE_CHECKING:
@@ -33,7 +33,8 @@ __all__ = ["Agreement", "agree", "gather_rounds"]
 _DIGEST = 64
 _RECORD = 1024
 _ROUNDS = 256
-_NONE, _LEFT = -1, -2
+_NONE = -1
+_LEFT = -2
 
 
 class Agreement(NamedTuple):
@@ -72,14 +73,15 @@ def gather_rounds(comm: MPI.Intracomm, rounds: Sequence[int] | None) -> list[lis
     None says that this rank has left. The others then raise TransportError.
     """
     mine = np.full(_ROUNDS, _NONE, np.int64)
-    told = [_LEFT] if rounds is None else rounds[:_ROUNDS]
-    mine[: len(told)] = told
+    own_rounds = [_LEFT] if rounds is None else rounds[:_ROUNDS]
+    mine[: len(own_rounds)] = own_rounds
     table = np.empty((comm.size, _ROUNDS), np.int64)
     _allgather(comm, mine, table)
     if rounds is not None and len(left := np.flatnonzero(table[:, 0] == _LEFT)):
         departure.seen.set()
         raise TransportError(
-            f"{listed(left[:8])} left before round 0, by an exception or sys.exit. A network begins with all its ranks."
+            f"{name_ranks(left[:8])} left before round 0, by an exception or sys.exit. "
+            "A network begins with all its ranks."
         )
     return [row[row >= 0].tolist() for row in table]
 
@@ -102,7 +104,7 @@ def _gather(
 
 
 def _allgather(comm: MPI.Intracomm, mine: NDArray[Any], table: NDArray[Any]) -> None:
-    from dmtl.runtime.mpi.shutdown import collective_setup  # loads MPI
+    from dmtl.runtime.mpi.shutdown import collective_setup  # This loads MPI.
 
     with collective_setup(comm):
         comm.Allgather(mine, table)

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 __all__ = ["Launch", "is_child", "launcher", "local_rank", "mark_rank", "parent_of", "program_of", "variables_of"]
 
-_LAUNCHERS = (  # name, the variable of the rank, and that of the size if there is one
+_LAUNCHERS = (  # Each has a name, the variable of the rank, and that of the size if there is one.
     ("Open MPI", "OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE"),
     ("MPICH or Intel MPI", "PMI_RANK", "PMI_SIZE"),
     ("MVAPICH", "MV2_COMM_WORLD_RANK", "MV2_COMM_WORLD_SIZE"),
@@ -75,14 +75,15 @@ _NONE = Launch("", 0, 1)
 
 def launcher(environment: Mapping[str, str] = os.environ) -> Launch:
     """Return the launcher that the environment shows; none for a child of a rank."""
-    found = _shown(environment)
-    return _NONE if found.name and environment is os.environ and is_child() else found
+    launch = _read_launch(environment)
+    return _NONE if launch.name and environment is os.environ and is_child() else launch
 
 
-def _shown(environment: Mapping[str, str]) -> Launch:
+def _read_launch(environment: Mapping[str, str]) -> Launch:
     by_slurm = environment.get("PMIX_NAMESPACE", "").startswith("slurm.")
     for name, rank, size in _LAUNCHERS:
-        number, count = environment.get(rank, ""), environment.get(size, "")
+        number = environment.get(rank, "")
+        count = environment.get(size, "")
         if number.isdecimal() and not (by_slurm and rank == "PMIX_RANK"):
             if count.isdecimal():
                 return Launch(name, int(number), int(count))
@@ -95,7 +96,7 @@ def _shown(environment: Mapping[str, str]) -> Launch:
 def local_rank(environment: Mapping[str, str] = os.environ) -> int:
     """Return the number of this process among the ranks of its machine; its rank where the launcher does not set it."""
     number = next((environment[name] for name in _LOCAL if name in environment), "")
-    return int(number) if number.isdecimal() else _shown(environment).rank
+    return int(number) if number.isdecimal() else _read_launch(environment).rank
 
 
 def mark_rank() -> None:
@@ -108,13 +109,14 @@ def is_child() -> bool:
     process, _, job = os.environ.get(_MARK, "").partition(" ")
     if process == str(os.getpid()):
         return False
-    if not _shown(os.environ).name:
+    if not _read_launch(os.environ).name:
         return False
     workers = sys.modules.get("multiprocessing.process")
     # A worker that is still importing the script has no parent yet.
     if workers and (workers.parent_process() or getattr(workers.current_process(), "_inheriting", False)):
         return True
-    ancestor, mine = os.getpid(), _job(os.environ)
+    ancestor = os.getpid()
+    mine = _job(os.environ)
     while ancestor := parent_of(ancestor):
         variables = variables_of(ancestor)
         if Path(program_of(ancestor)).name.startswith(_PROGRAMS):

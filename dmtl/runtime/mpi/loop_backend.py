@@ -24,9 +24,9 @@ class LoopBackend(MpiBackend):
 
     wire: MpiWire
 
-    def open(self, job: Plan) -> None:
+    def open(self, plan: Plan) -> None:
         """Take the plan; no rank can return to a loop."""
-        super().open(job)
+        super().open(plan)
         self.admits = False
 
     def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
@@ -35,7 +35,7 @@ class LoopBackend(MpiBackend):
         from dmtl.runtime.mpi.shutdown import collective_setup
         from dmtl.runtime.mpi.wire import MpiWire
 
-        config = self.job.config
+        config = self.plan.config
         if config.asynchronous:
             return super().transport(states, stack, trace)
         with collective_setup(self.comm):
@@ -48,12 +48,12 @@ class LoopBackend(MpiBackend):
     def connect(self, run: Run, states: States, stack: ExitStack) -> None:
         """Connect, and let the wire play through the exchanges that pace, trace and time it."""
         super().connect(run, states, stack)
-        if not self.job.config.asynchronous:
+        if not self.plan.config.asynchronous:
             self.wire.outer = self.exchange
 
     def leave(self, states: States) -> None:
         """Take leave after all turns on the wire, which are what neighbours count."""
-        super().leave(states if self.job.config.asynchronous else self._now())
+        super().leave(states if self.plan.config.asynchronous else self._now())
 
     def _now(self) -> States:
         return [self._start._replace(view=self._start.view._replace(round=self.wire.round))]

@@ -51,18 +51,18 @@ class MalformedExchange(NeighbourExchange):
 
     def send(self, outbox: Outbox) -> None:
         """Send ordinary messages where there are any, and malformed ones in place of silence."""
-        connections, mailbox, targets = self.connections, self.mailbox, self._view.targets
-        mailbox.post(outbox)  # an attack always gives a message per target
-        mailbox.clear()
+        connections = self.connections
+        self.mailbox.post(outbox)  # An attack always gives a message per target.
+        self.mailbox.clear()
         sources, active = self._active(connections.round)
-        silent = [targets[place] for place in silent_rows(mailbox.edges)]
+        silent = [self._view.targets[index] for index in silent_rows(self.mailbox.edges)]
         if self._attack.aside:
             if silent:
                 self._send_aside()
             silent = []
         victims = [target for target in silent if target in active and target not in self.lost]
         if self._attack.breaks_off:
-            for target in victims:  # not reported as a loss: the attacker wants it
+            for target in victims:  # It is not reported as a loss, because the attacker wants it.
                 self.lost[target] = LostEdge(connections.round, "is no longer received from")
         self._batch = connections.start(sources, [target for target in active if target not in victims], True)
         for target in victims:
@@ -78,7 +78,7 @@ class MalformedExchange(NeighbourExchange):
 
     def close(self) -> None:
         """Free requests and communicator."""
-        self._flushed(LONGEST)
+        self._flush(LONGEST)
         super().close()
 
     def _send_malformed(self, target: int) -> None:
@@ -86,7 +86,7 @@ class MalformedExchange(NeighbourExchange):
         # A copy, because the mailbox is written in the next round and this may be in flight for longer.
         message = self.mailbox.edges[self._view.targets.index(target)].copy()
         for number, buffer in enumerate(self._attack.transmit(message)):
-            if len(self._in_flight) >= MOST_SENDS and not self._flushed(LONGEST):
+            if len(self._in_flight) >= MOST_SENDS and not self._flush(LONGEST):
                 return
             # Tags alternate as those of an honest rank do, so that the tag alone does not betray it.
             request = self.connections.send_raw(buffer, target, (tag + number) & 1)
@@ -94,19 +94,19 @@ class MalformedExchange(NeighbourExchange):
 
     def _send_aside(self) -> None:
         """Send to every rank on all communicators but that of the models."""
-        self._flushed(0.0)
+        self._flush(0.0)
         others = [rank for rank in range(side_channels[0].size) if rank != self._view.rank]
         for buffer in self._attack.transmit(self.mailbox.sent):
             for comm, rank in product(side_channels, others):
                 if len(self._in_flight) < MOST_ASIDE:
-                    with suppress(MPI.Exception):  # it is dead
+                    with suppress(MPI.Exception):  # That rank is dead.
                         self._in_flight.append((comm.Isend(buffer, rank), buffer))
 
-    def _flushed(self, seconds: float) -> bool:
+    def _flush(self, seconds: float) -> bool:
         """Wait for at most so many seconds; return whether no malformed message is in flight."""
         end = monotonic() + seconds
         while self._in_flight:
-            with suppress(MPI.Exception):  # a target is dead
+            with suppress(MPI.Exception):  # A target is dead.
                 MPI.Request.Testsome([request for request, _ in self._in_flight])
             self._in_flight = [(request, buffer) for request, buffer in self._in_flight if request]
             if monotonic() >= end:

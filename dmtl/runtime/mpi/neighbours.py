@@ -16,7 +16,8 @@ class NeighbourExchange(Exchange):
     """What the synchronous exchanges have in common."""
 
     def __init__(self, connections: Connections, mailbox: Mailbox, node: Node) -> None:
-        self.connections, self.mailbox = connections, mailbox
+        self.connections = connections
+        self.mailbox = mailbox
         self.lost: dict[int, LostEdge] = connections.lost
         self._view = node.view
         self._active = node.active

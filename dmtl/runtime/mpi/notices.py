@@ -33,7 +33,7 @@ from typing import NamedTuple
 from mpi4py import MPI
 
 from dmtl.runtime.links.failures import failed_ranks, fault_tolerant
-from dmtl.runtime.mpi.requests import Discard, ended
+from dmtl.runtime.mpi.requests import Discard, has_ended
 
 __all__ = ["SIZE", "Notice", "Notices", "Status", "side_channels"]
 
@@ -78,7 +78,7 @@ class Notice(NamedTuple):
     @classmethod
     def decode(cls, content: bytes) -> Notice | None:
         """Return the notice in the bytes received, None if there is none."""
-        if len(content) != SIZE or content[0] not in Status._value2member_map_:
+        if len(content) != SIZE or content[0] not in list(Status):
             return None
         return cls(Status(content[0]), int.from_bytes(content[2:], "little"), content[1])
 
@@ -89,7 +89,8 @@ class Notices:
     def __init__(self, comm: MPI.Intracomm) -> None:
         """Collective over ``comm``, which is duplicated; what arrives on ``comm`` itself is discarded from now on."""
         self._comm = comm.Dup()
-        self._discard, self._discard_strays = Discard(self._comm), Discard(comm)
+        self._discard = Discard(self._comm)
+        self._discard_strays = Discard(comm)
         self._strays = comm
         side_channels.extend((self._comm, comm))
         self.others = frozenset(range(comm.size)) - {comm.rank}
@@ -122,13 +123,14 @@ class Notices:
                 if notice := Notice.decode(content) if count else None:
                     self.heard[rank] = notice
                     speakers.add(rank)
-                    if notice.status:  # not before a signal may have come here too
+                    if notice.status:  # It waits until a signal may have come here too.
                         self._questions[rank] = monotonic() + GRACE * (notice.status == Status.STOPS)
         if _has_messages(self._strays):
             for rank in self.others:
                 self._count(rank, self._discard_strays(rank)[0])
         if self._questions:
-            now, known = monotonic(), self._told if self.mine.status else {}
+            now = monotonic()
+            known = self._told if self.mine.status else {}
             due = [rank for rank, when in self._questions.items() if self.mine.status or when <= now]
             for rank in due:
                 del self._questions[rank]
@@ -138,14 +140,14 @@ class Notices:
     def wait(
         self,
         ranks: Iterable[int],
-        settled: Callable[[int], bool],
+        has_agreed: Callable[[int], bool],
         patience: float = inf,
         longest: float = inf,
         progress: Callable[[], None] | None = None,
     ) -> set[int]:
-        """Wait until each of these ranks is ``settled`` and knows this rank's state, or is dead; return the others.
+        """Wait until each of these ranks ``has_agreed`` and knows this rank's state, or is dead; return the others.
 
-        ``settled`` is called with a rank that has said something; ``progress`` again and again.
+        ``has_agreed`` is called with a rank that has said something; ``progress`` again and again.
         """
         since = asked = monotonic()
         alive = dict.fromkeys(ranks, since)
@@ -155,7 +157,7 @@ class Notices:
             now = monotonic()
             alive.update(dict.fromkeys(self.read() & alive.keys(), now))
             dead = failed_ranks(self._comm) if fault_tolerant() else ()
-            agreeing = [rank for rank in alive if rank in self.heard and settled(rank)]
+            agreeing = [rank for rank in alive if rank in self.heard and has_agreed(rank)]
             settled_since = {rank: settled_since.get(rank, now) for rank in agreeing}
             # That it has taken the notice may remain unknown, if it has left since.
             over = {rank for rank, when in settled_since.items() if self._is_taken(rank) or now - when > GRACE}
@@ -169,15 +171,16 @@ class Notices:
                 self._tell(waiting)
             if progress:
                 progress()
-            sleep(PAUSE if now - since > PAUSE else 0.0)  # the others may still need this core
+            sleep(PAUSE if now - since > PAUSE else 0.0)  # The others may still need this core.
 
     def meet(self, longest: float, progress: Callable[[], None]) -> bool:
         """Take what others still send until all have come here, for ``longest`` seconds; return whether they have.
 
         A rank may have said that it has finished and go on sending, and MPICH cannot finalise with such a backlog.
         """
-        since, barrier = monotonic(), self._comm.Ibarrier()
-        while not ended(barrier):
+        since = monotonic()
+        barrier = self._comm.Ibarrier()
+        while not has_ended(barrier):
             if monotonic() - since > longest:
                 return False
             self.read()
@@ -191,13 +194,13 @@ class Notices:
 
     def close(self) -> None:
         """Free the communicator; collective, so all ranks must be alive."""
-        side_channels.remove(self._comm)  # before it is freed: then it equals no other
+        side_channels.remove(self._comm)  # Once it is freed, it equals no other.
         self._comm.Free()
 
     def _tell(self, ranks: Iterable[int]) -> None:
-        self._open = [request for request in self._open if not ended(request)]
+        self._open = [request for request in self._open if not has_ended(request)]
         for rank in ranks:
-            with suppress(MPI.Exception):  # it is dead
+            with suppress(MPI.Exception):  # That rank is dead.
                 self._told[rank] = self.mine
                 self._last[rank] = self._comm.Issend(self.mine.encode(), rank)
                 self._open.append(self._last[rank])
@@ -209,14 +212,14 @@ class Notices:
 
     def _is_taken(self, rank: int) -> bool:
         """Return whether a rank has received the newest notice to it."""
-        return rank not in self._last or ended(self._last[rank])
+        return rank not in self._last or has_ended(self._last[rank])
 
 
 def _has_messages(comm: MPI.Intracomm) -> bool:
     """Return whether there may be a message on a communicator."""
     try:
         return comm.Iprobe()
-    except MPI.Exception:  # one of the ranks is dead
+    except MPI.Exception:  # One of the ranks is dead.
         with suppress(MPI.Exception):
-            comm.Ack_failed()  # or every look would fail
+            comm.Ack_failed()  # Otherwise every look would fail.
         return True

@@ -37,7 +37,7 @@ class Outgoing:
 
     def __init__(self, comm: MPI.Intracomm, target: int, shape: tuple[int, int], dtype: DTypeLike) -> None:
         self._frame = Frame(shape, dtype)
-        self._frame.payload[-1, -1] = silence(dtype)  # what ``finish`` repeats if nothing was ever sent
+        self._frame.payload[-1, -1] = silence(dtype)  # ``finish`` repeats this if nothing was ever sent.
         self._newest: Mat = self._frame.payload
         # A standard send may complete as soon as MPI has buffered the message, and tells nothing of the receiver.
         self._request = cast(MPI.Prequest, comm.Ssend_init(self._frame.buffer, target))
@@ -71,7 +71,7 @@ class Outgoing:
                 self._request.Start()
             else:
                 self.done = self._finished
-        except MPI.Exception:  # the receiver is dead
+        except MPI.Exception:  # The receiver is dead.
             self.done = True
         return True
 
@@ -84,7 +84,8 @@ class Incoming:
     """This rank's end of an edge from a rank of another machine, a ``Source``."""
 
     def __init__(self, comm: MPI.Intracomm, source: int, shape: tuple[int, int], dtype: DTypeLike) -> None:
-        self._comm, self._source = comm, source
+        self._comm = comm
+        self._source = source
         self._frame = Frame(shape, dtype)
         self._seen = 0
         self._violation = ""
@@ -97,11 +98,13 @@ class Incoming:
         """Copy the newest message to ``out`` (f, d); return False, and leave ``out`` as it is, if there is none."""
         new = False
         for _ in range(MOST_READS):
-            if not self._received():
+            if not self._poll_frame():
                 break
             count = self._frame.count()
-            if count > self._seen:  # not if its checksum is wrong: then the count is 0
-                self._seen, self.finished, new = count, self._frame.last, True
+            if count > self._seen:  # A frame with a wrong checksum has the count 0.
+                self._seen = count
+                self.finished = self._frame.last
+                new = True
                 out[...] = self._frame.payload
         return new
 
@@ -109,7 +112,7 @@ class Incoming:
         """Return why no message will come any more; empty while one may."""
         return self._violation or (DIED if self._source in failed_ranks(self._comm) else "")
 
-    def _received(self) -> bool:
+    def _poll_frame(self) -> bool:
         """Return whether a message is in the frame; if not, begin to receive the next one."""
         if self.finished or self._violation:
             return False
@@ -130,7 +133,7 @@ class Incoming:
         message = self._comm.Improbe(self._source, MPI.ANY_TAG, status)
         if message is None:
             return None
-        if self._comm.Iprobe(self._source):  # a second one, although the first has not been received yet
+        if self._comm.Iprobe(self._source):  # A second one came before the first was received.
             self._violation = FLOODS
         elif status.Get_tag() or status.Get_elements(MPI.BYTE) != self._frame.buffer.nbytes:
             self._violation = "sent a message of another size or kind"

@@ -53,7 +53,7 @@ from dmtl.core.errors import RevokedError, TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
 from dmtl.runtime.links.edges import Edges
-from dmtl.runtime.links.failures import DIED, FLOODS, TOO_LONG, OnLoss, failed_ranks, fault_tolerant, stalled
+from dmtl.runtime.links.failures import DIED, FLOODS, TOO_LONG, OnLoss, failed_ranks, fault_tolerant, log_stall
 
 __all__ = [
     "CHECK_ROUNDS",
@@ -64,7 +64,7 @@ __all__ = [
     "Requests",
     "batch_of",
     "bounded_receive",
-    "ended",
+    "has_ended",
     "start",
 ]
 
@@ -261,9 +261,13 @@ class Connections:
         self.round = round
         """rounds whose messages have all arrived"""
         self.requests = Requests(comm, view, mailbox)
-        self._comm, self._view, self._mailbox = comm, view, mailbox
-        self._patience, self._stall_warning = patience, stall_warning
-        self._on_loss, self._poll = on_loss, poll
+        self._comm = comm
+        self._view = view
+        self._mailbox = mailbox
+        self._patience = patience
+        self._stall_warning = stall_warning
+        self._on_loss = on_loss
+        self._poll = poll
         self._rows = dict(zip(view.sources, mailbox.received, strict=True))
         self._alternating = set(view.sources) & set(view.targets) if alternating and mailbox.sent.size else set[int]()
         """neighbours that can be one message ahead at most"""
@@ -287,11 +291,13 @@ class Connections:
 
     def wait(self, batch: Batch) -> None:
         """Wait until each request of a batch is complete or its edge is given up."""
-        requests, statuses, unmatched = batch.requests, batch.statuses, batch.unmatched
+        requests = batch.requests
+        statuses = batch.statuses
+        unmatched = batch.unmatched
         try:
             # Nearly all rounds end in here, without a look at the clock.
             for _ in range(POLLS):
-                if (not unmatched or self._matched(batch)) and _test(requests, statuses):
+                if (not unmatched or self._match_arrivals(batch)) and _test(requests, statuses):
                     return
         except MPI.Exception as error:
             batch = self._without_failed(batch, error)
@@ -326,7 +332,7 @@ class Connections:
     def discard_from_lost(self) -> None:
         """Discard what lost neighbours still send, so that MPI does not buffer it."""
         for source in self.lost:
-            self._discard(source)  # of a rank beyond this job MPI has nothing
+            self._discard(source)  # MPI has nothing of a rank beyond this job.
 
     def send_raw(self, message: NDArray[Any], target: int, tag: int) -> MPI.Request:
         """Send an array that is not in the mailbox."""
@@ -341,14 +347,15 @@ class Connections:
         """Wait as ``wait`` does, and look at clock and neighbours in between."""
         # Four heartbeats in each patience, so that one that is late costs no edge.
         self._since = now = monotonic()
-        self._next_poll, self._next_heartbeat = now + POLL_SECONDS, now + self._patience / 4
+        self._next_poll = now + POLL_SECONDS
+        self._next_heartbeat = now + self._patience / 4
         self._next_warning = now + self._stall_warning if self._stall_warning else float("inf")
         self._chain.clear()
         self._ahead.clear()
         while True:
             try:
                 for _ in range(POLLS):
-                    if self._matched(batch) and _test(batch.requests, batch.statuses):
+                    if self._match_arrivals(batch) and _test(batch.requests, batch.statuses):
                         return
             except MPI.Exception as error:
                 batch = self._without_failed(batch, error)
@@ -357,7 +364,7 @@ class Connections:
                 self._next_poll = now + POLL_SECONDS
                 batch = self._without_faulty(batch, now)
 
-    def _matched(self, batch: Batch) -> bool:
+    def _match_arrivals(self, batch: Batch) -> bool:
         """Begin to receive the long messages that have arrived; return whether all have."""
         status = MPI.Status()
         for source, tag in list(batch.unmatched.items()):
@@ -377,7 +384,7 @@ class Connections:
             raise RevokedError("another rank has failed and ended the job.") from None
         codes = [MPI.Get_error_class(status.Get_error()) for status in batch.statuses]
         failed = {peer: code for peer, code in zip(batch.peers, codes, strict=True) if code in _REASONS}
-        if not failed and fault_tolerant():  # the error may say that a process is dead, and not on which request
+        if not failed and fault_tolerant():  # The error may say that a process is dead, and not on which request.
             concerned = {*batch.peers, *batch.unmatched}
             failed = {peer: MPI.ERR_PROC_FAILED for peer in failed_ranks(self._comm) if peer in concerned}
         if not failed:
@@ -397,16 +404,16 @@ class Connections:
         receives = batch.receives()
         silent = [*batch.unmatched, *(peer for peer, request in receives if not _complete(request))]
         for peer in silent:
-            if peer in self._alternating and peer not in self.lost and self._skipped(peer, now):
+            if peer in self._alternating and peer not in self.lost and self._has_skipped(peer, now):
                 self._give_up(peer, FLOODS)
         if now > self._next_warning:
-            self._next_warning += now - self._since  # each warning after twice the time of the one before
+            self._next_warning += now - self._since  # Each warning comes after twice the time of the one before.
             self._warn(silent, now)
         if self._patience:
             self._check_patience(batch, now)
         for source, request in receives:
             if source in self.lost and source not in before and not _complete(request):
-                request.Cancel()  # or a late message would still be written into its row
+                request.Cancel()  # Otherwise a late message would still be written into its row.
         return batch.without(self.lost)
 
     def _check_patience(self, batch: Batch, now: float) -> None:
@@ -424,14 +431,14 @@ class Connections:
                 self._give_up(peer, f"did not answer for {now - self._since:.0f} s")
 
     def _give_up(self, peer: int, reason: str) -> None:
-        if peer not in self.lost:  # the first reason counts
+        if peer not in self.lost:  # The first reason counts.
             self.lost[peer] = LostEdge(self.round, reason)
             self.requests.forget_batches()
             if self._on_loss:
                 self._on_loss(peer, self.lost[peer])
 
     def _warn(self, silent: Sequence[int], now: float) -> None:
-        stalled(self._view.rank, now - self._since, sorted(set(silent) - self.lost.keys()), self.round)
+        log_stall(self._view.rank, now - self._since, sorted(set(silent) - self.lost.keys()), self.round)
 
     def _send_heartbeats(self, chain: int) -> None:
         """Tell all targets that this rank is alive and waits; ``chain`` ranks wait for each other behind it."""
@@ -441,7 +448,7 @@ class Connections:
         self._heartbeats = []
         for target in self._view.targets:
             if target not in self.lost:
-                with suppress(MPI.Exception):  # it is dead, which the requests will report
+                with suppress(MPI.Exception):  # It is dead, which the requests will report.
                     self._heartbeats.append(self._comm.Isend(content, target, HEARTBEAT))
 
     def _check_floods(self, now: float, unmatched: Container[int] = ()) -> None:
@@ -476,10 +483,10 @@ class Connections:
             if status.Get_tag() > HEARTBEAT or unmatched or source not in self._alternating:
                 return status.Get_tag() > HEARTBEAT
             return status.Get_tag() < HEARTBEAT and bool(self._comm.Iprobe(source, 1 - self.requests.next_tag(source)))
-        except MPI.Exception:  # it is dead, which the requests will report
+        except MPI.Exception:  # It is dead, which the requests will report.
             return False
 
-    def _skipped(self, peer: int, now: float) -> bool:
+    def _has_skipped(self, peer: int, now: float) -> bool:
         """Return whether a neighbour's next message has been there for a while, and the present one has not arrived."""
         # So it looks if two messages had the same tag: the second one waits for the round after this.
         with suppress(MPI.Exception):
@@ -502,8 +509,9 @@ class Discard:
 
     def __call__(self, source: int, tag: int = MPI.ANY_TAG) -> tuple[int, bytes]:
         """Discard what has arrived from a rank; return the number of messages, and the beginning of the last."""
-        status, beginning = MPI.Status(), b""
-        self._open = [(request, buffer) for request, buffer in self._open if not ended(request)]
+        status = MPI.Status()
+        beginning = b""
+        self._open = [(request, buffer) for request, buffer in self._open if not has_ended(request)]
         try:
             for count in range(MOST_DISCARDED):
                 message = self._comm.Improbe(source, tag, status)
@@ -513,18 +521,18 @@ class Discard:
                 if size <= LARGEST_DISCARDED and len(self._open) < OPEN_DISCARDS:
                     buffer = bytearray(size)
                     request = message.Irecv(buffer)
-                    if not ended(request):  # its sender may have stopped in the middle of it
+                    if not has_ended(request):  # Its sender may have stopped in the middle of it.
                         self._open.append((request, buffer))
                     beginning = bytes(buffer[:8])
-        except MPI.Exception:  # it is dead, which the requests will report
+        except MPI.Exception:  # It is dead, which the requests will report.
             return 0, b""
         return MOST_DISCARDED, beginning
 
 
 def bounded_receive(comm: MPI.Intracomm, row: NDArray[Any], source: int, tag: int) -> MPI.Prequest:
     """Return a persistent receive that writes to ``row`` and nowhere else, however long the message is."""
-    places = [MPI.Get_address(row), MPI.Get_address(_spare)]
-    gapped = MPI.BYTE.Create_hindexed([row.nbytes, 1], places).Commit()
+    addresses = [MPI.Get_address(row), MPI.Get_address(_spare)]
+    gapped = MPI.BYTE.Create_hindexed([row.nbytes, 1], addresses).Commit()
     request = comm.Recv_init([MPI.BOTTOM, 1, gapped], source, tag)
     gapped.Free()  # MPI keeps the type for as long as the request uses it
     return request
@@ -547,11 +555,11 @@ def _complete(request: MPI.Request) -> bool:
     """Return whether a request is complete, with an error or without; it stays as it is."""
     try:
         return request.Get_status()
-    except MPI.Exception:  # the next test of the batch says which error it is
+    except MPI.Exception:  # The next test of the batch says which error it is.
         return True
 
 
-def ended(request: MPI.Request) -> bool:
+def has_ended(request: MPI.Request) -> bool:
     """Return whether a request is complete, or never will be, and free it if so."""
     try:
         return request.Test()

@@ -21,7 +21,8 @@ __all__ = ["RollCall"]
 
 ASKED = 8
 """Ranks that each one asks."""
-_QUESTION, _ANSWER = 32766, 32767
+_QUESTION = 32766
+_ANSWER = 32767
 """Tags on the communicator of all ranks: the last that every MPI has."""
 _MOST = 1000
 """Messages that are received at a time."""
@@ -53,17 +54,18 @@ class RollCall:
         return sorted(takewhile(lambda rank: rank not in self._answered, self._before))
 
     def _send(self, rank: int, tag: int) -> None:
-        with suppress(MPI.Exception):  # it is dead, which the collective call will report
+        with suppress(MPI.Exception):  # It is dead, which the collective call will report.
             self._comm.Isend(b"", rank, tag).Free()
 
     def _senders(self, tag: int) -> set[int]:
-        senders, status = set[int](), MPI.Status()
+        senders = set[int]()
+        status = MPI.Status()
         with suppress(MPI.Exception):
             for _ in range(_MOST):
                 message = self._comm.Improbe(MPI.ANY_SOURCE, tag, status)
                 if message is None:
                     break
-                if not status.Get_elements(MPI.BYTE):  # a longer one is never received: it might not fit
+                if not status.Get_elements(MPI.BYTE):  # A longer one is never received: it might not fit.
                     message.Recv(bytearray())
                     senders.add(status.Get_source())
         return senders

@@ -72,18 +72,18 @@ class Writer:
         """``segment``: ``segment_size(rows, shape, dtype)`` bytes; ``rows``: 1, or one per target."""
         self.count = 0
         """messages sent"""
-        self._header = segment[:HEADER].view(np.int64).data  # a memoryview reads one number quicker than an array
+        self._header = segment[:HEADER].view(np.int64).data  # A memoryview reads one number quicker than an array.
         self._slots = _slots(segment, rows, shape, dtype)
         self._fence = fence
-        self._slots[0, :, -1, -1] = silence(dtype)  # what ``finish`` repeats if nothing was ever sent
-        for place, number in enumerate((0, 0, 0, rows, os.getpid(), pid_space())):
-            self._header[place] = number
+        self._slots[0, :, -1, -1] = silence(dtype)  # ``finish`` repeats this if nothing was ever sent.
+        for index, number in enumerate((0, 0, 0, rows, os.getpid(), pid_space())):
+            self._header[index] = number
 
     def send(self, messages: Mat | Block) -> None:
         """Publish one message (f, d) for all targets, or (rows, f, d), one for each target."""
         self.count += 1
         self._header[_BEGUN] = self.count
-        self._fence()  # the counter must be visible before the slot changes, and the slot before the next counter
+        self._fence()  # The counter must be visible before the slot changes, and the slot before the next counter.
         self._slots[self.count & 1] = messages
         self._fence()
         self._header[_WHOLE] = self.count
@@ -98,12 +98,12 @@ class Reader:
     """A process that reads another one's segment, a ``Source``."""
 
     def __init__(
-        self, segment: NDArray[np.uint8], place: int, shape: tuple[int, int], dtype: DTypeLike, fence: Fence
+        self, segment: NDArray[np.uint8], index: int, shape: tuple[int, int], dtype: DTypeLike, fence: Fence
     ) -> None:
-        """``place``: which row is for this reader, where the writer has one per target."""
+        """``index``: which row is for this reader, where the writer has one per target."""
         self._header = segment[:HEADER].view(np.int64).data
         self._process = select.poll()
-        same_space = self._header[_PID_SPACE] == pid_space()  # else the number means another process, or none
+        same_space = self._header[_PID_SPACE] == pid_space()  # Otherwise the number means another process, or none.
         if same_space and (handle := handle_of(self._header[_PID])) is not None:
             self._process.register(handle, select.POLLIN)
         self.seen = 0
@@ -111,30 +111,30 @@ class Reader:
         self.finished = False
         """whether that was the writer's last"""
         rows = self._header[_ROWS]
-        self._malformed = not (rows == 1 or rows > place) or segment_size(rows, shape, dtype) > len(segment)
+        self._malformed = not (rows == 1 or rows > index) or segment_size(rows, shape, dtype) > len(segment)
         """whether the segment has another layout than an honest writer's"""
-        if self._malformed:  # read from an empty one, so that no method needs to ask
-            segment, rows = np.zeros(segment_size(1, shape, dtype), np.uint8), 1
+        if self._malformed:  # An empty one is read, so that no method needs to ask.
+            segment = np.zeros(segment_size(1, shape, dtype), np.uint8)
+            rows = 1
             self._header = segment[:HEADER].view(np.int64).data
-        self._slots = _slots(segment, rows, shape, dtype)[:, place if rows > 1 else 0]
+        self._slots = _slots(segment, rows, shape, dtype)[:, index if rows > 1 else 0]
         self._copy = np.empty(shape, dtype)
         self._fence = fence
 
     def read(self, out: Mat) -> bool:
         """Copy the newest message to ``out`` (f, d); return False, and leave ``out`` as it is, if there is none."""
-        header = self._header
         for _ in range(TRIES):
-            message = header[_WHOLE]
+            message = self._header[_WHOLE]
             if message == self.seen:
                 return False
             self._fence()
-            self._copy[...] = self._slots[message & 1]  # not to ``out``, because it may be torn
+            self._copy[...] = self._slots[message & 1]  # It does not go to ``out``, because it may be torn.
             self._fence()
             # Two slots: message + 1 went to the other one, and only message + 2 overwrites what was copied.
-            if header[_BEGUN] < message + 2:
+            if self._header[_BEGUN] < message + 2:
                 out[...] = self._copy
                 self.seen = message
-                self.finished = header[_LAST] == message
+                self.finished = self._header[_LAST] == message
                 return True
         return False
 
@@ -156,7 +156,7 @@ class SharedMemory:
         from mpi4py import MPI
 
         self._comm = cast("MPI.Intracomm", comm.Split_type(MPI.COMM_TYPE_SHARED))
-        info = MPI.Info.Create({"alloc_shared_noncontig": "true"})  # a segment lies near its owner's core
+        info = MPI.Info.Create({"alloc_shared_noncontig": "true"})  # A segment lies near its owner's core.
         try:
             self._window = MPI.Win.Allocate_shared(size, 1, info, self._comm)
         except MPI.Exception as error:
@@ -167,14 +167,14 @@ class SharedMemory:
         info.Free()
         self._window.Lock_all(MPI.MODE_NOCHECK)
         ranks = MPI.Group.Translate_ranks(self._comm.group, None, comm.group)
-        self.place = {rank: place for place, rank in enumerate(ranks)}
+        self.local_rank = {rank: index for index, rank in enumerate(ranks)}
         """rank of ``comm`` -> its segment, for all ranks of this machine"""
         self.fence = self._window.Sync
         """a full memory barrier; local"""
 
     def segment(self, rank: int) -> NDArray[np.uint8]:
         """Return the segment of a rank of this machine; it shows every later write."""
-        memory: NDArray[np.uint8] = np.asarray(self._window.Shared_query(self.place[rank])[0])
+        memory: NDArray[np.uint8] = np.asarray(self._window.Shared_query(self.local_rank[rank])[0])
         return memory
 
     def barrier(self) -> None:

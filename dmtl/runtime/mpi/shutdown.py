@@ -77,7 +77,7 @@ def revocable(comm: MPI.Intracomm) -> None:
 def bring_down(code: int) -> None:
     """End the job for all ranks; the caller has printed why, and leaves with ``code``."""
     departure.cancel()
-    watchdog.is_first("end")  # or those who miss this rank would print that it died
+    watchdog.is_first("end")  # Otherwise those who miss this rank would print that it died.
     if not fault_tolerant():
         MPI.COMM_WORLD.Abort(code)
     # All of them, because each rank notices only on the communicator that it uses.
@@ -102,7 +102,7 @@ def collective_setup(comm: MPI.Intracomm) -> Iterator[None]:
             if comm.Is_revoked():
                 raise RevokedError("another rank has failed and ended the job.") from None
             raise
-        comm.Revoke()  # or ranks that have not seen the error would go on waiting in the collective call
+        comm.Revoke()  # Otherwise ranks that have not seen the error would wait in the collective call.
         watchdog.give_up(dead)
 
 
@@ -131,7 +131,8 @@ def stop_round(notices: Notices, reach: float, longest: float) -> tuple[int, boo
 
     This rank has said its vote. No honest rank can be ``reach`` rounds ahead of it. Waits ``longest`` seconds at most.
     """
-    heard, mine = notices.heard, notices.mine
+    heard = notices.heard
+    mine = notices.mine
 
     def has_voted(rank: int) -> bool:
         # Where most ranks stop, the others will.

@@ -23,7 +23,7 @@ from time import monotonic
 from typing import Any, NoReturn
 
 from dmtl.core.errors import TransportError
-from dmtl.runtime.links.failures import listed
+from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.mpi import watchdog
 from dmtl.runtime.mpi.launchers import launcher, local_rank
 
@@ -72,13 +72,15 @@ def waiting(starts: bool = False) -> Iterator[None]:
 
 
 def _watch(over: Event, starts: bool) -> None:
-    since, warning = monotonic(), _limits["stall_warn"] or inf
+    since = monotonic()
+    warning = _limits["stall_warn"] or inf
     longest = max(_limits["patience"] or inf, START if starts else LEAST_PATIENCE)
     if starts:
         longest = float(os.environ.get("DMTL_START_LIMIT", longest))
-    if over.wait(PAUSE):  # nearly always
+    if over.wait(PAUSE):  # This is the usual case.
         return
-    call, rank = None, launcher().rank
+    call = None
+    rank = launcher().rank
     if not starts:
         from mpi4py import MPI
 
@@ -104,14 +106,15 @@ def _watch(over: Event, starts: bool) -> None:
             call.ask()
             if not goes_on(ANSWERS):
                 return
-            whom = listed(missing) if (missing := call.missing()) else ""
+            whom = name_ranks(missing) if (missing := call.missing()) else ""
         waited = monotonic() - since
         text = f"rank {rank} has waited {waited:.0f} s for {whom or 'other ranks'} before round 0"
         # The rank that can name the missing one may have begun to wait later, or never.
         if ends and (whom or waited > 2 * longest):
             way_out = "DMTL_START_LIMIT=SECONDS" if starts else "a larger --patience"
             _end(f"{text}, and the job ends. If nothing hangs, give {way_out}.", call is not None)
-        if whom and (call or local_rank() < 2):  # two of each machine, because one of them may be the missing one
+        # Two of each machine do it, because one of them may be the missing one.
+        if whom and (call or local_rank() < 2):
             logging.getLogger("dmtl").warning("dmtl: %s.", text)
         warning *= 2
 

@@ -73,8 +73,8 @@ def connect(
         raise TransportError(f"a message of {f} x {d} numbers is too long: MPI carries {LARGEST}. Share less.")
     guard()
     with collective_setup(comm):
-        private = comm.Dup()  # so that no tag collides with those of another exchange
-        comm.Barrier()  # a communicator may be revoked only once all ranks have it
+        private = comm.Dup()  # No tag may collide with those of another exchange.
+        comm.Barrier()  # A communicator may be revoked only once all ranks have it.
     revocable(private)
     mailbox = node.mailbox()
     schedule = node.channel.schedule if node.channel else None
@@ -107,7 +107,7 @@ class SynchronousExchange(NeighbourExchange):
 
     def __init__(self, connections: Connections, mailbox: Mailbox, node: Node) -> None:
         super().__init__(connections, mailbox, node)
-        self._all_links = connections.requests.all_links  # looked up once: it is called in every round
+        self._all_links = connections.requests.all_links  # It is looked up once, because it is called in every round.
         self._static = node.channel is None or node.channel.schedule is None
         self._batch = batch_of()
         self._per_edge = False
@@ -115,7 +115,7 @@ class SynchronousExchange(NeighbourExchange):
     def send(self, outbox: Outbox) -> None:
         """Start this round's sends and receives."""
         per_edge = self.mailbox.post(outbox)
-        self.mailbox.clear()  # before the receives start, or it would silence a message that has arrived
+        self.mailbox.clear()  # This precedes the receives, or it would silence a message that has arrived.
         if self._static:
             self._batch = self._all_links(per_edge, self.lost)
             start(self._batch.requests)
@@ -140,7 +140,7 @@ class RushingExchange(NeighbourExchange):
 
     def __init__(self, connections: Connections, mailbox: Mailbox, node: Node, state: NodeState | None) -> None:
         super().__init__(connections, mailbox, node)
-        assert node.channel is not None  # a rushing node has one
+        assert node.channel is not None  # A rushing node has one.
         self._rushing = node.channel.rushing
         self._age = np.array([source in self._rushing for source in node.view.sources], dtype=np.int64)
         self._per_edge = False
@@ -155,14 +155,14 @@ class RushingExchange(NeighbourExchange):
         connections = self.connections
         self.mailbox.clear()
         honest = [source for source in self._active(connections.round)[0] if source not in self._rushing]
-        connections.wait(connections.start([*honest, *self._delayed()], (), self._per_edge))
+        connections.wait(connections.start([*honest, *self._find_rushing()], (), self._per_edge))
         connections.round += 1
         self._complete(self._per_edge, self._rushing)
         return self.mailbox.open(self._age)
 
     def send(self, outbox: Outbox) -> None:
         """Start this round's sends, once the last round's are complete."""
-        self.connections.wait(self._sends)  # they are sent from the mailbox
+        self.connections.wait(self._sends)  # They are sent from the mailbox.
         self._per_edge = self.mailbox.post(outbox)
         active = self._active(self.connections.round - 1)[1]
         if self.connections.tcp:
@@ -172,13 +172,13 @@ class RushingExchange(NeighbourExchange):
 
     def close(self) -> None:
         """Receive the last messages of other rushing ranks, so that none is left over, and free everything."""
-        self.connections.wait(self.connections.start(self._delayed(), (), self._per_edge))
+        self.connections.wait(self.connections.start(self._find_rushing(), (), self._per_edge))
         self.connections.wait(self._sends)
         super().close()
 
     def _start_sends(self, targets: list[int]) -> None:
         self._sends = self.connections.start((), targets, self._per_edge)
 
-    def _delayed(self) -> list[int]:
+    def _find_rushing(self) -> list[int]:
         """Return the rushing neighbours, whose messages of the last round are still to be received."""
         return [source for source in self._view.sources if source in self._rushing] if self.connections.round else []

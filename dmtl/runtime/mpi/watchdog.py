@@ -28,7 +28,7 @@ from threading import Event, Thread
 from typing import NoReturn
 
 from dmtl.core.errors import TransportError
-from dmtl.runtime.links.failures import fault_tolerant, handle_of, listed
+from dmtl.runtime.links.failures import fault_tolerant, handle_of, name_ranks
 from dmtl.runtime.mpi.launchers import parent_of, program_of, variables_of
 
 __all__ = ["Siblings", "arm", "disarm", "give_up", "is_first"]
@@ -55,18 +55,19 @@ def disarm() -> None:
 def give_up(dead: Iterable[int]) -> NoReturn:
     """Leave because ranks have died before round 0; the first rank of this machine prints which."""
     ranks = sorted(rank for rank in dead if rank >= 0)
-    _leave(f"{listed(ranks) if ranks else 'a rank'} died before round 0. Start the job again.")
+    _leave(f"{name_ranks(ranks) if ranks else 'a rank'} died before round 0. Start the job again.")
 
 
 def is_first(what: str) -> bool:
     """Return whether this is the first rank of this machine to ask for ``what`` in this job."""
     # The launcher deletes this folder when the job ends.
-    folder, job = os.environ.get("PMIX_SERVER_TMPDIR"), os.environ.get("PMIX_NAMESPACE", "")
+    folder = os.environ.get("PMIX_SERVER_TMPDIR")
+    job = os.environ.get("PMIX_NAMESPACE", "")
     try:
         os.close(os.open(Path(folder or os.devnull, f"dmtl-{what}-{job}"), os.O_CREAT | os.O_EXCL))
     except FileExistsError:
         return False
-    except OSError:  # better twice than never
+    except OSError:  # It is better said twice than never.
         return True
     return True
 
@@ -75,11 +76,12 @@ def _leave(reason: str) -> NoReturn:
     first = is_first("end")
     if first:
         logging.getLogger("dmtl").error("dmtl: error: %s", reason)
-    os._exit(TransportError.exit_code if first else 0)  # neither MPI_Finalize nor a thread inside MPI would ever end
+    os._exit(TransportError.exit_code if first else 0)  # Neither MPI_Finalize nor a thread inside MPI would ever end.
 
 
 def _watch() -> None:
-    siblings, suspects = Siblings(), set[int]()
+    siblings = Siblings()
+    suspects = set[int]()
     while not _over.wait(PAUSE):
         # Twice, because this rank may be the last one to learn that round 0 has begun.
         dead = siblings.dead()
@@ -110,7 +112,7 @@ class Siblings:
 
     def dead(self) -> set[int]:
         """Return the ranks of this machine that have died, as far as is known; -1 for one of unknown number."""
-        if not self._launcher:  # in a name space of its own
+        if not self._launcher:  # It is in a name space of its own.
             return set()
         if len(self._seen) < self._number:
             self._looks = 0 if self._find() else self._looks + 1
@@ -129,20 +131,20 @@ class Siblings:
         """Look for new children of the launcher; return whether there are any, or one is about to become a rank."""
         pids = {int(name) for name in os.listdir("/proc") if name.isdecimal()}
         self._others &= pids
-        found = False
+        has_new = False
         for pid in pids - self._others:
             if parent_of(pid) == self._launcher:
                 variables = variables_of(pid)
                 if not variables or program_of(pid) == self._program:
-                    found = True  # its own program has not begun yet
+                    has_new = True  # Its own program has not begun yet.
                     continue
                 rank = _rank(variables, self._job)
                 if rank is not None and (handle := handle_of(pid)) is not None:
                     self._seen[handle] = rank
                     self._ends.register(handle, select.POLLIN)
-                    found = True
+                    has_new = True
             self._others.add(pid)
-        return found
+        return has_new
 
 
 def _rank(variables: dict[str, str], job: str) -> int | None:

@@ -23,7 +23,7 @@ from dmtl.core.types import Exchange, Inbox, LostEdge, Outbox, ProtocolAttack, V
 from dmtl.runtime.links.failures import DIED, TOO_LONG, OnLoss
 from dmtl.runtime.mpi.malformed import MOST_ASIDE, MOST_SENDS
 from dmtl.runtime.mpi.notices import side_channels
-from dmtl.runtime.mpi.requests import Batch, Connections, batch_of, ended
+from dmtl.runtime.mpi.requests import Batch, Connections, batch_of, has_ended
 from dmtl.runtime.mpi.shutdown import collective_setup, revocable
 from dmtl.runtime.mpi.world import guard
 
@@ -39,11 +39,10 @@ class _Rooms(Connections):
     lengths: dict[int, int]
     _status = MPI.Status()
 
-    def _matched(self, batch: Batch) -> bool:
-        status = self._status
+    def _match_arrivals(self, batch: Batch) -> bool:
         for source in list(batch.unmatched):
             try:
-                message = self._comm.Improbe(source, _TAG, status)
+                message = self._comm.Improbe(source, _TAG, self._status)
             except MPI.Exception as error:
                 if error.Get_error_class() != MPI.ERR_PROC_FAILED:
                     raise
@@ -52,15 +51,15 @@ class _Rooms(Connections):
                 continue
             if message is not None:
                 del batch.unmatched[source]
-                self.lengths[source] = length = status.Get_elements(MPI.BYTE)
+                self.lengths[source] = length = self._status.Get_elements(MPI.BYTE)
                 if length > self.rooms[source].nbytes:
                     self.give_up(source, TOO_LONG)
                 else:
                     batch.add(source, message.Irecv([self.rooms[source], MPI.BYTE]))
         # Sends to a rank that was given up just now would never end.
-        for place in reversed(range(len(batch.peers))) if self.lost else ():
-            if batch.peers[place] in self.lost:
-                batch.requests[place] = MPI.REQUEST_NULL
+        for index in reversed(range(len(batch.peers))) if self.lost else ():
+            if batch.peers[index] in self.lost:
+                batch.requests[index] = MPI.REQUEST_NULL
         return not batch.unmatched
 
 
@@ -80,7 +79,7 @@ class MpiWire(Exchange):
         guard()
         with collective_setup(comm):
             self._comm = comm.Dup()
-            comm.Barrier()  # a communicator may be revoked only once all ranks have it
+            comm.Barrier()  # A communicator may be revoked only once all ranks have it.
         revocable(self._comm)
         around = tuple(sorted({*view.sources, *view.targets}))
         both = view._replace(sources=around, targets=around)
@@ -108,13 +107,16 @@ class MpiWire(Exchange):
             if target not in self.lost:
                 try:
                     self._sends.append((target, self._comm.Isend([message, MPI.BYTE], target, _TAG)))
-                except MPI.Exception:  # it is dead, which the next receive will report
+                except MPI.Exception:  # It is dead, which the next receive will report.
                     continue
 
     def collect(self, rooms: Mapping[int, NDArray[Any]], flush: bool = True) -> dict[int, int]:
         """Wait for one message of each source, and with ``flush`` for all sends; return the bytes of each."""
-        connections, lost, before = self._connections, self.lost, len(self.lost)
-        connections.rooms, connections.lengths = rooms, {}
+        connections = self._connections
+        lost = self.lost
+        before = len(self.lost)
+        connections.rooms = rooms
+        connections.lengths = {}
         sends, self._sends = (self._sends, []) if flush else ([], self._sends)
         awaited = [(target, request) for target, request in sends if target not in lost] if lost else sends
         connections.wait(batch_of((), awaited, {source: _TAG for source in rooms if source not in lost}))
@@ -129,15 +131,15 @@ class MpiWire(Exchange):
         """Send what an attack on the transport makes of a message, without waiting for it."""
         if target in self.lost:
             return
-        self._adrift = [(request, kept) for request, kept in self._adrift if not (request and ended(request))]
+        self._adrift = [(request, kept) for request, kept in self._adrift if not (request and has_ended(request))]
         ways = [(self._comm, target)]
         if attack.aside:
             self.post([target], np.zeros(0))
             ways = list(product(side_channels, [target])) if len(self._adrift) < MOST_ASIDE else []
         for buffer, (comm, rank) in product(islice(attack.transmit(message.copy()), MOST_SENDS), ways):
-            with suppress(MPI.Exception):  # it is dead
+            with suppress(MPI.Exception):  # That rank is dead.
                 self._adrift.append((comm.Isend(buffer, rank, _TAG), buffer))
-        if attack.breaks_off:  # not reported as a loss: the attacker wants it
+        if attack.breaks_off:  # It is not reported as a loss, because the attacker wants it.
             self.lost[target] = LostEdge(self.round, "is no longer received from")
 
     def play(self, work: Callable[[], None]) -> None:

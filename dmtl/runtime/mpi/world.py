@@ -27,6 +27,7 @@ __all__ = [
     "Launch",
     "find_mpirun",
     "guard",
+    "has_started",
     "is_awaited",
     "is_rank",
     "launcher",
@@ -34,7 +35,6 @@ __all__ = [
     "machine",
     "mismatch",
     "simulator_named",
-    "started",
     "without_fabrics",
     "world",
 ]
@@ -54,21 +54,21 @@ def is_rank(transport: object = "auto") -> bool:
     launched = launcher()
     _never = str(transport).startswith("simulated")
     if _never:
-        if launched.rank == 1:  # the first that shows that there are several
+        if launched.rank == 1:  # This is the first rank that shows that there are several.
             logging.getLogger("dmtl").warning(
                 "dmtl: warning: with --transport %s each process that %s has started runs by itself.",
                 *(transport, launched.name),
             )
         return False
-    if started():
+    if has_started():
         return True
     return launched.parallel if launched.size else world(not fault_tolerant()).size > 1
 
 
 def simulator_named(arguments: Sequence[str]) -> str:
     """Return the simulator's transport that a command line names, however wrong the rest is; empty if it names none."""
-    found = re.search(r"transport[ =](simulated\S*)", " ".join(arguments))
-    return found[1] if found else ""
+    match = re.search(r"transport[ =](simulated\S*)", " ".join(arguments))
+    return match[1] if match else ""
 
 
 def is_awaited(arguments: Sequence[str]) -> bool:
@@ -89,12 +89,12 @@ def without_fabrics(environment: Mapping[str, str] = os.environ) -> dict[str, st
     return {"OMPI_MCA_btl": "^ofi,openib,tcp,uct,usnic"}
 
 
-def started() -> bool:
+def has_started() -> bool:
     """Return whether this process is one of several that MPI has connected; imports nothing."""
     module = sys.modules.get("mpi4py.MPI")
     if not (module and module.Is_initialized()) or module.Is_finalized():
         return False
-    return module.COMM_WORLD.size > 1 and not is_child()  # which may have a copy of its parent's memory
+    return module.COMM_WORLD.size > 1 and not is_child()  # A child may have a copy of its parent's memory.
 
 
 def find_mpirun() -> str:
@@ -140,7 +140,8 @@ def _load(finalize: bool) -> None:
     os.environ.update(without_fabrics())
     # mpi4py would start MPI with Python's global lock held, and then nothing could bound the time that this takes.
     if "mpi4py.MPI" not in sys.modules and mpi4py.rc.initialize:
-        mpi4py.rc.initialize, mpi4py.rc.finalize = False, finalize
+        mpi4py.rc.initialize = False
+        mpi4py.rc.finalize = finalize
     from mpi4py import MPI
 
     if not MPI.Is_initialized():
@@ -149,7 +150,7 @@ def _load(finalize: bool) -> None:
             # What MPI grants may be less: ``stalls.many_threads`` asks before another thread calls it.
             if library.MPI_Init_thread(None, None, MPI.THREAD_MULTIPLE, ctypes.byref(ctypes.c_int())):
                 raise RuntimeError("MPI_Init_thread failed")
-        for comm in (MPI.COMM_SELF, MPI.COMM_WORLD):  # as mpi4py does
+        for comm in (MPI.COMM_SELF, MPI.COMM_WORLD):  # mpi4py does the same.
             comm.Set_errhandler(MPI.ERRORS_RETURN)
     if launcher().parallel:
         mark_rank()
@@ -161,14 +162,14 @@ def machine() -> tuple[int, int]:
 
     here = world().Split_type(MPI.COMM_TYPE_SHARED)
     own = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else set(range(os.cpu_count() or 1))
-    found = here.size, len(set().union(*here.allgather(own)))
+    counts = here.size, len(set().union(*here.allgather(own)))
     here.Free()
-    return found
+    return counts
 
 
 def guard() -> None:
     """Have an uncaught exception on this rank end the whole job: the other ranks would wait for ever."""
-    if started():
+    if has_started():
         sys.excepthook = _abort_job
 
 
@@ -188,13 +189,13 @@ def _abort_job(kind: type[BaseException], error: BaseException, trace: Traceback
 
     from dmtl.runtime.mpi.shutdown import bring_down
 
-    if not started():
+    if not has_started():
         sys.__excepthook__(kind, error, trace)
         return
     rank = MPI.COMM_WORLD.rank
     code = 1
     if isinstance(error, RevokedError):
-        pass  # the rank that failed has printed the reason
+        pass  # The rank that failed has printed the reason.
     elif isinstance(error, DmtlError):
         logging.getLogger("dmtl").error("dmtl: error: %s", error)
         code = error.exit_code

@@ -35,7 +35,8 @@ from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange, LostEdge, Vec
 from dmtl.data.collective import Recalled
 from dmtl.experiment.config import Config
-from dmtl.experiment.plan import Plan, plan
+from dmtl.experiment.plan import Plan
+from dmtl.experiment.plan import plan as make_plan
 from dmtl.experiment.recovery import handling, rounds_needed
 from dmtl.results._sites import Site, describe_deaths
 from dmtl.results.checkpoints import Saved
@@ -79,16 +80,17 @@ class Closing(msgspec.Struct):
 class _Tcp(Connected):
     """A rank all of whose edges are TCP connections."""
 
-    says_stop, closes = False, False
+    says_stop = False
+    closes = False
     address: str
 
-    def open(self, job: Plan) -> None:
-        super().open(job)
+    def open(self, plan: Plan) -> None:
+        super().open(plan)
         channel = self.nodes[0].channel
-        self.admits = job.config.returns and not (channel and channel.feedback)
-        self._handling = handling(job, self.nodes[0])
+        self.admits = plan.config.returns and not (channel and channel.feedback)
+        self._handling = handling(plan, self.nodes[0])
 
-    def ways(self, job: Plan) -> Sequence[Way]:
+    def ways(self, plan: Plan) -> Sequence[Way]:
         return (TCP,)
 
     @abstractmethod
@@ -100,12 +102,13 @@ class _Tcp(Connected):
 
     def _may_heal(self, round: int) -> bool:
         """Return whether an edge that was lost may be used again from a round on; the same on all ranks."""
-        if self._handling.obstacle or round >= self.job.config.rounds:
+        if self._handling.obstacle or round >= self.plan.config.rounds:
             return False
-        return not self._handling.regroups or rounds_needed(self.job, round) <= self.job.config.rounds
+        return not self._handling.regroups or rounds_needed(self.plan, round) <= self.plan.config.rounds
 
     def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
-        (node,), config = self.nodes, self.job.config
+        (node,) = self.nodes
+        config = self.plan.config
         arrivals, neighbours = self._meet()
         mailbox = node.mailbox()
         connector = Connector(arrivals, config.patience, self._may_heal)
@@ -121,7 +124,7 @@ class _Tcp(Connected):
         for neighbour in sorted({*node.view.sources, *node.view.targets}):
             if neighbour in neighbours:
                 edges.add(neighbour, *neighbours[neighbour])
-            elif neighbour not in self.job.conditions.later:
+            elif neighbour not in self.plan.conditions.later:
                 self._on_loss(neighbour, LostEdge(self.begin, SILENT))
         if self.admits:
             self.publish(arrivals, stack)
@@ -143,7 +146,7 @@ class _Tcp(Connected):
             return super().play(states)
         except AllLeftError:
             self.abandoned = True
-            return self.before(self.stop)  # the round that has no messages is the one in which the others have stopped
+            return self.before(self.stop)  # The round that has no messages is the one in which the others have stopped.
 
     def leave(self, states: States) -> None:
         self.exchange.leave()
@@ -154,29 +157,30 @@ class Launched(_Tcp):
 
     command = "dmtl launch -n {size} --"
 
-    def __init__(self, seat: RankAssignment) -> None:
-        self._relay = Relay(seat.rank, seat.size, seat.relay)
-        self._port = seat.port
-        super().__init__(self._relay, seat.place)
+    def __init__(self, assignment: RankAssignment) -> None:
+        self._relay = Relay(assignment.rank, assignment.size, assignment.relay)
+        self._port = assignment.port
+        super().__init__(self._relay, assignment.place)
 
-    def listens(self, job: Plan, ways: Sequence[Way]) -> bool:
+    def listens(self, plan: Plan, ways: Sequence[Way]) -> bool:
         """Return True: the ranks connect to each other at the start."""
         return True
 
-    def take(self, job: Plan, ways: Sequence[Way] = ()) -> Plan:
+    def take(self, plan: Plan, ways: Sequence[Way] = ()) -> Plan:
         """Refuse more ranks than processes as well."""
-        job, ranks = super().take(job, ways), job.topology.size - len(job.conditions.later)
-        if self.grouped(job):
+        ranks = plan.topology.size - len(plan.conditions.later)
+        plan = super().take(plan, ways)
+        if self.has_groups(plan):
             raise CompatibilityError(
                 f"'dmtl launch' needs a process for each of the {ranks} ranks. Give -n {ranks}, or use mpirun."
             )
-        return job
+        return plan
 
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
         """Leave an error or a difference to the launcher, which reports the first."""
         if error is None:
-            found = self._ask("run", (identity, shape), tuple[str, tuple[int, int]])
-            if not (text := disagreement([digest for digest, _ in found], [shape for _, shape in found])):
+            runs = self._ask("run", (identity, shape), tuple[str, tuple[int, int]])
+            if not (text := disagreement([digest for digest, _ in runs], [shape for _, shape in runs])):
                 return
             error = ConfigError(text)
         raise self._relay.fail(error)
@@ -189,14 +193,15 @@ class Launched(_Tcp):
         return [msgspec.json.decode(one, type=kind) for one in self._relay.exchange(topic, msgspec.json.encode(fact))]
 
     def _meet(self) -> tuple[Arrivals, Mapping[int, Edge]]:
-        job, (node,), relay = self.job, self.nodes, self._relay
+        (node,) = self.nodes
+        relay = self._relay
         neighbours = sorted(rank for rank in {*node.view.sources, *node.view.targets} if rank < relay.size)
         keys = relay.keys(neighbours)
         try:
             listener, own = listen(self.address, self._port)
             contacts = relay.exchange("ports", msgspec.json.encode(own))
             book = AddressBook(relay.rank, own, keys, {rank: [_contact(rank, contacts[rank])] for rank in neighbours})
-            arrivals = Arrivals(listener, book, job.run_identity)
+            arrivals = Arrivals(listener, book, self.plan.run_identity)
             edges = meet(node, Connector(arrivals, START), self.begin)
         except DmtlError as error:
             raise relay.fail(error) from error
@@ -204,15 +209,15 @@ class Launched(_Tcp):
         return arrivals, edges
 
     def _closing(self) -> Closing:
-        job = self.job
+        plan = self.plan
         return Closing(
             folder=str(self.folder),
-            ranks=job.topology.size,
-            byzantine=[*job.byzantine],
-            last_third=job.last_third,
-            judged=minimises(job),
-            labels=[job.label(rank) for rank in range(self._relay.size)],
-            method=job.config.algorithm["name"],
+            ranks=plan.topology.size,
+            byzantine=[*plan.byzantine],
+            last_third=plan.last_third,
+            judged=minimises(plan),
+            labels=[plan.label(rank) for rank in range(self._relay.size)],
+            method=plan.config.algorithm["name"],
         )
 
     def _show_life(self) -> None:
@@ -230,7 +235,7 @@ class Launched(_Tcp):
         """Run to the latest round that any rank has voted for, if all vote in time."""
         mine = self.signals.round
         last = max([mine, *(vote for vote in self._relay.votes() if vote <= mine + self.reach)])
-        self.stop.round = min(last, self.job.config.rounds)
+        self.stop.round = min(last, self.plan.config.rounds)
         return states if self.abandoned else self.play(states)
 
     def exit(self, code: int) -> None:
@@ -243,7 +248,7 @@ class Rejoining(_Tcp):
     """A rank that takes part in a network whose other ranks are running."""
 
     def __init__(self, config: Config, rank: int) -> None:
-        """Plan alone, from what the others agreed on, and ask the neighbours; ``job`` and ``state`` are the results."""
+        """Plan alone, from what the others agreed on, and ask the neighbours. This sets ``plan`` and ``state``."""
         folder = run_folder(config)
         if not 0 <= rank < config.ranks:
             raise ConfigError(f"rank is {rank}. The run in {folder} has ranks 0 .. {config.ranks - 1}.")
@@ -252,33 +257,34 @@ class Rejoining(_Tcp):
                 f"the run in {folder} has --no-returns, so its ranks take nobody in. Resume the run as a whole."
             )
         answers = read_answers(folder)
-        self.job = job = self.take(plan(config, seat=Recalled(answers, rank) if answers else None))
-        self.unit = node = job.node(rank)
+        self.plan = plan = self.take(make_plan(config, seat=Recalled(answers, rank) if answers else None))
+        self.unit = node = plan.node(rank)
         self.nodes = [node]
         if node.channel and node.channel.feedback:
             raise CompatibilityError(
                 "a compressor with feedback needs the same copies on both ends of a link, and a rank that joins has "
                 "none. Resume the run as a whole."
             )
-        handled = handling(job, node)
-        if handled.obstacle and (rank not in job.conditions.later or rank in list_ranks(folder)):
+        handled = handling(plan, node)
+        if handled.obstacle and (rank not in plan.conditions.later or rank in list_ranks(folder)):
             raise CompatibilityError(
                 f"rank {rank} cannot return: {handled.obstacle}. Once the run has ended, resume it as a whole from "
                 f"the last checkpoint of all ranks, or start a new one."
             )
-        self._arrivals = reopen_port(folder, node, job.run_identity)
+        self._arrivals = reopen_port(folder, node, plan.run_identity)
         connector = Connector(self._arrivals, config.patience)
         try:
             self._neighbours = find_running(folder, node, connector)
         finally:
             connector.hang_up()
         last = max(edge.first for edge in self._neighbours.values())
-        if handled.regroups and rounds_needed(job, last) > config.rounds:
-            for edge in self._neighbours.values():  # before its first message, so the others have seen no change
+        if handled.regroups and rounds_needed(plan, last) > config.rounds:
+            # It ends before its first message, so the others have seen no change.
+            for edge in self._neighbours.values():
                 edge.link.close()
             raise CompatibilityError(
                 f"rank {rank} is too late: all ranks would start again, and round {last} of {config.rounds} has come. "
-                f"Once they have ended: dmtl run --resume {folder} --rounds {rounds_needed(job, config.rounds)}"
+                f"Once they have ended: dmtl run --resume {folder} --rounds {rounds_needed(plan, config.rounds)}"
             )
         self._saved = Saved(folder)
         self.state = self._state(node, min(edge.first for edge in self._neighbours.values()))
@@ -287,7 +293,7 @@ class Rejoining(_Tcp):
         """Return the state to begin with: the newest that was saved, else one at the neighbours' models."""
         models = [_model(node, edge.link) for edge in self._neighbours.values()]
         if self._saved.rounds(node.view.rank):
-            return self._saved.load(node, first, self.job)
+            return self._saved.load(node, first, self.plan)
         known = [model for model in models if model is not None and np.isfinite(model).all()]
         # The median, because some neighbours may be Byzantine.
         state = node.start(np.median(known, axis=0) if known else None)

@@ -29,9 +29,11 @@ class TcpExchange(Exchange):
     def __init__(self, node: Node, mailbox: Mailbox, edges: Edges, round: int, on_round: Callable[[], None]) -> None:
         """``round`` is the first one; ``on_round`` is called after each."""
         self._on_round = on_round
-        self.edges, self.mailbox = edges, mailbox
+        self.edges = edges
+        self.mailbox = mailbox
         self.round = round
-        self._view, self._active = node.view, node.active
+        self._view = node.view
+        self._active = node.active
         self._rushing = node.channel.rushing if node.channel and node.rushing else ()
         self._age = np.array([source in self._rushing for source in node.view.sources], dtype=np.int64)
         self._per_edge = False
@@ -46,7 +48,7 @@ class TcpExchange(Exchange):
     def send(self, outbox: Outbox) -> None:
         """Send this round's messages."""
         self._per_edge = self.mailbox.post(outbox)
-        round = self.round - bool(self._rushing)  # a rushing attacker has received already
+        round = self.round - bool(self._rushing)  # A rushing attacker has received already.
         targets = self._active(round)[1]
         self.edges.send({*targets, *self._always(self._view.targets)}, round, self._per_edge)
 

@@ -28,11 +28,13 @@ from dmtl.runtime.links.arrivals import SEAT
 
 __all__ = ["ALIVE", "BEGIN", "KEYS", "PULSE", "SITE", "STOP", "Answers", "Orders", "Question", "Report", "main"]
 
-BEGIN, STOP = "begin", "stop"
+BEGIN = "begin"
+STOP = "stop"
 """topics of the last question before round 0, and of the only one after it"""
 KEYS = "keys"
 """topic of the question for the keys of a rank's edges"""
-ALIVE, SITE = "alive", "site"
+ALIVE = "alive"
+SITE = "site"
 """topics that need no answer: a rank makes progress, and what has become of it at its end"""
 PULSE = 1.0
 """seconds between two signs of life"""
@@ -98,18 +100,18 @@ def main() -> None:
     ranks: dict[int, tuple[subprocess.Popen[bytes], socket]] = {}
     active: set[int] = set()
     Thread(target=_show_life, args=(active,), daemon=True).start()
-    for place, rank in enumerate(orders.ranks):
+    for local_rank, rank in enumerate(orders.ranks):
         ours, theirs = socketpair()
-        port = orders.port + place if orders.port else 0
-        seat = {"rank": rank, "size": orders.size, "place": place, "relay": theirs.fileno(), "port": port}
+        port = orders.port + local_rank if orders.port else 0
+        assignment = {"rank": rank, "size": orders.size, "place": local_rank, "relay": theirs.fileno(), "port": port}
         process = subprocess.Popen(
             [sys.executable, "-m", "dmtl", "run", *orders.arguments],
-            env={**os.environ, SEAT: msgspec.json.encode(seat).decode()},
+            env={**os.environ, SEAT: msgspec.json.encode(assignment).decode()},
             pass_fds=[theirs.fileno()],
             stdin=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
-            start_new_session=True,  # what ends the connection to the launcher must not end the ranks
+            start_new_session=True,  # What ends the connection to the launcher must not end the ranks.
         )
         theirs.close()
         ranks[rank] = process, ours
@@ -119,11 +121,11 @@ def main() -> None:
         thread.start()
     for thread in waiting:
         thread.join()
-    os._exit(0)  # a thread still reads standard input
+    os._exit(0)  # A thread still reads standard input.
 
 
 def _say(line: Report) -> None:
-    with _SAYING, suppress(OSError):  # the launcher is gone
+    with _SAYING, suppress(OSError):  # The launcher is gone.
         sys.stdout.buffer.write(msgspec.json.encode(line) + b"\n")
         sys.stdout.buffer.flush()
 
@@ -172,7 +174,7 @@ def _obey(ranks: Mapping[int, tuple[subprocess.Popen[bytes], socket]]) -> None:
         for line in sys.stdin:
             answers = msgspec.json.decode(line, type=Answers)
             for process, relay in ranks.values() if answers.rank is None else [ranks[answers.rank]]:
-                with suppress(OSError):  # that rank has ended
+                with suppress(OSError):  # That rank has ended.
                     if answers.signal:
                         process.send_signal(answers.signal)
                     else:

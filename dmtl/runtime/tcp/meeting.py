@@ -15,7 +15,7 @@ from dmtl.runtime.links._connector import LONGEST_PAUSE, Connector
 from dmtl.runtime.links.addresses import is_loopback, machine, source_address
 from dmtl.runtime.links.arrivals import CONNECT, RETURNING, Arrivals
 from dmtl.runtime.links.contacts import AddressBook, listen
-from dmtl.runtime.links.failures import listed
+from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.links.link import Link
 
 __all__ = ["Edge", "RankAssignment", "find_running", "meet", "reopen_port"]
@@ -93,8 +93,9 @@ def reopen_port(folder: Path, node: Node, identity: str) -> Arrivals:
     known = [contact for contacts in book.contacts.values() for contact in contacts]
     if all(not contact.routes() and all(map(is_loopback, contact.hosts)) for contact in known):
         raise TransportError(
-            f"rank {rank} cannot reach {listed(sorted(book.contacts))}: the job in {folder} is on another machine, and "
-            f"listens on its loopback only. Start the rank there, or start or resume the job with --interface all."
+            f"rank {rank} cannot reach {name_ranks(sorted(book.contacts))}: the job in {folder} is on another "
+            "machine, and listens on its loopback only. Start the rank there, or start or resume the job with "
+            "--interface all."
         )
     address = ""
     if all(len(contact.hosts) == 1 for contact in known):

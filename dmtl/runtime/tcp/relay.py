@@ -40,7 +40,8 @@ class Relay(Collective):
         super().__init__(rank, size)
         self._socket = socket(fileno=descriptor)
         self._socket.set_inheritable(False)
-        self._lines, self._begun = self._socket.makefile("rb"), False
+        self._lines = self._socket.makefile("rb")
+        self._begun = False
         self._next_pulse = 0.0
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
@@ -90,7 +91,7 @@ class Relay(Collective):
         return [int(fact) for fact in self._answers() if fact.isdigit() and len(fact) < 19]
 
     def _say(self, question: Question) -> None:
-        with suppress(OSError):  # the answer will show it
+        with suppress(OSError):  # The answer will show it.
             self._socket.sendall(msgspec.json.encode(question) + b"\n")
 
     def _answers(self) -> list[bytes]:

@@ -46,7 +46,7 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
     models = np.empty((ROUNDS + 1, RANKS, 2))
 
     class Models(Observer):
-        def evaluated(self, evaluation: Evaluation) -> None:
+        def on_evaluation(self, evaluation: Evaluation) -> None:
             models[evaluation.round] = [state.model.inner.w for state in evaluation.states]
 
     job, *_ = simulated({**settings, "eval_every": 1}, observers=[Models()])
