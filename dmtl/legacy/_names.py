@@ -16,6 +16,12 @@ from dmtl.legacy import warn
 __all__ = ["FORMER_NAMES", "FormerNamesLoader"]
 
 FORMER_NAMES = {
+    "algorithms.common.solvers": {"Brisk": "Accelerated"},
+    "algorithms.regularised.forms": {"formed": "make_form"},
+    "algorithms.wrappers.personal": {"taken": "select_parameters"},
+    "algorithms.wrappers.regrouped": {"interrupted": "call_census"},
+    "algorithms.wrappers.until": {"asking": "make_pause_message"},
+    "algorithms.wrappers.voted": {"searched": "search_path"},
     "experiment.nodes": {"Network": "NodeFactory"},
     "peer._checkpoints.archive": {"packed": "to_bytes", "unpacked": "from_bytes"},
     "peer._checkpoints.member": {
@@ -102,8 +108,11 @@ FORMER_NAMES = {
     "results.report.limits": {"limited": "limit_resources"},
     "results.report.trust_matrices": {"ordered": "order_ranks"},
     "results.signature": {"signed": "sign"},
-    "runtime.mpi.world": {"launch": "launcher"},
-    "runtime.simulated": {"Network": "LocalRound"},
+    "runtime.links.failures": {"listed": "name_ranks", "stalled": "log_stall"},
+    "runtime.mpi.requests": {"ended": "has_ended"},
+    "runtime.mpi.world": {"launch": "launcher", "started": "has_started"},
+    "runtime.simulated": {"Network": "LocalRound", "terminated": "have_terminated"},
+    "runtime.stacks": {"started": "start_nodes"},
     "runtime.tcp.meeting": {"Seat": "RankAssignment"},
 }
 """present path without ``dmtl.`` -> former name -> successor"""
