@@ -26,6 +26,7 @@ from dmtl.cli._rules import agreement_sections
 from dmtl.cli.topology import describe_components, graph_lines
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._cut_warnings import warn_of_cuts
+from dmtl.experiment._plan import hash_data
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.specs import describe
@@ -55,7 +56,7 @@ def print_check(
         plan = _plan_alone(config, launched.size if launched.size > 1 else 0)
         if launched.rank:
             return
-        plan.data_identity  # noqa: B018  # each rank reads and compares all data, and then makes its own task alone
+        hash_data(plan)  # Each rank reads and compares all data, and then makes its own task alone.
         start = start_lines(loading, process_time() - began, -(-plan.topology.size // hosts), cores())
         sections = {**examine(plan, b, hosts), "start-up (estimate for machines like this one)": start}
     except ConfigError:

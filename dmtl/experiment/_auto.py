@@ -10,6 +10,7 @@ from dmtl.algorithms.coupled._median_pull import MedianPull
 from dmtl.core.errors import ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.experiment._mixed_setup import try_mixed_model
+from dmtl.experiment._plan import datasets_of, tasks_of, vary
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.registry import find
@@ -38,9 +39,9 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
         )
     if obstacle:
         plan = draft.assemble(_make_fallback(auto, obstacle))
-        if not isinstance(plan._tasks.get(plan._tasks.data.ranks[0]), Likelihood | LinearTask):
+        if not isinstance(tasks_of(plan).get(datasets_of(plan).ranks[0]), Likelihood | LinearTask):
             return _plan_median_pull(auto, draft)
-    return plan._replace(notes=(_describe_choice(obstacle),))
+    return vary(plan, notes=(_describe_choice(obstacle),))
 
 
 def _plan_median_pull(auto: Auto, draft: Draft) -> Plan:

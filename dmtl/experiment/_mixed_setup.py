@@ -26,6 +26,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.data.collective import Collective, OwnRanks
+from dmtl.experiment._plan import datasets_of, tasks_of, vary
 from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Draft, Plan
@@ -95,14 +96,14 @@ def plan_fold(
     )
     algorithm = Gossip(session.for_fold(fold, own_tasks, schedule, reports))
     own = OwnRanks(seat, plan.process) if seat else None
-    return plan._replace(
-        config=config, algorithm=algorithm, seat=seat, setup=partial(_seal, own=own, withholding=withholding)
+    return vary(
+        plan, config=config, algorithm=algorithm, seat=seat, setup=partial(_seal, own=own, withholding=withholding)
     )
 
 
 def may_share(plan: Plan, rank: int, design: Design) -> bool:
     """Return whether a rank of this process has enough rows for a summary."""
-    return plan._data.may_disclose(rank, design.features)
+    return datasets_of(plan).may_disclose(rank, design.features)
 
 
 def _check_settings(config: Config) -> None:
@@ -122,7 +123,7 @@ def _check_settings(config: Config) -> None:
 
 def _find_obstacle(plan: Plan, method: MixedModel, is_chosen_by_auto: bool) -> str:
     """Return a clause that says why the tasks call for another method; empty if they do not. It is collective."""
-    task = plan._tasks.get(plan._data.ranks[0])
+    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
     most = AUTO_PARAMETERS if is_chosen_by_auto else MOST_PARAMETERS
     if task.dim > 2 * most:  # Even without the scores of the first class, at least half of them are free.
         return f"a summary of {task.dim:,} parameters is too large (at most {most:,})"
@@ -172,7 +173,7 @@ def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int
     config = msgspec.structs.replace(config, rounds=draft.given_rounds or schedule.rounds, algorithm=spec)
     warnings = (*plan.warnings, *filter(None, [describe_unfinished(method, config, schedule.rounds)]))
     algorithm = Gossip(Session(codec, schedule, selection))
-    return plan._replace(config=config, algorithm=algorithm, warnings=warnings, setup=_prepare), schedule.rounds
+    return vary(plan, config=config, algorithm=algorithm, warnings=warnings, setup=_prepare), schedule.rounds
 
 
 def _make_joint_schedule(design: Design) -> Schedule:
@@ -210,7 +211,7 @@ def _prepare(plan: Plan) -> Mapping[int, Gossip]:
     """Summarise the rows of the ranks of this process, and ``_seal`` the summaries."""
     if not isinstance(plan.algorithm, Gossip):  # The survivors of a failure announce nothing anew.
         return {}
-    tasks = {rank: plan._tasks.get(rank) for rank in plan._data.ranks}
+    tasks = {rank: tasks_of(plan).get(rank) for rank in datasets_of(plan).ranks}
     site_secret = os.environb.get(SITE_SECRET.encode(), b"")
     plan.algorithm.session.prepare(tasks, site_secret, plan.config._format < FIRST_FORMAT_WITH_SAMPLES)
     return _seal(plan, plan.own)
@@ -274,7 +275,7 @@ def _gather(plan: Plan, own: OwnRanks | None, topic: str, fact: Callable[[int], 
 
 
 def _describe_design(plan: Plan, method: MixedModel) -> Design:
-    task = plan._tasks.get(plan._data.ranks[0])
+    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
     rows = task._observations() if isinstance(task, Likelihood) else None
     assert rows is not None
     features = rows.x.shape[1]
@@ -282,7 +283,7 @@ def _describe_design(plan: Plan, method: MixedModel) -> Design:
     has_intercept = bool(task.intercepts)
     random = _find_random_features(plan, method.random.strip(), features - has_intercept)
     has_levels = method.random.strip() != "0"
-    dictionary = plan._data.dictionary
+    dictionary = datasets_of(plan).dictionary
     groups = dictionary.groups if dictionary else ()
     design = Design(rows.family, features, scores, has_intercept, random, method.robust, has_levels, groups)
     return design._replace(coding=_find_coding(plan, features - has_intercept), certify=method.certify)
@@ -294,10 +295,10 @@ def _find_coding(plan: Plan, slopes: int) -> Coding | None:
     has_own_scales = config.shift or "own" in (config.standardise, config.targets)
     if config.features or has_own_scales or isinstance(plan.task, GivenTasks):
         return None
-    rank = plan._data.ranks[0]
-    scale, _ = plan._data.scaling(rank)
-    level, unit = plan._data.units(rank)
-    coding = describe_coding(plan._data.pool.schema, scale.mean, scale.deviation, level / unit)
+    rank = datasets_of(plan).ranks[0]
+    scale, _ = datasets_of(plan).scaling(rank)
+    level, unit = datasets_of(plan).units(rank)
+    coding = describe_coding(plan.pool.schema, scale.mean, scale.deviation, level / unit)
     return coding if len(scale.mean) == slopes else None
 
 

@@ -1,17 +1,33 @@
-"""A cache for values that are requested rank by rank, but are cheaper to compute for many ranks at once."""
+"""Caches for what a plan computes on first use."""
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Sequence
+from functools import wraps
 from typing import Generic, TypeVar
 
 from dmtl.core._batched.stacked_task import FEWEST
 from dmtl.experiment._batching import batching_enabled, log_fallback
 
-__all__ = ["BatchedCache"]
+__all__ = ["BatchedCache", "once"]
 
+S = TypeVar("S")
 T = TypeVar("T")
+
+
+def once(function: Callable[[S], T]) -> Callable[[S], T]:
+    """Keep the result of a function in its one argument, like ``cached_property``. It suits collective calls."""
+    key = f"_result_of_{function.__name__}"
+
+    @wraps(function)
+    def cached(owner: S) -> T:
+        known: dict[str, T] = vars(owner)
+        if key not in known:
+            known[key] = function(owner)
+        return known[key]
+
+    return cached
 
 
 class BatchedCache(Generic[T]):

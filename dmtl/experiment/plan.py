@@ -4,485 +4,42 @@ Every entry point calls ``plan``, which runs three ``stages``: the network, the 
 a pure function of the configuration and the number of ranks, so all processes compute the same plan, however the ranks
 are divided among them.
 
-``Plan`` delegates to three private modules: ``_rank_tasks`` builds tasks and gathers statistics about them,
-``_tuning_grid`` defines the variants of ``--tune``, and ``_hashes`` identifies the run. The planner knows no method.
-One that needs more than the stages names a function in ``Method._planner``, which turns a ``Draft`` into the plan.
-
-Statistics of other ranks are gathered on first use. In a job of several processes that is a collective call, so
-``Plan.agree`` makes all these calls at once, before any process creates a node.
+The planner knows no method. One that needs more than the stages names a function in ``Method._planner``, which turns a
+``Draft`` into the plan.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
-from functools import cache, cached_property
+from collections.abc import Callable, Sequence
+from functools import cache
 from pkgutil import resolve_name
 from typing import Any, NamedTuple
 
 import msgspec
-import numpy as np
-from numpy.typing import NDArray
 
-from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.wrappers.tuned import Choice
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.core.node import Node
-from dmtl.core.task import Task, TaskSettings, as_task
-from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
+from dmtl.core.task import Task, as_task
+from dmtl.core.types import Method
 from dmtl.data._auto_features import AutoFeatures
-from dmtl.data.collective import Collective, OwnRanks
+from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
-from dmtl.data.pool import Dataset, Pool, Shift
-from dmtl.data.scale import Scale
-from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
-from dmtl.experiment._rank_tasks import RankTasks, TaskCache
+from dmtl.experiment._plan import Plan, choose_rounds, tasks_of, vary
 from dmtl.experiment._task_level import warn_of_task_level_columns
-from dmtl.experiment._tuning_grid import Indices, TuningGrid
 from dmtl.experiment.bounds import void_bounds
-from dmtl.experiment.builder import Builder
 from dmtl.experiment.config import Config
-from dmtl.experiment.datasets import Datasets
-from dmtl.experiment.nodes import NodeFactory
-from dmtl.experiment.placement import by_rows
-from dmtl.experiment.rough import rough_rows, rough_text
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
-from dmtl.experiment.stages.data import NATURAL, GivenTasks, given_rows, read_rows, with_scales
-from dmtl.experiment.stages.method import learning, on_graph
+from dmtl.experiment.stages.data import NATURAL, given_rows, read_rows, with_scales
+from dmtl.experiment.stages.method import learning
 from dmtl.experiment.stages.network import Byzantine, fixed_size, graph_of, network_on, told_links
-from dmtl.experiment.termination import agreed_rounds
-from dmtl.experiment.wrappers import as_shared
-from dmtl.network.conditions import ANY_TIME, Conditions
+from dmtl.network.conditions import ANY_TIME
 from dmtl.network.generators.common import GraphGenerator
 from dmtl.network.generators.given import GivenGraph
-from dmtl.network.time_varying.changing_graph import ChangingGraph
-from dmtl.network.topology import Topology
 from dmtl.network.weights import Graph
-from dmtl.tasks.rows import Rescalable
 
 __all__ = ["Byzantine", "Draft", "Plan", "plan", "plan_for_runner"]
 
 CROWD = 1000
 """From this many ranks on, a run evaluates a fifth as often, because one evaluation costs several rounds."""
-
-
-@dataclass(frozen=True)
-class Plan:
-    """A checked run that is ready to start. All processes of a job hold the same plan.
-
-    Create one with `dmtl.plan`, not with the constructor.
-
-    Parameters
-    ----------
-    config : Config
-        The configuration, with every default filled in and every Byzantine rank placed.
-    topology : Topology
-        The graph and its mixing weights.
-    info : GraphInfo
-        Global properties of the graph that some methods need, such as its diameter.
-    method : Method
-        The method as configured. Its strengths may still be relative to the data.
-    algorithm : Algorithm
-        The method bound to this graph. Use it only for what does not depend on strengths.
-    screen : Screen
-        The robust aggregation rule.
-    byzantine : mapping of int to Byzantine
-        The attack and the data poisoning of each Byzantine rank.
-    pool : Pool
-        The rows that this process has read.
-    rows : list of ndarray
-        For each rank, the indices of its rows in `pool`.
-    task : TaskSettings
-        The settings from which each rank's task is built.
-    warnings : tuple of str
-        Doubtful choices that do not prevent the run.
-    conditions : Conditions
-        Message loss, delays, network splits and ranks that join late.
-    changing : ChangingGraph or None
-        The active links of each round. With None, all links are always active.
-    features : callable or None
-        A feature map that all ranks apply to their rows. It is None for ``auto``, whose map depends on the data.
-    shift : Shift or None
-        An artificial covariate shift between ranks.
-    compressor : Compressor or None
-        The compression of messages.
-    seat : Collective, optional
-        The communicator of a job with several processes. With None, this process runs all ranks.
-    apart : bool, default=False
-        Whether `pool` holds only the rows of this process.
-    last_third : int, default=0
-        The round from which the losses should have converged, if dmtl chose a fixed number of rounds; else 0.
-    own : OwnRanks, optional
-        The ranks for which this process answers in collective calls.
-    notes : tuple of str, default=()
-        What the planner has decided for the user, such as the choice of ``auto``.
-    setup : callable, optional
-        The method's own step before round 0. It returns the algorithms of the ranks that run a dishonest form of it.
-
-    Examples
-    --------
-    >>> import dmtl
-    >>> plan = dmtl.plan(dmtl.Config(rounds=20), ranks=4)
-    >>> plan.topology.size, plan.config.algorithm["name"]
-    (4, 'diffusion')
-    >>> plan.node(0).view.sources
-    (1, 3)
-    """
-
-    config: Config
-    topology: Topology
-    info: GraphInfo
-    method: Method
-    algorithm: Algorithm[Any]
-    screen: Screen
-    byzantine: Mapping[int, Byzantine]
-    pool: Pool
-    rows: list[NDArray[np.int64]]
-    task: TaskSettings
-    warnings: tuple[str, ...]
-    conditions: Conditions
-    changing: ChangingGraph | None
-    features: Callable[[Mat], Mat] | None
-    shift: Shift | None
-    compressor: Compressor | None
-    seat: Collective | None = None
-    apart: bool = False
-    last_third: int = 0
-    own: OwnRanks | None = None
-    notes: tuple[str, ...] = ()
-    setup: Callable[[Plan], Mapping[int, Algorithm[Any]]] | None = None
-
-    @property
-    def held(self) -> tuple[int, ...]:
-        """The ranks that this process runs, in ascending order."""
-        if not (self.own and self.seat):
-            return tuple(range(self.topology.size))
-        return tuple(rank for rank in self.own.ranks if rank == self.seat.rank or rank not in self.conditions.later)
-
-    @property
-    def process(self) -> NDArray[np.int64]:
-        """The process that runs each rank, of shape (n_ranks,)."""
-        return self.own.process if self.own else np.zeros(self.topology.size, np.int64)
-
-    def divided(self, processes: int) -> NDArray[np.int64]:
-        """Divide all ranks among processes, so that each gets about as many rows.
-
-        Parameters
-        ----------
-        processes : int
-            The number of processes.
-
-        Returns
-        -------
-        ndarray of shape (n_ranks,)
-            The process of each rank.
-        """
-        return by_rows([len(rows) for rows in self.rows], self.topology.mixing.links, processes)
-
-    def answers(self) -> bytes:
-        """Serialise the results of all collective calls, so that a rank can rejoin without repeating them.
-
-        Returns
-        -------
-        bytes
-            The input of ``Recalled``. It is empty if this process runs all ranks.
-        """
-        return self.own.answers() if self.own else b""
-
-    def agree(self) -> None:
-        """Gather what this process must know about the data of the others. All processes call it together."""
-        if self.seat:
-            self.settle()
-
-    def settle(self) -> None:
-        """Compute what all nodes share: hashes, scales, step sizes and strengths. With `seat` it is collective."""
-        _ = self.data_identity
-        variants = [self]
-        if self.config.tune:
-            variants += [self._variant(indices, final) for final in (False, True) for indices in self._grid.all_indices]
-        # The `algorithm` of a central method is no Algorithm, and has no step size.
-        has_common_step = isinstance(self.algorithm, Algorithm) and self.algorithm.common_step
-        for variant in variants:
-            variant._data.agree()
-            if has_common_step:
-                variant._tasks.gather_lipschitz_constants(variant.method)
-            _ = variant.absolute_method
-        _ = self._forgers
-
-    @cached_property
-    def data_identity(self) -> str:
-        """The hexadecimal hash of all data, the graph, its schedule and the user's code.
-
-        Generated numbers enter with their leading digits only, so the hash is the same on every kind of processor.
-        """
-        # `apart` must not decide this: the hash may not depend on how the ranks are divided among processes.
-        if isinstance(self.task, GivenTasks) or (source := make("data", self.config.data)).own or source.splits:
-            rows = "".join(self._data.digests())
-        else:
-            rows = rough_rows(self.pool, self.rows)
-        return hash_inputs(self.config, rough_text(self.topology.text), rows)
-
-    @cached_property
-    def exact_identity(self) -> str:
-        """The hash of all bits of the inputs, which runs of formats 1 and 2 store in place of `data_identity`."""
-        return hash_inputs(self.config, self.topology.text, "".join(self._data.digests()))
-
-    @cached_property
-    def run_identity(self) -> str:
-        """The hash of everything that affects a node's state. A run that resumes this one must have the same."""
-        return hash_run(self.config, self.topology.size, self.data_identity)
-
-    @property
-    def job_identity(self) -> str:
-        """The hash that all processes of a job must share, although each may have its own copy of the data."""
-        return hash_job(self.config, self.data_identity)
-
-    @property
-    def several_tasks(self) -> bool:
-        """Whether the ranks have different tasks, and not parts of the same one."""
-        return self.config.partition == NATURAL and self.pool.task_count > 1
-
-    @property
-    def steps_jointly(self) -> bool:
-        """Whether all nodes of a process take their rounds at once, so that none can be driven by itself."""
-        return isinstance(self.algorithm, Algorithm) and self.algorithm._joint_rounds() is not None
-
-    def label(self, rank: int) -> str:
-        """Return the name of a rank's task.
-
-        Parameters
-        ----------
-        rank : int
-            The rank.
-
-        Returns
-        -------
-        str
-            The task's label in the data, or a name such as ``"rank 3"``.
-        """
-        return self._data.label(rank)
-
-    def dataset(self, rank: int) -> Dataset:
-        """Return a rank's local data as its task sees them.
-
-        Parameters
-        ----------
-        rank : int
-            The rank.
-
-        Returns
-        -------
-        Dataset
-            The training, held-out and test rows: imputed, scaled, and poisoned if the rank poisons its data.
-        """
-        return self._data.dataset(rank)
-
-    def scaling(self, rank: int) -> tuple[Scale, Vec | None]:
-        """Return how a rank preprocesses its features.
-
-        Parameters
-        ----------
-        rank : int
-            The rank.
-
-        Returns
-        -------
-        scale : Scale
-            The mean and standard deviation of each feature.
-        imputed : ndarray of shape (n_features,) or None
-            The values that replace missing features, or None if none is missing.
-        """
-        return self._final._data.scaling(rank)
-
-    def units(self, rank: int) -> tuple[float, float]:
-        """Return how a rank scales its targets: its model predicts ``(y - level) / unit``.
-
-        Parameters
-        ----------
-        rank : int
-            The rank.
-
-        Returns
-        -------
-        level : float
-            The value subtracted from the targets.
-        unit : float
-            The value by which they are then divided.
-        """
-        return self._final._data.units(rank)
-
-    def data_warnings(self) -> list[str]:
-        """Return warnings about the user's columns, such as other units. Call `agree` first.
-
-        Returns
-        -------
-        list of str
-            Sentences that quote no cell.
-        """
-        return self._final._data.warnings()
-
-    def private_notes(self, ranks: Sequence[int]) -> list[str]:
-        """Return the notes that only certain sites may read, such as what they withhold from the others.
-
-        Parameters
-        ----------
-        ranks : sequence of int
-            Ranks of this process.
-
-        Returns
-        -------
-        list of str
-            Sentences that must not leave the process.
-        """
-        return self._final._data.private_notes(ranks)
-
-    @cached_property
-    def absolute_method(self) -> Method:
-        """The method with all strengths as numbers. A relative strength needs a statistic from every rank."""
-        return self._tasks.resolve_strengths(self.method, self.info.members)
-
-    def nodes(self, ranks: Sequence[int]) -> list[Node]:
-        """Create several nodes at once, in a process that holds all data and needs no other nodes.
-
-        Parameters
-        ----------
-        ranks : sequence of int
-            The ranks, in ascending order.
-
-        Returns
-        -------
-        list of Node
-            One node for each rank.
-        """
-        self._cache.builder.ranks = ranks
-        return [self.node(rank) for rank in ranks]
-
-    def node(self, rank: int) -> Node:
-        """Create the node of a rank.
-
-        Parameters
-        ----------
-        rank : int
-            The rank.
-
-        Returns
-        -------
-        Node
-            The node, ready for `dmtl.run`.
-
-        Raises
-        ------
-        ConfigError
-            If the rank's data are invalid.
-        CompatibilityError
-            If its task does not suit the method or the screen.
-        """
-        node = self._make_tuned_node(rank) if self.config.tune else self._make_node(rank)
-        if not (self.config.tune or self.byzantine or self.setup):
-            # Nothing else needs the task, and a caller may create one node at a time to save memory.
-            self._cache.tasks.pop(rank, None)
-        if self.config.start_from:
-            node.first = self._data.first_model(rank, node.task.dim)
-        return node
-
-    def among(self, info: GraphInfo) -> Plan:
-        """Restrict the run to some of its ranks, such as the survivors of a failure. No collective call is made.
-
-        Parameters
-        ----------
-        info : GraphInfo
-            The graph of the remaining ranks.
-
-        Returns
-        -------
-        Plan
-            The same run on that graph.
-        """
-        return self._replace(info=info, algorithm=on_graph(self.method, self.config, info))
-
-    def _replace(self, **changes: Any) -> Plan:
-        """Return a copy with some fields changed, which shares this plan's cache."""
-        changed = replace(self, **changes)
-        vars(changed)["_cache"] = self._cache
-        return changed
-
-    @cached_property
-    def _cache(self) -> TaskCache:
-        return TaskCache(Builder(bool(self.config.tune)))
-
-    @property
-    def _data(self) -> Datasets:
-        datasets = self._cache.datasets
-        held_out = self.config.held_out
-        if held_out not in datasets:
-            centred = isinstance(self.task, Rescalable) and self.task.centred
-            transforms = (self.byzantine, self.shift, self.features)
-            has_halves = self.method._uses_halves or bool(self.byzantine)
-            datasets[held_out] = Datasets(
-                self.config, self.pool, self.rows, *transforms, self.own, self.apart, centred, has_halves
-            )
-        return datasets[held_out]
-
-    @cached_property
-    def _tasks(self) -> RankTasks:
-        return RankTasks(self.config, self.task, self._data, self._cache)
-
-    @cached_property
-    def _forgers(self) -> Mapping[int, Algorithm[Any]]:
-        """The algorithms of the dishonest ranks that the method's ``setup`` makes, which is a collective call."""
-        return self.setup(self) if self.setup else {}
-
-    @cached_property
-    def _factory(self) -> NodeFactory:
-        method = self.absolute_method
-        return NodeFactory(
-            self.config,
-            self.info,
-            self.algorithm if method is self.method else on_graph(method, self.config, self.info),
-            self.screen,
-            {rank: None if rank in self._forgers else one.attack for rank, one in self.byzantine.items()},
-            self.conditions,
-            self.changing,
-            self.compressor,
-            cache(lambda rank: as_shared(self._tasks.get(rank), self.config)),
-            lambda: self._tasks.gather_lipschitz_constants(self.method),
-            self._forgers,
-        )
-
-    def _make_node(self, rank: int) -> Node:
-        task = self._tasks.get(rank)
-        return self._factory.node(rank, task, self._tasks.is_stochastic(task))
-
-    def _make_tuned_node(self, rank: int) -> Node:
-        @cache
-        def choose(indices: Indices, final: bool) -> Choice:
-            variant = self._variant(indices, final)
-            task = variant._tasks.get(rank)
-            method = variant._factory.method(rank, task, variant._tasks.is_stochastic(task), trial=not final)
-            return Choice(method, task)
-
-        return self._grid.wrap_node(self._final._make_node(rank), choose, lambda: self._final._factory.reach)
-
-    @cached_property
-    def _grid(self) -> TuningGrid:
-        return TuningGrid(self.config, self.method, self.algorithm, self.task, self.screen, bool(self.byzantine))
-
-    @cached_property
-    def _variant(self) -> Callable[[Indices, bool], Plan]:
-        """A cached function that returns the plan of a point of the tuning grid, as a trial or as the final run."""
-
-        @cache
-        def make_variant(indices: Indices, final: bool) -> Plan:
-            config, method, task = self._grid.configure(indices, final)
-            algorithm = on_graph(method, self.config, self.info)
-            return self._replace(config=config, method=method, task=task, algorithm=algorithm)
-
-        return make_variant
-
-    @property
-    def _final(self) -> Plan:
-        """The run that produces the models. With ``--tune`` it is a variant on all training rows."""
-        return self._variant(self._grid.first_indices, True) if self.config.tune else self
 
 
 class Draft(NamedTuple):
@@ -576,25 +133,25 @@ def _plan_ranks(
 
 def _make_plan(config: Config, ranks: int, seat: Collective | None, tasks: Sequence[Task], caller: _Caller) -> Plan:
     """Run the three stages, then add what needs the tasks themselves: warnings and the number of rounds."""
-    job = _run_stages(config, ranks, seat, tasks, caller)
+    run = _run_stages(config, ranks, seat, tasks, caller)
     name = config.algorithm["name"]
-    bound_warnings = void_bounds(job.method, job.topology, job.byzantine, name, job._tasks.get, job._tasks.allgather)
+    rank_tasks = tasks_of(run)
+    bound_warnings = void_bounds(run.method, run.topology, run.byzantine, name, rank_tasks.get, rank_tasks.allgather)
     column_warnings = warn_of_task_level_columns(
-        job.method, job.task, job.pool, job.rows, job.own if job.apart else None
+        run.method, run.task, run.pool, run.rows, run.own if run.apart else None
     )
-    final_config = job.config
+    final_config = run.config
     last_third = 0
-    if not (config.rounds or config.stream or final_config.stop or job.method.planned_rounds):
-        tuning_rounds, training_rounds = _choose_rounds(job)
+    if not (config.rounds or config.stream or final_config.stop or run.method.planned_rounds):
+        tuning_rounds, training_rounds = choose_rounds(run)
         final_config = msgspec.structs.replace(final_config, rounds=tuning_rounds + training_rounds)
         last_third = tuning_rounds + 2 * training_rounds // 3
     eval_every = final_config.every
-    if job.topology.size >= CROWD and not (config.eval_every or tasks):
+    if run.topology.size >= CROWD and not (config.eval_every or tasks):
         eval_every *= 5
     final_config = msgspec.structs.replace(final_config, eval_every=eval_every)
-    return job._replace(
-        config=final_config, warnings=(*job.warnings, *bound_warnings, *column_warnings), last_third=last_third
-    )
+    warnings = (*run.warnings, *bound_warnings, *column_warnings)
+    return vary(run, config=final_config, warnings=warnings, last_third=last_third)
 
 
 def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequence[Task], caller: _Caller) -> Plan:
@@ -666,15 +223,3 @@ def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequ
         return assemble(method)
     plan_method: Callable[[Method, Draft], Plan] = resolve_name(method._planner)
     return plan_method(method, Draft(staged_config, config.rounds, caller.has_runner, assemble))
-
-
-def _choose_rounds(job: Plan) -> tuple[int, int]:
-    """Return the rounds for tuning and for training, in a run that has neither a length nor a stopping criterion."""
-    if not (job.config.agreement == "robust" and job.byzantine):
-        return 0, job.config.rounds
-
-    def gather(sampled: range) -> list[float]:
-        return job._final._tasks.gather_rounds_needed(sampled, distributed=bool(job.seat))
-
-    tuning_rounds = job._grid.total_rounds if job.config.tune else 0
-    return tuning_rounds, agreed_rounds(job.method, job.topology.size, gather)

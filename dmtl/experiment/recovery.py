@@ -23,6 +23,7 @@ from dmtl.algorithms.wrappers.regrouped import Regrouped
 from dmtl.core.errors import DmtlError
 from dmtl.core.node import Node
 from dmtl.core.types import Needs, Recovery
+from dmtl.experiment._plan import vary
 from dmtl.experiment.config import OPEN_END
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.stages.method import on_graph
@@ -49,10 +50,10 @@ class Handling:
     """A clause that says why no rank can rejoin from an earlier round. It is empty if one can."""
 
 
-def handling(job: Plan, node: Node) -> Handling:
+def handling(plan: Plan, node: Node) -> Handling:
     """Return how a run reacts to failures. The result is the same for each of its nodes."""
-    config = job.config
-    recovery = job.algorithm.recovery
+    config = plan.config
+    recovery = plan.algorithm.recovery
     voting = "--tune" if config.tune else "a run that ends by a rule (no --rounds, or --stop)" if config.stop else ""
     if not node.message_shape[0] or config.rounds == OPEN_END or (recovery is Recovery.GOES_ON and not voting):
         return Handling()
@@ -60,12 +61,12 @@ def handling(job: Plan, node: Node) -> Handling:
     if recovery is Recovery.STOPS:
         return Handling(stops=True, obstacle=f"{name} cannot start again with these settings")
     obstacles = {
-        "with Byzantine ranks": job.byzantine,
-        "with a screen": not job.screen.linear,
-        "with compressed messages": job.compressor,
+        "with Byzantine ranks": plan.byzantine,
+        "with a screen": not plan.screen.linear,
+        "with compressed messages": plan.compressor,
         "with --stream": config.stream,
-        "on a directed graph": job.topology.directed,
-        f"with {unreliable(job.conditions, config)}": unreliable(job.conditions, config),
+        "on a directed graph": plan.topology.directed,
+        f"with {unreliable(plan.conditions, config)}": unreliable(plan.conditions, config),
         "with messages of one or two numbers": capacity(node.message_shape, node.dtype) < 1,
     }
     if condition := next((text for text, present in obstacles.items() if present), ""):
@@ -75,26 +76,26 @@ def handling(job: Plan, node: Node) -> Handling:
     return Handling(regroups=True)
 
 
-def regroup(job: Plan, nodes: Sequence[Node]) -> None:
+def regroup(plan: Plan, nodes: Sequence[Node]) -> None:
     """Wrap the method of each node in one that can regroup. The nodes' states are unchanged."""
-    network = _Network(job)
+    network = _Network(plan)
     for node in nodes:
         node.algorithm = Regrouped(node.algorithm, node.message_shape, network)
 
 
-def rounds_needed(job: Plan, round: int) -> int:
+def rounds_needed(plan: Plan, round: int) -> int:
     """Return the length that a run needs if a rank rejoins in ``round`` and all ranks then restart."""
-    return Census.begun(round, round).end(job.info.diameter, 1) + 1 + _Network(job).enough(round, job.info)
+    return Census.begun(round, round).end(plan.info.diameter, 1) + 1 + _Network(plan).enough(round, plan.info)
 
 
-def steps_left(job: Plan, info: GraphInfo, round: int) -> float:
+def steps_left(plan: Plan, info: GraphInfo, round: int) -> float:
     """Return the fraction of the run's steps that ranks can still take on a part of the graph, from ``round`` on."""
-    return (1 - round / job.config.rounds) * _rounds_per_step(job, job.info) / _rounds_per_step(job, info)
+    return (1 - round / plan.config.rounds) * _rounds_per_step(plan, plan.info) / _rounds_per_step(plan, info)
 
 
-def _rounds_per_step(job: Plan, info: GraphInfo) -> int:
+def _rounds_per_step(plan: Plan, info: GraphInfo) -> int:
     """Return the rounds that one step takes on a graph: several if it computes an exact average, else one."""
-    return max(len(info.roots), 1) if Needs.STATIC in job.algorithm.needs else 1
+    return max(len(info.roots), 1) if Needs.STATIC in plan.algorithm.needs else 1
 
 
 @dataclass(eq=False)
@@ -112,50 +113,50 @@ class _Graph:
 class _Network:
     """The plans and nodes of a run on the components of its graph. It reuses the collective results before round 0."""
 
-    def __init__(self, job: Plan) -> None:
-        self._job = job
-        self.rounds = job.config.rounds
-        self.start = job.topology.mixing.links.start
-        self.warm = job.algorithm.recovery is not Recovery.REPEATS and not job.config.tune
+    def __init__(self, plan: Plan) -> None:
+        self._plan = plan
+        self.rounds = plan.config.rounds
+        self.start = plan.topology.mixing.links.start
+        self.warm = plan.algorithm.recovery is not Recovery.REPEATS and not plan.config.tune
 
         def graph(silent: bytes) -> _Graph:
-            return _Graph(*parts(job.topology, np.frombuffer(silent, np.int64).tolist()))
+            return _Graph(*parts(plan.topology, np.frombuffer(silent, np.int64).tolist()))
 
         self._graph = lru_cache(_CACHED_GRAPHS)(graph)
 
     def info(self, rank: int, silent: NDArray[np.int64]) -> GraphInfo:
         graph = self._graph(silent.tobytes())
         if (part := int(graph.part[rank])) not in graph.infos:
-            survivors = Survivors(self._job.topology, np.flatnonzero(graph.part == part), graph.working)
-            graph.infos[part] = GraphInfo(survivors, dtype=self._job.config.dtype)
+            survivors = Survivors(self._plan.topology, np.flatnonzero(graph.part == part), graph.working)
+            graph.infos[part] = GraphInfo(survivors, dtype=self._plan.config.dtype)
         return graph.infos[part]
 
     def enough(self, changed: int, info: GraphInfo) -> int:
-        step = _rounds_per_step(self._job, info)
-        before = changed // _rounds_per_step(self._job, self._job.info) * step
+        step = _rounds_per_step(self._plan, info)
+        before = changed // _rounds_per_step(self._plan, self._job.info) * step
         return min(before, info.diameter + STEPS * step) if self.warm else before
 
     def node(self, rank: int, silent: NDArray[np.int64]) -> tuple[Node, NDArray[np.intp]]:
         graph = self._graph(silent.tobytes())
-        job = self._job
+        plan = self._plan
         if rank not in graph.nodes:
             info = self.info(rank, silent)
             part = int(graph.part[rank])
             assert isinstance(info.topology, Survivors)
             if part not in graph.plans:
-                graph.plans[part] = job.among(info)
+                graph.plans[part] = plan.among(info)
             node = self._make_local_node(graph.plans[part], rank) if info.ranks == 1 else None
             graph.nodes[rank] = node or graph.plans[part].node(rank), info.topology.rows(rank)
         return graph.nodes[rank]
 
-    def _make_local_node(self, job: Plan, rank: int) -> Node | None:
+    def _make_local_node(self, plan: Plan, rank: int) -> Node | None:
         """Return a node of local training for an isolated rank, or None if the settings need the run's method.
 
         A penalty that was chosen for many tasks would only harm the model of a single one.
         """
-        if job.algorithm.recovery is Recovery.GOES_ON or isinstance(job.algorithm, CertifiedStop):
+        if plan.algorithm.recovery is Recovery.GOES_ON or isinstance(plan.algorithm, CertifiedStop):
             return None
         try:
-            return job._replace(method=Local(), algorithm=on_graph(Local(), job.config, job.info)).node(rank)
+            return vary(plan, method=Local(), algorithm=on_graph(Local(), plan.config, plan.info)).node(rank)
         except DmtlError:
             return None

@@ -8,6 +8,7 @@ import numpy as np
 from dmtl.core._inference import Inference
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
+from dmtl.experiment._plan import datasets_of
 from dmtl.experiment._stored_inference import (
     OwnPosterior,
     compress_own,
@@ -50,7 +51,7 @@ def _describe_model(plan: Plan, node: Node, models: Mat, shares: Vec, inference:
     if len(models[0]) != sum(layer.where.stop - layer.where.start for layer in layers.values()):
         layers = {}
     scale, filling = plan.scaling(rank)
-    data = plan._final._data
+    data = datasets_of(plan, final=True)
     level, unit = plan.units(rank)
     facts = Facts(
         label=plan.label(rank),

@@ -26,6 +26,7 @@ from dmtl.data._disclosure import Gate
 from dmtl.data.collective import Collective
 from dmtl.data.sparse import entries, is_sparse, with_entries
 from dmtl.experiment._mixed_setup import plan_fold
+from dmtl.experiment._plan import datasets_of
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model
 from dmtl.results._fit_record import FitRecord
@@ -53,7 +54,7 @@ def plan_complete_rows(plan: Plan, seat: Collective | None) -> Plan:
     tasks: dict[int, Any] = {}
     withholding = set()
     for rank in session.own_tasks:
-        x = plan._data.unscaled(rank).x
+        x = datasets_of(plan).unscaled(rank).x
         has_gap = np.ravel((with_entries(x, 1.0 * np.isnan(x.data)) if is_sparse(x) else np.isnan(x)).sum(axis=1)) > 0
         if not has_gap.any():
             continue
