@@ -1,4 +1,4 @@
-"""Which coupling suits which relation of the tasks? The tables of docs/measurements/accuracy.md.
+"""Which coupling suits which relation of the tasks? The tables of which_method.md.
 
     python benchmarks/accuracy/which_method.py [--draws 10] [--jobs 2]
 

@@ -8,6 +8,7 @@ It takes two minutes of processor time, and also writes the figure's numbers int
 from __future__ import annotations
 
 import argparse
+import re
 import shlex
 import shutil
 import subprocess
@@ -15,9 +16,7 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
-
-from benchmarks.figures.start_figure import ROOT, commands
+ROOT = Path(__file__).resolve().parents[2]
 
 
 def main() -> None:
@@ -26,7 +25,9 @@ def main() -> None:
     parser.add_argument("--jobs", default="0", help="runs side by side; by default one for each core")
     parser.add_argument("--keep", metavar="FOLDER", help="keep the runs there, and use those that it has")
     given = parser.parse_args()
-    (study,) = (arguments for arguments in commands("README.md") if arguments[0] == "study")
+    readme = (ROOT / "README.md").read_text("utf-8").replace("\\\n", "")
+    (command,) = re.findall(r"^dmtl (study .*)", readme, re.MULTILINE)
+    study = shlex.split(command)
     dmtl = [sys.executable, "-m", "dmtl"]
     with TemporaryDirectory() as temporary:
         folder = given.keep or temporary

@@ -4,7 +4,7 @@
 
 A screen is called as a node calls it, on (1 + k, d) random numbers, one thread, with f = b = k // 4. One read is the
 time for the sum of all rows. Where byzfl has the same rule, its numpy code gets the same numbers in the same process,
-in turn with dmtl's, and the answers are compared. README.md explains the table.
+in turn with dmtl's, and the answers are compared.
 """
 
 from __future__ import annotations

@@ -5,6 +5,7 @@ that they have on the site, makes the pages of the reference from the package, a
 and nothing is loaded from a network.
 
 ``docs/README.md`` is the table of contents: a page belongs to the part of the site under whose name it is listed there.
+The measured tables in ``benchmarks/`` are pages below that of the benchmarks.
 """
 
 from __future__ import annotations
@@ -33,19 +34,17 @@ OTHERS = {
     "examples/network.ipynb": "network.md",
 }
 """file of the repository -> page of the site, for pages outside ``docs/``"""
-PARTS = {"Use": "Guides", "Networks": "Guides", "Development": "For developers"}
-"""heading in the table of contents -> part of the site; pages under 'Start' are parts by themselves"""
-FOLDERS = {"tutorials": "Tutorials", "zh": "中文"}
-"""folder of ``docs/`` that is a part of the site -> title; its README.md is the first page, if it has one"""
 
 
 def pages() -> dict[str, str]:
     """Return the page of the site for every page of the repository."""
     found = {path: page for path, page in OTHERS.items() if (ROOT / path).exists()}
+    for path in sorted(ROOT.glob("benchmarks/*/*.md")):
+        found[path.relative_to(ROOT).as_posix()] = f"tables/{path.parent.name}-{path.name}"
     for path in sorted((ROOT / "docs").rglob("*")):
         name = path.relative_to(ROOT).as_posix()
         if path.suffix in (".md", ".ipynb") and name not in found and HERE not in path.parents:
-            found[name] = Path(name).relative_to("docs").with_suffix(".md").as_posix().replace("README", "index")
+            found[name] = Path(name).relative_to("docs").with_suffix(".md").as_posix()
     return found
 
 
@@ -121,45 +120,17 @@ def parts(known: dict[str, str]) -> dict[str, list[tuple[str, str, str]]]:
     found: dict[str, list[tuple[str, str, str]]] = {}
     part = ""
     for line in (ROOT / "docs/README.md").read_text("utf-8").splitlines():
-        if heading := re.match(r"(?:#+ |\| \*\*)([^*|]+)", line):
-            part = heading[1].strip()
-        if row := re.match(r"\| \[(.+?)\]\((.+?)\) \| (.*) \|", line):
-            page = known[os.path.normpath(f"docs/{row[2]}")]
-            if page.partition("/")[0] not in FOLDERS:
-                found.setdefault(PARTS.get(part, part), []).append((row[1], page, row[3]))
+        if heading := re.match(r"## (.+)", line):
+            part = heading[1]
+        if item := re.match(r"\* \[(.+?)\]\((.+?)\)(.*)", line):
+            found.setdefault(part, []).append((item[1], known[os.path.normpath(f"docs/{item[2]}")], item[3]))
     return found
-
-
-def folders(known: dict[str, str], sources: Sources) -> dict[str, str]:
-    """Complete the parts that are folders; return the title and the first page of each.
-
-    Their pages have the order of the links on the first page, and those that it does not name come last.
-    """
-    found = {}
-    for folder, title in FOLDERS.items():
-        inside = [page for page in sorted(known.values()) if page.startswith(f"{folder}/")]
-        if inside:
-            first = f"{folder}/index.md"
-            others = [Path(page).name for page in inside if page != first]
-            path = sources.folder / first
-            text = path.read_text("utf-8") if first in inside else f"# {title}\n\n{listed(others)}"
-            others.sort(key=lambda name, text=text: text.find(f"({name}") % (len(text) + 1))
-            sources.write(first, f"{text}\n{tree(others)}")
-            found[folder] = f"{title} <{folder}/index>"
-    return found
-
-
-def listed(pages: list[str]) -> str:
-    """Return links to pages, with their own titles."""
-    return "\n".join(f"* [](./{page})" for page in pages) + "\n"
 
 
 def listing(title: str, entries: list[tuple[str, str, str]]) -> str:
     """Return the first page of a part."""
-    lines = [f"# {title}", ""]
-    for name, page, text in entries:
-        lines += [f"[{name}](/{page})", f": {text}", ""]
-    return "\n".join([*lines, tree([f"/{page}" for _, page, _ in entries])])
+    links = [f"* [{name}](/{page}){description}" for name, page, description in entries]
+    return "\n".join([f"# {title}", "", *links, "", tree([f"/{page}" for _, page, _ in entries])])
 
 
 def tree(pages: list[str]) -> str:
@@ -179,17 +150,17 @@ def gather(folder: Path) -> None:
         sources.write(page, texts[page])
     for name, text in reference.pages():
         sources.write(name, text)
-    contents, first = parts(known), folders(known, sources)
-    start = [page for _, page, _ in contents.pop("Start")]
-    start[1:1] = [first[folder] for folder in first if folder == "tutorials"]
-    others = []
+    contents = parts(known)
+    listed = {page for entries in contents.values() for _, page, _ in entries}
+    top = [page for _, page, _ in contents.pop("Start")]
     for title, entries in contents.items():
-        others.append(f"parts/{title.lower().replace(' ', '-')}.md")
-        sources.write(others[-1], listing(title, entries))
-    others.insert(1, "reference/index")
-    top = [*start, *others, *(first[folder] for folder in first if folder != "tutorials")]
-    in_parts = {page for entries in contents.values() for _, page, _ in entries}
-    rest = [page for page in texts if "/" not in page and page not in {*top, *in_parts, "index.md", "contents.md"}]
+        top.append("zh/index.md" if title == "中文" else f"parts/{title.lower().replace(' ', '-')}.md")
+        sources.write(top[-1], listing(title, entries))
+        if title == "Guides":
+            top.append("reference/index")
+    tables = [page for page in texts if page.startswith("tables/")]
+    rest = [page for page in texts if page not in {*listed, *tables, "index.md", "contents.md"}]
+    sources.write("benchmarks.md", f"{texts['benchmarks.md']}\n{tree(tables)}")
     sources.write("contents.md", f"{texts['contents.md']}\n{tree(rest)}")
     sources.write("index.md", f"{texts['index.md']}\n{tree([*top, 'All pages <contents>'])}")
     sources.clean()

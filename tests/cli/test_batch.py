@@ -441,11 +441,11 @@ def test_commands_that_would_fail_after_their_time_in_the_queue_are_refused(argu
 
 def test_the_documented_commands_write_scripts():
     pages = Path(__file__).parents[2] / "docs"
-    blocks = re.findall(r"^```toml\n(seeds.*?)^```", (pages / "studies.md").read_text(), re.DOTALL | re.MULTILINE)
+    blocks = re.findall(r"^```toml\n(seeds.*?)^```", (pages / "experiments.md").read_text(), re.DOTALL | re.MULTILINE)
     Path("compare.toml").write_text(blocks[0])
     Path("train.py").touch()
     commands = re.findall(
-        r"^dmtl ((?:slurm|pbs|lsf) .*?)(?: \||  +#|$)", (pages / "cluster.md").read_text(), re.MULTILINE
+        r"^dmtl ((?:slurm|pbs|lsf) .*?)(?: \||  +#|$)", (pages / "sites.md").read_text(), re.MULTILINE
     )
     assert len(commands) >= 5
     for command in commands:

@@ -8,7 +8,7 @@ from dmtl.core import errors
 from tests.support.commands import dmtl
 from tests.support.pages import ROOT
 
-PAGE = (ROOT / "docs/running.md").read_text("utf-8")
+PAGE = (ROOT / "docs/reference.md").read_text("utf-8")
 EXAMPLES = (
     ("run --data synthetic --ranks 4 --rounds 5 --out first", 0, ""),
     ("run --data synthetic --ranks 4 --rounds 5 --out first", 5, "first has results already"),

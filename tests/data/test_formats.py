@@ -269,7 +269,7 @@ def test_one_long_cell_costs_its_own_length(tmp_path):
 
 
 def test_the_manual_states_every_limit(pytestconfig):
-    page = (pytestconfig.rootpath / "docs" / "limits.md").read_text("utf-8")
+    page = (pytestconfig.rootpath / "docs" / "reference.md").read_text("utf-8")
     assert all(f"`{limit.variable}`" in page for limit in files.LIMITS)
 
 

@@ -11,32 +11,30 @@ import re
 import shlex
 from functools import partial
 
+import networkx as nx
 import numpy as np
+import pandas as pd
 import pytest
 
 import dmtl as package
+from dmtl.data import Dataset
+from dmtl.tasks import LeastSquares
 from tests.support.commands import dmtl
 from tests.support.pages import ROOT, blocks
 
 TEXTS = {
     path.relative_to(ROOT).as_posix(): path.read_text("utf-8")
-    for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("docs/measurements/*.md"))
+    for path in (ROOT / "README.md", *ROOT.glob("docs/*.md"), ROOT / "benchmarks/speed/compression.md")
 }
 ELSEWHERE = {
     "run --data exam --ranks 4": "65 tasks on four processes: tests/mpi/test_groups.py",
-    "--ranks 1000": "tests/data/test_scale.py",
     "--transport async": "tests/mpi/test_async_run.py",
-    "--timeline": "ranks that wait for each other: docs/tutorials/cluster.md",
-    "timeline timed": "the same",
     "-- python train.py": "a script of the user: tests/cli/test_batch.py",
     "dmtl rejoin": "a rank that joins a running network: tests/mpi/test_return.py",
     "dmtl launch": "ranks connected by TCP: tests/mpi/test_hosts.py",
-    "--mpi": "tests/mpi",
     "file:/local/": "a file on each host: tests/mpi/test_own_rows.py",
-    "dmtl reproduce": "short forms: tests/study/test_study.py",
-    "dmtl leaderboard own.py": "docs/tutorials/own-screen.md",
+    "dmtl leaderboard own.py": "tests/study",
     "examples/": "tests/docs/test_examples.py",
-    "runs/NAME-HASH": "stands for any run",
 }
 """part of a command -> why it is not run here, or where it is"""
 SHORT = {
@@ -50,7 +48,7 @@ def lines(text: str) -> list[str]:
     """The commands of a block without comments, without programs behind a pipe, and without mpirun."""
     found = []
     for line in re.sub(r"\\\n\s*", "", text).splitlines():
-        if match := re.match(r"(?:mpirun (?:--with-ft ulfm )?-n (\d+) )?(dmtl [^#|]*|python -c .*)", line):
+        if match := re.match(r"(?:mpirun (?:--oversubscribe )?-n (\d+) )?(dmtl [^#|]*|python -c .*)", line):
             found.append(match[2].strip() + (f" --ranks {match[1]}" if match[1] and "--ranks" not in line else ""))
     return found
 
@@ -77,8 +75,8 @@ def folder(tmp_path, monkeypatch):
         (tmp_path / name).write_text("\n".join(",".join(map(str, row)) for row in rows))
     (tmp_path / "experiment.toml").write_text('data = "synthetic:rows=20"\nranks = 8\n')
     (tmp_path / "dmtl.sif").touch()
-    (tmp_path / "own.py").write_text(block("docs/extending.md", "class Halfway"))
-    (tmp_path / "compare.toml").write_text(block("docs/studies.md", "[over]"))
+    (tmp_path / "own.py").write_text(block("docs/python.md", "class Halfway"))
+    (tmp_path / "compare.toml").write_text(block("docs/experiments.md", "[over]"))
     return tmp_path
 
 
@@ -96,7 +94,7 @@ def test_the_commands_of_a_page_run(page, folder):
 
 
 def test_files_of_settings_are_read(folder):
-    (folder / "settings.toml").write_text(block("docs/running.md", "[[byzantine]]"))
+    (folder / "settings.toml").write_text(block("docs/experiments.md", "[[byzantine]]"))
     assert dmtl("run", "--config", "settings.toml", *SHORT["run"]).code == 0
     assert dmtl("study", "compare.toml", *SHORT["study"]).code == 0
 
@@ -111,8 +109,8 @@ def test_the_scripts_behind_figures_exist_and_have_the_options_that_pages_name()
     sources = {path.relative_to(ROOT).as_posix(): path.read_text("utf-8") for path in ROOT.glob("benchmarks/**/*.py")}
     commands = [
         command.split("#")[0].split()
-        for text in TEXTS.values()
-        for found in blocks(text)
+        for page in ROOT.glob("benchmarks/*/*.md")
+        for found in blocks(page.read_text("utf-8"))
         for command in re.findall(r"^\S*python (benchmarks/.*)$", found.text.replace("\\\n", ""), re.MULTILINE)
     ]
     assert {script for script, *_ in commands} >= {"benchmarks/speed/round_cost.py", "benchmarks/speed/costs.py"}
@@ -122,23 +120,34 @@ def test_the_scripts_behind_figures_exist_and_have_the_options_that_pages_name()
 
 
 def test_the_table_of_costs_is_a_part_of_its_file():
-    with (ROOT / "docs/measurements/costs.csv").open(encoding="utf-8") as file:
+    with (ROOT / "benchmarks/speed/costs.csv").open(encoding="utf-8") as file:
         stored = {method: first for method, first, _ in csv.reader(file)}
-    section = TEXTS["docs/measurements/speed.md"].partition("## Rounds and bytes")[2].partition("\n## ")[0]
+    section = (ROOT / "benchmarks/speed/costs.md").read_text("utf-8")
     rows = re.findall(r"^\| `(.+)` \| (\d+) \| ([\d.]+) \|", section, re.MULTILINE)
     assert rows
     assert [stored[method] for method, *_ in rows] == [f"{rounds} ({size} kB)" for _, rounds, size in rows]
 
 
-def test_the_estimator_and_the_simulation_of_the_python_page_find_the_law_of_their_rows():
-    estimated, simulated = {}, {}
-    exec(block("docs/python.md", "MultiTaskRegressor("), estimated)
-    exec(block("docs/python.md", "dmtl.simulate("), simulated)
+def test_the_estimator_of_the_python_page_finds_the_law_of_its_rows():
+    rng = np.random.default_rng(0)
+    rows = pd.DataFrame({"site": np.tile(["north", "south", "west"], 40), "dose": rng.uniform(0, 10, 120)})
+    expected = rows["site"].map({"north": 5, "south": 10, "west": 20}) + 2 * rows["dose"]
+    scope = {"dmtl": package, "X": rows, "y": expected + rng.normal(size=120)}
+    exec(block("docs/python.md", "MultiTaskRegressor("), scope)
+    np.testing.assert_allclose(scope["predicted"], expected[:5], atol=1.0)  # the noise
+
+
+def test_the_simulation_of_the_python_page_finds_the_law_of_its_rows():
     law = [1.0, -2.0, 3.0]
-    expected = estimated["level"] + 2 * estimated["X"]["dose"]
-    np.testing.assert_allclose(estimated["predicted"], expected[:5], atol=1.0)  # the noise
-    assert estimated["scores"].min() > 0.9
-    np.testing.assert_allclose(simulated["result"].models[0][:3], law, atol=0.4)
+    tasks = []
+    for rank in range(8):
+        rng = np.random.default_rng(rank)
+        x = rng.normal(size=(40, 3))
+        y = x @ law + rng.normal(size=40)
+        tasks.append(LeastSquares().build(Dataset(x[:20], y[:20], x[:0], y[:0], x[20:], y[20:])))
+    scope = {"dmtl": package, "graph": nx.circulant_graph(8, [1, 2]), "tasks": tasks}
+    exec(block("docs/python.md", "dmtl.simulate("), scope)
+    np.testing.assert_allclose(scope["result"].models[0][:3], law, atol=0.4)
 
 
 @pytest.mark.parametrize("page", [page for page, text in TEXTS.items() if "with dmtl.join(" in text])

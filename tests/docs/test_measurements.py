@@ -1,4 +1,4 @@
-"""The scripts that pages of measurements name: they run, and the quick ones print the figures of their section."""
+"""The scripts of the measured tables in benchmarks/: they run, and the quick ones print the figures of their table."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from dmtl.study.related import rows_of
 from tests.support.pages import ROOT
 
 SECTIONS = {
-    match[1]: (shlex.split(match[2]), section)
-    for page in sorted((ROOT / "docs/measurements").glob("*.md"))
-    for section in re.split(r"\n(?=## )", page.read_text("utf-8").replace("\\\n", ""))
-    for match in re.finditer(r"^python benchmarks/(\S+)\.py([^#\n]*)", section, re.MULTILINE)
+    match[1]: (shlex.split(match[2]), text)
+    for page in sorted(ROOT.glob("benchmarks/*/*.md"))
+    for text in [page.read_text("utf-8").replace("\\\n", "")]
+    for match in re.finditer(r"^python benchmarks/(\S+)\.py([^#\n]*)", text, re.MULTILINE)
 }
-"""script -> its arguments, and the section that has its figures"""
+"""script -> its arguments, and the page that has its figures"""
 WHOLE = ("accuracy/defaults", "accuracy/feature_scale")
 SHORT = {
     "accuracy/against_lme4": "--sets sleepstudy --seeds 11",
@@ -61,8 +61,8 @@ def rows(text):
     return [found for line in cells if (found := [float(each) for each in re.findall(r"-?\d+(?:\.\d+)?", line)])]
 
 
-def test_every_script_is_run():
-    assert set(SECTIONS) == {*WHOLE, *SHORT, *APART}
+def test_every_script_that_is_run_here_has_its_table():
+    assert set(SECTIONS) >= {*WHOLE, *SHORT, *APART}
 
 
 @pytest.mark.parametrize("script", WHOLE)

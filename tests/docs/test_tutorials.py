@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.pages import CHINESE, ROOT, TUTORIALS, blocks, differences, follow, pictures
 
-LONG = ("byzantine-ranks", "cluster", "comparison", "lora", "own-screen", "pytorch-loop")
-"""tutorials that together take eight minutes on a slow core"""
+LONG = ("byzantine-ranks", "pytorch-loop")
+"""tutorials that take a minute or more"""
 
 
 def marks(path):

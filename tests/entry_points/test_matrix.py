@@ -188,4 +188,4 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
 
 
 def test_the_manual_has_the_table_of_the_declarations():
-    assert table() in (Path(__file__).parents[2] / "docs" / "limits.md").read_text()
+    assert table() in (Path(__file__).parents[2] / "docs" / "reference.md").read_text()

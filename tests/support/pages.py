@@ -26,28 +26,17 @@ from typing import NamedTuple
 __all__ = ["CHINESE", "ROOT", "TUTORIALS", "Block", "blocks", "differences", "follow", "pictures", "typed"]
 
 ROOT = Path(__file__).parents[2]
-TUTORIALS = [path for path in sorted((ROOT / "docs/tutorials").glob("*.md")) if path.name != "README.md"]
+TUTORIALS = sorted((ROOT / "docs/tutorials").glob("*.md"))
 CHINESE = {
     ROOT / page: ROOT / chinese
     for page, chinese in {
         "README.md": "README.zh.md",
-        "docs/start.md": "docs/zh/start.md",
         "docs/tutorials/table-of-sites.md": "docs/zh/first-tutorial.md",
-        "docs/which-method.md": "docs/zh/which-method.md",
     }.items()
 }
 """page -> its translation, which has the same blocks"""
 _BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _NUMBER = re.compile(r"(\d+(?:\.\d+)?(?:e[-+]?\d+)?)")
-_SBATCH = """\
-#!/bin/bash
-# Run a job at once, all parts of an array one after the other.
-export SLURM_JOB_ID=1 SLURM_ARRAY_TASK_ID
-for SLURM_ARRAY_TASK_ID in $(seq "$(sed -n 's/^#SBATCH --array=1-//p' "$1" | grep . || echo 1)"); do
-    bash "$1" > job.out 2>&1 || { cat job.out; exit 1; }
-done
-"""
-"""in place of Slurm's own, which needs a cluster"""
 _PICTURE = re.compile(r"\]\((images/[^)]+)\)")
 _TIME = re.compile(r" ?(s|ms|seconds|minutes)\b")
 
@@ -123,17 +112,14 @@ def _same(shown: str, printed: str) -> bool:
 
 def typed(commands: str, folder: Path, installed: Path | None = None) -> tuple[bool, str]:
     """Return whether a command failed, and what a terminal of 80 columns shows."""
-    programs, python = folder / ".programs", installed / "bin" if installed else Path(sys.executable).parent
-    programs.mkdir(exist_ok=True)
-    (programs / "sbatch").write_text(_SBATCH)
-    (programs / "sbatch").chmod(0o755)
+    python = installed / "bin" if installed else Path(sys.executable).parent
     mpi = {f"{name}_ALLOW_RUN_AS_ROOT{more}": "1" for name in ("OMPI", "PRTE") for more in ("", "_CONFIRM")}
     environment = {
         **os.environ,
         **mpi,
         "COLUMNS": "80",
         "OMP_NUM_THREADS": "1",
-        "PATH": os.pathsep.join((str(programs), str(python), os.environ["PATH"])),
+        "PATH": os.pathsep.join((str(python), os.environ["PATH"])),
         "PRTE_MCA_rmaps_default_mapping_policy": ":oversubscribe",  # a job's ranks may outnumber the cores here
         "PYTHONPATH": "" if installed else str(ROOT),
         "PYTHONUNBUFFERED": "1",  # errors and results in the order of a terminal

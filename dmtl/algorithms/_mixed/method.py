@@ -29,7 +29,7 @@ class MixedModel(Method):
     follows from the graph. It gives effects, standard errors and the tasks that do not fit: see 'dmtl summary'.
 
     Byzantine ranks: impossible summaries are rejected, overweight ones are cut to the upper quartile, and outlying or
-    colluding ones lose weight. docs/mixed-model.md has the rules, and SECURITY.md what a summary discloses.
+    colluding ones lose weight. docs/how-it-works.md explains them, and SECURITY.md what a summary discloses.
 
     Message: a few summaries of d (d + 3) / 2 + 2 numbers each.
     Ours. That summaries suffice is shown by Luo et al., "DLMM as a lossless one-shot algorithm for collaborative
@@ -72,10 +72,10 @@ class Auto(EmpiricalBayes):
     summaries=false, with its own settings directions or folds, for more than 400 parameters, where most sites are too
     small to share a summary, and with options that concern rounds of models: a screen, compression, --stop, too few
     --rounds, a time-varying graph, asynchronous ranks, or ranks that join at any time. The settings random, robust,
-    nearest and certify ask for 'mixed-model'. In a training loop of your own, 'auto' runs 'bounded-pull'.
+    nearest and certify ask for 'mixed-model'. Neural networks, and losses and loops of your own, get 'median-pull'.
 
     Message: that of the chosen method.
-    Ours. docs/auto.md has the rules.
+    Ours.
     """
 
     directions: int = 4

@@ -100,7 +100,9 @@ class EmpiricalBayes(Algorithm[State]):
 
     Byzantine ranks: one of k neighbours has at most 1 / k of the force above, and in each of the twelve stages a
     false vote moves the mean of the votes by at most 0.3 / (k + 1) beyond the honest ones of that stage.
-    docs/empirical-bayes.md has the proofs, and what is only measured.
+    That holds while at most half of the votes are false: their median then lies between honest ones, and all are
+    clipped around it. The shifts of the stages can add up. A false majority moves a result by at most 3.3 from the
+    rank's own vote, or by 60 where its targets are all equal and it abstains on the noise.
 
     In a user's own loop, ``dmtl.join`` runs 'bounded-pull' under this name, and says so.
 
