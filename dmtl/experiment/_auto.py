@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from dmtl._inputs.advice import advise
 from dmtl.algorithms._mixed.method import Auto, MixedModel
 from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
 from dmtl.algorithms.coupled._median_pull import MedianPull
@@ -86,4 +87,5 @@ def _describe_choice(obstacle: str) -> str:
     """Return the sentence for the user; ``obstacle`` is what spoke against the mixed model."""
     if obstacle:
         return f"'auto' chose 'empirical-bayes', because {obstacle}."
-    return "'auto' chose 'mixed-model': sites share summaries of their rows (auto:summaries=false keeps them back)."
+    advice = advise("algorithm", "auto:summaries=false", " ({} keeps them back).")
+    return "'auto' chose 'mixed-model': sites share summaries of their rows" + advice
