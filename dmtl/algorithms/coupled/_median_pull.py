@@ -33,7 +33,10 @@ __all__ = ["MedianPull", "Probe", "State"]
 BLOCK_LENGTH = 2**19 - 1
 """The most coordinates of a block: those of one message of a training loop."""
 SAMPLE_LENGTH = 8192
-"""The most coordinates in the sample of a block. A cosine then has a standard error of about 0.01."""
+"""The most coordinates in the sample of a block. A cosine then has a standard error of about 0.02."""
+RUN_LENGTH = 16
+"""The adjacent coordinates whose mean does not count for the agreement. The weights of inputs that are positive, as
+those after a ReLU are, move up and down together whatever the labels mean."""
 UNRELATED = 0.12
 """The agreement up to which a neighbour has no trust. Sites whose labels differ reach 0 to 0.1."""
 RELATED = 0.22
@@ -91,15 +94,15 @@ class Probe(NamedTuple):
         trained = own[sample]
         learnt = self.learnt + (trained - self.start)
         rounds = self.rounds + bool((trained != self.start).any())
-        length = float(np.linalg.norm(learnt))
         pulled = trained - self.origins[0] - learnt
-        direction = learnt - ECHO * pulled
+        direction = _centre(learnt - ECHO * pulled)
+        length = float(np.linalg.norm(_centre(learnt)))
         origins = self.origins.copy()
         agreement = self.agreement.copy()
         evidence = self.evidence.copy()
         for row in np.flatnonzero(present):
             theirs = others[row][sample]
-            moved = theirs - origins[1 + row]
+            moved = _centre(theirs - origins[1 + row])
             distance = float(np.linalg.norm(moved))
             if not evidence[row] and distance > OTHER_START * length:
                 origins[1 + row] = theirs
@@ -112,7 +115,7 @@ class Probe(NamedTuple):
     def compute_pull(self, own: Vec, others: Mat, present: Mask, trust: Vec, strength: float) -> Vec:
         """Return the change of the block that this probe has just observed."""
         pull = np.zeros_like(own)
-        if not (self.rounds and trust.any()):
+        if not (strength and self.rounds and trust.any()):
             return pull
         last_update = float(np.linalg.norm(own[_sample(len(own))] - self.start))
         mean_update = float(np.linalg.norm(self.learnt)) / self.rounds
@@ -160,10 +163,11 @@ class MedianPull(Algorithm[State]):
     Update in round t, psi_k being x_k after local training: a_k+ = a_k + psi_k - x_k;
     x_k+ = psi_k + clip(s min(1, 2 / sqrt(t)) median{0, g_kl (psi_l - psi_k)}, r_k), coordinate by coordinate.
     The agreement c_kl is the cosine between a_k, less half of the rank's past pulls, and what neighbour l has moved
-    since the start, averaged over the rounds with the weights 1 / t. The trust g_kl rises from 0 at c_kl = 0.12 to 1 at
-    0.22, and that of a screen multiplies it. A rank moves only where most of its neighbours agree with it, so sites
-    whose labels conflict learn alone. The radius r_k is the root mean square of 2 a_k / t, and at most four times that
-    of the last update. Blocks of 524,287 parameters have their own c and r, measured on 8,192 of them.
+    since the start, both centred in runs of 16 coordinates, and averaged over the rounds with the weights 1 / t. The
+    trust g_kl rises from 0 at c_kl = 0.12 to 1 at 0.22, and that of a screen multiplies it. A rank moves only where
+    most of its neighbours agree with it, so sites whose labels conflict learn alone. The radius r_k is the root mean
+    square of 2 a_k / t, and at most four times that of the last update. Blocks of 524,287 parameters have their own c
+    and r, measured on 8,192 of them.
     Byzantine ranks: whatever neighbours send, a round moves no parameter by more than r_k. If they are at most half of
     the neighbours, each median lies between 0 and honest values. Within these they choose, which costs a part of the
     gain and lets a backdoor in. Weights of edges and of sites are not used.
@@ -256,11 +260,22 @@ def _split_into_blocks(length: int) -> list[slice]:
 
 @lru_cache(maxsize=8)
 def _sample(length: int) -> NDArray[np.int64]:
-    """Return evenly spread coordinates. Their gaps vary, or they could all lie in one column of a matrix."""
-    count = min(length, SAMPLE_LENGTH)
-    strata = np.arange(count)
+    """Return evenly spread runs of coordinates. Their gaps vary, or all could lie in the same columns of a matrix."""
+    if length <= SAMPLE_LENGTH:
+        return np.arange(length)
+    strata = np.arange(SAMPLE_LENGTH // RUN_LENGTH)
     golden_ratio = (1 + sqrt(5)) / 2
-    return ((strata + strata * golden_ratio % 1) * length / count).astype(np.int64)
+    starts = (strata + strata * golden_ratio % 1) * (length - RUN_LENGTH) / len(strata)
+    return (starts.astype(np.int64)[:, None] + np.arange(RUN_LENGTH)).ravel()
+
+
+def _centre(sampled: Vec) -> Vec:
+    """Subtract from each run its mean. A model of few runs is no network, and its mean may be all that is common."""
+    if len(sampled) < RUN_LENGTH**2:
+        return sampled
+    runs = sampled[: len(sampled) - len(sampled) % RUN_LENGTH].reshape(-1, RUN_LENGTH)
+    means = runs @ np.full(RUN_LENGTH, 1 / RUN_LENGTH, runs.dtype)
+    return np.ravel(runs - means[:, None])
 
 
 def _compute_median(rows: Mat) -> Vec:

@@ -1,0 +1,57 @@
+"""'auto' in a loop of one's own: chunk by chunk or with whole messages, and from checkpoints of earlier releases."""
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.algorithms.coupled._median_pull import BLOCK_LENGTH, _split_into_blocks
+from dmtl.peer._exchange.channels import split_into_chunks
+
+
+def train(size=600, rounds=range(4), method="auto", judged=False, as_list=False, resumed=None, **settings):
+    """Return the model and the state of each of three sites whose updates have a common part."""
+
+    def site():
+        with dmtl.join(topology="complete", method=method, **settings) as peer:
+            w = resumed[peer.rank][0].copy() if resumed else np.zeros(size, np.float32)
+            model = [w[: size // 3], w[size // 3 :]] if as_list else w
+            if resumed:
+                peer.load_state_dict(resumed[peer.rank][1])
+            for round in rounds:
+                for seed in ([round], [round, 1 + peer.rank]) if round else ():
+                    w += np.random.default_rng(seed).standard_normal(size, np.float32)
+                peer.average(model, judge=(lambda: 1.0) if judged else None)
+            return w, peer.state_dict()
+
+    return dmtl.spawn(site, ranks=3)
+
+
+def have_equal_models(sites, others):
+    return all(np.array_equal(site[0], other[0]) for site, other in zip(sites, others, strict=True))
+
+
+@pytest.mark.parametrize("size", [600, BLOCK_LENGTH + 1000])
+def test_chunks_of_a_list_and_whole_messages_of_a_flat_array_give_the_same_bits(size):
+    streamed = train(size, range(3), as_list=True)
+    assert have_equal_models(streamed, train(size, range(3), judged=True))  # A judge needs whole messages.
+    assert not have_equal_models(streamed, train(size, range(3), method="auto:0"))
+
+
+@pytest.mark.parametrize("size", [1, BLOCK_LENGTH, BLOCK_LENGTH + 1, 10**7])
+def test_the_blocks_of_a_run_are_the_chunks_of_a_loop(size):
+    blocks = [range(size)[block] for block in _split_into_blocks(size)]
+    assert [(block.start, len(block)) for block in blocks] == split_into_chunks(size)
+
+
+def test_a_resumed_loop_has_the_bits_of_a_whole_one():
+    assert have_equal_models(train(), train(rounds=range(2, 4), resumed=train(rounds=range(2))))
+
+
+def test_a_state_of_an_earlier_release_resumes_with_the_bounded_pull_however_often_it_is_saved():
+    # Before its first exchange, the state of release 0.4.0 differed from today's only by the missing key.
+    earlier = train(rounds=())
+    for _, state in earlier:
+        del state["earlier_auto"]
+    whole = train(rounds=range(2, 4), resumed=train(rounds=range(2), resumed=earlier))
+    assert have_equal_models(whole, train(method="bounded-pull"))
+    assert not have_equal_models(whole, train())
