@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 from sklearn.utils import _safe_indexing, check_array
 
 from dmtl.core.errors import ConfigError, unknown
-from dmtl.data._frame import _to_pandas
+from dmtl.data._frame import to_pandas
 
 __all__ = ["Features", "read_features", "read_task_names", "split_task_column"]
 
@@ -45,7 +45,7 @@ class Features(NamedTuple):
         """Return the frame as one of pandas; raise ConfigError if ``X`` is an array."""
         if self.frame is None:
             raise ConfigError("X is an array, and the model has columns of text. Give a data frame with these columns.")
-        return _to_pandas(self.frame)
+        return to_pandas(self.frame)
 
 
 def read_features(x: Any, estimator: Any) -> Features:

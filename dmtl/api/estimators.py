@@ -44,9 +44,15 @@ __all__ = ["MultiTaskClassifier", "MultiTaskRegressor"]
 ONLY = "all"
 """The name of the single task, if no tasks are given."""
 
-_DEFAULT_ALGORITHM = b"laplacian".decode()
-"""A string of its own, so that ``is`` tells the default from the user's choice of the same method. ``clone`` keeps its
-identity, and scikit-learn allows no sentinel class as a default."""
+
+def _copy_string(text: str) -> str:
+    """Return an equal string that is another object, whereas equal literals may be one and the same."""
+    return "".join(list(text))
+
+
+_DEFAULT_ALGORITHM = _copy_string("laplacian")
+"""``is`` tells this default from the user's choice of the same method, also after ``clone``. scikit-learn allows no
+sentinel class as a default."""
 _DEFAULT_WARNING = (
     "algorithm was left to its default, 'laplacian', which pulls neighbouring tasks together with a fixed strength; "
     "you probably mean algorithm='auto' or dmtl.fit. Name 'laplacian' to keep it without this warning."

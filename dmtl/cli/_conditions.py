@@ -14,10 +14,10 @@ __all__ = ["condition_lines"]
 
 def condition_lines(plan: Plan) -> list[Line]:
     """Return the section of ``dmtl check`` about time-varying links and imposed conditions."""
-    return [*_time_varying_lines(plan), *_imposed_lines(plan.conditions)]
+    return [*_describe_time_varying(plan), *_describe_imposed(plan.conditions)]
 
 
-def _time_varying_lines(plan: Plan) -> list[Line]:
+def _describe_time_varying(plan: Plan) -> list[Line]:
     """Describe the graph that changes, and whether it connects all ranks in time."""
     spec = plan.config.time_varying
     if plan.changing is None or spec is None:
@@ -36,7 +36,7 @@ def _time_varying_lines(plan: Plan) -> list[Line]:
     ]
 
 
-def _imposed_lines(imposed: Conditions) -> list[Line]:
+def _describe_imposed(imposed: Conditions) -> list[Line]:
     """Return a line for each kind of condition."""
     link = imposed.link
     splits = imposed.splits

@@ -28,6 +28,7 @@ __all__ = [
     "print_json",
     "print_sections",
     "print_table",
+    "say",
     "width",
 ]
 
@@ -42,6 +43,11 @@ class Line(NamedTuple):
     key: str
     value: Any
     text: str
+
+
+def say(text: str, warning: bool = False) -> None:
+    """Print a line to standard error, by one write: other ranks print too."""
+    print(f"dmtl: {'warning: ' if warning else ''}{text}\n", end="", file=sys.stderr, flush=True)
 
 
 def width() -> int:

@@ -36,7 +36,7 @@ def read_site(config: Config) -> Pool | None:
         if type(data) is not File or not data.place(0).is_file() or "{rank}" in data.path:
             return None
         pool = data.load(1, config.seed)
-    except ConfigError:  # the plan reports it
+    except ConfigError:  # The plan reports it.
         return None
     is_own = pool.task_count == 1 and (pool.labels or data.min_count or "{host}" in data.path)
     return replace(pool, min_count=data.min_count or MIN_COUNT) if is_own else None

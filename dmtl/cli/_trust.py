@@ -16,6 +16,7 @@ from pathlib import Path
 
 import click
 
+from dmtl.cli._console import say
 from dmtl.core.errors import ConfigError
 from dmtl.results.signature import is_signed
 from dmtl.runtime.mpi.world import launcher
@@ -47,7 +48,7 @@ class Trust:
             )
         self._known.add(location)
         if not self._quiet and launcher().rank == 0:
-            print(f"dmtl: runs the code {code}, which {files} names", file=sys.stderr, flush=True)
+            say(f"runs the code {code}, which {files} names")
 
 
 def _is_own(file: Path) -> bool:

@@ -22,11 +22,10 @@ from typing import Any
 
 import click
 
-from dmtl.cli._console import plural
+from dmtl.cli._console import plural, say
 from dmtl.cli._schedulers import SCHEDULERS, Job, Scheduler, seconds
 from dmtl.cli._time_limit import RANK, run_until_stopped
 from dmtl.cli.options import reader
-from dmtl.cli.start import say
 from dmtl.cli.study import count_runs, study_of
 from dmtl.core.errors import CompatibilityError, ConfigError, ResultsError
 from dmtl.data.partition import MoreTasksError

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import product
@@ -12,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.cli._console import plural
+from dmtl.cli._console import plural, say
 from dmtl.cli.check import cores
 from dmtl.cli.options import reader
 from dmtl.core.errors import ConfigError
@@ -75,7 +74,7 @@ def _measure_methods(board: Kept, rows: Sequence[str], seeds: int | None, data: 
     errors: Errors = {}
     for batch in measured(cells, board.seeds[: seeds or BOARD_SEEDS], data, jobs or cores()):
         errors |= batch
-        print(f"dmtl: {len(errors)} of {len(cells)} cells", file=sys.stderr, flush=True)
+        say(f"{len(errors)} of {len(cells)} cells")
     return errors
 
 
@@ -99,7 +98,7 @@ def measure(runs: Iterable[tuple[Place, dict[str, Any]]], folder: Path, jobs: in
         wanted[key_of(raw)] = cell, raw
     done = known(folder)
     todo = {key: raw for key, (_, raw) in wanted.items() if key not in done}
-    print(f"dmtl: {len(wanted)} runs, {len(wanted) - len(todo)} of them done", file=sys.stderr, flush=True)
+    say(f"{len(wanted)} runs, {len(wanted) - len(todo)} of them done")
     done |= {run.key: run for run in shown(compute(todo, folder, jobs or cores()), len(todo))}
     errors = defaultdict[Place, tuple[float, ...]](tuple)
     for key, (cell, _) in wanted.items():

@@ -52,4 +52,4 @@ for _module in (models, runs, catalogue, studies, clusters):
     for _member in (getattr(_module, name) for name in _module.__all__):
         if isinstance(_member, click.Command):
             cli.add_command(_member)
-cli.add_command(runs.rejoin, "join")  # its name in the release 71b63e5; ``dmtl.join`` is something else
+cli.add_command(runs.rejoin, "join")  # That is its former name; ``dmtl.join`` is something else.

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dmtl.cli._columns import Column, in_lines, tables
+from dmtl.cli._console import say
 from dmtl.legacy.keys import in_report
 from dmtl.results.report._fitted import read_fitted
 from dmtl.results.report.answer import answers, baseline_advice
@@ -61,7 +62,7 @@ def print_report(folders: tuple[str, ...], as_json: bool, html: bool, out: str |
     sentences = [sentence for fit in fitted for sentence in fit.describe()]
     sentences += [*answers(summaries), *baseline_advice(runs, summaries)]
     for sentence in warnings:
-        print(f"dmtl: warning: {sentence}", file=sys.stderr, flush=True)
+        say(sentence, warning=True)
     if as_json:
         flagged = {
             fit.name: [{"name": task.name, "reason": task.reason} for task in fit.model.flagged] for fit in fitted

@@ -5,14 +5,13 @@ from __future__ import annotations
 import csv
 import hashlib
 import json
-import sys
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from dmtl.cli._console import plural, print_table
+from dmtl.cli._console import plural, print_table, say
 from dmtl.cli.study import free_cores
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.results.folder import installed_version, json_value, writing
@@ -67,7 +66,7 @@ def print_study(name: str, data: str, quick: bool, seeds: int | None, out: str, 
     todo = {key: raw for key, raw in runs.items() if key not in done}
     workers = jobs or free_cores()
     time = "" if quick else f"; all of them take {_describe_duration(study, workers)}"
-    print(f"dmtl: {plural(len(runs), 'run')}, {len(runs) - len(todo)} of them done{time}", file=sys.stderr, flush=True)
+    say(f"{plural(len(runs), 'run')}, {len(runs) - len(todo)} of them done{time}")
     run = partial(_run, name, str(folder / DATA))
     done |= {result.key: result for result in shown(compute(todo, folder, workers, run=run), len(todo))}
     numbers = _collect_numbers(figures, keys, done, count)

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from dmtl.cli._console import say
 from dmtl.core.errors import DmtlError
 from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment._safeguard import name_defence
@@ -38,11 +39,6 @@ Settings = Callable[[], Mapping[str, Any]]
 
 SECONDS = 5.0
 """between lines of progress in a batch log"""
-
-
-def say(text: str, warning: bool = False) -> None:
-    """Print a line to standard error, by one write: other ranks print too."""
-    print(f"dmtl: {'warning: ' if warning else ''}{text}\n", end="", file=sys.stderr, flush=True)
 
 
 def describe_method(plan: Plan) -> str:

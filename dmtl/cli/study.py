@@ -6,7 +6,6 @@ import csv
 import json
 import os
 import re
-import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from importlib.util import find_spec
@@ -15,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from dmtl._inputs.text import csv_cell
-from dmtl.cli._console import format_bytes, plural
+from dmtl.cli._console import format_bytes, plural, say
 from dmtl.cli._diagnosis import local_ranks
 from dmtl.cli.check import cores
 from dmtl.cli.options import check_code, reader
@@ -58,7 +57,7 @@ def study_of(file: str, over: Sequence[str], seeds: int | None, **flags: Any) ->
     out = flags.pop("out", None) or f"runs/{file.rpartition('/')[2].removesuffix('.toml') or 'study'}"
     granted = flags.pop("trust_code", False)
     given = {key: value for key, value in flags.items() if value is not None and value != ()}
-    if file:  # as for settings files: somebody else's may name code
+    if file:  # Somebody else's file may name code.
         check_code([Path(file)], [*map(str, given.values()), *over], granted)
     return read_study(file, given, parse_over(over), seeds), out
 
@@ -72,7 +71,7 @@ def start_study(jobs: int, dry_run: bool, quiet: bool, part: str, mpi: bool, **o
             raise
         # These processes are no MPI ranks: one that fails must not ask the others, which may have ended.
         if is_first("study"):
-            print(f"dmtl: error: {error}", file=sys.stderr, flush=True)
+            say(f"error: {error}")
         return error.exit_code
     return 0
 
@@ -142,7 +141,7 @@ def _plan_runs(study: Study, number: int, dry: bool, mpi: bool) -> tuple[Grid, d
     suffix = "-mpi" if mpi else ""
     for values in combinations(study):
         raw = _settings(study, values)
-        raw["format"] = min(raw.get("format", number), number)  # further runs are comparable with those it has
+        raw["format"] = min(raw.get("format", number), number)  # Further runs stay comparable with earlier ones.
         raw |= {"transport": "sync"} if mpi and raw.get("transport", "auto") == "auto" else {}
         if "byzantine" in over:  # Leaving out the seeds on which a screen is overwhelmed would flatter it.
             raw.setdefault("force", True)
@@ -359,4 +358,4 @@ def _write(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
 
 def _say(text: str, quiet: bool) -> None:
     if not quiet:
-        print(f"dmtl: {text}", file=sys.stderr, flush=True)
+        say(text)

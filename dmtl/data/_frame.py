@@ -36,7 +36,7 @@ class Frame(File):
         if not hasattr(frame, "columns"):
             raise ConfigError(f"the data are of type {type(frame).__name__}. Give a data frame of pandas or polars.")
         source = copy(self)
-        object.__setattr__(source, "_frame", _to_pandas(frame))
+        object.__setattr__(source, "_frame", to_pandas(frame))
         return source
 
     @property
@@ -79,7 +79,7 @@ class Frame(File):
         return frame_table(self.path, self._frame, how)
 
 
-def _to_pandas(frame: Any) -> Any:
+def to_pandas(frame: Any) -> Any:
     """Return a frame of polars as one of pandas, column by column: ``to_pandas`` would need pyarrow."""
     if hasattr(frame, "iloc"):
         return frame

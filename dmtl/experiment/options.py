@@ -253,7 +253,7 @@ def experiment(function: F) -> F:
     return function
 
 
-def _only(*names: str) -> Callable[[F], F]:
+def select_options(*names: str) -> Callable[[F], F]:
     """Return a decorator that adds the options with these parameter names, and those in sections with these titles."""
 
     def add(function: F) -> F:

@@ -133,7 +133,7 @@ class _Network:
 
     def enough(self, changed: int, info: GraphInfo) -> int:
         step = _rounds_per_step(self._plan, info)
-        before = changed // _rounds_per_step(self._plan, self._job.info) * step
+        before = changed // _rounds_per_step(self._plan, self._plan.info) * step
         return min(before, info.diameter + STEPS * step) if self.warm else before
 
     def node(self, rank: int, silent: NDArray[np.int64]) -> tuple[Node, NDArray[np.intp]]:

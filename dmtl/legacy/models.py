@@ -18,7 +18,7 @@ from dmtl.formats.settings import format_of
 from dmtl.results.checkpoints import Saved
 from dmtl.results.earlier.digests import has_data
 from dmtl.results.files import first_start, read_arrays, read_config
-from dmtl.results.model_file import packed_predictors
+from dmtl.results.model_file import pack_predictors
 
 __all__ = ["model_files"]
 
@@ -52,4 +52,4 @@ def _model_file(job: Plan, saved: Saved, rank: int, place: Place) -> bytes:
         raise ResultsError(f"{place} is damaged. Bring back the file of rank {rank}.")
     models, shares = node.algorithm.predictors(saved.load(node, int(arrays["round"]), job).model)
     # A method that has started anew may have left the stored model.
-    return packed_predictors(job, node, models if len(models) > 1 else np.array([arrays["model.x"]]), shares)
+    return pack_predictors(job, node, models if len(models) > 1 else np.array([arrays["model.x"]]), shares)

@@ -55,7 +55,7 @@ def compute_outputs(model: Model, inputs: Mat) -> Mat:
     facts = model.facts
     # A task evaluates its test rows, so new ones are predicted by the same code.
     count = inputs.shape[0]
-    training = inputs[[0, 0]] if count else np.zeros((2, inputs.shape[1]))  # a batch norm needs two rows
+    training = inputs[[0, 0]] if count else np.zeros((2, inputs.shape[1]))  # A batch norm needs two rows.
     data = Dataset(training, np.zeros(2), inputs[:0], np.zeros(0), inputs, np.zeros(count), classes=facts.classes)
     task = make("task", facts.task).build(replace(data, level=facts.level, unit=facts.unit))
     pairs = zip(model.models, model.statistics, strict=True)

@@ -121,10 +121,10 @@ class ModelChoice:
         models = [model for model in self._models.values() if not model.facts.byzantine]
         if not models or len({model.models.shape for model in models}) > 1:
             return None
-        if len(models) == 1:  # it agrees with itself, which says nothing about the models of other sites
+        if len(models) == 1:  # It agrees with itself, which says nothing about the models of other sites.
             return models[0] if self._facts.one_model or self._facts.ranks == 1 else None
         stacked = np.array([model.models for model in models])
         scales = np.array([[*each.mean, *each.deviation, each.facts.level, each.facts.unit] for each in models])
         mean = stacked.mean(axis=0)
-        apart = np.abs(stacked - mean).max() > _EQUAL * max(np.abs(mean).max(), np.finfo(np.float64).tiny)
-        return None if apart or np.ptp(scales, axis=0).any() else models[0]._replace(models=mean, own=None)
+        differ = np.abs(stacked - mean).max() > _EQUAL * max(np.abs(mean).max(), np.finfo(np.float64).tiny)
+        return None if differ or np.ptp(scales, axis=0).any() else models[0]._replace(models=mean, own=None)

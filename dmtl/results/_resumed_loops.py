@@ -25,7 +25,7 @@ def mark_finished(run_folder: str, log_folder: str, rank: int) -> None:
     root = Path(run_folder).expanduser()
     folder = Path(log_folder).expanduser()
     if run_folder and folder.parent == root and (root / "config.toml").exists():
-        with suppress(OSError):  # the training is complete without it
+        with suppress(OSError):  # The training is complete without it.
             folder.mkdir(exist_ok=True)
             (folder / _END_FILE.format(rank)).touch()
 

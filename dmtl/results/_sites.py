@@ -79,7 +79,7 @@ def find_gaps(events: Iterable[Mapping[str, Any]], rounds: float = inf) -> list[
         elif event["event"] == "lost" and neighbour not in open_gaps:
             why = str(event.get("why", ""))
             earlier = next((gap for gap in reversed(gaps) if gap.neighbour == neighbour), None)
-            if earlier and round <= _end(earlier):  # the new edge was never used
+            if earlier and round <= _end(earlier):  # The new edge was never used.
                 earlier.end = None
                 open_gaps[neighbour] = earlier
             elif not why.startswith("has left"):
@@ -115,7 +115,7 @@ def site_warnings(folder: Path, with_dead: bool = True) -> list[str]:
                 byzantine.add(rank)
             if events[-1]["event"] == "stopped":
                 stopped_at[rank] = events[-1].get("round", 0)
-    for site in sites.values():  # a rank that a signal has stopped says so itself, and was not cut off
+    for site in sites.values():  # A rank that a signal has stopped says so itself, and was not cut off.
         site.gaps = [gap for gap in site.gaps if gap.first < stopped_at.get(gap.neighbour, inf)]
         if not with_dead:
             site.gaps = [gap for gap in site.gaps if gap.why != "died" or gap.end is not None]

@@ -138,7 +138,7 @@ def unflatten(like: Any, arrays: Mapping[str, Any], path: str = "") -> Any:
         return type(like)(*parts) if hasattr(like, "_fields") else tuple(parts)
     if path not in arrays:
         raise ResultsError(f"the checkpoint has no {path!r}. It is of another method or version.")
-    if hasattr(like, "from_checkpoint"):  # an object that ``flatten`` has converted to an array
+    if hasattr(like, "from_checkpoint"):  # ``flatten`` has converted this object to an array.
         return like.from_checkpoint(arrays[path])
     value = arrays[path]
     expected = np.asarray(like)
@@ -188,16 +188,16 @@ def guaranteed_round(plan: Plan, node: Node) -> GuaranteedRound:
     if not node.message_shape[0]:
         return lambda round: 0  # Without messages no rank waits for another.
     if plan.changing:
-        return lambda round: _reached_by_all(plan, node.view.rank, round)
+        return lambda round: _find_common_round(plan, node.view.rank, round)
     # On a static graph the lag is the same in every round.
     if any(kind.attack and kind.attack.rushing for kind in plan.byzantine.values()):
-        lag = _NEVER - _reached_by_all(plan, node.view.rank, _NEVER)
+        lag = _NEVER - _find_common_round(plan, node.view.rank, _NEVER)
     else:  # Each link is visited once, and not once for each round of the lag.
         lag = eccentricity(plan.topology.mixing.links, [node.view.rank])
     return lambda round: max(0, round - lag)
 
 
-def _reached_by_all(plan: Plan, rank: int, round: int) -> int:
+def _find_common_round(plan: Plan, rank: int, round: int) -> int:
     """Return the latest round that all ranks must have reached when ``rank`` has reached ``round``.
 
     A rank that has ended a round has received the messages of its neighbours in that round, so these have reached it.

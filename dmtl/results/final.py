@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
 from dmtl.results.checkpoints import Origin, checkpoint, pack_state
-from dmtl.results.model_file import packed_model
+from dmtl.results.model_file import pack_model
 
 __all__ = ["final_members"]
 
@@ -21,5 +21,5 @@ def final_members(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]
             continue
         saved = checkpoint(state)._replace(model=shortened)
         yield f"rank-{rank:04d}.npz", pack_state(saved, Origin(plan.run_identity, state.view.rank))
-        if model := packed_model(plan, node, state):
+        if model := pack_model(plan, node, state):
             yield f"rank-{rank:04d}.safetensors", model

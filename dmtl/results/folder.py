@@ -236,7 +236,7 @@ def _mpi_library() -> str:
 
 def json_value(value: Any) -> Any:
     """Return arrays as lists, numpy numbers as numbers, NaN and infinity as None."""
-    if isinstance(value, float):  # the most frequent case
+    if isinstance(value, float):  # This is the most frequent case.
         return value if isfinite(value) else None
     if isinstance(value, str | int):
         return value

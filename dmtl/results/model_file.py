@@ -22,7 +22,7 @@ from dmtl.experiment.saved_models import Facts, Model
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES, FORMAT
 from dmtl.results._model_choice import trains_one_model
 
-__all__ = ["model_of", "packed_model", "packed_predictors"]
+__all__ = ["model_of", "pack_model", "pack_predictors"]
 
 
 def model_of(plan: Plan, node: Node, state: NodeState) -> Model | None:
@@ -33,13 +33,13 @@ def model_of(plan: Plan, node: Node, state: NodeState) -> Model | None:
     return _describe_model(plan, node, models, shares, node.algorithm._inference(state.model, node.task))
 
 
-def packed_model(plan: Plan, node: Node, state: NodeState) -> bytes:
+def pack_model(plan: Plan, node: Node, state: NodeState) -> bytes:
     """Return a rank's model as a file; empty where it has none."""
     model = model_of(plan, node, state)
     return _pack(model, node) if model else b""
 
 
-def packed_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None = None) -> bytes:
+def pack_predictors(plan: Plan, node: Node, models: Mat, shares: Vec, inference: Inference | None = None) -> bytes:
     """Return the file of a rank that predicts by ``models`` (k, d), with these ``shares`` (k,)."""
     return _pack(_describe_model(plan, node, models, shares, inference), node)
 

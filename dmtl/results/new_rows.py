@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.data._frame import _to_pandas
+from dmtl.data._frame import to_pandas
 from dmtl.data.sparse import compressed
 from dmtl.data.tables._row_values import read_exposure
 from dmtl.data.tables.features import features, read_cells
@@ -70,7 +70,7 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
     tasks = None
     table = None
     if hasattr(x, "columns"):
-        frame = _to_pandas(x)
+        frame = to_pandas(x)
         x, names, notes = frame_rows(facts, frame)
         how = reading_for(facts, Reading())
         if known_tasks and not task and names is not None:
@@ -196,7 +196,7 @@ def _infer_schema(facts: Facts, table: Table) -> Schema:
 
 def frame_rows(facts: Facts, frame: Any) -> tuple[Any, Text | None, list[str]]:
     """Return the features of a data frame, the task of each row if a column names it, and notes."""
-    frame = _to_pandas(frame) if hasattr(frame, "to_pandas") else frame
+    frame = to_pandas(frame) if hasattr(frame, "to_pandas") else frame
     how = reading_for(facts, Reading())
     notes = list[str]()
     has_formula = facts.schema and facts.schema.formula

@@ -73,7 +73,7 @@ def write_onnx(model: Model, path: Path) -> None:
             if number:
                 output = graph.node({"relu": "Relu", "tanh": "Tanh"}[settings.activation], output)
             output = graph.node("Gemm", output, graph.constant(matrix), graph.constant(bias))
-        if facts.classes and LINKS[name] == "Hardmax":  # onnxruntime has that operator in single precision only
+        if facts.classes and LINKS[name] == "Hardmax":  # onnxruntime has that operator in single precision only.
             best = graph.node("Equal", graph.node("ArgMax", output, axis=1), graph.constant(np.arange(facts.classes)))
             output = graph.node("Cast", best, to=TensorProto.DOUBLE)
         elif facts.classes:

@@ -63,7 +63,7 @@ class Recorder:
             # The name of a file in it need not be Unicode.
             self._write("failed", error=f"{type(error).__name__}: {error}".encode(errors="replace").decode())
 
-    def observed(self, node: Node, state: NodeState) -> dict[str, Any]:
+    def observe(self, node: Node, state: NodeState) -> dict[str, Any]:
         """Return what an evaluation says of the messages and the method of any node of the run, or of a batch."""
         view = state.view
         inbox = state.inbox
@@ -112,7 +112,7 @@ def begin_all(files: HostFiles, plan: Plan, nodes: Sequence[Node], number: int, 
 def _begin(recorders: Sequence[Recorder], resumed: int | None) -> None:
     files = recorders[0].files
     plan = recorders[0]._plan
-    again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0}  # see ``files.read_events``
+    again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0}  # See ``files.read_events``.
     common = again | _describe_run(plan) | {"defence": name_defence(plan)}
     notes = _describe_defence(plan)
 
@@ -148,7 +148,7 @@ def record_all(
     observed: Sequence[Mapping[str, Any]],
     more: Sequence[Mapping[str, float]],
 ) -> None:
-    """Write an evaluation of each node of a process: its loss and metrics, ``Recorder.observed``, and ``more``.
+    """Write an evaluation of each node of a process: its loss and metrics, ``Recorder.observe``, and ``more``.
 
     Raises ResultsError if another run has taken over the folder.
     """

@@ -202,7 +202,7 @@ class RunFiles(Observer):
         """Write a line for each node."""
         recorders = [self._recorders[node.view.rank] for node in evaluation.nodes]
         more = [{"clock": clock} for clock in evaluation.clocks] or [{}] * len(recorders)
-        record_all(recorders, evaluation.round, evaluation.numbers, evaluation.of_all(recorders[0].observed), more)
+        record_all(recorders, evaluation.round, evaluation.numbers, evaluation.of_all(recorders[0].observe), more)
 
     def note(self, event: str, about: Collection[int] | None, **values: Any) -> None:
         """Write another event; see ``Run.note``."""

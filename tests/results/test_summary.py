@@ -12,7 +12,7 @@ from dmtl.core._inference import Flag, Inference
 from dmtl.experiment._stored_inference import OwnPosterior, compress_own, own_arrays, read_own
 from dmtl.experiment.config import load
 from dmtl.experiment.saved_models import read_models, unpacked_model
-from dmtl.results.model_file import packed_predictors
+from dmtl.results.model_file import pack_predictors
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
 
@@ -61,7 +61,7 @@ def model_files(frame, tmp_path, **changes):
         *(np.tile(effects, (SITES, 1)).astype("f4"), np.full((SITES, size), 0.1, "f4"), np.ones(SITES, "f4")),
         *(np.zeros(SITES, np.int64), np.full((SITES, 2), -1)),
     )._replace(**changes)
-    return [packed_predictors(job, node, effects[None], np.ones(1), inference) for node in nodes]
+    return [pack_predictors(job, node, effects[None], np.ones(1), inference) for node in nodes]
 
 
 def trained(files):

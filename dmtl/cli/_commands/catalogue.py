@@ -56,7 +56,7 @@ def check(as_json: bool, b: int | None, hosts: int, **flags: Any) -> None:
 
     Shows how the data are understood, the graph, the guarantees of the screen, traffic, memory and start-up.
     """
-    import_module("dmtl.cli.start")  # as each rank does, and before what only this command needs
+    import_module("dmtl.cli.start")  # Each rank loads this, so it is timed before the modules of this command.
     loading = process_time()
     from dmtl.cli.check import print_check
 

@@ -12,7 +12,7 @@ import click
 from dmtl._inputs.advice import FIT_TABLE_OPTIONS
 from dmtl.cli.options import Sectioned, check_code
 from dmtl.core.errors import ResultsError
-from dmtl.experiment.options import _only
+from dmtl.experiment.options import select_options
 
 __all__ = ["export", "fit", "predict", "summary"]
 
@@ -97,7 +97,7 @@ _FIT_ARGUMENTS = (
     help="A site tells others only texts and statistics of so many rows. Default: 3 if sites cannot read each "
     "other's files, otherwise 1.",
 )
-@_only(
+@select_options(
     *("tasks", "weights", "time_varying", "ranks", "rounds", "seed"),
     *("Byzantine ranks", "Links, late and lost ranks", "Processes", "Settings from files"),
 )

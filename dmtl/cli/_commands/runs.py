@@ -29,11 +29,11 @@ def run(print_config: bool, quiet: bool, **flags: Any) -> int:
       dmtl run --data table.csv,target=COLUMN,task=COLUMN --algorithm auto
     """
     first = "dmtl.cli.start" not in sys.modules
-    gc.disable()  # modules make many objects, and all of them stay
+    gc.disable()  # Modules make many objects, and all of them stay.
     from dmtl.cli.start import start
 
     if first:
-        gc.freeze()  # nor need later collections visit them, the one at exit included
+        gc.freeze()  # Later collections, also the one at exit, need not visit them.
     gc.enable()
     settings = reader(flags)
     if print_config:

@@ -157,16 +157,16 @@ def _smooth_hinge(x: Mat, y: Vec, tau: float) -> Function:
     count = len(y)
     ridge = RIDGE * np.eye(x.shape[1])
 
-    def scaled_loss(w: Vec) -> Vec:
+    def scale_loss(w: Vec) -> Vec:
         loss: Vec = (1 - y * (x @ w)) / tau
         return loss
 
     def sigmoid(w: Vec) -> Vec:
-        value: Vec = 0.5 * (1 + np.tanh(scaled_loss(w) / 2))
+        value: Vec = 0.5 * (1 + np.tanh(scale_loss(w) / 2))
         return value
 
     def value(w: Vec) -> float:
-        return float(np.mean(tau * np.logaddexp(0, scaled_loss(w)))) + RIDGE / 2 * float(w @ w)
+        return float(np.mean(tau * np.logaddexp(0, scale_loss(w)))) + RIDGE / 2 * float(w @ w)
 
     def gradient(w: Vec) -> Vec:
         slope: Vec = RIDGE * w - x.T @ (y * sigmoid(w)) / count

@@ -47,7 +47,7 @@ def compare(runs: Sequence[Run]) -> tuple[list[RunReport], list[str]]:
     names = _name_runs(runs)
     baselines = [number for number, run in enumerate(runs) if run.algorithm == "local" and not _has_failed(run)]
     summaries = []
-    others: dict[str, list[str]] = {}  # runs tested on other rows than the one they are compared with
+    others: dict[str, list[str]] = {}  # These runs are tested on other rows than their baselines.
     for number, run in enumerate(runs):
         chosen = min((_distance(runs[other], run), other) for other in baselines)[1] if baselines else 0
         if differ := _find_differences(runs[chosen], run, TEST_SETTINGS):

@@ -255,44 +255,25 @@ def _pictures_of_test_rows(summaries: Sequence[RunReport]) -> Iterator[Picture]:
 
 
 def _pictures_of_trust(runs: Sequence[Run], summaries: Sequence[RunReport]) -> Iterator[Picture]:
-    """Yield the graphs of runs with Byzantine ranks or varying trust, then that trust over time and as matrices."""
+    """Yield the graphs of runs with Byzantine ranks or varying trust, and that trust over time and as matrices."""
     from dmtl.results.report.figures import png
     from dmtl.results.report.trust_map import trust_map
     from dmtl.results.report.trust_matrices import trust_matrices
 
-    numbered = [(index, *pair) for index, pair in enumerate(zip(runs, summaries, strict=True))]
-    # A mixed model weighs the summaries in its last fit, so its trust has no course over the rounds.
-    varying = [one for one in numbered if one[1].algorithm != "mixed-model" and trust_varies(one[1])]
-    for index, run, summary in numbered:
-        if run.size > _MOST_ON_GRAPH or not (run.byzantine or trust_varies(run)):
-            continue
-        alt = f"Graph of {summary.name}, its links coloured by trust."
-        content = png(trust_map(run, summary.name))
-        yield Picture(
-            "graph", _file_name("trust", index, summary.name), content, summary.name, alt, _trust_caption(summary)
-        )
-    for index, run, summary in varying:
-        if figure := trust_history(run, summary.name):
-            alt = f"Trust over time in {summary.name}: a row per link, honest and Byzantine neighbours in two panels."
-            yield Picture(
-                "history",
-                _file_name("history", index, summary.name),
-                png(figure),
-                summary.name,
-                alt,
-                _status_caption(summary),
-            )
-    for index, run, summary in varying:
-        if figure := trust_matrices(run, summary.name):
-            alt = f"Matrices of trust in {summary.name} at some rounds: receivers by senders."
-            yield Picture(
-                "matrix",
-                _file_name("matrix", index, summary.name),
-                png(figure),
-                summary.name,
-                alt,
-                _trust_caption(summary),
-            )
+    for index, (run, summary) in enumerate(zip(runs, summaries, strict=True)):
+        name = summary.name
+        varies = trust_varies(run)
+        if run.size <= _MOST_ON_GRAPH and (run.byzantine or varies):
+            alt = f"Graph of {name}, its links coloured by trust."
+            content = png(trust_map(run, name))
+            yield Picture("graph", _file_name("trust", index, name), content, name, alt, _trust_caption(summary))
+        if varies and (figure := trust_history(run, name)):
+            alt = f"Trust over time in {name}: a row per link, honest and Byzantine neighbours in two panels."
+            caption = _status_caption(summary)
+            yield Picture("history", _file_name("history", index, name), png(figure), name, alt, caption)
+        if varies and (figure := trust_matrices(run, name)):
+            alt = f"Matrices of trust in {name} at some rounds: receivers by senders."
+            yield Picture("matrix", _file_name("matrix", index, name), png(figure), name, alt, _trust_caption(summary))
 
 
 _FOREST = (
