@@ -106,7 +106,7 @@ class Datasets:
         notes = []
         for rank in ranks:
             if not self.may_disclose(rank):
-                needed = f"min_count={self.pool.min_count} training rows"
+                needed = f"min_count={self.pool.min_count} {'groups of ' if self.pool.is_nested else ''}training rows"
                 effect = "adds nothing to common statistics"
             elif rank in self._withheld:
                 needed = f"{ROWS_PER_PARAMETER} training rows for each of {self._withheld[rank]} parameters"
@@ -183,6 +183,8 @@ class Datasets:
         training = self._division(rank) % 3 == 0
         if self.pool.weights is not None:
             training &= self.pool.weights[self.rows[rank]] > 0
+        if self.pool.is_nested and not self._gate.allows(len(np.unique(self.pool.group[self.rows[rank]][training]))):
+            return 0  # The rows of one or two patients would describe those patients.
         return int(training.sum())
 
     def attacks(self, rank: int) -> bool:
