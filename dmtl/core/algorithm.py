@@ -1,4 +1,4 @@
-"""The base classes of learning methods, and the requirements that a method can declare.
+"""The base classes of learning methods.
 
 Shapes use these letters: ``d`` parameters of a model, ``f`` vectors in a message, ``k_in`` and ``k_out`` incoming and
 outgoing neighbours.
@@ -6,7 +6,6 @@ outgoing neighbours.
 
 from __future__ import annotations
 
-import enum
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -17,7 +16,9 @@ import numpy as np
 
 from dmtl.core._inference import Inference
 from dmtl.core._joint import GatherHashes, JointRounds
-from dmtl.core.arrays import Block, Mask, Mat, Vec
+from dmtl.core._mix import Mix
+from dmtl.core._needs import Needs, Recovery
+from dmtl.core.arrays import Block, Mat, Vec
 from dmtl.core.messages import Inbox, View
 from dmtl.core.piece import Piece, default
 from dmtl.core.schedules import Schedule
@@ -35,147 +36,6 @@ class ModelState(Protocol):
 
 
 S = TypeVar("S", bound=ModelState)
-
-
-class Needs(enum.Flag):
-    """The requirements of a method on the task, the graph and the transport.
-
-    A method declares them in its attribute ``needs``. They are checked before round 0, and an error message names a
-    compatible alternative.
-
-    Examples
-    --------
-    >>> from dmtl import Needs
-    >>> needs = Needs.UNDIRECTED | Needs.SMOOTH
-    >>> Needs.SMOOTH in needs
-    True
-    """
-
-    NOTHING = 0
-    """No requirement."""
-    PROX = enum.auto()
-    """The task has a proximal map: it is ``Proximable``."""
-    FRESH = enum.auto()
-    """Every message arrives in the round in which it was sent, because stale messages would break an invariant."""
-    UNDIRECTED = enum.auto()
-    """Every link goes both ways."""
-    DOUBLY_STOCHASTIC = enum.auto()
-    """The rows and the columns of the mixing matrix sum to one."""
-    EDGEWISE = enum.auto()
-    """The method reads each neighbour's message separately. It may ask a screen for trust, but not for an average."""
-    UNSCREENED = enum.auto()
-    """The method never calls the screen, so the choice of screen has no effect."""
-    SMOOTH = enum.auto()
-    """The task knows the Lipschitz constant of its gradient: it is ``Smooth``."""
-    STATIC = enum.auto()
-    """Every link works in every round, because the method uses the spectrum of the graph."""
-    CURVED = enum.auto()
-    """The task has a Hessian: it is ``Curved``."""
-    DUAL = enum.auto()
-    """The task has a dual problem: it is ``Dual``."""
-    WEIGHTED = enum.auto()
-    """The task accepts row weights and blends predictions: it is ``Weighted``."""
-    CLIPPING = enum.auto()
-    """The task clips the gradient of each row: it is ``Clipping``."""
-    REWEIGHTING = enum.auto()
-    """The task weights rows by their losses: it is ``Reweighting``."""
-    LIKELIHOOD = enum.auto()
-    """The task is the likelihood of a linear model: it is a ``Likelihood``."""
-
-
-class Recovery(enum.Enum):
-    """What the surviving ranks do when a rank dies or rejoins. The value is the sentence for the manual."""
-
-    GOES_ON = "the survivors go on, and a rank may return"
-    """A neighbour that falls silent, or rejoins with an old state, leaves no lasting error."""
-    RESTARTS = "the survivors start again from their models, and so do all when a rank returns"
-    """Sums, dual variables or stored messages include the dead rank, but ranks may start from different models."""
-    REPEATS = "the survivors start again from the beginning, and so do all when a rank returns"
-    """As ``RESTARTS``, but all ranks must start from the same model, or the method ignores its initial model."""
-    STOPS = "the survivors stop with their last models, and no rank may return"
-    """The method can neither continue nor restart, because its settings name ranks or it has a privacy budget."""
-
-
-class Mix(ABC):
-    """The screen, bound to this round's messages. Averaging methods reach their neighbours only through it.
-
-    `Algorithm.step` receives one as its argument ``mix``.
-    """
-
-    __slots__ = ()
-
-    @abstractmethod
-    def __call__(self, row: int = 0, own: Vec | None = None) -> Vec:
-        """Compute the robust weighted average of one vector of all messages.
-
-        Parameters
-        ----------
-        row : int, default=0
-            Which of the ``f`` vectors of a message to average.
-        own : ndarray of shape (d,), optional
-            A replacement for the vector that this rank sent.
-
-        Returns
-        -------
-        ndarray of shape (d,)
-            The average.
-        """
-
-    def into(self, out: Vec) -> bool:
-        """Offer a buffer for the next average, to avoid allocating a large vector.
-
-        Parameters
-        ----------
-        out : ndarray of shape (d,)
-            The buffer.
-
-        Returns
-        -------
-        bool
-            Whether the next average may be written into it.
-        """
-        return False
-
-    @abstractmethod
-    def trust(self, row: int = 0, own: Vec | None = None) -> Vec:
-        """Compute how much of each neighbour's message the screen would use.
-
-        Parameters
-        ----------
-        row : int, default=0
-            Which of the ``f`` vectors of a message to judge.
-        own : ndarray of shape (d,), optional
-            A replacement for the vector that this rank sent.
-
-        Returns
-        -------
-        ndarray of shape (k_in,)
-            A fraction between 0 and 1 for each neighbour; 0 if its message was rejected.
-        """
-
-    @abstractmethod
-    def reject(self, rows: Mask) -> None:
-        """Treat some messages as missing for the rest of this step.
-
-        Parameters
-        ----------
-        rows : ndarray of bool, of shape (k_in,)
-            True for the messages to reject.
-        """
-
-    @abstractmethod
-    def use(self, messages: Block, there: Mask, weights: Vec) -> None:
-        """Average other messages for the rest of this step, such as the last ones received over a lossy link.
-
-        Parameters
-        ----------
-        messages : ndarray of shape (k_in, f, d)
-            The replacement messages.
-        there : ndarray of bool, of shape (k_in,)
-            True for the messages that are present.
-        weights : ndarray of shape (1 + k_in,)
-            The mixing weights, this rank's own first.
-        """
 
 
 class Method(Piece, ABC):

@@ -1,0 +1,91 @@
+"""The screen as a method sees it. ``mixing`` implements this interface."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+
+from dmtl.core.arrays import Block, Mask, Vec
+
+__all__ = ["Mix"]
+
+
+class Mix(ABC):
+    """The screen, bound to this round's messages. Averaging methods reach their neighbours only through it.
+
+    `Algorithm.step` receives one as its argument ``mix``.
+    """
+
+    __slots__ = ()
+
+    @abstractmethod
+    def __call__(self, row: int = 0, own: Vec | None = None) -> Vec:
+        """Compute the robust weighted average of one vector of all messages.
+
+        Parameters
+        ----------
+        row : int, default=0
+            Which of the ``f`` vectors of a message to average.
+        own : ndarray of shape (d,), optional
+            A replacement for the vector that this rank sent.
+
+        Returns
+        -------
+        ndarray of shape (d,)
+            The average.
+        """
+
+    def into(self, out: Vec) -> bool:
+        """Offer a buffer for the next average, to avoid allocating a large vector.
+
+        Parameters
+        ----------
+        out : ndarray of shape (d,)
+            The buffer.
+
+        Returns
+        -------
+        bool
+            Whether the next average may be written into it.
+        """
+        return False
+
+    @abstractmethod
+    def trust(self, row: int = 0, own: Vec | None = None) -> Vec:
+        """Compute how much of each neighbour's message the screen would use.
+
+        Parameters
+        ----------
+        row : int, default=0
+            Which of the ``f`` vectors of a message to judge.
+        own : ndarray of shape (d,), optional
+            A replacement for the vector that this rank sent.
+
+        Returns
+        -------
+        ndarray of shape (k_in,)
+            A fraction between 0 and 1 for each neighbour; 0 if its message was rejected.
+        """
+
+    @abstractmethod
+    def reject(self, rows: Mask) -> None:
+        """Treat some messages as missing for the rest of this step.
+
+        Parameters
+        ----------
+        rows : ndarray of bool, of shape (k_in,)
+            True for the messages to reject.
+        """
+
+    @abstractmethod
+    def use(self, messages: Block, there: Mask, weights: Vec) -> None:
+        """Average other messages for the rest of this step, such as the last ones received over a lossy link.
+
+        Parameters
+        ----------
+        messages : ndarray of shape (k_in, f, d)
+            The replacement messages.
+        there : ndarray of bool, of shape (k_in,)
+            True for the messages that are present.
+        weights : ndarray of shape (1 + k_in,)
+            The mixing weights, this rank's own first.
+        """
