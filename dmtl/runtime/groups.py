@@ -65,10 +65,9 @@ class Places(NamedTuple):
 
         In that order, so both ends agree on it.
         """
-        source = self.links.source
-        ends = self.process[source], self.process[self.links.target]
-        single = np.isin(source, np.fromiter(self.edgewise, np.int64, len(self.edgewise)))
-        rows = np.column_stack((*ends, source, np.where(single, self.links.target, ALL)))
+        ends = self.process[self.links.source], self.process[self.links.target]
+        single = np.isin(self.links.source, np.fromiter(self.edgewise, np.int64, len(self.edgewise)))
+        rows = np.column_stack((*ends, self.links.source, np.where(single, self.links.target, ALL)))
         return np.unique(rows[ends[0] != ends[1]], axis=0)
 
 

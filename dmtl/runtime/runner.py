@@ -214,12 +214,11 @@ class Runner:
 
     def advance(self, until: int) -> None:
         """Play rounds until that many are done, the method terminates, or the run is stopped."""
-        backend = self.backend
         every = self.plan.config.checkpoint_every
-        while self.round < until and not (backend.signal or self._deaths.stops):
+        while self.round < until and not (self.backend.signal or self._deaths.stops):
             end = next_checkpoint(self.round, every, until)
-            backend.signals.set_stop(end)
-            self.states = self._deaths.sound(backend.play(self.states))
+            self.backend.signals.set_stop(end)
+            self.states = self._deaths.sound(self.backend.play(self.states))
             if every and self.round % every == 0:
                 self.save(self.states)
             if self.round < end or have_terminated(self.nodes, self.states):

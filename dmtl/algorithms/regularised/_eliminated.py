@@ -85,9 +85,8 @@ class Eliminated(Accelerated[Any]):
         roots = self.lifted.info.roots
         if not state.mean.complete(roots):
             received = inbox.messages[:, 0]
-            valid = inbox.valid
-            missed = np.maximum(state.missed, np.where(valid, received[:, -1] != 0, True).any())
-            state = state._replace(mean=state.mean.updated(received[:, :-1], valid, roots), missed=missed)
+            missed = np.maximum(state.missed, np.where(inbox.valid, received[:, -1] != 0, True).any())
+            state = state._replace(mean=state.mean.updated(received[:, :-1], inbox.valid, roots), missed=missed)
         return self._newton_step(state, task) if state.mean.complete(roots) else state
 
     def steps_taken(self, state: Any) -> int | None:

@@ -84,7 +84,7 @@ class Swept(Voted):
     def send(self, state: Any, view: View) -> tuple[Vec, ...] | Block:
         """Send the method's message, or the poll."""
         if not state.asking:
-            return self._get_choice(state).algorithm.send(state.inner, self._make_inner_view(state, view))
+            return self._get_method(state).send(state.inner, self._make_inner_view(state, view))
         numbers = (state.results if state.votes.complete(self.reach.roots) else state.votes).x
         return (np.concatenate((numbers, np.zeros(self.shape[1] - len(numbers), numbers.dtype))),) * self.shape[0]
 

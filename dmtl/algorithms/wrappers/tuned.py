@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Any, NamedTuple, cast
@@ -14,8 +14,7 @@ from dmtl.algorithms.wrappers.until import held_out_loss, make_pause_message
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.stacked import SplitError
 from dmtl.core._batched.stacked_task import StackedTask
-from dmtl.core._inference import Inference
-from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Task, Vec, View
+from dmtl.core.types import Algorithm, Block, Inbox, Mix, Task, Vec, View
 
 __all__ = ["AS_GOOD", "Choice", "Path", "State", "Tuned"]
 
@@ -112,13 +111,13 @@ class Tuned(Wrapped[State]):
             return f"{state.stage} of {len(state.losses)} settings were tried"
         indices = self._get_indices(state)
         chosen = ", ".join(path.labels[index] for path, index in zip(self.paths, indices, strict=True))
-        return f"chosen: {chosen}; {self._get_choice(state).algorithm.ending(state.inner)}"
+        return f"chosen: {chosen}; {self._get_method(state).ending(state.inner)}"
 
     def send(self, state: State, view: View) -> tuple[Vec, ...] | Block:
         """Send the method's message, or the number of the question."""
         if state.asking:
             return make_pause_message(state.asked, self.reach, self.shape, state.x.dtype)
-        return self._get_choice(state).algorithm.send(state.inner, self._make_inner_view(state, view))
+        return self._get_method(state).send(state.inner, self._make_inner_view(state, view))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take the step of the present run, or one round of the question after it."""
@@ -138,20 +137,8 @@ class Tuned(Wrapped[State]):
             state._replace(asked=Question.begun(loss, has_rows, inner.x.dtype), asking=True), view
         )
 
-    def predictors(self, state: State) -> tuple[Mat, Vec]:
-        """Return those of the present run."""
-        return self._get_choice(state).algorithm.predictors(state.inner)
-
-    def _inference(self, state: State, task: Task) -> Inference | None:
-        return self._get_choice(state).algorithm._inference(state.inner, task)
-
-    def evaluate(self, state: State, task: Task) -> Mapping[str, float]:
-        """Return the evaluation of the present run."""
-        return self._get_choice(state).algorithm.evaluate(state.inner, task)
-
-    def metrics(self, state: State, view: View) -> Mapping[str, Any]:
-        """Return the metrics of the present run."""
-        return self._get_choice(state).algorithm.metrics(state.inner, view)
+    def _get_method(self, state: State) -> Algorithm[Any]:
+        return self._get_choice(state).algorithm
 
     def message_task(self, state: State, task: Task) -> Task:
         """Return the task for messages of the present run."""

@@ -86,7 +86,7 @@ class Voted(Tuned):
         if state.stage < len(state.losses):
             return f"no setting is chosen yet; values tried: {np.isfinite(state.scores).sum()}"
         chosen = ", ".join(path.labels[index] for path, index in zip(self.paths, state.places, strict=True))
-        last = self._get_choice(state).algorithm.ending(state.inner)
+        last = self._get_method(state).ending(state.inner)
         text = f"chosen by this rank: {chosen}" if self.trial else f"chosen: {chosen}"
         return f"{text}; {last}" if last else text
 

@@ -70,6 +70,10 @@ class Wrapped(Algorithm[O]):
         """Whether the other method's models never come to rest."""
         return self.inner.restless
 
+    def _get_method(self, state: O) -> Algorithm[Any]:
+        """Return the method that describes and evaluates ``state.inner``."""
+        return self.inner
+
     def gain(self, task: Task) -> float:
         """That of the wrapped method."""
         return self.inner.gain(task)
@@ -99,7 +103,7 @@ class Wrapped(Algorithm[O]):
 
     def metrics(self, state: O, view: View) -> Mapping[str, Any]:
         """Return the other method's metrics."""
-        return self.inner.metrics(state.inner, view)
+        return self._get_method(state).metrics(state.inner, view)
 
     def steps_taken(self, state: O) -> int | None:
         """Return the other method's steps."""
@@ -107,14 +111,14 @@ class Wrapped(Algorithm[O]):
 
     def predictors(self, state: O) -> tuple[Mat, Vec]:
         """Return those of the other method."""
-        return self.inner.predictors(state.inner)
+        return self._get_method(state).predictors(state.inner)
 
     def _inference(self, state: O, task: Task) -> Inference | None:
-        return self.inner._inference(state.inner, task)
+        return self._get_method(state)._inference(state.inner, task)
 
     def evaluate(self, state: O, task: Task) -> Mapping[str, float]:
         """Return the other method's evaluation."""
-        return self.inner.evaluate(state.inner, task)
+        return self._get_method(state).evaluate(state.inner, task)
 
     def message_task(self, state: O, task: Task) -> Task:
         """Return the other method's task for messages."""

@@ -72,15 +72,14 @@ class Forked(Backend):
 
     def launch(self, run: Run, work: Callable[[], T]) -> T:
         """Claim the folder and fork; each process makes its own nodes."""
-        plan = self.plan
-        plan.settle()
-        places = places_of(plan, self._processes)
-        self._fork = Fork(places, self._processes, *plan.node(0).message_format)
+        self.plan.settle()
+        places = places_of(self.plan, self._processes)
+        self._fork = Fork(places, self._processes, *self.plan.node(0).message_format)
         run.claim()
 
         def part(process: int) -> T:
             self.first = self.handles_signals = not process
-            self.nodes = plan.nodes(places.ranks(process))
+            self.nodes = self.plan.nodes(places.ranks(process))
             self._group = Group(self.nodes, places, process)
             self._exchange = SharedExchange(self._fork, self._group)
             try:
@@ -178,7 +177,6 @@ class SharedExchange(Exchange):
 
     def __init__(self, fork: Fork, group: Group) -> None:
         """Close what other processes need: where one dies, its neighbours must notice."""
-        me = group.view.rank
         self._turn = 0
         self._rooms = fork.rooms
         self._view = group.view
@@ -186,7 +184,7 @@ class SharedExchange(Exchange):
         self._sockets: dict[int, socket] = {}
         for (one, other), ends in fork.sockets.items():
             for owner, neighbour, end in ((one, other, ends[0]), (other, one, ends[1])):
-                if owner == me:
+                if owner == group.view.rank:
                     self._sockets[neighbour] = end
                 else:
                     end.close()

@@ -138,12 +138,11 @@ class MpiBackend(Connected):
         config = self.plan.config
         conditions = self.plan.conditions
         node = cast(Node, self.unit)
-        rank = self.comm.rank
         if config.asynchronous:
             from dmtl.runtime.mpi.asynchronous import connect_async
 
             late = bool(conditions.link.delay or conditions.link.jitter or conditions.link.drop)
-            delay = (lambda source, count: conditions.delay(count, source, rank)) if late else None
+            delay = (lambda source, count: conditions.delay(count, source, self.comm.rank)) if late else None
             return connect_async(comm, node, config.max_age, False, delay, self._on_loss, config.patience, self._poll)
         return connect(
             *(comm, node, states[0], config.patience, self._on_loss),
@@ -224,14 +223,13 @@ class MpiBackend(Connected):
         from dmtl.runtime.mpi.shutdown import farewell
 
         notices = self.notices
-        config = self.plan.config
         notice = Notice(Status.FAILED, self.stop.state.view.round if self.stop.state else self.begin)
         if notices.mine.status < Status.FINISHED:
             # Without fault tolerance MPI_Finalize waits for the others; with it they may not have taken the notice.
             ranks = self._neighbours if fault_tolerant() else ()
             departure.plan(
                 lambda: notices.say(notice, notices.others),
-                lambda: farewell(notices, ranks, config.patience, self.exchange),
+                lambda: farewell(notices, ranks, self.plan.config.patience, self.exchange),
             )
 
     def exit(self, code: int) -> None:
@@ -272,20 +270,19 @@ class MpiBackend(Connected):
             return False
         exchange = self.exchange
         notices = self.notices
-        config = self.plan.config
         exchange.leave()  # This comes first, because neighbours may wait for this rank's last message.
         lost = self._neighbours & exchange.lost.keys()
         notices.say(Notice(Status.FINISHED_WITH_LOSS if lost else Status.FINISHED, round), self._neighbours)
         # An attacker without edges is here long before the others, and must neither end the job nor look dead to them.
         attacks = isinstance(self.unit, Node) and protocol_attack(self.unit) is not None
-        patience = 0.0 if attacks else config.patience
+        patience = 0.0 if attacks else self.plan.config.patience
         if fault_tolerant():
             # A rank that has not begun yet would take this one's end for a death before round 0.
-            begun = notices.others if config.asynchronous or not self.reached_by_all(round) else ()
+            begun = notices.others if self.plan.config.asynchronous or not self.reached_by_all(round) else ()
             farewell(notices, self._neighbours, patience, exchange, with_lost=attacks, begun=begun)
             self._report_dead()
             return False
-        if config.asynchronous and not lost:
+        if self.plan.config.asynchronous and not lost:
             patience = 0.0  # Others may finish long after this rank.
         together = farewell(notices, notices.others, patience, exchange, with_lost=True)
         statuses = {notice.status for notice in (notices.mine, *notices.heard.values())}
