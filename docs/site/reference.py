@@ -50,7 +50,7 @@ GROUPS = {
     "Trained models": ("load", "Trained"),
     "A training loop of your own": ("join", "spawn", "launch", "Peer", "lightning_callback", "trainer_callback"),
     "Estimators for scikit-learn": ("MultiTaskRegressor", "MultiTaskClassifier"),
-    "Base classes of pieces": ("Algorithm", "Screen", "PreScreen", "Attack", "Task", "Needs", "Mixed", "View"),
+    "Base classes of components": ("Algorithm", "Screen", "PreScreen", "Attack", "Task", "Needs", "Mixed", "View"),
     "One round": ("run", "Node", "NodeState", "Exchange", "Inbox", "Outbox"),
 }
 """The names of ``dmtl`` by subject. Errors and names without a subject follow them."""
@@ -123,8 +123,6 @@ def _index(found: Sequence[str]) -> str:
             "",
             _entry(":doc:`python`", "Functions and classes of the package ``dmtl``."),
             _entry(":doc:`command-line`", "Commands and their options."),
-            _entry(":doc:`../results`", "Files of a run and their formats."),
-            _entry(":doc:`../running`", "Settings, reports and exit codes."),
             *rows,
             _tree(["python", "command-line", *places.values()]),
         ]
@@ -138,7 +136,7 @@ def _listing(kind: str, found: Sequence[Page]) -> str:
     parts = [_heading(title, "=") + text, ""]
     ordered = [by_name[name] for family in families(kind) for name in family.members]
     if first := [f":ref:`{page.name} <{_label(page)}>`" for page in ordered if is_recommended(kind, page.name)]:
-        parts.append(f"Recommended: {', '.join(first)}. :doc:`/which-method` helps to choose.\n")
+        parts.append(f"Recommended: {', '.join(first)}. :doc:`/start` helps to choose.\n")
     for family in families(kind):
         parts += [_heading(family.name.capitalize(), "-") + f"{family.about[:1].upper()}{family.about[1:]}.\n"]
         for page in map(by_name.__getitem__, family.members):
@@ -289,7 +287,7 @@ def _python() -> str:
             _heading(f"Base classes in {module}", "-"),
             *(f".. autoclass:: {module}.{name}\n" for name in classes),
         ]
-    return "\n".join([*parts, _heading("Pieces", "-"), *_packages()])
+    return "\n".join([*parts, _heading("Components", "-"), *_packages()])
 
 
 def _packages() -> Iterator[str]:

@@ -36,7 +36,7 @@ class DROM(GraphMethod):
     The last line is a Frank-Wolfe step towards the maximiser of tr(A Om A') over all Om, v the leading right singular
     vector of A: no projection and no decomposition. With g = 0 every rank learns separately, by dual averaging.
     The relation lengthens the steps along v up to n times. That helps while the tasks have a common error. Once they
-    have learned it A is noise, and longer steps only fit that. So Om moves only if |A v|^2 exceeds
+    have learned it A is noise, and longer steps only fit that. So Om moves only if v'A'A v exceeds
     significance E (1 / sqrt n + 1 / sqrt d)^2, the level of independent noise, E being the sum of all |grad h|^2.
     A power step needs one sum over all ranks, sum_j a_j v_j, with sum_j v_j^2 and E. ``sums`` chooses how:
     exact   an exact average: one round on the complete graph, n // 2 on a ring; all links in all rounds
