@@ -77,11 +77,13 @@ def measure(sites: int, loss: str, draws: int, lies: list[str], seed: int) -> li
                 plain_holds = np.abs(row.estimate - whole.truth) <= find_half_widths(row)
                 figures = holds[0] & holds[1], plain_holds, (row.high - row.low) / unit
                 results[effect, lie].append([figure[index] for figure in figures])
+                results["others", effect, lie].append(np.delete(figures[0], index))
     lines = []
     for effect in EFFECTS:
         held = {lie: 100 * np.mean(results[effect, lie], axis=0)[:2] for lie in lies}
         widths = {lie: np.array(results[effect, lie])[:, 2] for lie in lies}
         worst = min(lies, key=lambda lie: held[lie][0])
+        others = min(100 * np.mean(results["others", effect, lie], axis=0).min() for lie in lies)
         gross = widths["shift 1,000"]
         lines.append(
             [
@@ -93,12 +95,11 @@ def measure(sites: int, loss: str, draws: int, lies: list[str], seed: int) -> li
                     f"{held[worst][0]:.1f}",
                     worst,
                 ),
+                f"{others:.1f}",
                 *(f"{np.median(results[effect, '']):.1f}", f"{max(map(np.median, widths.values())):.1f}"),
                 *(f"{np.median(gross):.1f}", f"{100 * np.mean(gross < 100):.0f}"),
             ]
         )
-        if "--all" in sys.argv:
-            print(effect, {lie: (*held[lie].round().tolist(), float(np.median(widths[lie]).round(1))) for lie in lies})
     return lines
 
 
@@ -113,11 +114,10 @@ def main() -> None:
         "--lies", nargs="+", default=list(LIES), choices=list(LIES), help="'shift 1,000' is always tried"
     )
     flags.add_argument("--seed", type=int, default=0)
-    flags.add_argument("--all", action="store_true")
     given = flags.parse_args()
     lies = [*dict.fromkeys([*given.lies, "shift 1,000"])]
     head = ["sites", "loss", "effect", "plain holds, %", "certified holds, %", "under the lie"]
-    head += ["width, no lie", "widest lie", "gross lie", "below 100 under the gross lie, %"]
+    head += ["other effects hold, %", "width, no lie", "widest lie", "gross lie", "below 100 under the gross lie, %"]
     lines = [measure(sites, loss, given.draws, lies, given.seed) for loss in given.losses for sites in given.sites]
     print(table(head, [line for pair in lines for line in pair]))
 

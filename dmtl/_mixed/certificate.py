@@ -13,10 +13,11 @@ in the flags and, for classes and counts, in the points at which honest tasks ex
 this argument; benchmarks/robustness/certified.py measures it. Flagged tasks are left out in addition to the k. So no
 lie widens the interval without bound, unless the screen is off.
 
-The subsets are too many to try, so each end is found by a local search. It starts from all tasks, and from those that
-are left without the k most informative ones, since a liar of high leverage has a small residual. A step refits the
-subset exactly, and then leaves out the k tasks whose absence would move the end most. Tests compare the result with
-the enumeration of all subsets.
+The subsets are too many to try, so each end is found by a local search. A step refits a subset exactly, and then
+leaves out the k tasks whose absence would move the end most. A group of liars with high leverage has small residuals,
+so the search has five starts: without the k tasks that move the end most, that move the estimate most, that know most
+about the effect, that have the highest leverage, and that the screen trusts least. It is not proven to find the
+farthest subset; tests compare it with the enumeration of all.
 
 Broderick, Giordano and Meager, "An automatic finite-sample robustness metric", arXiv:2011.14999, take one such step.
 """
@@ -35,8 +36,11 @@ from dmtl.core.arrays import Mask, Mat, Vec
 __all__ = ["Certificates", "certify"]
 
 UPPER = 0.985
-"""The upper end of each subset's interval. It has 97 %, so that 2 % are left for what the argument does not cover."""
+"""The upper end of each subset's interval. It has 97 %, as a margin for what search and argument miss."""
+STARTS = 5
 MOST_STEPS = 5
+PROMISING = 0.8
+"""A search goes on while its end has this share of the distance of the best one."""
 RIDGE = 1e-8
 """Keeps the information of a subset invertible; that of all tasks is the identity."""
 LOST = 1e5
@@ -59,9 +63,12 @@ class Certificates(NamedTuple):
     """The most liars for which the interval excludes zero; -1 if it includes zero without any."""
 
 
-def certify(regression: Regression, combinations: Mat, offsets: Vec, byzantine: int) -> Certificates:
-    """Return the intervals of ``combinations`` (m, d) of parameters plus ``offsets``, for ``byzantine`` liars."""
-    search = _Search(regression)
+def certify(regression: Regression, combinations: Mat, offsets: Vec, byzantine: int, distrust: Vec) -> Certificates:
+    """Return the intervals of ``combinations`` (m, d) of parameters plus ``offsets``, for ``byzantine`` liars.
+
+    ``distrust`` (n,) is what the screen has taken from the weight of each task.
+    """
+    search = _Search(regression, distrust)
     directions = combinations @ regression.basis
     estimates = directions @ regression.coefficients + offsets
     model_dof = regression.measure(combinations).model_dof
@@ -90,6 +97,8 @@ class _Subsets(NamedTuple):
     """(m,) How far the lower end of the subset's interval lies below the estimate from all tasks."""
     gains: Mat
     """(m, n) By how much the absence of each task lowers that end."""
+    influence: Mat
+    """(m, n) Each task's part of the estimate."""
     information: Mat
     """(m, n) Each task's part of the variance."""
 
@@ -97,25 +106,29 @@ class _Subsets(NamedTuple):
 class _Search:
     """The search for the subsets of the tasks whose intervals reach lowest."""
 
-    def __init__(self, regression: Regression) -> None:
+    def __init__(self, regression: Regression, distrust: Vec) -> None:
         self._grams = regression.x.mT @ regression.x
         self._scores = regression.scores
         self._weights = regression.weights
+        self._suspicions = np.trace(self._grams, axis1=1, axis2=2) / self._weights, distrust
 
     def find_reach(self, directions: Mat, model_dof: Vec, counts: Counts) -> Vec:
         """Return how far (m,) each effect's interval reaches below its estimate, without up to ``counts`` tasks."""
-        if len(directions) > 1 and 2 * len(directions) * self._scores.size > MOST_NUMBERS:
+        if len(directions) > 1 and STARTS * len(directions) * self._scores.size > MOST_NUMBERS:
             halves = zip(*(np.array_split(array, 2) for array in (directions, model_dof, counts)), strict=True)
             return np.concatenate([self.find_reach(*half) for half in halves])
         whole = self._refit(directions, model_dof, np.ones((len(directions), len(self._scores)), np.bool_))
-        effects = np.tile(np.arange(len(directions)), 2)
-        kept = _leave_out_largest(np.concatenate((whole.gains, whole.information)), counts[effects])
+        suspects = (np.broadcast_to(values, whole.gains.shape) for values in self._suspicions)
+        starts = np.concatenate((whole.gains, whole.influence, whole.information, *suspects))
+        effects = np.tile(np.arange(len(directions)), STARTS)
+        kept = _leave_out_largest(starts, counts[effects])
         reach = whole.reach
         for _ in range(MOST_STEPS):
             subsets = self._refit(directions[effects], model_dof[effects], kept)
             np.maximum.at(reach, effects, subsets.reach)
             following = _leave_out_largest(subsets.gains, counts[effects])
             is_moving = (following != kept).any(axis=1) & np.isfinite(reach[effects])
+            is_moving &= subsets.reach >= PROMISING * reach[effects]
             if not is_moving.any():
                 break
             effects = effects[is_moving]
@@ -152,7 +165,10 @@ class _Search:
         leverages = hidden / (information + screen.TINY)
         growth = 2 * information * (errors**2 / (np.vecdot(shares, information) + screen.TINY))[:, None] - influence**2
         gains = influence + (quantiles / (2 * errors))[:, None] * growth
-        return _Subsets(reach, gains / np.where(kept, np.maximum(1 - leverages, RIDGE), 1 + leverages), information)
+        # An exchange of two tasks of the same leverage needs no such factor, so it is taken relative to the mean.
+        usual = np.minimum(leverages, 0.5).mean(axis=1, keepdims=True)
+        factors = np.where(kept, (1 - usual) / np.maximum(1 - leverages, RIDGE), (1 + usual) / (1 + leverages))
+        return _Subsets(reach, gains * factors, influence, information)
 
 
 def _leave_out_largest(values: Mat, counts: Counts) -> Mask:

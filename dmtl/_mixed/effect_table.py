@@ -51,7 +51,8 @@ def tabulate_effects(findings: Findings) -> Mat:
         if design.scores == 1 and design.has_intercept and design.features > 1:
             within, between = _compare_strata(regression, combinations)
         if 0 < 2 * byzantine < len(fit.used) and is_determined.any():
-            certified = certify(regression, combinations[is_determined], offsets[is_determined], byzantine)
+            distrust = 1 - fit.spread_over_all(fit.estimate.weights, 0.0)[findings.included]
+            certified = certify(regression, combinations[is_determined], offsets[is_determined], byzantine, distrust)
             low[is_determined], high[is_determined], sign_survives[is_determined] = certified
     columns = {
         "estimate": estimates,

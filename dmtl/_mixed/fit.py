@@ -27,6 +27,8 @@ WIDTH_COUNTS = np.array([0.5, 4.0, 0.5, 0.15, 0.05, 0.02, 0.01])
 """The Dirichlet prior of their shares."""
 LATENT_VARIANCE = 3.0
 """Stands for the variance of the targets where these are classes or counts."""
+LARGE_TARGETS = 9.0
+"""Times the upper quartile of the mean squared targets up to which a task starts with its full weight."""
 TANGLED = 0.01
 """The share of a column's variance that others must leave, below which its slope needs ten times the usual size."""
 CLEAR = 4.0
@@ -225,5 +227,7 @@ def _find_scales(tasks: Tasks, design: Design) -> Scales:
     if design.has_intercept:
         varying = np.append(varying, design.has_levels)
     squares /= screen.find_tolerances(tasks, design).mean(axis=1)
-    weights = np.minimum(1.0, 9 * typical / (squares + screen.TINY)) if design.robust else np.ones(len(squares))
+    weights = (
+        np.minimum(1.0, LARGE_TARGETS * typical / (squares + screen.TINY)) if design.robust else np.ones(len(squares))
+    )
     return Scales(target_variance, target_variance / feature_variance, np.repeat(varying, design.scores), weights)

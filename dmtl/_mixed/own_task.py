@@ -27,6 +27,8 @@ ALONE = 0.02
 """The prior probability that a task has nothing in common with the others."""
 ENOUGH_ARRIVED = 0.7
 """Below this share, a fifth of all tasks is far more of those that have arrived than the screen can bear."""
+HEDGE = 1.25
+"""Standard errors by which a rank then moves from learning alone. More would cost more under attack than it gains."""
 FIRST_LEVEL_VARIANCE = 4.0
 """Of an intercept of classes, before anything is known of the other tasks."""
 
@@ -74,18 +76,15 @@ class OwnTask:
         return _find_posteriors([self], [own_prior], probability)[0]._replace(model=self.alone, cooperation=0.0)
 
     def _hedge(self, posterior: OwnModel) -> OwnModel:
-        """Go half the way from learning alone, and no farther than the error that is expected of learning alone.
+        """Move from learning alone no farther, in each principal direction, than the error that it has there.
 
-        The rank's rows cannot refute a prior in a direction in which they do not vary, and liars can aim there.
+        The rank's rows cannot refute a prior in a direction in which they do not vary, and liars can aim there. Honest
+        tasks ask for about one standard error in every direction, and liars for many in a few.
         """
-        is_slope = self.design.is_slope
-        curvature = self.first_summary.curvature
-        precision = curvature + np.diag(1 / self._first_variances)
-        expected_error = np.sqrt(posterior.noise * np.diagonal(np.linalg.inv(precision))[is_slope].sum())
-        change = posterior.model - self.alone
-        length = np.linalg.norm(change[is_slope])
-        share = 0.5 if length <= expected_error else 0.5 * expected_error / length
-        return posterior._replace(model=self.alone + share * change)
+        precisions, directions = np.linalg.eigh(self.first_summary.curvature + np.diag(1 / self._first_variances))
+        limits = HEDGE * np.sqrt(posterior.noise / np.maximum(precisions, 1 / self._first_variances.max()))
+        change = np.clip((posterior.model - self.alone) @ directions, -limits, limits)
+        return posterior._replace(model=self.alone + directions @ change)
 
     def summarise(self, prior: Prior, model: Vec) -> Summary:
         """Return the summary of a later pass, which is accurate near the rank's ``model`` under that ``prior``."""

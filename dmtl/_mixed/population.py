@@ -30,19 +30,35 @@ MANY_PARAMETERS = 100
 FEW_ITERATIONS = 8
 """With many parameters an iteration is dear, and the later ones only refine variances that hardly matter."""
 CONVERGED = 0.1
+"""The largest change of a weight, or of a variance in its standard errors, with which the iteration ends."""
 FOLDS = 20
 """Most groups of tasks that are each left out in turn when the axes are found."""
-MOST_AXES = 19
+MOST_AXES = FOLDS - 1
+DEVIATION_TAILS = (0.25, 0.3)
+"""Of the prior of a variance between tasks; see ``Variances``. Both are small, so that a few tasks outweigh it."""
+MEAN_TAILS = (0.5, 0.5)
+"""Of the prior of the variance of the mean's slopes: a half-Cauchy prior on their standard deviation."""
 AXIS_TAILS = (0.1, 1.0)
 """The prior of an axis's variance lets it vanish, and asks for evidence before it grows."""
+LEAST_AXIS = 0.3
+"""The least variance between tasks, over that of a task's own estimate, with which axes are sought. With no more rows
+than parameters the first stage can mistake all differences for noise, and axes of its scale would never grow."""
+MEAN_AXIS = 0.3
+"""The scale of the axis along the mean: tasks differ in the strength of their common slopes by about this share."""
 FREE_AXES = 4
 """Leading axes with a variance of their own; the others share one."""
 MOST_NOISE_DOF = 200.0
+"""Residual variances are never taken to be more alike than within a tenth."""
 SLOPE_DEVIATION = 0.07
 """The share of the targets' variance that differences between slopes explain, before the data say otherwise."""
 COUPLING_PRIOR = 2.0
+"""The precision of the normal prior that keeps the coupling near 0."""
+MOST_SURPRISE = 10.0
+"""Times its expectation up to which one task's squared deviation counts for the coupling."""
+NOISE_OUTLIER = 3.0
+"""The normal quantile at which one task's residual variance is cut when the typical one is taken."""
 LEAST_SCALE = 0.1
-"""The least that the screen takes the variance of a standardised pull to be."""
+"""The least that the screen takes the variance of a standardised influence to be."""
 POOLED_DOF = 5.0
 """Further degrees of freedom of the typical noise in a task's own, so that quiet tasks do not decide the mean."""
 FLAT = 1e3
@@ -83,7 +99,7 @@ class Estimate(NamedTuple):
     residual_dof: Vec
     """(n,) The degrees of freedom of each task's own residuals."""
     collusion: Vec
-    """(n,) The part of the weights that is due to pulls in a common direction."""
+    """(n,) The part of the weights that is due to influence in a common direction."""
     coupling: float = 0.0
     """A task with r > 1 times the typical noise has r to this power times the covariance between tasks."""
     converged: bool = True
@@ -131,8 +147,8 @@ class _Fit:
         kind_scales[-1] = scales.target_variance if design.has_intercept else scales.slope_variance
         deviation_scales = SLOPE_DEVIATION * kind_scales
         deviation_scales[-1] = kind_scales[-1] if design.has_intercept else deviation_scales[-1]
-        self.deviations = Variances(terms, kinds, deviation_scales, start=0.5, tails=(0.25, 0.3))
-        self.means = Variances(terms, kinds, kind_scales, start=1.0, tails=(0.5, 0.5))
+        self.deviations = Variances(terms, kinds, deviation_scales, start=0.5, tails=DEVIATION_TAILS)
+        self.means = Variances(terms, kinds, kind_scales, start=1.0, tails=MEAN_TAILS)
         self.noise = scales.target_variance / 2 if design.has_noise else 1.0
         self.noises = np.full(len(tasks.x), self.noise)
         self.noise_dof = MOST_NOISE_DOF
@@ -160,7 +176,9 @@ class _Fit:
         count = len(self.tasks.x)
         folds = min(count, FOLDS)
         kept = np.arange(count) % folds != np.arange(folds + 1)[:, None]
-        roots = np.sqrt(estimate.diagonal)
+        information = np.median(np.einsum("nrd,nrd->nd", estimate.rows.x, estimate.rows.x), axis=0)
+        least = np.minimum(LEAST_AXIS / (information + screen.TINY), self.scales.slope_variance)
+        roots = np.sqrt(np.maximum(estimate.diagonal, least * self.scales.varying))
         deviations = estimate.mean.scores * roots
         shares = np.ones(count)
         if self.design.robust:
@@ -173,7 +191,7 @@ class _Fit:
         axis_count = min(MOST_AXES, int(self.scales.varying.sum()), int(kept.sum(axis=1).min()) - 1)
         principal = _find_principal_axes(deviations, axis_count) * roots[:, None] / np.sqrt(count)
         means = estimate.mean.value - (~kept * self.weights) @ estimate.mean.scores @ estimate.mean.covariance
-        slopes = 0.3 * means * self.scales.varying * self.design.is_slope
+        slopes = MEAN_AXIS * means * self.scales.varying * self.design.is_slope
         self.directions = np.concatenate((slopes[:, :, None], principal), axis=2)
         self.row_directions = self.tasks.x @ self.directions[np.arange(count) % folds]
         kinds = np.minimum(np.arange(1 + axis_count), 1 + FREE_AXES)
@@ -207,7 +225,11 @@ class _Fit:
         )
 
     def _update_variances(self, estimate: Estimate, hat_blocks: Block) -> float:
-        """Take a step on all variances; ``hat_blocks`` (n, r, r) are the tasks' blocks of the mean's hat matrix."""
+        """Take a step on all variances; ``hat_blocks`` (n, r, r) are the tasks' blocks H_k of the mean's hat matrix.
+
+        With the whitened residuals e_k and a column z of the loadings, the deviation of task k along z is z'e_k, and
+        its square has the expectation z'(I - w_k H_k) z. A variance is multiplied by the ratio of their weighted sums.
+        """
         mean = estimate.mean
         weights = self.weights
         loadings = estimate.compute_loadings()
@@ -221,45 +243,55 @@ class _Fit:
         if self.axis_variances:
             change = max(change, self.axis_variances.update(observed[parameters:], expected[parameters:]))
         else:  # the axes would explain the mean away
+            # A slope m with the prior variance v has E[m^2 / v] = 1 - Var(m | data) / v.
             determined = self.design.is_slope * (1 - np.diagonal(mean.covariance) / estimate.mean_variances)
             sizes = self.design.is_slope * mean.value**2 / estimate.mean_variances
             change = max(change, self.means.update(sizes, determined))
-        if self.design.has_noise:
-            self._update_coupling(np.vecdot(deviations, deviations), dof.sum(axis=1))
-            # What the whitened residuals have beyond the deviations is noise.
-            squares = np.maximum(np.vecdot(mean.residuals, mean.residuals) - np.vecdot(deviations, deviations), 0.0)
-            used = dof.sum(axis=1) + weights * np.trace(hat_blocks, axis1=1, axis2=2)
-            change = max(
-                change, self._update_noises(self.noises * squares + self.tasks.residuals, self.tasks.rows - used)
-            )
-        return change
+        if not self.design.has_noise:
+            return change
+        squared_deviations = np.vecdot(deviations, deviations)
+        self._update_coupling(squared_deviations, dof.sum(axis=1))
+        # What the whitened residuals have beyond the deviations is noise.
+        unexplained = np.maximum(np.vecdot(mean.residuals, mean.residuals) - squared_deviations, 0.0)
+        squares = self.noises * unexplained + self.tasks.residuals
+        fitted_dof = dof.sum(axis=1) + weights * np.trace(hat_blocks, axis1=1, axis2=2)
+        return max(change, self._update_noises(squares, self.tasks.rows - fitted_dof))
 
     def _update_coupling(self, observed: Vec, expected: Vec) -> None:
-        """Take a damped step on the power with which noisy tasks also deviate more, as they do with skewed targets."""
+        """Take a step on the power c with which noisy tasks also deviate more, as they do with skewed targets.
+
+        The ``observed`` squared deviations are regressed on the logarithm x_k of the excess noise, by half a step of
+        Newton's method: c += (sum w_k x_k (observed_k - expected_k) - p c) / (2 (sum w_k x_k^2 expected_k + p)).
+        """
         excess = self._log_noise_excess
-        slope = (self.weights * excess) @ (
-            np.minimum(observed, 10 * expected) - expected
-        ) - COUPLING_PRIOR * self.coupling
+        surprises = np.minimum(observed, MOST_SURPRISE * expected) - expected
+        slope = (self.weights * excess) @ surprises - COUPLING_PRIOR * self.coupling
         curvature = (self.weights * excess**2) @ expected + COUPLING_PRIOR
         self.coupling = float(np.clip(self.coupling + 0.5 * slope / curvature, 0.0, 1.0))
 
     def _update_noises(self, squares: Vec, dof: Vec) -> float:
-        """Shrink each task's residual variance towards the typical one, as far as they differ by chance alone."""
+        """Shrink each task's residual variance towards the typical one, as far as they differ by chance alone.
+
+        The typical variance s^2 is a weighted mean of squares_k / dof_k. The variances scatter around it as a scaled
+        inverse chi-squared law with v degrees of freedom, and task k gets (v s^2 + squares_k) / (v + dof_k).
+        """
         dof = np.maximum(dof, 1e-3)
         floor = 1e-12 * self.scales.target_variance
         own_noises = np.maximum(squares / dof, floor)
+        # The precision of a task's own variance as an estimate of s^2. No task counts more than the upper quartile.
         counts = self.weights * dof / (1 + dof / self.noise_dof)
         counts = np.minimum(counts, screen.upper_quartile(counts) + screen.TINY)
         ratios = own_noises / self.noise
         if self.design.robust:
-            chance = screen.chi_squared_quantile(1 / (1 / np.maximum(dof, 1.0) + 1 / self.noise_dof), 3.0)
+            chance = screen.chi_squared_quantile(1 / (1 / np.maximum(dof, 1.0) + 1 / self.noise_dof), NOISE_OUTLIER)
             ratios = np.minimum(ratios, chance * max(float(np.median(ratios)), 1.0))
         ratio = float(counts @ ratios / counts.sum())
         self.noise = max(self.noise * ratio, floor)
-        # Cube roots of variances are nearly normal, with a variance of 2 / (9 dof) by chance.
+        # Cube roots of variances are nearly normal, with a variance of 2 / (9 dof) by chance, and 2 / (9 v) beyond it.
         roots = np.cbrt(ratios / ratio)
         centred = roots - counts @ roots / counts.sum()
-        excess = float(counts**2 @ (4.5 * centred**2 - 1 / np.maximum(dof, 1.0)) / (counts @ counts))
+        excesses = 9 / 2 * centred**2 - 1 / np.maximum(dof, 1.0)
+        excess = float(counts**2 @ excesses / (counts @ counts))
         self.noise_dof = 1 / min(max(excess, 1 / MOST_NOISE_DOF), 1.0)
         prior_dof = POOLED_DOF + self.noise_dof
         self.noises = (prior_dof * self.noise + squares) / (prior_dof + dof)
@@ -267,30 +299,36 @@ class _Fit:
         return float(abs(np.log(ratio)) * np.sqrt(counts.sum()))
 
     def _update_weights(self, estimate: Estimate, hat_blocks: Block) -> float:
+        """Set each weight to the product of the screens of leverage, distance and collusion; return the largest change.
+
+        The influence of task k is C^(1/2) s_k, its score s_k in units of the mean's covariance C. Its squared length
+        has the expectation tr(A_k) and tr(A_k)^2 / tr(A_k^2) degrees of freedom, with A_k = (I - w_k H_k) H_k: the
+        influence of a task that counts is shortened by its own share of the mean.
+        """
         mean = estimate.mean
         x = estimate.rows.x
-        # The pull of a task that counts is shortened by its own share of the mean.
         own_share = self.weights[:, None, None] * hat_blocks
         spreads = hat_blocks - own_share @ hat_blocks
         expected = np.maximum(np.trace(spreads, axis1=1, axis2=2), 1e-12)
         dof = np.maximum(expected**2 / np.maximum(np.einsum("nrs,nrs->n", spreads, spreads), 1e-24), 1.0)
         values, vectors = np.linalg.eigh(mean.covariance)
-        pulls = mean.scores @ (vectors * np.sqrt(np.maximum(values, 0.0)))
+        influence = mean.scores @ (vectors * np.sqrt(np.maximum(values, 0.0)))
         score_variances = np.einsum("nrd,nrd->nd", x, x - own_share @ x)
         z_scores = mean.scores / np.sqrt(np.maximum(score_variances, 1e-9 * score_variances.max() + screen.TINY))
         z_scores /= np.sqrt(self.tolerances)
         expected *= self.tolerances.mean(axis=1)
-        self.collusion = screen.weigh_collusion(pulls, float(np.median(dof)))
+        self.collusion = screen.weigh_collusion(influence, float(np.median(dof)))
         # Outliers inflate the variance between tasks and hide in it, so tasks are compared with each other. But the
-        # part of a pull that is due to the noise of rows is real, even if most tasks happen to be equal.
+        # part of an influence that is due to the noise of rows is real, even if most tasks happen to be equal.
         between_shares = estimate.diagonal * np.einsum("nrd,nrd->nd", x, x)
         noise_shares = np.clip(1 - np.median(between_shares, axis=0), LEAST_SCALE, 1.0)
         distance = np.minimum(
-            screen.weigh_pulls(np.vecdot(pulls, pulls) / expected, dof, float(noise_shares.mean())),
+            screen.weigh_influence(np.vecdot(influence, influence) / expected, dof, float(noise_shares.mean())),
             screen.weigh_coordinates(z_scores, noise_shares),
         )
         weights = screen.weigh_leverage(np.trace(hat_blocks, axis1=1, axis2=2)) * distance * self.collusion
         change = float(np.abs(weights - self.weights).max())
+        # A weight falls at once and rises by half the way, which keeps the iteration from swinging.
         self.weights = np.maximum(np.minimum(weights, (weights + self.weights) / 2), 1e-12)
         return change
 

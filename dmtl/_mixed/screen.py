@@ -23,8 +23,8 @@ __all__ = [
     "upper_quartile",
     "weigh_collusion",
     "weigh_coordinates",
+    "weigh_influence",
     "weigh_leverage",
-    "weigh_pulls",
 ]
 
 FEWEST_TASKS = 4
@@ -33,20 +33,34 @@ TINY = 1e-300
 REFERENCE_TASKS = 24
 """Most tasks with whose curvature that of each task is compared."""
 PANEL_TASKS = 256
-"""Most tasks whose pulls are compared with each other. A group below one in so many tasks can hardly move the fit."""
+"""Most tasks that are compared with each other. A group below one in so many tasks can hardly move the fit."""
 ORDINARY_EVENTS = 2.0
+"""So many events surprise nobody, however few were expected."""
 DIRECTION_CAP = 3.0
+"""Times the upper quartile up to which a task's information in one direction counts."""
+MAD_TO_SD = 1.48
+"""The standard deviation of a normal law over its median absolute deviation."""
+TRIMMED_VARIANCE = 1.3
+"""The central four fifths of a normal sample have 1 / (1 + this) of its variance."""
+SINGLE_MARGIN = 1.2
+"""Standard deviations beyond the largest of d normal numbers from which on one z-score lowers a weight."""
+CHANCE_COSINE = 1.5
+"""Standard deviations of the cosine of two independent directions, beyond which they begin to count as one."""
+MOST_CHANCE_COSINE = 0.8
+"""If chance alone reaches such a cosine, there are too few dimensions to tell collusion."""
+USUAL_GROUP = 1.25
+"""Times the median size up to which a group of tasks that point the same way is not suspect."""
 LEVERAGE_CAP = 1.3
 """Times the upper quartile up to which a task's share of the information counts."""
 FULL_TRUST = 1.0
 NO_TRUST = 3.3
-"""Normal quantiles of the length of a pull: beyond the first it is cut, and beyond the second it fades."""
+"""Normal quantiles of the length of a task's influence: beyond the first it is cut, and beyond the second it fades."""
 APART = 1.6
 """Normal quantile of the distance from the central tasks beyond which a task's weight falls."""
 FEW = 4.0
 """With n tasks the limits are 1 + FEW / n times as wide, since the scale itself is uncertain."""
 LEAST_FADE = 2.5
-"""Times the median squared length below which no pull fades, since real tasks differ more than their model says."""
+"""Times the median squared length below which no influence fades: real tasks differ more than their model says."""
 
 
 class Columns(NamedTuple):
@@ -148,7 +162,7 @@ def weigh_leverage(leverages: Vec) -> Vec:
     return weights
 
 
-def weigh_pulls(relative_squares: Vec, dof: Vec, least_scale: float) -> Vec:
+def weigh_influence(relative_squares: Vec, dof: Vec, least_scale: float) -> Vec:
     """Return weights (n,) by how hard each task pulls on the population: Huber's, and falling for remote tasks.
 
     ``relative_squares`` are squared lengths over their expectation, each with its degrees of freedom ``dof``. They are
@@ -169,13 +183,13 @@ def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
     the parts of the variances that are due to the noise of rows, which is real even if most tasks happen to be equal.
     """
     count, parameters = z_scores.shape
+    # A coordinate counts by the part that is not noise, and a little even if it is all noise.
     importance = (1.05 - noise_shares) ** 2
     importance /= importance.sum()
     dof = 1 / (importance @ importance)
-    # The central four fifths of a normal sample have a smaller variance than the whole.
-    correction = 1 + 1.3 * np.sqrt(importance / importance.max() * importance)
+    correction = 1 + TRIMMED_VARIANCE * np.sqrt(importance / importance.max() * importance)
     centres = np.median(z_scores, axis=0)
-    variances = (1.48 * np.median(np.abs(z_scores - centres), axis=0)) ** 2
+    variances = (MAD_TO_SD * np.median(np.abs(z_scores - centres), axis=0)) ** 2
     for _ in range(3):
         distances = (z_scores - centres) ** 2 / np.maximum(variances, noise_shares) @ importance
         central = z_scores[np.argsort(distances, kind="stable")[: count - count // 5]]
@@ -183,35 +197,36 @@ def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
         variances = correction * central.var(axis=0, ddof=1)
     squares = (z_scores - centres) ** 2 / np.maximum(variances, noise_shares)
     joint_limit = float(chi_squared_quantile(dof, APART))
-    single_limit = max((np.sqrt(2 * np.log(2 * parameters)) + 1.2) ** 2, 2 * float(np.median(squares.max(axis=1))))
+    largest_by_chance = np.sqrt(2 * np.log(2 * parameters))
+    single_limit = max((largest_by_chance + SINGLE_MARGIN) ** 2, 2 * float(np.median(squares.max(axis=1))))
     joint_limit = max(joint_limit, LEAST_FADE * float(np.median(squares @ importance)))
     excess = np.maximum(squares @ importance / joint_limit, squares.max(axis=1) / single_limit) / (1 + FEW / count)
     weights: Vec = np.maximum(excess, 1.0) ** -3.0
     return weights
 
 
-def weigh_collusion(pulls: Block, dof: float) -> Vec:
-    """Return weights (n,) that let tasks whose ``pulls`` (n, d) point the same way count as one.
+def weigh_collusion(influence: Block, dof: float) -> Vec:
+    """Return weights (n,) that let tasks whose ``influence`` (n, d) points the same way count as one.
 
-    Independent pulls with many degrees of freedom ``dof`` are nearly orthogonal. Where most tasks come in groups,
+    Independent vectors with many degrees of freedom ``dof`` are nearly orthogonal. Where most tasks come in groups,
     no group is suspect.
 
     A task is compared with the tasks of its own panel alone, so that the cost is linear in n. Unlike a sample of
     reference tasks, the panels cannot be avoided: wherever a group with a share s of all tasks sits, its members meet
     on average at least that share of their panels.
     """
-    chance = 1.5 / np.sqrt(dof)
-    if chance > 0.8:
-        return np.ones(len(pulls))
-    directions = pulls / np.maximum(np.linalg.norm(pulls, axis=1, keepdims=True), TINY)
-    panel_count = -(-len(pulls) // PANEL_TASKS)
-    group_sizes = np.empty(len(pulls))
+    chance = CHANCE_COSINE / np.sqrt(dof)
+    if chance > MOST_CHANCE_COSINE:
+        return np.ones(len(influence))
+    directions = influence / np.maximum(np.linalg.norm(influence, axis=1, keepdims=True), TINY)
+    panel_count = -(-len(influence) // PANEL_TASKS)
+    group_sizes = np.empty(len(influence))
     for first in range(panel_count):
         panel = np.ascontiguousarray(directions[first::panel_count])
         # A cosine counts from its chance level on, and in full from half the way to 1.
         cosines = np.clip(panel @ panel.T, chance, (1 + chance) / 2)
         group_sizes[first::panel_count] = (cosines.sum(axis=1) - chance * len(panel)) / ((1 - chance) / 2)
     group_sizes = np.maximum(group_sizes, 1.0)
-    usual = 1.25 * float(np.median(group_sizes))
+    usual = USUAL_GROUP * float(np.median(group_sizes))
     weights: Vec = (usual / np.maximum(group_sizes, usual)) ** 2
     return weights

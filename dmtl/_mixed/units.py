@@ -15,6 +15,7 @@ __all__ = ["Units", "find_other_units"]
 UNUSUAL = 4.5
 """Robust z-score of a logarithmic size from which on a task differs from the others."""
 LEAST_FACTOR = 1.7
+"""Sizes closer than this are never unusual. Inches and centimetres, or pounds and kilograms, are farther apart."""
 ABSURD_FACTOR = 1000.0
 """From here on a size needs no gap, which a ladder of liars could fill."""
 GAP = 4.0
@@ -103,7 +104,7 @@ def _compare(variances: Mat, rows: Vec) -> Mat:
         present = variances[:, column] > 0
         logarithms = np.log(variances[present, column]) / 2
         centred = logarithms - np.median(logarithms)
-        spread = max(1.48 * np.median(np.abs(centred)), 0.8 * screen.upper_quartile(np.abs(centred)))
+        spread = max(screen.MAD_TO_SD * np.median(np.abs(centred)), 0.8 * screen.upper_quartile(np.abs(centred)))
         # The deviation of a few rows can be far too small by chance, and hardly far too large.
         dof = np.maximum(rows[present] - 1, 1.0)
         chance = np.sqrt(0.5 / dof) + np.where(centred < 0, 2 / dof, 0.0)

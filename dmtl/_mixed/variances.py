@@ -20,7 +20,9 @@ TERM_DOF = 3.0
 """Degrees of freedom of the inverse gamma prior of a term's factor."""
 LARGEST_STEP = 1.5
 """Of the logarithm of a variance, in one iteration."""
+GAIN_GROWTH = 1.6
 LARGEST_GAIN = 6.0
+"""A step that keeps its direction grows by the first factor in each iteration, up to the second."""
 RANGE = 18.0
 """The logarithm of a variance stays this near to that of its scale."""
 
@@ -55,6 +57,8 @@ class Variances:
     def update(self, observed: Vec, expected: Vec) -> float:
         """Take a step, given the squared scores (d,) and their expectations (d,), both times the variances.
 
+        With the sums O and E of a kind, its variance v is multiplied by (O + 2a) / (E + 2 (a + b) v / (v + scale)).
+        With those of a term, its factor f is multiplied by (O / that ratio + TERM_DOF / f) / (E + TERM_DOF).
         Returns the largest change of a logarithm, in units of roughly its standard error.
         """
         kind_count = len(self._scales)
@@ -69,7 +73,7 @@ class Variances:
         term_ratios /= term_expected + TERM_DOF
         steps = np.log(np.concatenate((kind_ratios, term_ratios)))
         # Plain steps creep where each task says little. So they grow as long as they keep their direction.
-        self._gains = np.where(steps * self._last_steps > 0, np.minimum(1.6 * self._gains, LARGEST_GAIN), 1.0)
+        self._gains = np.where(steps * self._last_steps > 0, np.minimum(GAIN_GROWTH * self._gains, LARGEST_GAIN), 1.0)
         self._last_steps = steps
         moves = np.clip(self._gains * steps, -LARGEST_STEP, LARGEST_STEP)
         self._logarithms = np.clip(self._logarithms + moves, -RANGE, RANGE)

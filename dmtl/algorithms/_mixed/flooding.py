@@ -65,6 +65,7 @@ class ProcessFlooding(JointRounds):
         after = list(states)
         for (kept, reachable), indices in self._group_by_records(states, passes).items():
             records = [record for record in self._store.records if record.origin in reachable]
+            records = self._session.keep_connected(self._members[indices[0]].view.rank, records)
             factorise_records(records)
             conclusions = Conclusions(records, sorted(kept), self._session.design, self._session.withholding)
             members = [self._members[index] for index in indices]

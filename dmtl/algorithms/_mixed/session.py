@@ -14,7 +14,7 @@ import numpy as np
 
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.own_model import OwnModel
-from dmtl._mixed.own_task import OwnTask, fit_own_tasks, make_own_tasks, to_classes
+from dmtl._mixed.own_task import ENOUGH_ARRIVED, OwnTask, fit_own_tasks, make_own_tasks, to_classes
 from dmtl.algorithms._mixed.conclusions import Conclusions
 from dmtl.algorithms._mixed.records import Author, Codec, Record, Seal, digest_rows, factorise_records
 from dmtl.algorithms._mixed.schedule import Schedule
@@ -172,9 +172,30 @@ class Session:
             self._reachable.update(dict.fromkeys(relays, kept & (relays | self.byzantine)))
         return self._reachable[rank]
 
+    def keep_connected(self, rank: int, records: list[Record]) -> list[Record]:
+        """Return the records that count for a rank: if many are missing, those of the tasks that are linked to it.
+
+        Liars that cut a graph can pass on the records of all other liars, who would then outnumber the honest tasks of
+        a piece. An honest relay sends its own record too, so a task beyond the missing ones was let through by a liar.
+        """
+        kept = self.selection.find_kept(rank)
+        origins = {record.origin for record in records}
+        if len(origins) > ENOUGH_ARRIVED * (len(kept) - len(kept & self.withholding)) or self.selection.is_sample:
+            return records
+        links = self.selection.links
+        relays = origins | self.withholding
+        linked = {rank}
+        frontier = [rank]
+        while frontier:
+            one = frontier.pop()
+            new = relays.intersection(links.source[links.start[one] : links.start[one + 1]].tolist()) - linked
+            linked |= new
+            frontier += new
+        return [record for record in records if record.origin in linked]
+
     def conclude(self, rank: int, records: Sequence[Record], passes: int) -> Conclusions:
         """Return the conclusions from the records of the first ``passes``."""
-        records = [record for record in records if record.pass_number < passes]
+        records = self.keep_connected(rank, [record for record in records if record.pass_number < passes])
         factorise_records(records)
         kept = self.selection.find_kept(rank)
         key = (frozenset(record.header for record in records), kept)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+
 import networkx as nx
 import numpy as np
 import pytest
@@ -147,13 +149,25 @@ def test_most_of_the_gain_is_kept_under_signed_forgeries(aim):
     assert measure_error(tasks, attacked.models, HONEST) < alone - 0.75 * (alone - clean)
 
 
+@dataclass(frozen=True)
+class Scatter(dmtl.SummaryAttack):
+    def forge(self, summary, population, rng):
+        return summary.shift(3 * rng.normal(size=len(population)))
+
+
+def test_ranks_beyond_a_cut_do_not_count_because_only_liars_can_have_relayed_them():
+    tasks = build(draw_rows(20))
+    result = run(tasks, byzantine=dict.fromkeys((2, 7, 12, 17), "forge:aim=mislead"))
+    assert np.flatnonzero(inference_of(result, 4).rows).tolist() == [2, 3, 4, 5, 6, 7]
+
+
 def test_the_same_forgeries_ruin_a_fit_without_the_screen_more():
     tasks = build(draw_rows(20, features=10, spread=0.1))
-    attacks = dict.fromkeys(BYZANTINE, "forge:aim=flatten")
+    attacks = dict.fromkeys(BYZANTINE, Scatter())
     screened = measure_error(tasks, run(tasks, "complete", byzantine=attacks).models, HONEST)
     with pytest.warns(UserWarning, match="believes every summary"):
         credulous = run(tasks, "complete", "mixed-model:robust=false", byzantine=attacks)
-    assert screened < measure_error(tasks, credulous.models, HONEST)
+    assert 1.2 * screened < measure_error(tasks, credulous.models, HONEST)
 
 
 def test_ranks_that_hear_only_liars_are_no_worse_off_than_alone():

@@ -1,0 +1,167 @@
+"""The effects of the mixed model, their certified intervals and the flags, on arrays."""
+
+from __future__ import annotations
+
+from itertools import combinations
+
+import numpy as np
+import pytest
+from scipy.stats import t
+
+from benchmarks.accuracy import simulated_sites as sites
+from benchmarks.accuracy.simulated_sites import Study, draw_plain, find_half_widths, fit_study, list_effects
+from benchmarks.robustness.certified import add_liars
+from dmtl._mixed import certificate, classical
+from dmtl._mixed.findings import Findings
+from dmtl.core._inference import Flag
+
+
+def tabulate(study, **settings):
+    return list_effects(Findings(fit_study(study, **settings)))
+
+
+def test_the_effect_on_a_skewed_target_is_the_difference_of_the_means():
+    study = sites.draw_costs(np.random.default_rng(0), 200)
+    study.x[:, 0] = np.arange(2000) % 2  # Balanced arms make that difference the exact answer of least squares.
+    study.y[1::2] *= 1.6
+    effects = tabulate(study)
+    differences = (study.y[1::2] - study.y[::2]).reshape(200, 5).mean(axis=1)
+    assert effects.estimate[1] == pytest.approx(differences.mean(), rel=1e-6)
+    assert effects.error[1] == pytest.approx(differences.std(ddof=1) / np.sqrt(200), rel=0.02)
+
+
+def test_three_treated_sites_of_twenty_have_the_error_of_the_classical_model():
+    study = draw_plain(np.random.default_rng(0), treated=0.15, effect=40.0, slope_sd=0.0)
+    effects = tabulate(study)
+    reference = tabulate(study, random=(), robust=False)
+    assert effects.estimate[2] == pytest.approx(reference.estimate[2], abs=0.05)
+    assert 0.5 < effects.error[2] / reference.error[2] < 1.5
+    assert effects.low[2] == -np.inf, "four liars could be all treated sites"
+    assert np.isfinite(effects.low[1])
+
+
+def test_a_year_and_its_square_keep_their_curve_in_effects_and_predictions():
+    fit = fit_study(sites.draw_years(np.random.default_rng(0)))
+    assert list_effects(Findings(fit)).estimate[2] == pytest.approx(0.05, abs=0.005)
+    assert fit.prior_for(None).mean[1] / fit.design.coding.deviations[1] == pytest.approx(0.05, abs=0.005)
+
+
+def test_the_effects_of_the_tasks_are_centred_on_those_of_the_population():
+    findings = Findings(fit_study(draw_plain(np.random.default_rng(1), 8, rows=5, effect=0.3)))
+    models, _ = findings.estimate_tasks(np.eye(3))
+    assert models[:, 1] == pytest.approx(findings.effects.values[1], abs=1e-9), "no task has a treatment of its own"
+
+
+def test_effects_within_and_between_tasks_are_given_only_if_they_differ():
+    study = sites.draw_context(np.random.default_rng(0))
+    x = study.x.reshape(30, 5)
+    y = study.y.reshape(30, 5)
+    centred = x - x.mean(axis=1, keepdims=True)
+    effects = tabulate(study, random=(), robust=False)
+    assert effects.within[1] == pytest.approx((centred * y).sum() / (centred**2).sum())
+    assert effects.between[1] == pytest.approx(np.polyfit(x.mean(axis=1), y.mean(axis=1), 1)[0])
+    assert np.isinf(tabulate(sites.draw_context(np.random.default_rng(0), 0.0)).within).all()
+
+
+@pytest.mark.parametrize("loss", ["logistic", "poisson"])
+@pytest.mark.parametrize("events", [0, 1])
+def test_an_arm_is_separated_only_without_any_event(loss, events):
+    study = draw_plain(np.random.default_rng(0), 8, rows=30, loss=loss)
+    treated = np.flatnonzero(study.x[:, 1])
+    study.y[treated] = np.arange(len(treated)) < events
+    assert tabulate(study).is_separated.tolist() == [0, 0, not events]
+
+
+def test_one_event_in_a_rare_level_is_no_outlier():
+    study = sites.draw_rare_level(np.random.default_rng(0))
+    rare = np.flatnonzero(study.x[:, 1])
+    study.y[rare] = np.arange(len(rare)) == 0
+    findings = Findings(fit_study(study))
+    assert not findings.flags[0].any()
+    assert abs(list_effects(findings).estimate[2]) < 20
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_the_classical_optimiser_ends_where_no_other_covariance_is_better(seed):
+    rng = np.random.default_rng(seed)
+    fit = fit_study(draw_plain(rng, 40, level_sd=0.25, slope_sd=0.1), random=(0,), robust=False)
+    criterion = classical._Criterion(fit.tasks, fit.design, fit.scales)
+    factor = fit.estimate.axes[0, fit.scales.varying] / np.sqrt(fit.estimate.noise)
+    others = [criterion.evaluate(factor + 0.05 * rng.normal(size=(2, 2)))[0] for _ in range(50)]
+    assert fit.estimate.converged
+    assert criterion.evaluate(factor)[0] <= min(others)
+
+
+def bound_balanced_subset(values, between, upper):
+    """Return the lower end of the interval of a mean, with the share 1 / n of its variance from the model."""
+    count = len(values)
+    error = np.sqrt(values.var() / count + between / count**2)
+    return values.mean() - t.ppf(upper, count - 1) * error
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_the_certified_interval_of_a_mean_contains_the_intervals_of_all_subsets(seed):
+    rng = np.random.default_rng(seed)
+    y = rng.normal(size=(12, 1)) + rng.normal(0, 0.01, (12, 4))
+    study = Study(np.arange(12).repeat(4), np.zeros((48, 0)), y.ravel(), ())
+    effects = tabulate(study, random=(), robust=False, certify=3)
+    means = y.mean(axis=1)
+    subsets = [np.array(subset) for size in range(9, 13) for subset in combinations(means, size)]
+    for sign, end in ((1, effects.low[0]), (-1, -effects.high[0])):
+        needed, allowed = (
+            min(bound_balanced_subset(sign * subset, means.var(ddof=1), upper) for subset in subsets)
+            for upper in (0.975, certificate.UPPER)
+        )
+        assert allowed - 0.01 < end < needed
+
+
+@pytest.mark.parametrize("effect", ["slope", "treatment"])
+@pytest.mark.parametrize("lie", [{"shift": 2}, {"shift": 2, "leverage": 3}, {"shift": 4, "rows": 200}, {"shift": 1e6}])
+def test_the_certified_interval_contains_that_of_the_honest_sites_and_stays_finite(effect, lie):
+    rng = np.random.default_rng(3)
+    study = draw_plain(rng, 40)
+    honest = tabulate(study)
+    attacked = tabulate(add_liars(rng, study, 10, effect, **lie))
+    half_widths = find_half_widths(honest)
+    assert (attacked.low < honest.estimate - half_widths).all()
+    assert (attacked.high > honest.estimate + half_widths).all()
+    assert (attacked.high - attacked.low < 12 * half_widths).all()
+
+
+def test_a_sign_survives_as_many_liars_as_leave_zero_outside_the_interval():
+    study = draw_plain(np.random.default_rng(0), 40, effect=1.5)
+    survived = int(tabulate(study).sign_survives[2])
+    assert 0 < survived < 19
+    assert tabulate(study, certify=survived).low[2] > 0 >= tabulate(study, certify=survived + 1).low[2]
+
+
+def test_sites_far_outside_the_range_of_a_column_are_flagged_and_left_out():
+    study = draw_plain(np.random.default_rng(0), level_sd=0.4)
+    is_false = study.site % 5 == 2
+    study.x[is_false, 1] = 10
+    study.y[is_false] -= 5
+    findings = Findings(fit_study(study))
+    flags, columns = findings.flags
+    assert flags.tolist() == [0, 0, Flag.OUT_OF_RANGE, 0, 0] * 4
+    assert (columns[2::5, 0] == 1).all()
+    assert list_effects(findings).estimate[2] == pytest.approx(1, abs=0.5)
+
+
+def test_a_skewed_column_and_a_skewed_target_flag_nobody():
+    rng = np.random.default_rng(0)
+    study = sites.draw_costs(rng, 100)
+    crime = rng.lognormal(0, 1, 100)[study.site] * rng.lognormal(0, 0.5, 1000)
+    assert not Findings(fit_study(study._replace(x=np.column_stack((study.x, crime))))).flags[0].any()
+
+
+def test_a_swap_is_named_only_if_it_repairs_the_users_values():
+    rng = np.random.default_rng(0)
+    site = np.arange(15).repeat(40)
+    z = rng.normal(size=(600, 2))
+    y = z @ [2, -1] + rng.normal(size=600)
+    x = z * [10, 14] + [60, 175]
+    swapped = np.where((site == 3)[:, None], x[:, ::-1], x)
+    assert Findings(fit_study(Study(site, swapped, y, ()))).flags[0][3] == Flag.SWAPPED_COLUMNS
+    # Here only the standardised slopes are exchanged, which no swap of the columns does.
+    other_slopes = np.where(site == 3, y + z @ [-3, 3], y)
+    assert Findings(fit_study(Study(site, x, other_slopes, ()))).flags[0][3] == Flag.OUTLYING_SLOPE
