@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import networkx as nx
 import numpy as np
@@ -150,9 +150,9 @@ def test_most_of_the_gain_is_kept_under_signed_forgeries(aim):
 
 
 @dataclass(frozen=True)
-class Scatter(dmtl.SummaryAttack):
+class Drown(dmtl.SummaryAttack):
     def forge(self, summary, population, rng):
-        return summary.shift(3 * rng.normal(size=len(population)))
+        return replace(summary.shift(3 * rng.normal(size=len(population))), squares=1e4 * summary.squares)
 
 
 def test_ranks_beyond_a_cut_do_not_count_because_only_liars_can_have_relayed_them():
@@ -163,7 +163,7 @@ def test_ranks_beyond_a_cut_do_not_count_because_only_liars_can_have_relayed_the
 
 def test_the_same_forgeries_ruin_a_fit_without_the_screen_more():
     tasks = build(draw_rows(20, features=10, spread=0.1))
-    attacks = dict.fromkeys(BYZANTINE, Scatter())
+    attacks = dict.fromkeys(BYZANTINE, Drown())
     screened = measure_error(tasks, run(tasks, "complete", byzantine=attacks).models, HONEST)
     with pytest.warns(UserWarning, match="believes every summary"):
         credulous = run(tasks, "complete", "mixed-model:robust=false", byzantine=attacks)
