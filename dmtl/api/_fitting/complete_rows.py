@@ -80,7 +80,7 @@ def choose_left_out(has_gap: Mask, counts: Mask, needed: int, rng: np.random.Gen
     """
     left_out = has_gap.copy()
     complete = np.flatnonzero(counts & ~has_gap)
-    incomplete = np.count_nonzero(counts & has_gap)
+    incomplete = int(np.count_nonzero(counts & has_gap))
     further = max(needed - incomplete, 0) if incomplete else 0
     left_out[rng.permutation(complete)[:further] if len(complete) - further >= needed else complete] = True
     return left_out
@@ -97,9 +97,9 @@ def with_effects(record: FitRecord, models: Mapping[str, Model], complete: Mappi
     rows = [task.rows for task in summary.tasks if task.rows]
     note = (
         f"The effects rest on {sum(rows):,} complete rows of {len(rows):,} tasks, because filled gaps would bias them. "
-        "The models that predict have learnt from all rows."
+        "They assume that gaps do not depend on the target. The models that predict have learnt from all rows."
     )
-    population = Summary(**asdict(summary) | {"tasks": (), "complete_rows": sum(rows), "notes": (note, *summary.notes)})
+    population = replace(Summary(**asdict(summary)), tasks=(), complete_rows=sum(rows), notes=(note, *summary.notes))
     tasks = {**record.tasks}
     tasks |= {task.name: replace(tasks[task.name], complete=task) for task in summary.tasks if task.name in tasks}
     label = informed[0].facts.label

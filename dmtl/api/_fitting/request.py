@@ -127,7 +127,7 @@ class Request:
             **{key: self.options.get(key) for key in FIT_TABLE_OPTIONS},
             "gaps": join_names(self.options.get("gaps", ())),
         }
-        spec = _TABLE_DEFAULTS | table | {key: name for key, name in columns.items() if name}
+        spec: Spec = _TABLE_DEFAULTS | table | {key: name for key, name in columns.items() if name}
         if len(name_list(spec.get("target", ""))) != 1:
             raise ConfigError(
                 "fit needs one target. Name the column to predict, as in " + advise("data.target", "COLUMN") + "."

@@ -259,7 +259,7 @@ def _describe_large_weights(job: Plan) -> list[str]:
     pool = job.pool
     if pool.weights is None or not pool.schema or pool.schema.has_totals or not (pool.classes or _has_counts(job)):
         return []
-    if pool.weights.sum() < _LARGE_WEIGHT * max(np.count_nonzero(pool.weights), 1):
+    if pool.weights.sum() < _LARGE_WEIGHT * max(int(np.count_nonzero(pool.weights)), 1):
         return []
     return [
         f"the weights in {pool.schema.row_weights!r} are large, and each is read as that number of rows. If they are "

@@ -111,7 +111,8 @@ def _keep_two_classes(sources: Sources, agreement: Agreed, how: Reading) -> Agre
     def find_strays(table: Table) -> Mask:
         targets, texts = read(table)
         usual = [code for code, text in texts.items() if text in pair] if is_text else np.array(pair, np.float64)
-        return ~(np.isin(targets, usual) | np.isnan(targets))
+        strays: Mask = ~(np.isin(targets, usual) | np.isnan(targets))
+        return strays
 
     def name_sites(table: Table) -> list[str]:
         return _sites(table, how)[find_strays(table)].values[:2]
