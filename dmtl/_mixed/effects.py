@@ -24,6 +24,7 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl._mixed import screen
+from dmtl._mixed.groups import Strata, count_dof
 from dmtl._mixed.marginal import Whitened, find_determined, invert, whiten
 from dmtl._mixed.population import UNDETERMINED, Estimate
 from dmtl._mixed.summary import Design, Tasks
@@ -66,9 +67,12 @@ class Regression:
     include the roots of the ``weights`` (n,), are orthonormal.
     """
 
-    def __init__(self, tasks: Tasks, estimate: Estimate, design: Design, included: Mask) -> None:
+    def __init__(
+        self, tasks: Tasks, estimate: Estimate, design: Design, included: Mask, strata: Strata | None = None
+    ) -> None:
         """Fit the ``included`` ones of the tasks, under the variances of the ``estimate``."""
         self.design = design
+        self._strata = strata
         self.tasks = tasks = tasks.select(included)
         noise = float(np.average(estimate.noises, weights=estimate.weights))
         self._rows = whiten(tasks, np.full(len(tasks.x), noise), tasks.x @ estimate.covariance() @ tasks.x.mT)
@@ -125,6 +129,8 @@ class Regression:
         if self.design.is_classical:
             # A variance that is estimated freely is known only from the scatter of the tasks, noise included.
             dof = self._count_dof(2 * between_shares)
+            if self._strata:
+                dof = np.minimum(dof, count_dof(self._strata, self.basis @ directions))
             return Errors(model_variances, dof, dof, scatter)
         model_dof = self._count_dof(between_shares)
         concentrations = np.square(parts / model_variances).sum(axis=0) + screen.TINY
@@ -149,6 +155,7 @@ class Regression:
         """
         means = screen.describe_columns(self.tasks, self.design).means[:, None, :]
         wider = copy(self)
+        wider._strata = None
         wider._rows = self._rows._replace(x=np.concatenate((self._rows.x, self._rows.x[:, :, -1:] * means), axis=2))
         wider._between = np.pad(self._between, (0, means.shape[2]))
         determined, wider._undetermined = find_determined(

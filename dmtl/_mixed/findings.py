@@ -38,7 +38,7 @@ class Findings:
     def regression(self) -> Regression:
         """The regression that gives the effects."""
         fit = self.fit
-        return Regression(fit.tasks, fit.estimate, fit.design, self.included)
+        return Regression(fit.tasks, fit.estimate, fit.design, self.included, fit.strata)
 
     @cached_property
     def effects(self) -> Effects:

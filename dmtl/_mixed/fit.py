@@ -14,6 +14,8 @@ import numpy as np
 
 from dmtl._mixed import screen
 from dmtl._mixed.classical import estimate_classical
+from dmtl._mixed.dispersion import estimate_dispersion
+from dmtl._mixed.groups import Strata, measure_strata
 from dmtl._mixed.population import MANY_PARAMETERS, Estimate, Scales, estimate_population
 from dmtl._mixed.summary import ROUNDING, Design, PseudoRows, Tasks, stack_tasks
 from dmtl._mixed.units import find_other_units
@@ -50,6 +52,8 @@ class Prior(NamedTuple):
     noise_freedom: float
     coupling: float = 0.0
     """The power of a task's relative noise, where that is above 1, by which its deviation is wider."""
+    dispersion: float = 0.0
+    """See ``dmtl._mixed.dispersion``."""
 
 
 class Fit:
@@ -62,6 +66,7 @@ class Fit:
     def __init__(self, summaries: Sequence[PseudoRows], design: Design) -> None:
         self.design = design
         given = stack_tasks(summaries)
+        self._summaries = summaries
         self.to_model = _standardise(screen.describe_columns(given, design, unit=0.0), design)
         x = given.x @ self.to_model
         self.origin = _find_level(given._replace(x=x), design)
@@ -108,7 +113,29 @@ class Fit:
             estimate.noise,
             estimate.noise_dof,
             estimate.coupling,
+            self.dispersion,
         )
+
+    @cached_property
+    def dispersion(self) -> float:
+        """The dispersion that the tasks share; 0 if the design has none."""
+        if self.design.dispersion == "none":
+            return 0.0
+        sums = self._dispersion_sums
+        return estimate_dispersion(sums, self.strata, self.screened.rows, self.estimate.weights, self.design)
+
+    @cached_property
+    def _dispersion_sums(self) -> Mat:
+        sums: Mat = np.array([summary.dispersion_sums for summary in self._summaries])[self.used]
+        return sums
+
+    @cached_property
+    def strata(self) -> Strata | None:
+        """What the tasks say about the variance of their groups of rows; None without groups."""
+        if self.design.is_exact or not self.design.has_noise:
+            return None
+        tasks = self.tasks.select(self.used)
+        return measure_strata(tasks, self._dispersion_sums, self.estimate, self.to_model, self.origin)
 
     def spread_over_all(self, values: Vec, otherwise: float) -> Vec:
         """Return (n,) the ``values`` of the tasks that are used, and ``otherwise`` for the rejected ones."""

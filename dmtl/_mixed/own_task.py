@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import cast
 
 import numpy as np
 
+from dmtl._mixed.dispersion import report_counts
 from dmtl._mixed.fit import Prior
+from dmtl._mixed.groups import GroupedRows
 from dmtl._mixed.likelihoods import class_contrasts, expand
 from dmtl._mixed.own_least_squares import fit_least_squares, fit_ridges
 from dmtl._mixed.own_model import Alone, OwnModel, fit_own_model
@@ -20,6 +22,7 @@ from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.likelihood import Likelihood
+from dmtl.core.solved import Solved
 
 __all__ = ["OwnTask", "fit_own_tasks", "make_own_tasks", "make_tasks_from_sums", "summarise_numbers", "to_classes"]
 
@@ -29,6 +32,8 @@ ENOUGH_ARRIVED = 0.7
 """Below this share, a fifth of all tasks is far more of those that have arrived than the screen can bear."""
 HEDGE = 1.25
 """Standard errors by which a rank then moves from learning alone. More would cost more under attack than it gains."""
+START_VARIANCE = 100.0
+"""Of a slope of a loss with the default ridge and a few rows."""
 FIRST_LEVEL_VARIANCE = 4.0
 """Of an intercept of classes, before anything is known of the other tasks."""
 
@@ -46,6 +51,8 @@ class OwnTask:
     """The prior variance of a slope under which that is the posterior mode, in units of the noise."""
     pseudo_rows: PseudoRows | None = None
     """Those of the summary, for least squares."""
+    grouped_rows: GroupedRows | None = None
+    """What the summary is made of, if it depends on the variance of groups of rows."""
 
     @cached_property
     def first_summary(self) -> Summary:
@@ -88,28 +95,53 @@ class OwnTask:
 
     def summarise(self, prior: Prior, model: Vec) -> Summary:
         """Return the summary of a later pass, which is accurate near the rank's ``model`` under that ``prior``."""
-        return self._summarise(model, prior.mean, prior.between + prior.uncertainty, prior.between)
+        if self.grouped_rows:
+            return self.grouped_rows.summarise(prior.dispersion)
+        task = self.with_dispersion(prior.dispersion)
+        return task._summarise(model, prior.mean, prior.between + prior.uncertainty, prior)
 
-    def _summarise(self, model: Vec, mean: Vec, covariance: Mat, between: Mat | None) -> Summary:
+    def with_dispersion(self, dispersion: float) -> OwnTask:
+        """Return the task whose counts have the common dispersion, unless the design keeps them as they are."""
+        design = self.design
+        is_kept = design.dispersion == "none" or (design.dispersion == "tested" and design.is_classical)
+        if is_kept or isinstance(self.rows, Summary) or self.rows.is_dispersion_given:
+            return self
+        return replace(self, rows=self.rows._replace(dispersion=dispersion))
+
+    def _summarise(self, model: Vec, mean: Vec, covariance: Mat, prior: Prior | None) -> Summary:
         rows = self.rows
         assert isinstance(rows, Observations), "least squares has a single pass"
         if rows.family in ("bernoulli", "categorical") and not self.design.is_classical:
             return Summary(*propagate(rows, mean, covariance, model), 0.0, len(rows.y))
         quadratic = expand(rows, model)
-        if between is not None:
-            conditional = np.linalg.solve(np.eye(len(model)) + between @ quadratic.curvature, between)
-            quadratic = expand(rows, model, conditional)
-        return Summary(*quadratic, 0.0, len(rows.y))
+        between = prior.between if prior else covariance
+        conditional = np.linalg.solve(np.eye(len(model)) + between @ quadratic.curvature, between)
+        summary = Summary(*(expand(rows, model, conditional) if prior else quadratic), 0.0, len(rows.y))
+        if self.design.dispersion == "none":
+            return summary
+        if prior:  # The rank's own model may have had a wider prior than that of the population.
+            conditional = np.linalg.solve(np.eye(len(model)) + covariance @ quadratic.curvature, covariance)
+            model = mean + conditional @ (quadratic.linear - quadratic.curvature @ mean)
+        sums = report_counts(rows, model, conditional, prior.dispersion if prior else 0.0)
+        return summary._replace(dispersion_sums=sums)
 
 
-def make_own_tasks(tasks: Sequence[Likelihood], design: Design) -> list[OwnTask]:
-    """Return what the ranks with these tasks compute from their rows."""
+def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: bool = True) -> list[OwnTask]:
+    """Return what the ranks with these tasks compute from their rows.
+
+    Unless the caller ``compares_alone``, the classical model of counts only starts at the model of learning alone. The
+    minimiser of the loss serves as well then, and saves most of the time.
+    """
     observations = (cast(Observations, task._observations()) for task in tasks)
-    if design.has_noise:
+    if design.is_exact:
         return make_tasks_from_sums([summarise_numbers(rows) for rows in observations], design)
+    if design.has_noise:
+        return _make_grouped_tasks([*map(GroupedRows.of, observations)], None, design)
     own_tasks = []
     for task, rows in zip(tasks, observations, strict=True):
-        model, variance = task.alone()
+        is_start = design.is_classical and design.dispersion != "none" and not compares_alone
+        solution = task.solution if is_start and isinstance(task, Solved) else None
+        model, variance = task.alone() if solution is None else (solution.astype(np.float64), START_VARIANCE)
         own_tasks.append(OwnTask(design, rows, model @ to_classes(design), variance))
     return own_tasks
 
@@ -131,8 +163,17 @@ def make_tasks_from_sums(summaries: Sequence[Summary], design: Design) -> list[O
     return own_tasks
 
 
+def _make_grouped_tasks(grouped: Sequence[GroupedRows], ratio: float | None, design: Design) -> list[OwnTask]:
+    tasks = make_tasks_from_sums([rows.summarise(ratio) for rows in grouped], design)
+    return [replace(task, grouped_rows=rows) for task, rows in zip(tasks, grouped, strict=True)]
+
+
 def fit_own_tasks(tasks: Sequence[OwnTask], priors: Sequence[Prior], arrived_share: float) -> list[OwnModel]:
     """Return the posterior of each task, under priors of one fit that has the ``arrived_share`` of the summaries."""
+    dispersion = priors[0].dispersion
+    if grouped := [task.grouped_rows for task in tasks if task.grouped_rows]:
+        tasks = _make_grouped_tasks(grouped, dispersion, tasks[0].design)
+    tasks = [task.with_dispersion(dispersion) for task in tasks]
     # Where few summaries have arrived, those who dropped the others may be too many of them.
     probability = 0.0 if tasks[0].design.is_classical else ALONE if arrived_share > ENOUGH_ARRIVED else 0.5
     posteriors: Sequence[OwnModel | None] = [None] * len(tasks)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import NamedTuple, TypeVar
+from typing import Literal, NamedTuple, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
@@ -48,6 +48,21 @@ class Design(NamedTuple):
     """None if the features are not the user's columns on a common scale."""
     certify: int = 0
     """The number of lying tasks against which intervals are certified; 0: a fifth of all."""
+    dispersion: Literal["none", "tested", "estimated"] = "none"
+    """Whether tasks share a dispersion: that of counts, or for least squares the variance of groups of rows. One that
+    is tested is 0 unless the counts clearly refute that, and the classical model only reports it."""
+
+    @property
+    def dispersion_numbers(self) -> int:
+        """The length of a summary's ``dispersion_sums``."""
+        if self.dispersion == "none":
+            return 0
+        return 4 + (self.features + 1) * (self.features + 2) // 2 if self.has_noise else 3
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the first summaries say all that the rows can."""
+        return self.has_noise and self.dispersion == "none"
 
     @property
     def parameters(self) -> int:
@@ -81,6 +96,7 @@ class PseudoRows(NamedTuple):
     """The sum of squared residuals that no model explains; 0 for classes and counts."""
     rows: int
     """The number of real rows."""
+    dispersion_sums: Vec = np.zeros(0)
 
 
 class Tasks(NamedTuple):
@@ -127,6 +143,7 @@ def _factorise_batch(summaries: Sequence[Summary], design: Design) -> Iterator[P
     is_possible = (np.abs(curvatures).max(axis=(1, 2)) <= LARGEST_NUMBER) & (np.abs(linear) <= LARGEST_NUMBER).all(
         axis=1
     )
+    is_possible &= (np.abs([summary.dispersion_sums for summary in summaries]) <= LARGEST_NUMBER).all(axis=1)
     curvatures[~is_possible] = 0.0
     linear[~is_possible] = 0.0
     diagonals = np.diagonal(curvatures, axis1=1, axis2=2)
@@ -147,7 +164,13 @@ def _factorise_batch(summaries: Sequence[Summary], design: Design) -> Iterator[P
         residual = summary.squares - explained[index] if design.has_noise else 0.0
         has_rows = 0 < rank <= summary.rows * design.scores and summary.rows <= MOST_ROWS
         if has_rows and abs(summary.squares) <= LARGEST_NUMBER and residual >= -1e3 * TOLERANCE * abs(summary.squares):
-            yield PseudoRows(x[index, -rank:].copy(), targets[index, -rank:], max(residual, 0.0), int(summary.rows))
+            yield PseudoRows(
+                x[index, -rank:].copy(),
+                targets[index, -rank:],
+                max(residual, 0.0),
+                int(summary.rows),
+                summary.dispersion_sums,
+            )
         else:
             yield None
 

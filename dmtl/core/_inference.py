@@ -87,7 +87,7 @@ class Inference(NamedTuple):
     own_covariance: Mat
     """(d, d) Posterior covariance of the rank's own model."""
     own_noise: float
-    """Residual variance of the rank's own task."""
+    """Variance of a new row of the rank's own task, from a new group; of counts, that at a mean of 1."""
     own_freedom: float
     """Degrees of freedom of that variance."""
     ranks: NDArray[np.int64]
@@ -108,3 +108,8 @@ class Inference(NamedTuple):
     """An ``EffectRow`` for each effect of the summary; none if the features are not columns on a common scale."""
     converged: float = 1.0
     """0 if the optimiser of the classical model has stopped short of the maximum."""
+    dispersion: float = 0.0
+    """Counts with the mean mu have the variance mu + dispersion mu^2. For least squares, the variance of the groups of
+    rows within a task over ``noise``."""
+    is_sandwich: float = 0.0
+    """1 if the covariance of the effects is estimated from the scatter of the tasks."""

@@ -6,6 +6,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from typing import Literal, NamedTuple
 
+import numpy as np
+
 from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["Conduct", "Forgery", "Rehearsal", "Relay", "Summary"]
@@ -27,6 +29,8 @@ class Summary(NamedTuple):
     squares: float
     """The sum of the squared targets; 0 for classes and counts."""
     rows: int
+    dispersion_sums: Vec = np.zeros(0)
+    """What the task says about the dispersion of counts or of groups of rows; see ``dmtl._mixed.dispersion``."""
 
 
 class Forgery(NamedTuple):

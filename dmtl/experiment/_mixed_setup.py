@@ -128,7 +128,7 @@ def _find_obstacle(plan: Plan, method: MixedModel, is_chosen_by_auto: bool) -> s
     if task.dim > 2 * most:  # Even without the scores of the first class, at least half of them are free.
         return f"a summary of {task.dim:,} parameters is too large (at most {most:,})"
     if not isinstance(task, Likelihood) or task._observations() is None:
-        return "the loss is none of least-squares, logistic, softmax and poisson"
+        return "the loss is none of least-squares, logistic, softmax, poisson and negative-binomial"
     design = _describe_design(plan, method)
     parameters = design.parameters
     if parameters > most:
@@ -247,14 +247,16 @@ def _prepare_forgers(
         if rank not in senders:
             return b""
         summary = session.own_tasks[rank].first_summary
-        return np.concatenate((summary.curvature.ravel(), summary.linear, summary[2:])).tobytes()
+        return np.concatenate(
+            (summary.curvature.ravel(), summary.linear, summary[2:4], summary.dispersion_sums)
+        ).tobytes()
 
     size = session.design.parameters
     summaries = {}
     for rank, data in enumerate(_gather(plan, own, "summary for a simulated attacker", flatten, bytes)):
-        if len(data) == 8 * (size * size + size + 2):
-            curvature, linear, (squares, rows) = np.split(np.frombuffer(data), [size * size, -2])
-            summaries[rank] = Summary(curvature.reshape(size, size), linear, float(squares), int(rows))
+        if len(data) == 8 * (size * size + size + 2 + session.design.dispersion_numbers):
+            curvature, linear, (squares, rows), sums = np.split(np.frombuffer(data), np.cumsum([size * size, size, 2]))
+            summaries[rank] = Summary(curvature.reshape(size, size), linear, float(squares), int(rows), sums)
     colluders = tuple(sorted(conducts.keys() & summaries.keys()))
     own_colluders = [rank for rank in colluders if rank in senders]
     if not own_colluders:
@@ -286,6 +288,11 @@ def _describe_design(plan: Plan, method: MixedModel) -> Design:
     dictionary = datasets_of(plan).dictionary
     groups = dictionary.groups if dictionary else ()
     design = Design(rows.family, features, scores, has_intercept, random, method.robust, has_levels, groups)
+    if rows.dispersion or rows.groups is not None:
+        design = design._replace(dispersion="estimated")
+    elif rows.family == "poisson" and plan.config._format >= FIRST_FORMAT_WITH_SAMPLES:
+        # A stopped run of an earlier format goes on with the records that it has.
+        design = design._replace(dispersion="tested")
     return design._replace(coding=_find_coding(plan, features - has_intercept), certify=method.certify)
 
 

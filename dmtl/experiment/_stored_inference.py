@@ -47,7 +47,7 @@ class OwnPosterior(NamedTuple):
     covariance: Mat
     """(d, d)"""
     noise: float
-    """Residual variance; 1 for classes and counts."""
+    """Variance of a new row; 1 for classes, and for counts 1 plus their dispersion."""
     freedom: float
     """Degrees of freedom of that variance."""
     verdict: Verdict | None = None
@@ -78,6 +78,8 @@ class Population(NamedTuple):
     """The names of the tasks in ``ranks``."""
     effect_table: Mat = np.zeros((0, len(EffectRow._fields)))
     converged: float = 1.0
+    dispersion: float = 0.0
+    is_sandwich: float = 0.0
 
 
 _POPULATION_ARRAYS = tuple(name for name in Population._fields if name != "names")
@@ -181,8 +183,9 @@ def read_population(arrays: Mapping[str, Any], size: int, names: Sequence[str]) 
     shapes |= dict.fromkeys(["task_models", "task_errors"], (tasks, size))
     if "population.effect_table" in arrays:  # since format 5
         shapes |= {"effect_table": (len(arrays["population.effect_table"]), len(EffectRow._fields)), "converged": ()}
+    shapes |= {name: () for name in ("dispersion", "is_sandwich") if f"population.{name}" in arrays}
     population = Population(**_checked(arrays, "population", shapes), names=tuple(names))
-    if population.noise < 0 or not np.isin(population.flags, list(Flag)).all():
+    if min(population.noise, population.dispersion) < 0 or not np.isin(population.flags, list(Flag)).all():
         raise ValueError("its population has a negative variance or an unknown flag")
     return population
 

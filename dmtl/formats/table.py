@@ -75,6 +75,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     2: ("*.moments.*", "*.unit", "*.solved", "*.floor", "*.curvature", "*.root", "model.whole", "model.told"),
     3: (),
     4: (),
-    5: ("*.energy", "*.effect_table", "*.converged"),
+    5: ("*.energy", "*.effect_table", "*.converged", "*.dispersion", "*.is_sandwich"),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""

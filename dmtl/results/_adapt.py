@@ -75,6 +75,7 @@ def _adapt(prior: Model, population: Population, name: str, data: Dataset) -> Mo
     rows = task._observations()
     features = rows.x.shape[1]
     design = Design(rows.family, features, task.dim // features - (rows.family == "categorical"), bool(task.intercepts))
+    design = design._replace(dispersion="estimated" if population.dispersion or rows.dispersion else "none")
     expansion = to_classes(design)
     noise_freedom = min(population.noise_freedom, _MOST_FREEDOM)
     population_prior = Prior(
@@ -84,9 +85,11 @@ def _adapt(prior: Model, population: Population, name: str, data: Dataset) -> Mo
         width_shares=WIDTH_COUNTS / WIDTH_COUNTS.sum(),
         noise=population.noise,
         noise_freedom=noise_freedom,
+        dispersion=population.dispersion,
     )
     (posterior,) = fit_own_tasks(make_own_tasks([task], design), [population_prior], arrived_share=1.0)
-    own = OwnPosterior(expansion @ posterior.covariance @ expansion.T, posterior.noise, noise_freedom + len(rows.y) - 1)
+    noise = posterior.noise * (1 + population.dispersion)
+    own = OwnPosterior(expansion @ posterior.covariance @ expansion.T, noise, noise_freedom + len(rows.y) - 1)
     facts = msgspec.structs.replace(prior.facts, label=name)
     return prior._replace(facts=facts, models=(expansion @ posterior.model)[None], own=own)
 

@@ -12,6 +12,7 @@ import numpy as np
 from scipy.special import expit, logsumexp, ndtri, softmax, stdtrit
 
 from dmtl._inputs.advice import advise
+from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.errors import ConfigError
 from dmtl.data.sparse import dense, entries
@@ -60,8 +61,8 @@ def posterior_bounds(
         margin = ndtri(upper) * np.sqrt(variance + unknown)
         return expit(log_odds - margin), expit(log_odds + margin)
     variance = variances(design, own.covariance) + unknown
-    if facts.task.get("name") == "poisson":
-        return _count_bounds(scores[:, 0] + np.log(exposure), variance, upper)
+    if facts.task.get("name") in COUNT_LOSSES:
+        return _count_bounds(scores[:, 0] + np.log(exposure), variance, max(own.noise - 1, 0.0), upper)
     centre = facts.level + facts.unit * scores[:, 0]
     margin = facts.unit * stdtrit(own.freedom, upper) * np.sqrt(variance + own.noise)
     return centre - margin, centre + margin
@@ -108,14 +109,17 @@ def _log_odds(design: Mat, scores: Mat, covariance: Mat) -> tuple[Vec, Vec]:
     return scores[chosen] - logsumexp(others, axis=1), variance
 
 
-def _count_bounds(log_mean: Vec, log_variance: Vec, upper: float) -> tuple[Vec, Vec]:
-    """Return quantiles of the negative binomial law with the two moments of a Poisson-lognormal count."""
+def _count_bounds(log_mean: Vec, log_variance: Vec, dispersion: float, upper: float) -> tuple[Vec, Vec]:
+    """Return quantiles of the negative binomial law with the two moments of a count whose mean is lognormal."""
     from scipy.stats import nbinom
 
     log_variance = np.clip(log_variance, 1e-9, _LARGEST_LOG_VARIANCE)
-    shape = 1 / np.expm1(log_variance)
+    shape = 1 / np.expm1(log_variance + np.log1p(dispersion))
     success = expit(np.log(shape) - log_mean - log_variance / 2)
-    return nbinom.ppf(1 - upper, shape, success), nbinom.ppf(upper, shape, success)
+    low = nbinom.ppf(1 - upper, shape, success)
+    # Dispersed counts are often 0, and what an interval cannot leave out below it leaves out above.
+    unused = 1 - upper - nbinom.cdf(low - 1, shape, success) if dispersion else 0.0
+    return low, nbinom.ppf(upper - unused, shape, success)
 
 
 def conformity_scores(targets: Vec, predictions: Vec, counts: bool) -> Vec:
@@ -130,7 +134,7 @@ class Calibration:
     def __init__(self, models: Mapping[str, Model], record: FitRecord, level: float) -> None:
         """Raise ConfigError if the tasks of the folder have too few calibration rows between them."""
         self._level = level
-        self._counts = next(iter(models.values())).facts.task.get("name") == "poisson"
+        self._counts = next(iter(models.values())).facts.task.get("name") in COUNT_LOSSES
         self._least = ceil(round(level / (1 - level), 9))
         self._scores = {name: record.tasks[name].calibration if name in record.tasks else () for name in models}
         informed = best_informed(models)

@@ -33,7 +33,8 @@ def population_model(model: Model, population: Population) -> Model:
     noise_freedom = min(population.noise_freedom, _MOST_FREEDOM)
     spread = between**2 / between_freedom + population.noise**2 / noise_freedom
     freedom = (between + population.noise) ** 2 / spread if spread > 0 else between_freedom
-    own = OwnPosterior(population.mean_covariance + population.between, population.noise, freedom)
+    noise = population.noise * (1 + population.dispersion)
+    own = OwnPosterior(population.mean_covariance + population.between, noise, freedom)
     filling = None if model.filling is None else model.mean
     return model._replace(models=population.mean[None], shares=np.ones(1), filling=filling, own=own)
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from dmtl._mixed.fit import Fit, Prior
+from dmtl._mixed.groups import pack_sums, unpack_sums
 from dmtl._mixed.summary import Design, PseudoRows, factorise
 from dmtl.algorithms._mixed.gossip import Gossip
 from dmtl.algorithms._mixed.records import Record
@@ -25,7 +26,7 @@ REHEARSED_TASKS = 32
 def falsify(summary: Summary, forgery: Forgery, mean: Vec, noise: float, design: Design) -> Summary:
     """Return a possible summary that claims another model; ``mean`` and ``noise`` are those of the population."""
     if forgery.rewrite:
-        rewritten = forgery.rewrite(summary, mean)
+        rewritten = forgery.rewrite(summary, mean)._replace(dispersion_sums=summary.dispersion_sums)
         return rewritten if design.has_noise else rewritten._replace(squares=0.0)
     shift = forgery.shift
     curvature = forgery.weight * summary.curvature
@@ -41,7 +42,23 @@ def falsify(summary: Summary, forgery: Forgery, mean: Vec, noise: float, design:
         linear = linear + extra @ mean
         squares += float(mean @ extra @ mean)
     squares += float(shift @ (2 * linear + curvature @ shift))
-    return Summary(curvature, linear + curvature @ shift, squares * design.has_noise, rows)
+    sums = _falsify_dispersion(summary.dispersion_sums, forgery, mean, design)
+    return Summary(curvature, linear + curvature @ shift, squares * design.has_noise, rows, sums)
+
+
+def _falsify_dispersion(sums: Vec, forgery: Forgery, mean: Vec, design: Design) -> Vec:
+    """Return the sums of the forged rows. Unless these keep their noise, they claim that there is no dispersion."""
+    if design.dispersion == "none":
+        return sums
+    if not design.has_noise:
+        value, score, information = sums
+        claimed = score if forgery.keeps_noise else -value * information
+        return np.array([value, forgery.weight * claimed, forgery.weight * information])
+    numbers, derivative = unpack_sums(sums, design.parameters)
+    to_forged = np.eye(len(derivative))
+    to_forged[:, -1] = (*forgery.shift, 1.0) if forgery.keeps_noise else (*(mean + forgery.shift), 0.0)
+    numbers = np.append(numbers[0], forgery.weight * numbers[1:])
+    return pack_sums(numbers, forgery.weight * to_forged.T @ derivative @ to_forged)
 
 
 class FitRehearsal(Rehearsal):

@@ -72,7 +72,8 @@ class Conclusions:
         dof = estimate.noise_dof
         if rank in self._index and not self._design.is_classical:
             dof += float(self._residual_dof[self._index[rank]])
-        return shared._replace(own_covariance=self._convert(own.covariance), own_noise=own.noise, own_freedom=dof)
+        noise = own.noise * (1 + self.fit.dispersion)
+        return shared._replace(own_covariance=self._convert(own.covariance), own_noise=noise, own_freedom=dof)
 
     @cached_property
     def _weights(self) -> Mat:
@@ -137,6 +138,8 @@ class Conclusions:
             flagged_columns=flagged_columns,
             effect_table=tabulate_effects(findings),
             converged=float(fit.estimate.converged),
+            dispersion=fit.dispersion,
+            is_sandwich=float(not design.is_classical),
         )
 
 
@@ -154,7 +157,7 @@ def _choose_records(records: Sequence[Record], design: Design) -> tuple[dict[int
             refused[origin] = Flag.IMPOSSIBLE
         elif versions[0].pass_number == 0:  # a task that hides its sealed summary has waited to see the others
             chosen[origin] = versions[-1]
-    if design.robust and not design.has_noise and len(chosen) >= screen.FEWEST_TASKS:
+    if design.robust and not design.is_exact and len(chosen) >= screen.FEWEST_TASKS:
         # A later summary was written after its author had seen the others, so it may only refine the sealed one.
         drifts = np.array([_measure_drift(by_origin[origin][0], record) for origin, record in chosen.items()])
         has_drifted = drifts > max(DRIFT * float(screen.upper_quartile(drifts)), 1.0)

@@ -4,8 +4,8 @@ Theory of operation
 -------------------
 Before round 0 each rank announces the SHA-256 hash of its first summary and an Ed25519 public key. The first summary is
 accepted only with that hash. So it is the same for everyone, and was fixed before its author saw any other. Summaries
-of later passes, which classes and counts need, are signed. Two different signed summaries of one pass prove that their
-author equivocates.
+of later passes, which classes, counts and groups of rows need, are signed. Two different signed summaries of one pass
+prove that their author equivocates.
 
 A rank's secrets are derived from its rows and from a secret of its site, so that a resumed or returning rank has them
 again without a file of keys. The rows enter rounded, because their last bits differ between processors.
@@ -136,8 +136,8 @@ class Author:
     def write(self, summary: Summary, pass_number: int) -> bytes:
         """Return the content of a record. Its nonce keeps the announced hash from giving the summary away."""
         upper = summary.curvature[_index_upper_triangle(len(summary.linear))]
-        numbers = np.concatenate((upper, summary.linear, [summary.squares, summary.rows])).astype("<f8")
-        return numbers.tobytes() + _TRAILER.pack(self.rank, pass_number, self._nonce)
+        numbers = np.concatenate((upper, summary.linear, summary.dispersion_sums, [summary.squares, summary.rows]))
+        return numbers.astype("<f8").tobytes() + _TRAILER.pack(self.rank, pass_number, self._nonce)
 
     def announce(self, first: Summary, signs: bool = True) -> bytes:
         """Return the seal of the ``first`` summary as bytes. Only a rank that ``signs`` later ones needs a key."""
@@ -157,7 +157,7 @@ class Codec:
         self.dtype = np.dtype(dtype)
         self._word_bytes = 3 * self.dtype.itemsize // 4
         parameters = design.parameters
-        self._content_bytes = 8 * (parameters * (parameters + 3) // 2 + 2) + _TRAILER.size
+        self._content_bytes = 8 * (parameters * (parameters + 3) // 2 + design.dispersion_numbers + 2) + _TRAILER.size
         self.header_words = 2 + -(-HASH_BYTES // self._word_bytes)
         self.record_words = self.header_words + -(-(self._content_bytes + SIGNATURE_BYTES) // self._word_bytes)
         self.record_bytes = self.record_words * self.dtype.itemsize
@@ -216,7 +216,8 @@ class Codec:
         curvature[upper] = numbers[: len(upper[0])]
         curvature.T[upper] = numbers[: len(upper[0])]
         rows = int(numbers[-1]) if np.isfinite(numbers[-1]) else 0
-        summary = Summary(curvature, numbers[len(upper[0]) : -2], float(numbers[-2]), rows)
+        vectors = numbers[len(upper[0]) : -2]
+        summary = Summary(curvature, vectors[:parameters], float(numbers[-2]), rows, vectors[parameters:])
         return Record(origin, pass_number, words[: self.header_words].tobytes(), words, summary, self.design)
 
     def _encode(self, data: bytes) -> Any:

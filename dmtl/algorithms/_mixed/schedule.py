@@ -61,7 +61,7 @@ class Schedule(NamedTuple):
 def count_passes(design: Design) -> int:
     """Return how often the ranks summarise their rows."""
     if design.has_noise:
-        return 1
+        return 1 if design.is_exact else PASSES + design.is_classical
     if design.is_classical:
         return CLASSICAL_PASSES
     return PASSES - 1 if design.parameters > MANY_PARAMETERS else PASSES  # the last pass gains least

@@ -72,7 +72,7 @@ class Session:
                 )
             self._authors[rank] = Author(rank, digest_rows(rows, has_exact_secrets), site_secret)
         likelihoods = cast(list[Likelihood], list(tasks.values()))
-        self.own_tasks = dict(zip(tasks, make_own_tasks(likelihoods, self.design), strict=True))
+        self.own_tasks = dict(zip(tasks, make_own_tasks(likelihoods, self.design, compares_alone=False), strict=True))
 
     def for_fold(self, fold: int, own_tasks: Mapping[int, OwnTask], schedule: Schedule, reports: bool) -> Session:
         """Return the session of a fold of a cross-validation, in which the ranks of this process have other rows."""

@@ -34,6 +34,7 @@ from dmtl.api._fitting.held_out import (
 from dmtl.api._fitting.request import Request
 from dmtl.api._fitting.summary_folds import SummaryFolds
 from dmtl.attacks.omniscient import parts
+from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.arrays import Mat
 from dmtl.core.attack import ProtocolAttack
 from dmtl.core.errors import DmtlError, TransportError
@@ -292,7 +293,7 @@ def _warn_of_names(pool: Pool) -> list[str]:
 
 
 def _has_counts(job: Plan) -> bool:
-    return (job.config.task or {}).get("name") == "poisson"
+    return (job.config.task or {}).get("name") in COUNT_LOSSES
 
 
 def _predict(node: Node, state: NodeState) -> Mat:

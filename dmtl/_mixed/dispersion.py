@@ -1,0 +1,90 @@
+"""The dispersion that all tasks share: alpha of counts (see ``counts``), or the ratio rho of ``groups``.
+
+Theory of operation
+-------------------
+A summary holds for one value of the dispersion. So it comes with that value, and with what gives the slope of the
+task's likelihood there and Fisher's information. After each pass every rank adds these up and takes one step of Fisher
+scoring, and the summaries of the next pass are made for the new value. Where the steps end, the likelihood is flat.
+
+With the screen, no task has more information than the upper quartile allows, and a slope far from those of the other
+tasks loses its weight.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from dmtl._mixed import screen
+from dmtl._mixed.counts import LARGEST_DISPERSION, score_dispersion
+from dmtl._mixed.groups import Strata, step_ratio
+from dmtl._mixed.likelihoods import LARGEST_LOG_RATE, differentiate
+from dmtl._mixed.summary import Design
+from dmtl.core._observations import Observations
+from dmtl.core.arrays import Mat, Vec
+
+__all__ = ["estimate_dispersion", "report_counts"]
+
+CUT_BELOW = 2.5
+CUT_ABOVE = 4.0
+"""Robust z-scores beyond which the weight of a slope falls. Sums of squares have a long upper tail."""
+SIGNIFICANT = 2.0
+LEAST_EXCESS = 0.1
+"""Poisson's law is given up if alpha is so many standard errors above 0, and adds this share of the variance."""
+START = 3.0
+"""While no dispersion is known, a task measures so many of its standard errors above 0, and at most at 1."""
+REWEIGHTINGS = 3
+
+
+def report_counts(rows: Observations, model: Vec, covariance: Mat, dispersion: float) -> Vec:
+    """Return a value of the ``dispersion``, and the score and the information of counts with that posterior there."""
+    if rows.is_dispersion_given:
+        return np.array([rows.dispersion, 0.0, 0.0])
+    scores = rows.x @ model + rows.offsets
+    curvatures = differentiate(rows, scores[:, None])[1][:, 0, 0]
+    leverages = curvatures * np.vecdot(rows.x @ covariance, rows.x)
+    means = np.exp(np.minimum(scores, LARGEST_LOG_RATE))
+    if not dispersion:
+        # At 0 the scores of dispersed counts have heavy tails. The start must not depend on the residuals.
+        information = score_dispersion(rows.y, means, rows.weights, leverages, 0.0)[1]
+        dispersion = START / np.sqrt(information + START**2)
+    return np.array([dispersion, *score_dispersion(rows.y, means, rows.weights, leverages, dispersion)])
+
+
+def estimate_dispersion(sums: Mat, strata: Strata | None, rows: Vec, weights: Vec, design: Design) -> float:
+    """Return the dispersion of the next pass, from the ``dispersion_sums`` of n tasks with the screen's ``weights``."""
+    values = sums[:, 0].clip(0)
+    scores, informations = (strata.scores, strata.information[:, 1, 1]) if strata else sums[:, 1:].T
+    value = float(np.median(values))
+    is_informative = np.isfinite(scores) & (informations > screen.TINY)
+    if not is_informative.any():
+        return value
+    informations = informations[is_informative]
+    # Tasks that have heard from different neighbours have made their summaries for different values.
+    scores = scores[is_informative] + informations * (values[is_informative] - value)
+    weights = weights[is_informative]
+    if design.robust and len(scores) >= screen.FEWEST_TASKS:
+        weights = _weigh_scores(scores, informations, weights)
+    if strata:
+        information = np.tensordot(weights, strata.information[is_informative], 1)
+        return step_ratio(value, float(weights @ scores), information, len(scores))
+    information = weights @ informations + screen.TINY
+    dispersion = float(np.clip(value + weights @ scores / information, 0.0, LARGEST_DISPERSION))
+    # The information of a row is (mu / (1 + alpha mu))^2 / 2. Times alpha, this is the share of the variance it adds.
+    precisions = np.sqrt(2 * informations / rows[is_informative])
+    excess = dispersion * np.median(precisions)
+    # Poisson counts scatter less than the values assume, and so would the estimate.
+    error = max(1 - np.median(values[is_informative] * precisions), 0.5) / np.sqrt(information)
+    is_clear = dispersion > SIGNIFICANT * error and excess > LEAST_EXCESS
+    return dispersion if is_clear or design.dispersion == "estimated" else 0.0
+
+
+def _weigh_scores(scores: Vec, informations: Vec, weights: Vec) -> Vec:
+    """Return the ``weights`` (n,), lowered for tasks with too much information or with an outlying score."""
+    weights = weights * screen.weigh_leverage(informations)
+    step = np.median(scores / informations)
+    for _ in range(REWEIGHTINGS):
+        z_scores = (scores - informations * step) / np.sqrt(informations)
+        cuts = np.where(z_scores < 0, CUT_BELOW, CUT_ABOVE) * max(1.48 * float(np.median(np.abs(z_scores))), 1.0)
+        lowered: Vec = weights * (cuts / np.maximum(np.abs(z_scores), cuts)) ** 2
+        step = lowered @ scores / (lowered @ informations + screen.TINY)
+    return lowered

@@ -1,0 +1,174 @@
+"""One level of groups within each task, such as the patients of a site, for least squares.
+
+Theory of operation
+-------------------
+The rows of group j share a random intercept whose variance is rho times that of the noise. For a given rho a task
+integrates these intercepts out. With the weight n_j and the means m_j of a group's features and targets, and with the
+sums of products W within the groups, its summary is
+
+    W + sum_j c_j m_j m_j',    c_j = n_j / (1 + rho n_j),
+
+which is that of independent rows. So the population is fitted as without groups. The task also tells minus the
+derivative of the summary by rho, T = sum_j c_j^2 m_j m_j', and the sums of the c_j, c_j^2 and c_j^3. From these any
+rank computes the slope of the restricted likelihood in rho, and takes a step of Fisher scoring for the next pass.
+
+That step lets three variances change together: those of the noise, of the groups and of the tasks. They enter the
+covariance of the rows linearly, so in a balanced design the first step is exact.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl._mixed.population import Estimate
+from dmtl._mixed.summary import Tasks
+from dmtl.core._observations import Observations
+from dmtl.core._summary import Summary
+from dmtl.core.arrays import Block, Mat, Vec
+
+__all__ = ["GroupedRows", "Strata", "count_dof", "measure_strata", "pack_sums", "step_ratio", "unpack_sums"]
+
+LARGEST_RATIO = 1e8
+LEAST_NOISE = 0.01
+"""One step leaves at least this share of the noise."""
+LEAST_EFFICIENCY = 0.02
+"""Where the three variances can hardly be told apart, this share of the information on rho keeps a step finite."""
+NO_VARIANCE = 1e-6
+"""A variance between tasks with less information than this for each task is at its bound of zero, and stays there."""
+
+
+class GroupedRows(NamedTuple):
+    """The rows of a task, with their targets as the last of q + 1 columns."""
+
+    within: Mat
+    """(q + 1, q + 1) W"""
+    means: Mat
+    """(groups, q + 1)"""
+    sizes: Vec
+    """(groups,) The sum of the weights in each group."""
+    rows: int
+
+    @classmethod
+    def of(cls, rows: Observations) -> GroupedRows:
+        """Return the sums of rows that have groups."""
+        assert rows.groups is not None
+        groups = np.unique(rows.groups, return_inverse=True)[1]
+        columns = np.column_stack((rows.x, rows.y))
+        sizes = np.bincount(groups, rows.weights)
+        means = np.column_stack([np.bincount(groups, rows.weights * column) / sizes for column in columns.T])
+        centred = columns - means[groups]
+        return cls((centred.T * rows.weights) @ centred, means, sizes, len(rows.y))
+
+    def summarise(self, ratio: float | None = None) -> Summary:
+        """Return the summary for a ``ratio`` rho; by default a group varies as much as an average row."""
+        ratio = self.rows / float(self.sizes.sum()) if ratio is None else ratio
+        precisions = self.sizes / (1 + ratio * self.sizes)
+        products = self.within + (self.means.T * precisions) @ self.means
+        derivative = (self.means.T * precisions**2) @ self.means
+        sums = pack_sums(np.array([ratio, *(np.sum(precisions**power) for power in (1, 2, 3))]), derivative)
+        return Summary(products[:-1, :-1], products[:-1, -1], float(products[-1, -1]), self.rows, sums)
+
+
+def pack_sums(numbers: Vec, derivative: Mat) -> Vec:
+    """Return rho and the three sums, followed by the upper triangle of T."""
+    return np.concatenate((numbers, derivative[np.triu_indices(len(derivative))]))
+
+
+def unpack_sums(sums: Mat, parameters: int) -> tuple[Mat, Block]:
+    """Return the four numbers (..., 4) and T (..., d + 1, d + 1) of one or several tasks."""
+    rows, columns = np.triu_indices(parameters + 1)
+    derivatives = np.zeros((*sums.shape[:-1], parameters + 1, parameters + 1))
+    derivatives[..., rows, columns] = derivatives[..., columns, rows] = sums[..., 4:]
+    return sums[..., :4], derivatives
+
+
+class Strata(NamedTuple):
+    """What n tasks say about a factor of the noise, a change of rho, and a factor of the covariance between tasks."""
+
+    scores: Vec
+    """(n,) The slope of each task's restricted log-likelihood in rho."""
+    information: Block
+    """(n, 3, 3) Fisher's information on the three."""
+    derivatives: Block
+    """(3, d, d) Minus the derivatives by them of the precision of the population mean."""
+
+
+def measure_strata(tasks: Tasks, sums: Mat, estimate: Estimate, to_model: Mat, origin: Vec) -> Strata:
+    """Return the strata of the tasks of an ``estimate``, whose parameters v are the models origin + to_model v.
+
+    In units of a task's noise its rows have the precision M = (I + XBX')^-1, and the three derivatives of their
+    covariance are I, A and XBX', where X'AX is the part of T without the targets. Information is tr(M . M .) / 2.
+    """
+    size = len(origin)
+    conversion = np.block([[to_model, -origin[:, None]], [np.zeros(size), np.ones(1)]])
+    numbers, derivatives = unpack_sums(sums, size)
+    _, first, second, third = numbers.T
+    derivatives = conversion.T @ derivatives @ conversion
+    noises = estimate.noises[:, None, None]
+    curvatures = tasks.x.mT @ tasks.x
+    between = estimate.covariance() / noises
+    kept = np.linalg.inv(np.eye(size) + between @ curvatures)  # MX = X kept
+    posteriors = kept @ between
+    gradients = np.vecdot(tasks.x.mT, (tasks.y - tasks.x @ estimate.mean.value)[:, None, :])
+    models = np.column_stack((estimate.mean.value + np.vecdot(posteriors, gradients[:, None, :]), -np.ones(len(sums))))
+    observed = np.einsum("ni,nij,nj->n", models, derivatives, models).clip(0) / estimate.noises
+
+    def trace(matrices: Block) -> Vec:
+        return np.trace(matrices, axis1=1, axis2=2)
+
+    fitted = posteriors @ curvatures
+    fitted_groups = posteriors @ derivatives[:, :-1, :-1]
+    expected = np.column_stack((tasks.rows - trace(fitted), first - trace(fitted_groups), trace(fitted)))
+    information = np.empty((len(sums), 3, 3))
+    information[:, 2, 2] = trace(fitted @ fitted)
+    information[:, 0, 2] = expected[:, 2] - information[:, 2, 2]
+    information[:, 1, 2] = trace(fitted_groups) - trace(fitted @ fitted_groups)
+    information[:, 0, :2] = expected[:, :2] - information[:, :2, 2]
+    # X'AAX is taken to be a multiple of X'AX, which changes only the length of the step.
+    information[:, 1, 1] = second - 2 * third / second * trace(fitted_groups) + trace(fitted_groups @ fitted_groups)
+    of_noise = kept.mT @ curvatures @ kept
+    parts = np.stack((of_noise, kept.mT @ derivatives[:, :-1, :-1] @ kept, curvatures @ kept - of_noise)) / noises
+    # The population mean uses up degrees of freedom, each in one stratum.
+    used = np.einsum("snij,ij->ns", parts, estimate.mean.covariance)
+    used_shares = np.clip(np.nan_to_num(used / expected), 0.0, 1.0)
+    information *= (1 - np.maximum(used_shares[:, :, None], used_shares[:, None, :])) / 2
+    scores = (observed - expected[:, 1] + used[:, 1]) / 2
+    return Strata(scores, _make_semidefinite(information), parts.sum(axis=1))
+
+
+def step_ratio(ratio: float, score: float, information: Mat, tasks: int) -> float:
+    """Return rho after a step, given its score and the information (3, 3) of so many tasks."""
+    system = _regularise(information, tasks)
+    slopes = np.array([0.0, score, 0.0])
+    step = np.linalg.solve(system, slopes)
+    if step[2] < -1:  # The variance between tasks would be negative.
+        step = np.linalg.solve(system[:2, :2], slopes[:2] + system[:2, 2])
+    return float(np.clip(ratio + step[1] / max(1 + step[0], LEAST_NOISE), 0.0, LARGEST_RATIO))
+
+
+def count_dof(strata: Strata, covariances: Mat) -> Vec:
+    """Return Satterthwaite's degrees of freedom of m effects, from their ``covariances`` (d, m) with the mean."""
+    gradients = np.sum(strata.derivatives @ covariances * covariances, axis=1)
+    system = _regularise(strata.information.sum(axis=0), len(strata.scores))
+    spreads = np.sum(gradients * np.linalg.solve(system, gradients), axis=0)
+    dof: Vec = np.fmax(2 * (gradients[0] + gradients[2]) ** 2 / np.maximum(spreads, 1e-300), 1.0)
+    return dof
+
+
+def _regularise(information: Mat, tasks: int) -> Mat:
+    system: Mat = information + np.diag([NO_VARIANCE, NO_VARIANCE * information[1, 1] + 1e-300, NO_VARIANCE * tasks])
+    system[1, 1] += max(LEAST_EFFICIENCY * system[1, 1] - 1 / np.linalg.inv(system)[1, 1], 0.0)
+    return system
+
+
+def _make_semidefinite(upper: Block) -> Block:
+    """Return the symmetric matrices of these upper triangles without negative eigenvalues, which a liar could cause."""
+    matrices = np.triu(upper) + np.triu(upper, 1).mT
+    matrices[~np.isfinite(matrices).all(axis=(1, 2))] = 0.0
+    roots = np.sqrt(np.abs(matrices).max(axis=2) + 1e-100)
+    scales = roots[:, :, None] * roots[:, None, :]
+    values, vectors = np.linalg.eigh(matrices / scales)
+    semidefinite: Block = (vectors * values.clip(0)[:, None, :]) @ vectors.mT * scales
+    return semidefinite
