@@ -29,14 +29,16 @@ __all__ = ["fit"]
 @entry_point("fit")
 def fit(
     data: Any,
-    target: str,
+    target: str | None = None,
     task: str | None = None,
     *,
+    formula: str | None = None,
     drop: str | Iterable[str] = (),
     categories: str | Iterable[str] = (),
     loss: str | None = None,
     exposure: str | None = None,
     row_weights: str | None = None,
+    trials: str | None = None,
     random: str | int | Iterable[str] = (),
     robust: bool = True,
     certify: int = 0,
@@ -48,33 +50,41 @@ def fit(
 ) -> Trained:
     """Fit a model for each task of a table, sharing what the tasks have in common.
 
-    The method is ``auto``: a mixed model that screens out tasks which do not fit. Every column but the target and the
-    task is a feature. Text columns are categories, and gaps are filled. Under ``mpirun`` every process calls this
-    function, with the same table or with the rows of its own task, and gets the models of its own tasks.
+    The method is ``auto``: a mixed model that screens out tasks which do not fit. Without a formula, every column but
+    the target and the task is a feature. Text columns are categories, and gaps are filled. Under ``mpirun`` every
+    process calls this function, with the same table or with the rows of its own task, and gets the models of its own
+    tasks.
 
     Parameters
     ----------
     data : data frame, str or pathlib.Path
         A frame of pandas or polars, a file, or a folder with a file for each task.
-    target : str
-        The column to predict.
+    target : str, optional
+        The column to predict. A formula names it.
     task : str, optional
         The column that names the task of each row, such as a site or a person. A folder needs none.
+    formula : str, optional
+        The model in the notation of lme4, such as ``"y ~ dose * arm + log(age) + (1 + dose | site)"``. Its grouping
+        term names the task and the effects that differ between tasks. With least squares it may have one level within
+        the task, as in ``(1 | site/patient)``.
     drop : str or list of str, optional
         Columns that are no features.
     categories : str or list of str, optional
         Columns whose numbers are codes of categories.
-    loss : {"least-squares", "logistic", "softmax", "poisson"}, optional
+    loss : {"least-squares", "logistic", "softmax", "poisson", "negative-binomial"}, optional
         By default text, two values, and codes such as 1, 2, 3 are classes, and other targets are numbers.
     exposure : str, optional
         The column with the time or size over which each count was taken. It implies the loss ``poisson``.
     row_weights : str, optional
         The column with the weight of each row.
+    trials : str, optional
+        The column with the number of trials of each row, whose successes the target counts. It implies ``logistic``.
     random : str, list of str or 1, optional
         The columns whose effects differ between tasks, in addition to the intercept; 1 for the intercept alone. By
         default the data decide.
     robust : bool, default=True
-        Screen out tasks that do not fit. With False and ``random`` this is the classical mixed model.
+        Screen out tasks that do not fit. With False, and ``random`` or a grouping term, this is the classical mixed
+        model.
     certify : int, default=0
         The number of tasks that may be wrong in any way while the certified interval of each effect still holds; 0 for
         a fifth of the tasks.
@@ -127,7 +137,9 @@ def fit(
     options["gaps"] = _as_names(options.get("gaps"))
     request = Request(
         data=data,
-        target=str(target),
+        target="" if target is None else str(target),
+        formula=formula,
+        trials=trials,
         task=None if task is None else str(task),
         drop=_as_names(drop),
         categories=_as_names(categories),

@@ -7,9 +7,10 @@ from itertools import compress, repeat
 from math import inf, isfinite, sqrt
 
 import numpy as np
-from msgspec.structs import astuple
-from scipy.special import ndtri, stdtrit
+from msgspec.structs import astuple, replace
+from scipy.special import ndtri, stdtr, stdtrit
 
+from dmtl._mixed.effects import UNLIMITED_DOF
 from dmtl.core._inference import EffectRow
 from dmtl.experiment._stored_inference import Population
 from dmtl.experiment.saved_models import Model
@@ -55,8 +56,19 @@ def list_population_effects(
     else:  # an earlier release, or ranks that have standardised their columns differently
         rows = []
         effects = tuple(PopulationEffect(*astuple(effect)) for effect in estimate_effects(contrasts, population))
+    dofs = [row.dof for row in rows] or [
+        population.effects_freedom[row != 0].min(initial=inf) for row in contrasts.matrix
+    ]
+    effects = tuple(map(_add_test, effects, dofs))
     notes = [*_write_notes(effects, rows, unit)]
     return effects, notes if population.converged else [NOT_CONVERGED, *notes]
+
+
+def _add_test(effect: PopulationEffect, dof: float) -> PopulationEffect:
+    if effect.estimate is None or not effect.se:
+        return effect
+    dof = min(float(dof), UNLIMITED_DOF)
+    return replace(effect, p=2 * float(stdtr(dof, -abs(effect.estimate) / effect.se)), dof=dof)
 
 
 def _read_row(name: str, row: EffectRow, unit: float) -> PopulationEffect:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from dmtl._inputs.text import visible
 from dmtl.core.errors import ResultsError
-from dmtl.results._summary import Summary, describe_cut_off
+from dmtl.results._summary import Summary, describe_cut_off, describe_overdispersion
 
 __all__ = ["describe_flagged", "read_model_summary"]
 
@@ -31,7 +31,7 @@ def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("m
 
 
 def describe_flagged(summary: Summary | None) -> list[str]:
-    """Return a sentence for each reason with the tasks that it concerns, the rarest reason first, and one on cuts."""
+    """Return a sentence for each reason with its tasks, the rarest first, and others on cuts and overdispersion."""
     names_by_reason: dict[str, list[str]] = {}
     for task in summary.flagged if summary else ():
         names_by_reason.setdefault(task.reason, []).append(repr(task.name))
@@ -39,7 +39,7 @@ def describe_flagged(summary: Summary | None) -> list[str]:
     sentences = [_describe_group(reason, names) for reason, names in groups[:_MOST_SENTENCES]]
     if others := [name for _, names in groups[_MOST_SENTENCES:] for name in names]:
         sentences.append(_describe_group("'dmtl summary' gives the reason", others))
-    return sentences + describe_cut_off(summary.tasks if summary else ())
+    return sentences + describe_cut_off(summary.tasks if summary else ()) + describe_overdispersion(summary)
 
 
 def _describe_group(reason: str, names: Sequence[str]) -> str:

@@ -10,6 +10,7 @@ from msgspec.structs import asdict, replace
 
 from dmtl._inputs.advice import entry_point, spell
 from dmtl.core._inference import Flag
+from dmtl.core._observations import COUNT_LOSSES
 from dmtl.experiment._stored_inference import Population, Verdict, verdict_at
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.results._contrasts import (
@@ -25,8 +26,9 @@ from dmtl.results._effects import estimate_effects, list_population_effects, lis
 from dmtl.results._fit_record import FitRecord, TaskRecord, limit_weights, pool_class_scores, pool_scores
 from dmtl.results._model_choice import list_names
 from dmtl.results._new_tasks import best_informed, typical_model
-from dmtl.results._summary import Between, Curve, Effect, Summary, TaskSummary, Validation
+from dmtl.results._summary import Between, Curve, Effect, Summary, TaskSummary, Validation, describe_overdispersion
 from dmtl.results._summary_display import DisplayedSummary
+from dmtl.results._term_tests import list_term_tests
 from dmtl.results.baseline import LINEAR_LOSSES
 
 __all__ = ["summarise"]
@@ -149,6 +151,9 @@ def _with_population(summary: Summary, models: Mapping[str, Model], model: Model
             f"The population figures rest on the {len(population.names):,} tasks nearest to {model.facts.label!r}, of "
             f"{model.facts.ranks:,}. The setting 'nearest' of the method raises that number."
         )
+    if summary.loss == "negative-binomial" or (summary.loss in COUNT_LOSSES and population.dispersion):
+        summary = replace(summary, dispersion=population.dispersion)
+        notes += [sentence[0].upper() + sentence[1:] for sentence in describe_overdispersion(summary)]
     tasks = _judge_tasks(model, population, models)
     if curves := _list_curves(model, population):
         return replace(summary, curves=curves, tasks=tuple(tasks), notes=tuple(notes))
@@ -169,6 +174,7 @@ def _with_population(summary: Summary, models: Mapping[str, Model], model: Model
     return replace(
         summary,
         effects=effects,
+        terms=list_term_tests(model.facts, contrasts, effects, population),
         level=estimate_effects(centre, population)[0] if one_score else None,
         between=_between(model.facts, contrasts, centre, population),
         tasks=tuple(tasks),
@@ -196,15 +202,18 @@ def _between(facts: Facts, contrasts: Contrasts, centre: Contrasts, population: 
     )
     level_variance = float(variances(centre.matrix, population.between).mean())
     residual_sd = None
+    group_sd = None
     icc = None
     if facts.classes:
         icc = level_variance / (level_variance + pi**2 / 3)
-    elif facts.task.get("name") != "poisson":
+    elif facts.task.get("name") not in COUNT_LOSSES:
         residual_sd = facts.unit * sqrt(population.noise)
-        total = level_variance + residual_sd**2
+        if facts.schema and facts.schema.formula and facts.schema.formula.level:
+            group_sd = residual_sd * sqrt(population.dispersion)
+        total = level_variance + residual_sd**2 * (1 + population.dispersion)
         icc = level_variance / total if total > 0 else None
     sd = dict(zip(contrasts.names, deviations.tolist(), strict=True))
-    return Between(sd, correlation, sqrt(level_variance), residual_sd, icc)
+    return Between(sd, correlation, sqrt(level_variance), residual_sd, icc, group_sd)
 
 
 def _judge_tasks(informed: Model, population: Population, models: Mapping[str, Model]) -> list[TaskSummary]:
@@ -251,4 +260,4 @@ def _scale(facts: Facts) -> str:
         return f"log odds of {classes[1]} against {classes[0]}"
     if classes:
         return f"log odds of each class against {classes[0]}"
-    return f"log rate of {_target(facts)}" if facts.task.get("name") == "poisson" else f"units of {_target(facts)}"
+    return f"log rate of {_target(facts)}" if facts.task.get("name") in COUNT_LOSSES else f"units of {_target(facts)}"

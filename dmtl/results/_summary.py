@@ -22,8 +22,10 @@ __all__ = [
     "Score",
     "Summary",
     "TaskSummary",
+    "TermTest",
     "Validation",
     "describe_cut_off",
+    "describe_overdispersion",
 ]
 
 
@@ -54,6 +56,20 @@ class PopulationEffect(Effect, frozen=True):
     certified: Certified | None = None
     not_certified: str = ""
     """Why there is no certified interval, as a clause; empty in runs of releases that had none."""
+    p: float | None = None
+    """The two-sided p-value of Student's t against an effect of zero. It assumes what the plain interval does."""
+    dof: float | None = None
+
+
+class TermTest(msgspec.Struct, frozen=True):
+    """Wald's F test that all effects of a term are zero; its figures are None if the data do not determine them."""
+
+    name: str
+    effects: int
+    """Their number, which is the degrees of freedom of the numerator."""
+    dof: float | None = None
+    f: float | None = None
+    p: float | None = None
 
 
 class Between(msgspec.Struct, frozen=True):
@@ -69,6 +85,8 @@ class Between(msgspec.Struct, frozen=True):
     """Standard deviation of the rows within a typical task; None for classes and counts."""
     icc: float | None
     """Intraclass correlation at a typical row; of classes on the latent logistic scale; None for counts."""
+    group_sd: float | None = None
+    """Standard deviation between the groups of rows within a task, if the formula has such a level."""
 
 
 class CurvePoint(msgspec.Struct, frozen=True):
@@ -206,6 +224,10 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
     """The rows without gaps on which the effects rest; None if they rest on all rows."""
     sampled_tasks: int | None = None
     """The size of the random sample of tasks on which the population figures rest; None if they rest on all."""
+    terms: tuple[TermTest, ...] = ()
+    """A joint test for each term with several effects."""
+    dispersion: float | None = None
+    """Counts with the mean mu have the variance mu + dispersion mu^2; None for other targets."""
 
     @property
     def flagged(self) -> tuple[TaskSummary, ...]:
@@ -228,6 +250,17 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         """Return the summary as dictionaries, lists and numbers, as ``dmtl summary --json`` prints it."""
         plain: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(self))
         return plain
+
+
+def describe_overdispersion(summary: Summary | None) -> list[str]:
+    """Return a sentence if the loss is Poisson's and the counts refute it."""
+    if not (summary and summary.loss == "poisson" and summary.dispersion):
+        return []
+    return [
+        f"the counts are overdispersed: their variance is mean + {summary.dispersion:.3g} mean^2. The prediction "
+        "intervals and the robust fit allow for that; the standard errors of the classical model do not. Use the loss "
+        "negative-binomial."
+    ]
 
 
 def describe_cut_off(tasks: Sequence[TaskSummary], most_names: int = 6) -> list[str]:

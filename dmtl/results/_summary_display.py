@@ -45,10 +45,11 @@ def format_summary(summary: Summary, all_tasks: bool = False, task_table: bool =
     sections = [
         _heading(summary),
         _effects(summary),
+        _describe_terms(summary),
         _describe_certified(summary),
         _importance(summary, all_tasks),
         _curves(summary, all_tasks),
-        _between(summary.between) if summary.between else [],
+        _between(summary.between, summary.dispersion) if summary.between else [],
         _describe_flagged(summary),
         _tasks(summary, all_tasks) if task_table else [],
         _validation(summary.validation) if summary.validation else [],
@@ -72,18 +73,34 @@ def _effects(summary: Summary) -> Iterator[str]:
     if not summary.effects:
         return
     deviations = summary.between.sd if summary.between else {}
-    rows = [["", "estimate", "std. error", "95 % low", "95 % high", "SD between tasks"]]
+    rows = [["", "estimate", "std. error", "95 % low", "95 % high", "SD between tasks", "p"]]
     for effect in summary.effects:
         if effect.estimate is None:
-            rows.append([effect.name, "not determined", "", "", "", ""])
+            rows.append([effect.name, "not determined", "", "", "", "", ""])
         else:
             figures = effect.estimate, effect.se, effect.low, effect.high, deviations.get(effect.name)
-            rows.append([effect.name, *(_number(figure, effect.se) for figure in figures)])
+            rows.append([effect.name, *(_number(figure, effect.se) for figure in figures), _format_p_value(effect.p)])
     yield visible(f"Population effects, in {summary.scale}")
     yield from _table(rows)
     if summary.references:
         levels = ", ".join(f"{column}={level}" for column, level in summary.references.items())
         yield fill(visible(f"Reference levels: {levels}"), _WIDTH, initial_indent="  ", subsequent_indent="    ")
+
+
+def _describe_terms(summary: Summary) -> Iterator[str]:
+    if not summary.terms:
+        return
+    rows = [["", "effects", "F", "degrees of freedom", "p"]]
+    rows += [
+        [term.name, str(term.effects), _number(term.f), _number(term.dof, 10), _format_p_value(term.p)]
+        for term in summary.terms
+    ]
+    yield "Tests that all effects of a term are zero"
+    yield from _table(rows)
+
+
+def _format_p_value(p: float | None) -> str:
+    return "-" if p is None else "<0.0001" if p < 0.0001 else f"{p:.4f}"
 
 
 def _describe_certified(summary: Summary) -> Iterator[str]:
@@ -140,9 +157,13 @@ def _find_unit(curves: Sequence[Curve]) -> float:
     return max(curve.importance for curve in curves)
 
 
-def _between(between: Between) -> Iterator[str]:
+def _between(between: Between, dispersion: float | None) -> Iterator[str]:
     icc = "not defined for this loss" if between.icc is None else f"{between.icc:.2f}"
     rows = [["SD between tasks", _number(between.level_sd)]]
+    if between.group_sd is not None:
+        rows.append(["SD between groups within a task", _number(between.group_sd)])
+    if dispersion is not None:
+        rows.append(["dispersion of the counts, 1 / theta", _number(dispersion)])
     if between.residual_sd is not None:
         rows.append(["residual SD within a task", _number(between.residual_sd)])
     yield "Variation at a typical row"

@@ -198,14 +198,14 @@ class Trained:
 
     @property
     def effects(self) -> Any:
-        """A pandas frame of the population effects: ``estimate``, ``se``, and the 95 % interval ``low`` to ``high``."""
+        """A pandas frame of the population effects: ``estimate``, ``se``, the 95 % ``low`` and ``high``, and ``p``."""
         pandas = optional_module("effects", "pandas", "pandas")
         summary = self.summary()
         if not summary.effects:
             reason = "Its summary has a curve for each column." if summary.curves else " ".join(summary.notes[:1])
             raise ConfigError(f"this run has no population effects. {reason}")
         table = pandas.DataFrame(map(msgspec.structs.asdict, summary.effects)).set_index("name")
-        return table.drop(columns=["certified", "not_certified"]).astype(float)
+        return table.drop(columns=["certified", "not_certified", "dof"]).astype(float)
 
     @property
     def certified(self) -> Any:

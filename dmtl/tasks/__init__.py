@@ -15,6 +15,7 @@ PIECES = {
         "logistic": "logistic:Logistic",
         "many": "many:Many",
         "mlp": "mlp:MLP",
+        "negative-binomial": "_negative_binomial:NegativeBinomial",
         "poisson": "_poisson:Poisson",
         "softmax": "softmax:Softmax",
         "torch": "torch:Torch",
@@ -23,6 +24,7 @@ PIECES = {
 """kind -> command-line name -> module:class"""
 
 if TYPE_CHECKING:
+    from dmtl.tasks._negative_binomial import NegativeBinomial as NegativeBinomial
     from dmtl.tasks._poisson import Poisson as Poisson
     from dmtl.tasks.bearing import Bearing as Bearing
     from dmtl.tasks.gp_features import GPFeatures as GPFeatures

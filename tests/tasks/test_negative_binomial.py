@@ -7,7 +7,7 @@ from scipy.stats import nbinom
 from dmtl._mixed.counts import differentiate_counts, score_dispersion
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
-from dmtl.tasks._negative_binomial import NegativeBinomial
+from dmtl.tasks import NegativeBinomial
 
 
 def draw_counts(dispersion, rows=8000, level=2.0):

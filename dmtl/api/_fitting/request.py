@@ -10,6 +10,7 @@ from typing import Any
 from dmtl._inputs.advice import FIT_TABLE_OPTIONS, NOT_FOR_FIT, advise, join_names
 from dmtl._inputs.text import name_list
 from dmtl.api._fitting.formula import read_arguments
+from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
 from dmtl.data.collective import Collective
@@ -26,7 +27,9 @@ __all__ = ["FOLDS", "Request"]
 FOLDS = 5
 _NEIGHBOURS = 6
 _TABLE_DEFAULTS = {"categories": "onehot", "missing": "shrunk", "group": "none", "test": "none", "outvote": True}
-_TARGET_KINDS = {"least-squares": "numbers", "poisson": "numbers", "logistic": "classes", "softmax": "classes"}
+_TARGET_KINDS = dict.fromkeys(("least-squares", *COUNT_LOSSES), "numbers") | dict.fromkeys(
+    ("logistic", "softmax"), "classes"
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -130,7 +133,11 @@ class Request:
         spec: Spec = _TABLE_DEFAULTS | table | {key: name for key, name in columns.items() if name}
         if len(name_list(spec.get("target", ""))) != 1:
             raise ConfigError(
-                "fit needs one target. Name the column to predict, as in " + advise("data.target", "COLUMN") + "."
+                "fit needs one target. Name the column to predict, as in "
+                + advise("data.target", "COLUMN")
+                + ", or give "
+                + advise("formula")
+                + "."
             )
         if loss and (kind := _TARGET_KINDS.get(piece("task", loss, "loss")["name"])):
             spec.setdefault("target_kind", kind)

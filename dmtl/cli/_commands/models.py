@@ -18,7 +18,7 @@ __all__ = ["export", "fit", "predict", "summary"]
 
 
 _FIT_ARGUMENTS = (
-    *("target", "drop", "categories", "loss", "exposure", "row_weights"),
+    *("target", "drop", "categories", "loss", "exposure", "row_weights", "formula", "trials"),
     *("random", "robust", "certify", "folds", "calibration"),
 )
 
@@ -32,6 +32,11 @@ _FIT_ARGUMENTS = (
     metavar="COLUMN",
     help="The column that names the task of each row, such as a site. A folder needs none.",
 )
+@click.option(
+    "--formula",
+    metavar="TEXT",
+    help='The model as for lme4, in place of --target, --task and --random: "y ~ dose * arm + (1 + dose | site)".',
+)
 @click.option("--out", "folder", metavar="DIR", help="Folder for the models. Default: runs/fit-HASH.")
 @click.option("--overwrite", "replaces", is_flag=True, help="Replace the results in that folder.")
 @click.option("--drop", metavar="COLUMNS", multiple=True, help="Columns that are no features: a,b or a+b.")
@@ -39,10 +44,13 @@ _FIT_ARGUMENTS = (
 @click.option(
     "--loss",
     metavar="LOSS",
-    help="least-squares, logistic, softmax or poisson. Default: text, two values and codes such as 1, 2, 3 are "
-    "classes, and other targets are numbers.",
+    help="least-squares, logistic, softmax, poisson or negative-binomial. Default: text, two values and codes such as "
+    "1, 2, 3 are classes, and other targets are numbers.",
 )
 @click.option("--exposure", metavar="COLUMN", help="Time or size over which each count was taken; implies poisson.")
+@click.option(
+    "--trials", metavar="COLUMN", help="Number of trials whose successes the target counts; implies logistic."
+)
 @click.option("--row-weights", metavar="COLUMN", help="The weight of each row. Default: 1.")
 @click.option(
     "--random",

@@ -39,4 +39,7 @@ def frame_table(source: str, frame: Any, how: Reading) -> Table:
             columns[name] = Text(["", *map(clean, values)], codes + 1)
             if series.dtype.name == "category":
                 orders[name] = tuple(clean(str(level)) for level in series.cat.categories)
-    return Table(source, "column", columns, notes=tuple(notes), orders=orders)
+    # As in R, a formula takes the type of a column at its word: "1" and "2" are categories.
+    texts = [name for name, column in columns.items() if how.formula and isinstance(column, Text)]
+    codes = tuple(name for name in texts if all(value.isdecimal() for value in columns[name].values if value))
+    return Table(source, "column", columns, notes=tuple(notes), categorical=codes, orders=orders)
