@@ -10,7 +10,7 @@ It estimates what the plain interval does, the mean effect in the population of 
 what the plain one assumes of all: they are independent, and their means are linear in the columns. The liars have a say
 in the fitted variances, but these only set the weights, and a cluster-robust interval holds with any weights. Their say
 in the flags and, for classes and counts, in the points at which honest tasks expand their likelihoods is not covered by
-this argument; benchmarks/robustness/certified.py measures it. Flagged tasks are left out in addition to the k. So no
+this argument; benchmarks/effects/certified.py measures it. Flagged tasks are left out in addition to the k. So no
 lie widens the interval without bound, unless the screen is off.
 
 The subsets are too many to try, so each end is found by a local search. A step refits a subset exactly, and then

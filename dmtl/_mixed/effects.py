@@ -79,7 +79,7 @@ class Regression:
         self._between = estimate.covariance()
         self._within_dof = max(float(estimate.residual_dof.sum()), 1.0) if design.has_noise else UNLIMITED_DOF
         determined, self._undetermined = find_determined(tasks.x)
-        self.weights = np.ones(len(tasks.x))
+        self.weights: Vec = np.ones(len(tasks.x))
         self._solve(self._rows, determined)
         if design.robust and len(tasks.x) >= screen.FEWEST_TASKS:
             self.weights = screen.weigh_leverage(np.einsum("nrp,nrp->n", self.x, self.x))

@@ -39,7 +39,7 @@ REPAIRED = 0.05
 TRUSTED = 0.5
 """The weight of the screen from which on a task informs the first scale."""
 RESCALINGS = 3
-PRIOR_TASKS = 2.0
+PRIOR_TASKS = 4.0
 """The fitted variances count as so many tasks in a scale."""
 LEAST_SCALE = 0.5
 """Of the fitted deviation. Tasks that happen to be equal must not make outliers of the others."""
@@ -89,7 +89,7 @@ def flag_tasks(fit: Fit) -> tuple[Indices, Indices]:
     if not slopes:
         return flags, columns
 
-    mark(units.out_of_range.any(axis=1), Flag.OUT_OF_RANGE, units.out_of_range.argmax(axis=1))
+    mark(np.count_nonzero(units.out_of_range, axis=1) > 0, Flag.OUT_OF_RANGE, units.out_of_range.argmax(axis=1))
     factors = np.maximum(np.abs(units.feature_spreads), units.feature_sizes)
     # A column that is nearly constant at one site is common, so a small spread alone says little.
     is_displaced = ((units.feature_sizes > 0) & (units.feature_spreads != 0)).any(axis=1)
@@ -130,7 +130,7 @@ class _Judge:
         # A group of outliers inflates the fitted variances and hides in them. So centre and scale are taken anew, first
         # from the tasks that the screen trusts, and then from all that fit these, since it also distrusts honest tails.
         z_scores, mean_squares = self._standardise(fit.tasks, np.ones(len(fit.used), np.bool_))
-        fitting = self._weights >= min(TRUSTED, np.median(self._weights))
+        fitting = self._weights >= min(TRUSTED, float(np.median(self._weights)))
         for _ in range(RESCALINGS):
             counts = np.maximum(np.count_nonzero(z_scores[fitting], axis=0), 1)
             self._centres = z_scores[fitting].sum(axis=0) / (counts + PRIOR_TASKS)
@@ -218,7 +218,7 @@ def _find_swaps(fit: Fit, judge: _Judge, flagged: Indices, suspicion: Mat) -> In
         is_ordinary &= SUSPECT_FACTOR**4 * after.variances >= np.median(fit.columns.variances, axis=0)
         # If the columns had usual sizes before, only the task's model can show that they were swapped.
         is_ordinary &= (judge.misfit.p_values[flagged] < FALSE_ALARMS)[:, None] | fit.units.concerns[flagged]
-        is_ordinary = np.take_along_axis(is_ordinary, pairs, axis=1).all(axis=1)
+        is_ordinary = np.take_along_axis(is_ordinary, pairs, axis=1).sum(axis=1) == 2
         # Nothing else may be wrong with the task's columns.
         is_ordinary &= np.take_along_axis(oversized, pairs, axis=1).sum(axis=1) == oversized.sum(axis=1)
         if is_ordinary.any():

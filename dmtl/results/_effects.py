@@ -76,18 +76,19 @@ def _read_row(name: str, row: EffectRow, unit: float) -> PopulationEffect:
         return PopulationEffect(name)
     if row.is_separated:
         return PopulationEffect(name, unit * row.estimate, not_certified="the outcomes are separated")
-    plain = astuple(_make_effect(name, unit * row.estimate, unit * row.error, float(stdtrit(row.dof, _UPPER))))
+    effect = _make_effect(name, unit * row.estimate, unit * row.error, float(stdtrit(row.dof, _UPPER)))
+    plain = PopulationEffect(*astuple(effect))
     if isfinite(row.high - row.low):
         survived = int(row.sign_survives) if row.sign_survives >= 0 else None
         certified = Certified(unit * row.low, unit * row.high, int(row.byzantine), survived)
-        return PopulationEffect(*plain[:5], certified=certified)
+        return replace(plain, certified=certified)
     if row.low == inf:
         reason = "the model has too many parameters"
     elif row.byzantine:
         reason = f"too few tasks would be left to say anything if {row.byzantine:,.0f} of them lied"
     else:
         reason = "a fifth of so few tasks is less than one"
-    return PopulationEffect(*plain[:5], not_certified=reason)
+    return replace(plain, not_certified=reason)
 
 
 def _write_notes(effects: Sequence[PopulationEffect], rows: Sequence[EffectRow], unit: float) -> Iterator[str]:

@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 from scipy.stats import t
 
-from benchmarks.accuracy import simulated_sites as sites
-from benchmarks.accuracy.simulated_sites import Study, draw_plain, find_half_widths, fit_study, list_effects
-from benchmarks.robustness.certified import add_liars
+from benchmarks.effects import simulated_sites as sites
+from benchmarks.effects.certified import add_liars
+from benchmarks.effects.simulated_sites import Study, draw_plain, find_half_widths, fit_study, list_effects
 from dmtl._mixed import certificate, classical
 from dmtl._mixed.findings import Findings
 from dmtl.core._inference import Flag

@@ -1,6 +1,6 @@
 """How often the plain 95 % intervals of the default fit hold in honest studies, and how many sites it flags.
 
-    python benchmarks/accuracy/honest_effects.py [--draws 200] [--scenarios NAME ...]
+    python benchmarks/effects/honest_effects.py [--draws 200] [--scenarios NAME ...]
 
 simulated_sites.py describes the scenarios. A note is one on effects within and between sites, or on separation.
 """
@@ -14,7 +14,7 @@ import numpy as np
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from benchmarks.accuracy.simulated_sites import SCENARIOS, find_half_widths, fit_study, list_effects
+from benchmarks.effects.simulated_sites import SCENARIOS, find_half_widths, fit_study, list_effects
 from benchmarks.harness import parser
 from dmtl._mixed.findings import Findings
 

@@ -1,6 +1,6 @@
 """Whether the classical model reaches the maximum of REML that lme4 finds, on random problems.
 
-    python benchmarks/accuracy/against_reml.py [--problems 300]
+    python benchmarks/effects/against_reml.py [--problems 300]
 
 A problem has 5 to 100 sites of 2 to 40 rows, and one to three correlated random effects, whose deviations are zero or
 0.03 to 30 times the noise. Both estimates are scored by the same dense formula. Rscript with lme4 must be on the PATH.
@@ -18,7 +18,7 @@ import pandas as pd
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from benchmarks.accuracy.simulated_sites import Study, fit_study
+from benchmarks.effects.simulated_sites import Study, fit_study
 from benchmarks.harness import parser, table
 
 R_PROGRAM = """

@@ -18,13 +18,13 @@ from dmtl._mixed.findings import Findings
 from dmtl._mixed.fit import Fit
 from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
 from dmtl._mixed.summary import Design, factorise_all
+from dmtl.algorithms._mixed.schedule import count_passes
 from dmtl.core._inference import EffectRow
 from dmtl.core._summary import Summary
 from dmtl.data import Dataset
 from dmtl.experiment.specs import make
 
 FAMILIES = {"least-squares": "gaussian", "logistic": "bernoulli", "poisson": "poisson"}
-PASSES = 3
 
 
 class Study(NamedTuple):
@@ -42,6 +42,8 @@ def fit_study(study: Study, **settings) -> Fit:
     deviations = study.x.std(axis=0)
     coding = Coding(tuple(means), tuple(deviations), tuple(range(len(means))))
     design = Design(FAMILIES[study.loss], len(means) + 1, 1, True, coding=coding)._replace(**settings)
+    if study.loss == "poisson":
+        design = design._replace(dispersion="tested")
     starts = np.flatnonzero(np.diff(study.site)) + 1
     sites = list(zip(np.split((study.x - means) / deviations, starts), np.split(study.y, starts), strict=True))
     if design.has_noise:
@@ -52,7 +54,7 @@ def fit_study(study: Study, **settings) -> Fit:
     tasks = [builder.build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0], classes)) for x, y in sites]
     owners = make_own_tasks(tasks, design)
     fit = fit_summaries([own.first_summary for own in owners], design)
-    for _ in range(PASSES - 1):
+    for _ in range(count_passes(design) - 1):
         priors = [*map(fit.prior_for, range(len(owners)))]
         parts = zip(owners, priors, fit_own_tasks(owners, priors, 1.0), strict=True)
         fit = fit_summaries([own.summarise(prior, posterior.model) for own, prior, posterior in parts], design)

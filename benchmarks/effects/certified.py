@@ -1,6 +1,6 @@
 """How often the certified 95 % intervals hold while a fifth of the sites lies, and how wide they are.
 
-    python benchmarks/robustness/certified.py [--draws 200] [--sites 10 20 100 1000] [--losses least-squares]
+    python benchmarks/effects/certified.py [--draws 200] [--sites 10 20 100 1000] [--losses least-squares]
 
 Sites have 20 rows. The lies aim at the slope of a column, or at the effect of a treatment of whole sites. The liars see
 the honest rows first, which the seals would deny them, and push the way in which these err already. Each line shows the
@@ -17,7 +17,7 @@ import numpy as np
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from benchmarks.accuracy.simulated_sites import (
+from benchmarks.effects.simulated_sites import (
     Study,
     draw_outcomes,
     draw_plain,
