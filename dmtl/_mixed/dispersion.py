@@ -65,9 +65,9 @@ def estimate_dispersion(sums: Mat, strata: Strata | None, rows: Vec, weights: Ve
     if design.robust and len(scores) >= screen.FEWEST_TASKS:
         weights = _weigh_scores(scores, informations, weights)
     if strata:
-        information = np.tensordot(weights, strata.information[is_informative], 1)
-        return step_ratio(value, float(weights @ scores), information, len(scores))
-    information = weights @ informations + screen.TINY
+        joint_information = np.tensordot(weights, strata.information[is_informative], 1)
+        return step_ratio(value, float(weights @ scores), joint_information, len(scores))
+    information = float(weights @ informations) + screen.TINY
     dispersion = float(np.clip(value + weights @ scores / information, 0.0, LARGEST_DISPERSION))
     # The information of a row is (mu / (1 + alpha mu))^2 / 2. Times alpha, this is the share of the variance it adds.
     precisions = np.sqrt(2 * informations / rows[is_informative])
@@ -81,10 +81,10 @@ def estimate_dispersion(sums: Mat, strata: Strata | None, rows: Vec, weights: Ve
 def _weigh_scores(scores: Vec, informations: Vec, weights: Vec) -> Vec:
     """Return the ``weights`` (n,), lowered for tasks with too much information or with an outlying score."""
     weights = weights * screen.weigh_leverage(informations)
-    step = np.median(scores / informations)
+    step = float(np.median(scores / informations))
     for _ in range(REWEIGHTINGS):
         z_scores = (scores - informations * step) / np.sqrt(informations)
         cuts = np.where(z_scores < 0, CUT_BELOW, CUT_ABOVE) * max(1.48 * float(np.median(np.abs(z_scores))), 1.0)
         lowered: Vec = weights * (cuts / np.maximum(np.abs(z_scores), cuts)) ** 2
-        step = lowered @ scores / (lowered @ informations + screen.TINY)
+        step = float(lowered @ scores / (lowered @ informations + screen.TINY))
     return lowered

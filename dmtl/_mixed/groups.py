@@ -56,7 +56,7 @@ class GroupedRows(NamedTuple):
         assert rows.groups is not None
         groups = np.unique(rows.groups, return_inverse=True)[1]
         columns = np.column_stack((rows.x, rows.y))
-        sizes = np.bincount(groups, rows.weights)
+        sizes = np.bincount(groups, rows.weights).astype(np.float64)
         means = np.column_stack([np.bincount(groups, rows.weights * column) / sizes for column in columns.T])
         centred = columns - means[groups]
         return cls((centred.T * rows.weights) @ centred, means, sizes, len(rows.y))
@@ -116,7 +116,8 @@ def measure_strata(tasks: Tasks, sums: Mat, estimate: Estimate, to_model: Mat, o
     observed = np.einsum("ni,nij,nj->n", models, derivatives, models).clip(0) / estimate.noises
 
     def trace(matrices: Block) -> Vec:
-        return np.trace(matrices, axis1=1, axis2=2)
+        traces: Vec = np.trace(matrices, axis1=1, axis2=2)
+        return traces
 
     fitted = posteriors @ curvatures
     fitted_groups = posteriors @ derivatives[:, :-1, :-1]

@@ -76,7 +76,9 @@ class Frame(File):
     def _table(self, how: Reading) -> Table:
         if self._frame is None:
             raise ConfigError(f"the rows of {self.path!r} were in memory, and are not stored. Give the frame again.")
-        return frame_table(self.path, self._frame, how)
+        table = frame_table(self.path, self._frame, how)
+        codes = {name: table.text(name) for name in how.text if name in table.columns}
+        return table._replace(columns={**table.columns, **codes})
 
 
 def to_pandas(frame: Any) -> Any:

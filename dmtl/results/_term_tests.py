@@ -30,7 +30,7 @@ def list_term_tests(
     owners = np.resize(np.repeat(range(-1, len(sizes)), [1, *(size for _, size in sizes)]), len(effects))
     tests = []
     for number, (name, _) in enumerate(sizes):
-        members = np.flatnonzero(owners == number)
+        members = np.flatnonzero(owners == number).tolist()
         if len(members) > 1:
             tests.append(_test_term(name, [effects[index] for index in members], contrasts.matrix[members], population))
     return tuple(tests)

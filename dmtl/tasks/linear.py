@@ -115,7 +115,8 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         weights = np.ones(len(y)) if train.weights is None else train.weights
         offsets = np.zeros(len(y)) if train.offsets is None else train.offsets
         columns = dense(train.x, "a mixed model"), y, weights, offsets
-        return Observations(family, *(np.asarray(column, np.float64) for column in columns))
+        x, y, weights, offsets = (np.asarray(column, np.float64) for column in columns)
+        return Observations(family, x, y, weights, offsets)
 
     def _mean_weight(self) -> float:
         """Return the mean weight of a training row."""

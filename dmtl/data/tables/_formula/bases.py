@@ -118,7 +118,7 @@ class _Splines(Basis, frozen=True, rename={"boundary": "Boundary.knots"}):
         """Return the knots with both ends. Those that are not given are equally spaced quantiles."""
         inner = self.width - self.degree + self._constraints
         if self.boundary and (np.size(self.knots) or not inner):
-            knots = np.empty(inner + 2)
+            knots: Vec = np.empty(inner + 2)
         else:
             knots = sample.find_quantiles(np.linspace(0, 1, inner + 2))
         if np.size(self.knots):

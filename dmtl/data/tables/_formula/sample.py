@@ -100,8 +100,8 @@ class AgreedSample:
         if not len(reports):
             raise self._refuse_small_sites()
         counts = _limit_counts(reports[:, 0])
-        below = [fsum(counts * column) / fsum(counts) for column in np.clip(reports[:, 1:], 0.0, 1.0).T]
-        below = np.maximum.accumulate([0.0, *below[1:-1], 1.0])
+        means = [fsum(counts * column) / fsum(counts) for column in np.clip(reports[:, 1:], 0.0, 1.0).T]
+        below = np.maximum.accumulate([0.0, *means[1:-1], 1.0])
         first = np.flatnonzero(below == 0)[-1]
         last = np.flatnonzero(below == 1)[0]
         return np.interp(shares, below[first : last + 1], points[first : last + 1])
@@ -115,7 +115,8 @@ class AgreedSample:
                 return [*np.searchsorted(ordered[id(table)], points.ravel(), side="right").tolist()]
 
             answers = self._sources.ask(f"step {step} to the knots of {self._text}", self._tables, answer, list[int])
-            return np.sum([one for one in answers if len(one) == points.size], 0, np.float64).reshape(points.shape)
+            counts = np.array([one for one in answers if len(one) == points.size], np.float64)
+            return np.reshape(counts.sum(axis=0), points.shape)
 
         positions = shares * (count_up_to(np.array([np.inf]), 0)[0] - 1)
         indices = np.concatenate((np.floor(positions), np.ceil(positions)))

@@ -241,7 +241,8 @@ def _bound_terms(tree: Any) -> int:
     if tree.operator.symbol in ("^", "**"):
         exponent = str(tree.args[1])
         return min(int(sizes[0] ** (int(exponent) if exponent.isdecimal() else 1)), _MOST_TERMS + 1)
-    return sum(sizes) * (tree.operator.symbol != ":") + prod(sizes) * (tree.operator.symbol in "*:")
+    products = prod(sizes) if tree.operator.symbol in ("*", ":") else 0
+    return products if tree.operator.symbol == ":" else sum(sizes) + products
 
 
 def _name_single(text: str) -> str:

@@ -10,7 +10,7 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.text import visible
-from dmtl.core.types import Mat, Vec
+from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data._disclosure import TableError
 from dmtl.data.tables._formula.expressions import Call, Column, Learner, Node, parse_expression, walk
 
@@ -123,7 +123,7 @@ class Cells(NamedTuple):
 
         with np.errstate(all="ignore"):
             values = compute(tree)
-        has_gap = np.isnan([np.zeros(self.count), *columns.values()]).any(axis=0)
+        has_gap: Mask = np.isnan([np.zeros(self.count), *columns.values()]).sum(axis=0) > 0
         invalid = ~(np.isfinite(values).all(axis=1) | has_gap)
         if invalid.any():
             raise TableError(
