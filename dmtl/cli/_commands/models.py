@@ -23,7 +23,11 @@ _FIT_ARGUMENTS = (
 )
 
 
-@click.command(cls=Sectioned, common=("topology", "byzantine", "attack", "seed"), rare=(*FIT_TABLE_OPTIONS, "finished"))
+@click.command(
+    cls=Sectioned,
+    common=("topology", "byzantine", "attack", "seed"),
+    rare=(*FIT_TABLE_OPTIONS, "finished", "calibration", "certify"),
+)
 @click.argument("table", metavar="DATA")
 @click.option("--target", metavar="COLUMN", help="The column to predict.")
 @click.option(
