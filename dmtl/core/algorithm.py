@@ -55,6 +55,8 @@ class Method(Piece, ABC):
     """The rounds after which it is finished, whatever ranks send. With 0, it runs until convergence."""
     self_contained: ClassVar[bool] = False
     """Whether it has its own screen and learns its own ridge, so that there is nothing to choose or to tune."""
+    _default_rounds: ClassVar[int] = 0
+    """The length of a run without ``rounds``, for a method that trains networks, whose loss falls for ever."""
     _learns_alone: ClassVar[bool] = False
     """Whether it is the baseline without cooperation."""
     _uses_halves: ClassVar[bool] = True

@@ -142,7 +142,8 @@ def _make_plan(config: Config, ranks: int, seat: Collective | None, tasks: Seque
     )
     final_config = run.config
     last_third = 0
-    if not (config.rounds or config.stream or final_config.stop or run.method.planned_rounds):
+    own_rounds = run.method.planned_rounds or run.method._default_rounds
+    if not (config.rounds or config.stream or final_config.stop or own_rounds):
         tuning_rounds, training_rounds = choose_rounds(run)
         final_config = msgspec.structs.replace(final_config, rounds=tuning_rounds + training_rounds)
         last_third = tuning_rounds + 2 * training_rounds // 3

@@ -86,8 +86,8 @@ def with_rounds(
         return msgspec.structs.replace(config, stop=stop) if tests_convergence else config
     if config.stream:
         return msgspec.structs.replace(config, rounds=max(1, ceil(rows / config.stream)))
-    if method.planned_rounds and not config.stop:
-        return msgspec.structs.replace(config, rounds=method.planned_rounds)
+    if (own_rounds := method.planned_rounds or method._default_rounds) and not config.stop:
+        return msgspec.structs.replace(config, rounds=own_rounds)
     if isinstance(method, Formed) and method.form == "asynchronous" and not (config.stop or topology.directed):
         return msgspec.structs.replace(config, rounds=_rounds_without_waiting(topology, conditions))
     trusted = isinstance(method, CentralMethod | Local) or not (

@@ -188,7 +188,7 @@ class MedianPull(Algorithm[State]):
     needs: ClassVar[Needs] = Needs.EDGEWISE
     steps_anywhere: ClassVar[bool] = True
     restless: ClassVar[bool] = True
-    planned_rounds: ClassVar[int] = 100
+    _default_rounds: ClassVar[int] = 100
 
     def __post_init__(self) -> None:
         if not 0 <= self.strength <= 1:

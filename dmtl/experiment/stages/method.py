@@ -82,7 +82,7 @@ def describe_unfinished(method: Method, config: Config, planned_rounds: int = 0)
     ``planned_rounds`` is given for a method whose rounds depend on the graph.
     """
     planned_rounds = planned_rounds or method.planned_rounds
-    if config.rounds >= planned_rounds or method.restless:  # Such a method is never finished.
+    if config.rounds >= planned_rounds:
         return ""
     return (
         f"{config.algorithm['name']!r} is finished after {planned_rounds} rounds, and this run ends after "
