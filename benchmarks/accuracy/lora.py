@@ -41,7 +41,7 @@ LENGTH, BATCH, EVERY = 64, 2, 4
 RATES, EPOCHS = (0.001, 0.003, 0.01), (1, 2, 3, 4, 6)
 """what --tune tries for every way to train"""
 SEEDS, TUNING_SEED = (1, 2, 3), 0
-METHODS = {"alone": None, "one common adapter": "average", "multi-task": "auto"}
+METHODS = {"alone": None, "one common adapter": "average", "multi-task": "bounded-pull"}
 CHOSEN = {"alone": (0.001, 3), "one common adapter": (0.01, 3), "multi-task": (0.01, 3)}
 """learning rate and epochs, as --tune prints them"""
 
