@@ -1,4 +1,4 @@
-"""The order of the folders, read from the imports; and what importing dmtl may cost."""
+"""The order of the folders, what modules may use of each other, and what importing dmtl may cost."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -23,6 +23,8 @@ FOLDERS = (
 APART = {"screens", "attacks", "algorithms", "tasks"}
 """kinds of pieces that know nothing of each other"""
 IMPURE = {"os", "pathlib", "time", "logging", "json", "mpi4py", "matplotlib", "torch"}
+NOT_OURS = ("os._exit", "._make", "layer._buffers", "layer._parameters")
+"""attributes of libraries that have the name of a private one of dmtl"""
 
 
 @cache
@@ -108,6 +110,77 @@ def test_only_the_command_line_imports_the_command_line_or_prints():
     for name, path in library().items():
         assert not {other for other in own(path, typing=True) if other.split(".")[0] in ("cli", "__main__")}, name
         assert not calls(path) & {"print", "click.echo", "click.secho"}, name
+
+
+class Class(NamedTuple):
+    name: str
+    bases: frozenset[str]
+    private: frozenset[str]
+    """its private methods and fields, and the private attributes that it sets on ``self``"""
+
+
+class Usage(NamedTuple):
+    classes: list[Class]
+    foreign: set[tuple[str, str]]
+    """object and name of each private attribute that is used on something else than ``self``"""
+    discarded: list[str]
+    """statements that read a value and throw it away"""
+
+
+def is_private(name: str) -> bool:
+    return name.startswith("_") and not name.endswith("__")
+
+
+def describe_class(definition: ast.ClassDef) -> Class:
+    names = {node.name for node in definition.body if isinstance(node, ast.FunctionDef)}
+    names |= {ast.unparse(node.target) for node in definition.body if isinstance(node, ast.AnnAssign)}
+    names |= {ast.unparse(node.targets[0]) for node in definition.body if isinstance(node, ast.Assign)}
+    for node in ast.walk(definition):
+        if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store) and ast.unparse(node.value) == "self":
+            names.add(node.attr)
+    bases = (ast.unparse(base).partition("[")[0].rpartition(".")[2] for base in definition.bases)
+    return Class(definition.name, frozenset(bases), frozenset(filter(is_private, names)))
+
+
+@cache
+def read_usage(path: Path) -> Usage:
+    usage = Usage([], set(), [])
+    for node in ast.walk(ast.parse(path.read_text("utf-8"))):
+        match node:
+            case ast.Attribute(owner, name) if is_private(name):
+                if ast.unparse(owner) not in ("self", "cls", "super()"):
+                    usage.foreign.add((ast.unparse(owner), name))
+            case ast.ClassDef():
+                usage.classes.append(describe_class(node))
+            case ast.Assign([ast.Name("_")]) | ast.Expr(ast.Attribute()):
+                usage.discarded.append(ast.unparse(node))
+    return usage
+
+
+def test_no_property_is_read_for_its_side_effect():
+    assert not [(name, text) for name, path in modules().items() for text in read_usage(path).discarded]
+
+
+def test_no_module_uses_the_private_attributes_of_another():
+    """A module may use those of its own classes and their bases, and the hooks of the base classes in ``core/``."""
+    classes = {name: read_usage(path).classes for name, path in modules().items()}
+    every = [one for group in classes.values() for one in group]
+
+    def with_inherited(one: Class) -> frozenset[str]:
+        bases = one.bases - {one.name}
+        return one.private.union(*(with_inherited(base) for base in every if base.name in bases))
+
+    base_names = {name for one in every for name in one.bases}
+    in_core = [one for name in classes if name.startswith("core.") for one in classes[name]]
+    hooks = {name for one in in_core if one.name in base_names for name in one.private}
+    private = {name for one in every for name in one.private} - hooks
+    uses = set()
+    for module, path in modules().items():
+        forbidden = private.difference(*map(with_inherited, classes[module]))
+        uses |= {f"{module}: {owner}.{name}" for owner, name in read_usage(path).foreign if name in forbidden}
+        imported = {name[5:] for name in imports(path, typing=True) if name.startswith("dmtl.")} - modules().keys()
+        uses |= {f"{module}: {name}" for name in imported if is_private(name.rpartition(".")[2])}
+    assert not {use for use in uses if not use.endswith(NOT_OURS)}
 
 
 def test_what_computes_touches_no_file_clock_or_network():

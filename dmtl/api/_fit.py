@@ -15,7 +15,7 @@ from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment.plan import Plan
 from dmtl.results._effects import NOT_CONVERGED
 from dmtl.results._flagged import describe_flagged
-from dmtl.results.trained import Trained
+from dmtl.results.trained import Trained, attach_record
 from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.memory import collect_rarely
@@ -168,7 +168,7 @@ def fit(
     if not fitted.models:
         raise TransportError("the fit has stopped, because it cannot go on without a rank that it has lost.")
     trained = Trained.in_memory(fitted.models, list_evaluations(fitted.outcome.history, fitted.models))
-    trained._record = fitted.record
+    attach_record(trained, fitted.record)
     summary = trained.summary()
     warn([*describe_flagged(summary), *(note for note in summary.notes if note == NOT_CONVERGED)])
     return trained

@@ -32,7 +32,7 @@ from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.experiment.termination import describe_unsettled
 from dmtl.results.model_file import model_of
 from dmtl.results.new_rows import frame_rows, respell_tasks, rows_by_task
-from dmtl.results.trained import Trained, linear_form
+from dmtl.results.trained import Trained, choice_of, linear_form
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.mpi.world import is_rank
 from dmtl.runtime.observers import Outcome, warn
@@ -221,7 +221,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         rows = rows.astype(np.float64) if hasattr(rows, "tocsr") else np.asarray(rows, np.float64)
         task_column = respell_tasks(self.network_.tasks, Text.of(row_tasks))
         outputs = self.network_.outputs(rows, rows_by_task(task_column), lambda row: f"row {row + 1}")
-        warn(self.network_._choice.describe_new(task_column.values))
+        warn(choice_of(self.network_).describe_new(task_column.values))
         return outputs
 
 

@@ -14,7 +14,7 @@ from dmtl.data._disclosure import MIN_COUNT, ROWS_PER_PARAMETER, Gate
 from dmtl.data.file import File
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import known_means
-from dmtl.data.split import division
+from dmtl.data.split import division, is_training
 from dmtl.data.tables._notes import list_names
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan
@@ -75,7 +75,7 @@ def _site_line(pool: Pool, config: Config, sites: dict[str, tuple[int, NDArray[n
     values = {}
     lines = []
     for label, (rank, rows) in sites.items():
-        training = rows[division(pool, rows, config.test, config.held_out, config.seed, rank) % 3 == 0]
+        training = rows[is_training(division(pool, rows, config.test, config.held_out, config.seed, rank))]
         count = len(training) if pool.weights is None else int(np.count_nonzero(pool.weights[training]))
         lines.append(f"{visible(label)}: {len(rows)} rows, {count} for training; {_describe_statistics(gate, count)}")
         texts = {}

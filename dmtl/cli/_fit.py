@@ -24,7 +24,7 @@ from dmtl.results._defence import read_defence
 from dmtl.results._flagged import describe_flagged
 from dmtl.results._summarise import summarise
 from dmtl.results._summary_display import format_summary
-from dmtl.results.trained import Trained
+from dmtl.results.trained import Trained, choice_of
 from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend, minimises
 from dmtl.runtime.evaluation import Evaluation
@@ -129,7 +129,7 @@ def fit_new_tasks(run: str, data: str, column: str | None, out: str | None, over
     """Write a model for each new task in ``data`` into ``out``, from the population of the finished ``run``."""
     if not out:
         raise ConfigError("fit --from needs a folder for the new models. Add --out DIR.")
-    models, notes = adapt_to_rows(Trained(Path(run))._tasks, data, column=column)
+    models, notes = adapt_to_rows(choice_of(Trained(Path(run))).models, data, column=column)
     write_adapted(Path(out).expanduser(), models, overwrite)
     if not quiet:
         for note in notes:

@@ -13,6 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.text import csv_cell, name_list, tidy
+from dmtl.cli._console import say
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat
 from dmtl.data.file import File
@@ -33,7 +34,7 @@ from dmtl.results.new_rows import (
     rows_of,
     with_offset,
 )
-from dmtl.results.trained import Trained
+from dmtl.results.trained import Trained, bound_rows, check_interval, choice_of, predict_rows
 
 __all__ = ["print_predictions"]
 
@@ -58,57 +59,63 @@ def print_predictions(
     ``Trained.predict``.
     Raises ResultsError for a folder without models, and ConfigError for data that do not fit to them.
     """
-    run, source = Trained(Path(folder)), make("data", {"encoding": encoding} | file_spec(data))
-    run._check_interval(interval, conformal)
-    schema, asked = run.facts.schema, [*map(tidy, name_list(keep))]
+    run = Trained(Path(folder))
+    source = make("data", {"encoding": encoding} | file_spec(data))
+    check_interval(run, interval, conformal)
+    schema = run.facts.schema
+    asked = [*map(tidy, name_list(keep))]
     own = [*schema.drop, schema.group] if schema else []
     how = reading_for(run.facts, source.reading._replace(names=(*asked, *own)))
     try:
-        tables = _tables(source, len(run.tasks), how)
+        tables = _read_tables(source, len(run.tasks), how)
     except EncodingError:
         if not schema or how.encoding != "utf-8":
             raise
-        tables = _tables(source, len(run.tasks), how := how._replace(encoding=schema.encoding))
+        tables = _read_tables(source, len(run.tasks), how := how._replace(encoding=schema.encoding))
     notes = list(dict.fromkeys(note for table in tables for note in table.notes))
     parts = [rows_of(run.facts, table, how, notes) for table in tables]
     counts = [part.shape[0] for part in parts]
-    rows, starts = parts.pop() if len(parts) == 1 else stacked(parts), np.cumsum([0, *counts])
+    rows = parts.pop() if len(parts) == 1 else stacked(parts)
+    starts = np.cumsum([0, *counts])
     exposures = [exposure_of(table, how, count, notes) for table, count in zip(tables, counts, strict=True)]
     exposure = np.concatenate([part for part in exposures if part is not None]) if how.exposure else None
 
-    def place(row: int) -> str:
+    def describe_row(row: int) -> str:
         at = int(np.searchsorted(starts, row, side="right")) - 1
         return tables[at].row(row - starts[at])
 
     task = task if task in run.tasks else tidy(task)
-    tasks = Text.joined([_tasks(run, table, how, task, count) for table, count in zip(tables, counts, strict=True)])
-    tasks = (
-        tasks if task or how.former or how.task in how.text else respell_tasks(run._choice.names or run.tasks, tasks)
+    tasks = Text.joined(
+        [_name_tasks(run, table, how, task, count) for table, count in zip(tables, counts, strict=True)]
     )
+    if not (task or how.former or how.task in how.text):
+        tasks = respell_tasks(choice_of(run).names or run.tasks, tasks)
     columns: dict[str, Any] = {"task": tasks} if not task and tasks.values != [""] else {}
     if schema and tasks.values == [""] and (first := _first_of_equals(run)):
         notes.append(f"the ranks shared one data set, and the model of {first!r} predicts; --task chooses another")
         tasks = Text.repeated(first, len(tasks))
     targets = schema.targets if schema and len(schema.targets) > 1 and task not in run.tasks else ()
     for target in targets or [""]:
-        new_rows = NewRows(rows, _answerable(run, tasks.with_suffix(target), place, notes), exposure, place)
+        new_rows = NewRows(
+            rows, _select_answerable(run, tasks.with_suffix(target), describe_row, notes), exposure, describe_row
+        )
         new_rows = with_offset(run.facts, new_rows, tables, how)
         named = name_list(run.facts.target)
         one = run.model(task).facts.label if len(named) > 1 and task else "+".join(named)
         heading = target or one or "prediction"
-        bounds = {} if interval is None else run._bounds(new_rows, interval, conformal, notes)
+        bounds = {} if interval is None else bound_rows(run, new_rows, interval, conformal, notes)
         if targets:
             bounds = {f"{end}({target})": values for end, values in bounds.items()}
         heading = f"{heading} (predicted)" if heading in bounds else heading
-        columns |= _columns(run, heading, run._outputs(new_rows), bool(targets)) | bounds
+        columns |= _make_columns(run, heading, predict_rows(run, new_rows), bool(targets)) | bounds
     if interval is not None and run.classes:
         which = f"p({run.classes[1]})" if len(run.classes) == 2 else "the probability of the predicted class"
         notes.append(f"low and high bound {which}")
-    for name in _kept(tables, how, asked, own):
+    for name in _choose_copied(tables, how, asked, own):
         copies = [_copy(table, name, count) for table, count in zip(tables, counts, strict=True)]
         columns[f"{name} (given)" if name in columns else name] = Text.joined(copies)
     for note in dict.fromkeys(notes):
-        print(f"dmtl: {note}", file=sys.stderr)
+        say(note)
     if not out:
         if isinstance(sys.stdout, io.TextIOWrapper):  # The same bytes as in a file, whatever the locale.
             sys.stdout.reconfigure(encoding="utf-8")
@@ -119,14 +126,14 @@ def print_predictions(
         _write(file, columns, rows.shape[0])
 
 
-def _tables(source: File, ranks: int, how: Reading) -> list[Table]:
+def _read_tables(source: File, ranks: int, how: Reading) -> list[Table]:
     """Return the tables; each file of a folder is named as its task."""
     files = source.files(ranks)[0]
     named = [table._replace(name=table.name or name) for name, file in files.items() for table in read(file, how)]
     return named or read(source.place(0), how)
 
 
-def _tasks(run: Trained, table: Table, how: Reading, task: str, count: int) -> Text:
+def _name_tasks(run: Trained, table: Table, how: Reading, task: str, count: int) -> Text:
     """Return the task of each row: as given, as in its column, or that of its file or sheet."""
     if not task and how.task in table.columns:
         column = names_in(table, how.task)
@@ -149,7 +156,7 @@ def _first_of_equals(run: Trained) -> str:
     return ""
 
 
-def _answerable(
+def _select_answerable(
     run: Trained, tasks: Text, describe_row: Callable[[int], str], notes: list[str]
 ) -> dict[str, NDArray[np.int64]]:
     """Return the rows of each task that a model answers for, and add to ``notes``.
@@ -174,22 +181,23 @@ def _answerable(
         count = sum(len(rows.pop(name)) for name in refused)
         here = "" if run.facts.chosen else " in this folder"
         notes.append(f"rows without a prediction, of tasks such as {shown(name)} that have no model{here}: {count}")
-    notes += run._choice.describe_new(rows)
+    notes += choice_of(run).describe_new(rows)
     return rows
 
 
-def _columns(run: Trained, target: str, found: Mat, several: bool) -> dict[str, Any]:
+def _make_columns(run: Trained, target: str, outputs: Mat, several: bool) -> dict[str, Any]:
     """Return the prediction, and the probability of each class."""
     if not run.classes:
-        return {target: found}
+        return {target: outputs}
     if run.facts.schema and run.facts.schema.has_totals:
-        return {f"p({run.classes[1]})": found[:, 1]}
-    chosen = np.where(np.isnan(found[:, 0]), len(run.classes), found.argmax(axis=1))
-    shares = {f"p({f'{target}=' * several}{kind})": found[:, place] for place, kind in enumerate(run.classes)}
+        return {f"p({run.classes[1]})": outputs[:, 1]}
+    chosen = np.where(np.isnan(outputs[:, 0]), len(run.classes), outputs.argmax(axis=1))
+    prefix = f"{target}=" if several else ""
+    shares = {f"p({prefix}{kind})": outputs[:, index] for index, kind in enumerate(run.classes)}
     return {target: Text([*run.classes, ""], chosen)} | shares
 
 
-def _kept(tables: Sequence[Table], how: Reading, asked: Sequence[str], own: Sequence[str]) -> list[str]:
+def _choose_copied(tables: Sequence[Table], how: Reading, asked: Sequence[str], own: Sequence[str]) -> list[str]:
     """Return the columns to copy: those asked for, those that the run dropped or grouped by, and identifiers."""
     having = dict.fromkeys(name for table in tables for name, one in table.columns.items() if one.ndim == 1)
     for name in asked:

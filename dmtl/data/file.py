@@ -26,7 +26,7 @@ from dmtl.data.tables.survey import Sources
 from dmtl.data.tables.table import NONE, Reading, Rules, Table
 from dmtl.data.tables.targets import Asked
 
-__all__ = ["File"]
+__all__ = ["File", "continue_schema", "read_as_counts"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,28 +152,6 @@ class File(Data):
     ) -> Pool:
         return own_pool(self.path, self.place, own, arranged, how, asked, self._min_count)
 
-    def _counting(self) -> Data:
-        """Return this source for a loss of counts, whose targets are never classes."""
-        asked = self._asked._replace(kind="numbers") if self._auto_kind else self._asked
-        return _Adapted(self, self.reading._replace(has_counts=True), asked)
-
-    def _continuing(self, schema: Schema, classes: tuple[str, ...]) -> Data:
-        """Return this source with the columns, categories and classes of an earlier run."""
-        how = self.reading
-        if schema.formula:
-            how = read_by_formula(how, parse_formula(schema.formula.text))
-        how = how._replace(
-            stored=schema,
-            trials=how.trials or schema.trials,
-            group=how.group or (NONE if "group" in schema.columns else ""),
-            test=how.test or (NONE if "test" in schema.columns else ""),
-            min_groups=0,
-            text=tuple(dict.fromkeys((*schema.text, *how.text))),
-            gaps=tuple(dict.fromkeys((*schema.gaps, *how.gaps))),
-            names=(*how.names, *schema.categories, *(how.targets if classes else ())),
-        )
-        return _Adapted(self, how, self._asked._replace(kind="classes" if classes else "numbers", stored=classes))
-
     @property
     def splits(self) -> bool:
         """False also where a row belongs to several tasks."""
@@ -245,6 +223,30 @@ class File(Data):
     def _asked(self) -> Asked:
         kind = "numbers" if self.exposure and self._auto_kind else self.target_kind
         return Asked(f"{self.path!r}, target {self.target!r}", kind, self.classes, self.by_type)
+
+
+def read_as_counts(source: File) -> Data:
+    """Return a source for a loss of counts, whose targets are never classes."""
+    asked = source._asked._replace(kind="numbers") if source._auto_kind else source._asked
+    return _Adapted(source, source.reading._replace(has_counts=True), asked)
+
+
+def continue_schema(source: File, schema: Schema, classes: tuple[str, ...]) -> Data:
+    """Return a source with the columns, categories and classes of an earlier run."""
+    how = source.reading
+    if schema.formula:
+        how = read_by_formula(how, parse_formula(schema.formula.text))
+    how = how._replace(
+        stored=schema,
+        trials=how.trials or schema.trials,
+        group=how.group or (NONE if "group" in schema.columns else ""),
+        test=how.test or (NONE if "test" in schema.columns else ""),
+        min_groups=0,
+        text=tuple(dict.fromkeys((*schema.text, *how.text))),
+        gaps=tuple(dict.fromkeys((*schema.gaps, *how.gaps))),
+        names=(*how.names, *schema.categories, *(how.targets if classes else ())),
+    )
+    return _Adapted(source, how, source._asked._replace(kind="classes" if classes else "numbers", stored=classes))
 
 
 @dataclass(frozen=True)

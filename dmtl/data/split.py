@@ -20,6 +20,9 @@ from dmtl.data.pool import Dataset, Origin, Pool, RowValues
 from dmtl.data.sparse import filled_with
 
 __all__ = [
+    "FIRST_HALF",
+    "HELD_OUT",
+    "TEST",
     "choose_tasks",
     "chosen",
     "divided",
@@ -29,6 +32,7 @@ __all__ = [
     "filled",
     "groups_of",
     "in_precision",
+    "is_training",
     "reordered",
     "share",
     "spread_out",
@@ -36,6 +40,15 @@ __all__ = [
 ]
 
 Rows = NDArray[np.int64]
+
+FIRST_HALF, HELD_OUT, TEST, SECOND_HALF = range(4)
+"""The parts of a rank's rows. The training rows are in two random halves, which some methods and screens compare."""
+
+
+def is_training(part: Rows) -> Mask:
+    """Return which rows of a ``division`` are training rows."""
+    training: Mask = (part == FIRST_HALF) | (part == SECOND_HALF)
+    return training
 
 
 def _turns(code: Rows, shuffled: Rows) -> tuple[Rows, Rows]:
@@ -71,7 +84,8 @@ def spread_out(labels: Vec, rng: np.random.Generator, reserve: bool = False) -> 
 def _spread_out(code: Rows, counts: Rows, rngs: Sequence[np.random.Generator], reserve: bool) -> Rows:
     """Return ``spread_out`` of each stretch of these lengths; no two have a code in common."""
     turn, count = _turns(code, _shuffled(counts, rngs))
-    last, stretch = (turn == count - 1) & reserve, np.arange(len(counts)).repeat(counts)
+    last = (turn == count - 1) & reserve
+    stretch = np.arange(len(counts)).repeat(counts)
     return np.lexsort((_shuffled(counts, rngs), (turn + 0.5) / count, last, stretch))
 
 
@@ -98,10 +112,12 @@ def divisions(
     """Return the ``division`` of each of some ranks, which have these ``rows``."""
     if not (0 <= test < 1 and 0 <= held_out < 1):
         raise ConfigError(f"test={test} and held_out={held_out} are shares of the rows, at least 0 and below 1.")
-    every, sizes = np.concatenate(rows), np.array([*map(len, rows)])
-    owner, fixed = np.arange(len(rows)).repeat(sizes), None if pool.test is None or not test else pool.test[every]
+    every = np.concatenate(rows)
+    sizes = np.array([*map(len, rows)])
+    owner = np.arange(len(rows)).repeat(sizes)
+    fixed = None if pool.test is None or not test else pool.test[every]
     part = _parts(pool, every, owner, (test, held_out), fixed, list(streams(seed, Purpose.PARTITION, ranks)))
-    training = np.bincount(owner[part % 3 == 0], minlength=len(rows))
+    training = np.bincount(owner[is_training(part)], minlength=len(rows))
     for index in np.flatnonzero(training == 0).tolist():
         task = _single_task(pool, rows[index])
         label = f" ({pool.labels[task]!r})" if task is not None and pool.labels else ""
@@ -126,14 +142,18 @@ def groups_of(group: Rows, owner: Rows) -> tuple[Rows, Rows]:
 
 def divided(pool: Pool, rows: Rows, part: Rows) -> Dataset:
     """Return the data of one rank from its ``rows`` (m,) and their ``division`` (m,)."""
-    task, count, learn = _single_task(pool, rows), pool.task_count, part % 3 == 0
-    train, held, tested = rows[learn], rows[part == 1], rows[part == 2]
+    task = _single_task(pool, rows)
+    count = pool.task_count
+    learn = is_training(part)
+    train = rows[learn]
+    held = rows[part == HELD_OUT]
+    tested = rows[part == TEST]
     return Dataset(
         *(pool.x[train], pool.y[train], pool.x[held], pool.y[held], pool.x[tested], pool.y[tested]),
         classes=pool.classes,
         label=pool.labels[task] if task is not None and pool.labels else "",
         truth=pool.truth[task].copy() if task is not None and pool.truth is not None else None,
-        half=part[learn] == 3,
+        half=part[learn] == SECOND_HALF,
         origin=Origin(pool.task[train], pool.task[held], pool.task[tested], count) if count > 1 else None,
         weights=_row_values(pool.weights, train, held, tested),
         exposure=_row_values(pool.exposure, train, held, tested),
@@ -150,10 +170,10 @@ def divided_together(pool: Pool, rows: Rows, part: Rows) -> Dataset:
 
     They are dense, and lack names, truth, origin, weights and exposure.
     """
-    learn = part % 3 == 0
-    chosen = [rows[mask].reshape(len(rows), -1) for mask in (learn, part == 1, part == 2)]
+    learn = is_training(part)
+    chosen = [rows[mask].reshape(len(rows), -1) for mask in (learn, part == HELD_OUT, part == TEST)]
     arrays: list[Any] = [Stacked(table[own]) for own in chosen for table in (pool.x, pool.y)]
-    half: Any = Stacked((part[learn] == 3).reshape(len(rows), -1))
+    half: Any = Stacked((part[learn] == SECOND_HALF).reshape(len(rows), -1))
     return replace(Dataset(*arrays), classes=pool.classes, half=half)
 
 
@@ -177,21 +197,24 @@ def _parts(
     fixed: Mask | None,
     rngs: Sequence[np.random.Generator],
 ) -> Rows:
-    """Return the part of each row: 0 and 3 the two halves of the training rows, 1 held out, 2 test.
+    """Return the part of each row, such as ``TEST``.
 
     ``owner`` (m,), ascending, is the place of each row's rank among the ``rngs``.
     """
     first, member = groups_of(pool.group[rows], owner)
-    part, whose, ranks = np.zeros(len(first), dtype=np.int64), owner[first], len(rngs)
+    part = np.full(len(first), FIRST_HALF, np.int64)
+    whose = owner[first]
+    ranks = len(rngs)
     if fixed is not None:
-        part[fixed[first]] = 2
-        divided = np.flatnonzero((part[member] == 2) != fixed)
+        part[fixed[first]] = TEST
+        divided = np.flatnonzero((part[member] == TEST) != fixed)
         if len(divided):
             group = pool.group[rows[divided[0]]]
             raise ConfigError(f"group {group} of the data has rows in the fixed test set and others outside it.")
     label = pool.y[rows[first]].astype(np.int64) if pool.classes else np.zeros(len(first), np.int64)
     kinds = int(label.max(initial=0)) + 1
-    code, free = whose * kinds + label, np.flatnonzero(part == 0)
+    code = whose * kinds + label
+    free = np.flatnonzero(part == FIRST_HALF)
     count = np.bincount(whose[free], minlength=ranks)
     order = free[_spread_out(code[free], count, rngs, reserve=True)]
     spare = count - np.count_nonzero(np.bincount(code[free], minlength=ranks * kinds).reshape(ranks, kinds), axis=1)
@@ -200,11 +223,12 @@ def _parts(
     tested = np.maximum(0, np.minimum(tested, count - 1))
     held = np.maximum(0, np.minimum(_whole(fractions[1], count - tested), spare - tested))
     place = _places(count)
-    part[order[place < (tested + held).repeat(count)]] = 1
-    part[order[place < tested.repeat(count)]] = 2
-    learn = np.flatnonzero(part == 0)
+    part[order[place < (tested + held).repeat(count)]] = HELD_OUT
+    part[order[place < tested.repeat(count)]] = TEST
+    learn = np.flatnonzero(part == FIRST_HALF)
     turn, _ = _turns(code[learn], _shuffled(count - tested - held, rngs))
-    part[learn[(turn + label[learn]) % 2 == 1]] = 3  # the odd groups of the classes go to the two halves in turn
+    # The odd groups of the classes go to the two halves in turn.
+    part[learn[(turn + label[learn]) % 2 == 1]] = SECOND_HALF
     return part[member]
 
 
@@ -259,7 +283,8 @@ def chosen(spec: str, labels: tuple[str, ...], count: int) -> list[int]:
         match = re.fullmatch(r"([0-9]{1,9})(?:-([0-9]{1,9}))?", part)
         if not match:
             raise ConfigError(f"{advise('tasks')} {spec!r} is malformed at {part!r}. {hint}")
-        low, high = int(match[1]), int(match[2] or match[1])
+        low = int(match[1])
+        high = int(match[2] or match[1])
         if not low <= high < count:
             raise ConfigError(
                 f"{advise('tasks')} {spec!r} is out of range at {part!r}: there are {count} tasks. {hint}"

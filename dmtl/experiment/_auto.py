@@ -12,7 +12,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.experiment._mixed_setup import try_mixed_model
 from dmtl.experiment._plan import datasets_of, tasks_of, vary
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.registry import find
 from dmtl.experiment.specs import Given
@@ -49,7 +49,8 @@ def _plan_median_pull(auto: Auto, draft: Draft) -> Plan:
     """Return the plan for networks; raise ConfigError if ``auto`` has settings of the methods for linear models."""
     if replace(auto, summaries=True) != Auto():
         raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
-    return draft.assemble(MedianPull())._replace(notes=("'auto' chose 'median-pull', its method for neural networks.",))
+    note = "'auto' chose 'median-pull', its method for neural networks."
+    return vary(draft.assemble(MedianPull()), notes=(note,))
 
 
 def _make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:
@@ -72,7 +73,7 @@ def _find_obstacle_in_settings(auto: Auto, config: Config) -> str:
     obstacles = {
         "summaries=false keeps summaries at their sites": not auto.summaries,
         "directions and folds are settings of 'empirical-bayes'": has_own_settings,
-        "the settings are those of an earlier release": config._format < _FIRST_FORMAT_WITH_SUMMARIES,
+        "the settings are those of an earlier release": true_format(config) < _FIRST_FORMAT_WITH_SUMMARIES,
         "a screen of messages was given": config.screen not in ([{"name": "average"}], [{"name": "auto"}]),
         "sealed summaries cannot be compressed": config.compressor,
         "--stop watches models round by round": config.stop,

@@ -28,7 +28,7 @@ from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.experiment._plan import datasets_of, tasks_of, vary
 from dmtl.experiment._stored_inference import describe_coding
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.stages.data import GivenTasks
 from dmtl.experiment.stages.method import describe_unfinished
@@ -155,7 +155,7 @@ def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int
     design = _describe_design(plan, method)
     codec = Codec(design, config.dtype)
     is_joint = _choose_joint_rounds(plan, method, design, draft)
-    is_former = config._format < FIRST_FORMAT_WITH_SAMPLES
+    is_former = true_format(config) < FIRST_FORMAT_WITH_SAMPLES
     links = plan.topology.mixing.links
     if is_former:
         selection = Selection(links, min(method.nearest, links.size) or count_former_nearest(links.size, design))
@@ -213,7 +213,7 @@ def _prepare(plan: Plan) -> Mapping[int, Gossip]:
         return {}
     tasks = {rank: tasks_of(plan).get(rank) for rank in datasets_of(plan).ranks}
     site_secret = os.environb.get(SITE_SECRET.encode(), b"")
-    plan.algorithm.session.prepare(tasks, site_secret, plan.config._format < FIRST_FORMAT_WITH_SAMPLES)
+    plan.algorithm.session.prepare(tasks, site_secret, true_format(plan.config) < FIRST_FORMAT_WITH_SAMPLES)
     return _seal(plan, plan.own)
 
 
@@ -285,12 +285,12 @@ def _describe_design(plan: Plan, method: MixedModel) -> Design:
     has_intercept = bool(task.intercepts)
     random = _find_random_features(plan, method.random.strip(), features - has_intercept)
     has_levels = method.random.strip() != "0"
-    dictionary = datasets_of(plan).dictionary
+    dictionary = datasets_of(plan).agree_on_dictionary()
     groups = dictionary.groups if dictionary else ()
     design = Design(rows.family, features, scores, has_intercept, random, method.robust, has_levels, groups)
     if rows.dispersion or rows.groups is not None:
         design = design._replace(dispersion="estimated")
-    elif rows.family == "poisson" and plan.config._format >= FIRST_FORMAT_WITH_SAMPLES:
+    elif rows.family == "poisson" and true_format(plan.config) >= FIRST_FORMAT_WITH_SAMPLES:
         # A stopped run of an earlier format goes on with the records that it has.
         design = design._replace(dispersion="tested")
     return design._replace(coding=_find_coding(plan, features - has_intercept), certify=method.certify)

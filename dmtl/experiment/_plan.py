@@ -379,9 +379,6 @@ class Plan:
         """
         return vary(self, info=info, algorithm=on_graph(self.method, self.config, info))
 
-    def _replace(self, **changes: Any) -> Plan:
-        return vary(self, **changes)
-
     @cached_property
     def _cache(self) -> TaskCache:
         return TaskCache(Builder(bool(self.config.tune)))

@@ -75,7 +75,7 @@ class RankTasks:
     def allgather(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> Sequence[Sequence[Vec]]:
         """Return ``statistic(rank)`` of all ranks. It must depend neither on the method's strengths nor the device."""
         task_settings = describe("task", self.settings) | {"device": ""}
-        return self.data.told(f"{topic}, {task_settings}", statistic)
+        return self.data.allgather(f"{topic}, {task_settings}", statistic)
 
     def gather_lipschitz_constants(self, method: Method) -> list[float]:
         """Return the Lipschitz constant of each rank's gradient, multiplied by the method's gain."""

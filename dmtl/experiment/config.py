@@ -17,7 +17,18 @@ from dmtl.formats.table import FORMAT
 from dmtl.network.conditions import parse_link
 from dmtl.network.generators.common import MOST_RANKS
 
-__all__ = ["OPEN_END", "ByzantineGroup", "Config", "combine", "digest", "identity", "load", "read_file", "to_toml"]
+__all__ = [
+    "OPEN_END",
+    "ByzantineGroup",
+    "Config",
+    "combine",
+    "digest",
+    "identity",
+    "load",
+    "read_file",
+    "to_toml",
+    "true_format",
+]
 
 S = TypeVar("S", bound=msgspec.Struct)
 
@@ -271,11 +282,6 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
             raise ConfigError(f"name is {self.name!r}. It becomes a folder's name: at least one letter, no '/'.")
 
     @property
-    def _format(self) -> int:
-        """The format that the settings really have; see ``UNSTORED``."""
-        return format_of({"format": self.format, "preprocessing": self.preprocessing})
-
-    @property
     def asynchronous(self) -> bool:
         """Whether ranks do not wait for each other's messages."""
         return self.transport in ("async", "simulated-async")
@@ -284,6 +290,11 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     def every(self) -> int:
         """The rounds between two evaluations, with the default filled in. With 0, the interval grows with the run."""
         return self.eval_every or (0 if self.stop else max(1, self.rounds // 50))
+
+
+def true_format(config: Config) -> int:
+    """Return the format that the settings really have; see ``UNSTORED``."""
+    return format_of({"format": config.format, "preprocessing": config.preprocessing})
 
 
 def load(raw: Mapping[str, Any]) -> Config:

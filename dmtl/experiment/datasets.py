@@ -1,7 +1,8 @@
 """Preprocessing: the rows of each rank are split, imputed, shifted, standardised, poisoned and mapped to features.
 
 What all ranks have in common, such as the scale of the features, comes from a few statistics that each rank sends.
-These all pass through ``Datasets.told``, and so through the gate of ``data._disclosure``.
+These all pass through ``Datasets.allgather``, and so through the gate of ``data._disclosure``. In a job of several
+processes the methods ``agree_on_...`` and ``_gather_...`` are therefore collective on their first call.
 """
 
 from __future__ import annotations
@@ -32,6 +33,9 @@ from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale, Statistics, common_scale, own_scale, standardise, statistics, with_targets
 from dmtl.data.sparse import arrays, entries, is_sparse
 from dmtl.data.split import (
+    FIRST_HALF,
+    HELD_OUT,
+    TEST,
     divided,
     divided_together,
     division,
@@ -39,12 +43,13 @@ from dmtl.data.split import (
     filled,
     groups_of,
     in_precision,
+    is_training,
     with_training_rows,
 )
 from dmtl.data.tables._notes import list_names
 from dmtl.experiment._data_warnings import column_name, warn_of_gaps, warn_of_scales
 from dmtl.experiment._earlier_run import EarlierRun
-from dmtl.experiment.ahead import BatchedCache
+from dmtl.experiment.ahead import BatchedCache, once
 from dmtl.experiment.config import Config
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.stages.data import NATURAL
@@ -69,7 +74,8 @@ class Datasets:
     shift: Shift | None
     features: Callable[[Mat], Mat] | None
     own: OwnRanks | None
-    apart: bool
+    local_rows_only: bool
+    """Whether the pool holds only the rows of this process."""
     centred: bool
     """Whether the loss allows the mean of the targets to be subtracted."""
     has_halves: bool = True
@@ -77,7 +83,7 @@ class Datasets:
     _withheld: dict[int, int] = field(default_factory=dict)
     """For each rank with too few rows to send a summary, the number of parameters of that summary."""
 
-    def told(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> Sequence[Sequence[Vec]]:
+    def allgather(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> Sequence[Sequence[Vec]]:
         """Gather a statistic of every rank. It is computed here, or received from the process of that rank.
 
         The answer of a rank with too few rows is blanked; see ``Gate.blank``.
@@ -121,27 +127,27 @@ class Datasets:
         if not (self.pool.schema or self.pool.missing):
             return []
         names = [self.label(rank) for rank in range(len(self.rows))]
-        warnings = warn_of_gaps(self.pool, names, self._known_values) if self._has_population else []
+        warnings = warn_of_gaps(self.pool, names, self._gather_known_values()) if self._has_population else []
         if self.config.start_from:
-            if self._new_tasks:
-                warnings.append(f"new tasks begin at the mean of the earlier models: {list_names(self._new_tasks)}.")
-        elif self._scale:
-            warnings += warn_of_scales(self.pool, names, self._feature_statistics, self._scale)
+            if new_tasks := self._gather_new_tasks():
+                warnings.append(f"new tasks begin at the mean of the earlier models: {list_names(new_tasks)}.")
+        elif scale := self._agree_on_scale():
+            warnings += warn_of_scales(self.pool, names, self._gather_feature_statistics(), scale)
         return warnings
 
     def agree(self) -> None:
         """Compute the common scales, the means for imputation and the feature map. All processes must call it."""
-        _ = self._population
+        self._agree_on_population()
         if self.config.start_from:
-            _ = self._new_tasks
+            self._gather_new_tasks()
         else:
-            _ = self._scale
-            _ = self._target_scale
-        _ = self.dictionary
+            self._agree_on_scale()
+            self._agree_on_target_scale()
+        self.agree_on_dictionary()
 
-    @cached_property
-    def _new_tasks(self) -> list[str]:
-        """The tasks without an earlier model. Each process answers for its own, as its folder may hold no others."""
+    @once
+    def _gather_new_tasks(self) -> list[str]:
+        """Return the tasks without an earlier model. Each process answers for its own: it may have no other models."""
 
         def is_new(rank: int) -> bool:
             return self.label(rank) not in self._earlier.models
@@ -149,15 +155,15 @@ class Datasets:
         answers = self.own.ask("new task", is_new, bool) if self.own else map(is_new, self.ranks)
         return [self.label(rank) for rank, answer in enumerate(answers) if answer]
 
-    @cached_property
-    def dictionary(self) -> Dictionary | None:
-        """The map of ``--features auto``, on which all ranks agree; None for other features."""
+    @once
+    def agree_on_dictionary(self) -> Dictionary | None:
+        """Return the map of ``--features auto``, on which all ranks agree; None for other features."""
         if not is_dictionary(self.config.features):
             return None
         if self.config.start_from:
             marginals = self._earlier.find_marginals()
         else:
-            answers = self.told("marginals", lambda rank: [self._report_marginals(rank).ravel()])
+            answers = self.allgather("marginals", lambda rank: [self._report_marginals(rank).ravel()])
             marginals = agree_on_marginals([report.reshape(-1, self.pool.x.shape[1]) for (report,) in answers])
         return make_dictionary(marginals, self.feature_seed, self.pool.classes)
 
@@ -180,7 +186,7 @@ class Datasets:
         return Gate(self.pool.min_count)
 
     def _training_rows(self, rank: int) -> int:
-        training = self._division(rank) % 3 == 0
+        training = is_training(self.parts(rank))
         if self.pool.weights is not None:
             training &= self.pool.weights[self.rows[rank]] > 0
         if self.pool.is_nested and not self._gate.allows(len(np.unique(self.pool.group[self.rows[rank]][training]))):
@@ -197,7 +203,7 @@ class Datasets:
 
     def digests(self) -> list[str]:
         """Return a hash of the rows of each rank. Processes that read the same data compute all hashes locally."""
-        if self.own and self.apart:
+        if self.own and self.local_rows_only:
             return self.own.ask(ROWS, lambda rank: self._digests([rank])[0], str)
         ranks = range(len(self.rows))
         blocks = [ranks[first : first + self.block] for first in ranks[:: self.block]]
@@ -241,7 +247,7 @@ class Datasets:
             if (source := poison.source(rank, len(self.rows))) != rank:
                 data = with_training_rows(data, self._true_data(source))
             data = poison(data, stream(self.config.seed, Purpose.POISON, rank))
-        features = self.dictionary or self.features
+        features = self.agree_on_dictionary() or self.features
         return in_precision(mapped(data, features) if features else data, self.config.dtype)
 
     def stacks(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
@@ -259,8 +265,8 @@ class Datasets:
             return
         for group in _group_by_key(ranks, [len(self.rows[rank]) for rank in ranks]):
             rows = np.array([self.rows[rank] for rank in group])
-            parts = np.array([self._division(rank) for rank in group])
-            counts = zip(*[(parts == part).sum(axis=1).tolist() for part in (1, 2)], strict=True)
+            parts = np.array([self.parts(rank) for rank in group])
+            counts = zip(*[(parts == part).sum(axis=1).tolist() for part in (HELD_OUT, TEST)], strict=True)
             for indices in _group_by_key(range(len(group)), counts):
                 yield [group[index] for index in indices], divided_together(self.pool, rows[indices], parts[indices])
 
@@ -274,30 +280,30 @@ class Datasets:
         data = with_targets(data, *self.units(rank, data.y))
         if self.config.start_from:  # The earlier models are valid only on the earlier scale.
             return standardise(data, self._earlier_scale(rank))
-        return data if self.config.standardise == "none" else standardise(data, self._scale)
+        return data if self.config.standardise == "none" else standardise(data, self._agree_on_scale())
 
     def _raw_data(self, rank: int) -> Dataset:
         data = self.unscaled(rank)
-        _ = self._population  # A process without gaps must join the collective call too.
+        self._agree_on_population()  # A process without gaps must join the collective call too.
         if not self._complete and _has_gaps(data):
             data = filled(data, self._filling(rank))
         return self.shift.shifted(data, rank, len(self.rows), self.config.seed) if self.shift else data
 
     def unscaled(self, rank: int) -> Dataset:
         """Return a rank's rows as they were read, divided into training, held-out and test rows."""
-        if self.own and self.apart and rank not in self.own.ranks:
+        if self.own and self.local_rows_only and rank not in self.own.ranks:
             raise CompatibilityError(
                 f"the rows of rank {rank} are on that rank alone, and the method or an attack needs them here. "
                 f"Start it without mpirun."
             )
-        return divided(self.pool, self.rows[rank], self._division(rank))
+        return divided(self.pool, self.rows[rank], self.parts(rank))
 
     @cached_property
-    def _division(self) -> Callable[[int], NDArray[np.int64]]:
-        """A function from a rank to the split of its rows. It is cached, as the scale and the task both need it."""
+    def parts(self) -> Callable[[int], NDArray[np.int64]]:
+        """A function from a rank to the parts of its rows. It is cached, as the scale and the task both need it."""
         settings = self.config.test, self.config.held_out, self.config.seed
         if not (self.config.test or self.config.held_out or self.has_halves):
-            return lambda rank: np.zeros(len(self.rows[rank]), np.int64)
+            return lambda rank: np.full(len(self.rows[rank]), FIRST_HALF, np.int64)
 
         def split_many(ranks: Sequence[int]) -> Iterable[tuple[int, NDArray[np.int64]]]:
             return zip(ranks, divisions(self.pool, [self.rows[rank] for rank in ranks], *settings, ranks), strict=True)
@@ -327,12 +333,12 @@ class Datasets:
     @cached_property
     def _fillings(self) -> dict[int, Vec]:
         """The result of ``_filling`` for each rank whose rows are here, with NaN where a column has no value."""
-        ranks = self.ranks if self.apart else range(len(self.rows))
+        ranks = self.ranks if self.local_rows_only else range(len(self.rows))
         known = KnownValues(*map(np.array, zip(*map(self._describe_known, ranks), strict=True)))
-        if self._population:
+        if population := self._agree_on_population():
             # The mean of too few values would put them into the file of the model.
-            known = known.where((known.count >= self.pool.min_count) | np.isnan(self._population.mean))
-            rows = self._population.filling(known, shrink=self.pool.missing == "shrunk")
+            known = known.where((known.count >= self.pool.min_count) | np.isnan(population.mean))
+            rows = population.filling(known, shrink=self.pool.missing == "shrunk")
         else:
             rows = np.where(known.count > 0, known.mean, np.nan)
         return dict(zip(ranks, rows, strict=True))
@@ -345,7 +351,7 @@ class Datasets:
             if not self._complete:
                 return describe_known(self.unscaled(rank).x)
             mean, variance = self._unscaled_statistics(rank)
-            count = np.full(len(mean), np.count_nonzero(self._division(rank) % 3 == 0), np.float64)
+            count = np.full(len(mean), np.count_nonzero(is_training(self.parts(rank))), np.float64)
             return KnownValues(mean, variance * count / count, count)
 
         return cache(describe)
@@ -358,14 +364,14 @@ class Datasets:
     @property
     def _has_population(self) -> bool:
         """Whether ranks exchange the means of their known values. It never depends on rows that others cannot see."""
-        return bool(self.pool.missing) or not (self.apart or self._complete)
+        return bool(self.pool.missing) or not (self.local_rows_only or self._complete)
 
-    @cached_property
-    def _population(self) -> Population | None:
-        return estimate_population(self._known_values) if self._has_population else None
+    @once
+    def _agree_on_population(self) -> Population | None:
+        return estimate_population(self._gather_known_values()) if self._has_population else None
 
-    @cached_property
-    def _known_values(self) -> list[KnownValues]:
+    @once
+    def _gather_known_values(self) -> list[KnownValues]:
         def describe(rank: int) -> KnownValues:
             if self.attacks(rank):
                 return KnownValues(*np.full((3, self.pool.x.shape[1]), np.inf))
@@ -374,7 +380,7 @@ class Datasets:
                 return known
             return known.where((known.count >= self.pool.min_count) & self.may_disclose(rank))
 
-        return [KnownValues(*answer) for answer in self.told("known values", describe)]
+        return [KnownValues(*answer) for answer in self.allgather("known values", describe)]
 
     @cached_property
     def _complete(self) -> bool:
@@ -390,7 +396,7 @@ class Datasets:
         elif self.config.standardise == "none":
             scale = Scale(np.zeros(self.pool.x.shape[1]), np.ones(self.pool.x.shape[1]))
         else:
-            scale = self._scale
+            scale = self._agree_on_scale()
         if scale:
             return scale, row
         data = self.unscaled(rank)
@@ -405,40 +411,39 @@ class Datasets:
             return model.facts.level, model.facts.unit
         if self.config.targets not in ("common", "own"):
             return 0.0, 1.0
-        common = None if self.config.start_from else self._target_scale
+        common = None if self.config.start_from else self._agree_on_target_scale()
         scale = common or own_scale((self.unscaled(rank).y if y is None else y)[:, None])
         level = number(scale.mean[0])
         unit = number(scale.deviation[0])
         return (level, unit) if self.centred else (0.0, each(hypot, level, unit))
 
-    @cached_property
-    def _scale(self) -> Scale | None:
-        """The scale of the features on which all ranks agree, or None if each rank has its own."""
+    @once
+    def _agree_on_scale(self) -> Scale | None:
+        """Return the scale of the features on which all ranks agree, or None if each rank has its own."""
         if self.config.standardise != "common":
             return None
-        scale = common_scale(self._feature_statistics, self.config.preprocessing == "robust")
+        scale = common_scale(self._gather_feature_statistics(), self.config.preprocessing == "robust")
         # Centring would make sparse rows dense, and the intercept makes up for it.
         return scale._replace(mean=np.zeros_like(scale.mean)) if scale and is_sparse(self.pool.x) else scale
 
-    @cached_property
-    def _feature_statistics(self) -> list[Statistics]:
-        known = self._known_values if self._has_population else None
+    @once
+    def _gather_feature_statistics(self) -> list[Statistics]:
+        known = self._gather_known_values() if self._has_population else None
 
-        def measured(rank: int) -> Mask | bool:
+        def is_measured(rank: int) -> Mask | bool:
             return True if not known or known[rank].count.all() else known[rank].count > 0
 
         is_unchanged = self._complete and not self.shift
         local = self._unscaled_statistics if is_unchanged else self._measure(self._raw_data, lambda data: data.x)
-        return self._gather("features", self.pool.x.shape[1], local, measured)
+        return self._gather("features", self.pool.x.shape[1], local, is_measured)
 
-    @cached_property
-    def _target_scale(self) -> Scale | None:
-        """The scale of the targets on which all ranks agree, or None if there is no common one."""
+    @once
+    def _agree_on_target_scale(self) -> Scale | None:
+        """Return the scale of the targets on which all ranks agree, or None if there is no common one."""
         if self.config.targets != "common":
             return None
-        by_rank = self._gather(
-            "targets", 1, self._measure(self.unscaled, lambda data: data.y[:, None].astype(np.float64))
-        )
+        local = self._measure(self.unscaled, lambda data: data.y[:, None].astype(np.float64))
+        by_rank = self._gather("targets", 1, local)
         return common_scale(by_rank, self.config.preprocessing == "robust")
 
     def _measure(self, data: Callable[[int], Dataset], columns: Callable[[Dataset], Mat]) -> BatchedCache[Statistics]:
@@ -465,7 +470,7 @@ class Datasets:
             disclosed = measured(rank) & self.may_disclose(rank)
             return local(rank) if disclosed is True else Statistics(*np.where(disclosed, local(rank), np.nan))
 
-        return [Statistics(*answer) for answer in self.told(topic, describe)]
+        return [Statistics(*answer) for answer in self.allgather(topic, describe)]
 
     def first_model(self, rank: int, parameters: int) -> Vec:
         """Return the model with which a rank begins, from --start-from."""

@@ -121,6 +121,7 @@ FORMER_NAMES = {
     "runtime.simulated": {"Network": "LocalRound", "terminated": "have_terminated"},
     "runtime.stacks": {"started": "start_nodes"},
     "runtime.tcp.meeting": {"Seat": "RankAssignment"},
+    "tasks.rows": {"_WeightedPart": "WeightedPart"},
 }
 """present path without ``dmtl.`` -> former name -> successor"""
 

@@ -17,7 +17,7 @@ from dmtl.core.types import Method
 from dmtl.experiment.settings import combine, gathered, piece, spelled
 from dmtl.peer._exchange.backend import PeerBackend, SingleRankBackend
 from dmtl.peer.options import MARK, read_options
-from dmtl.peer.peer import Peer
+from dmtl.peer.peer import Peer, close_at_exit
 from dmtl.peer.pieces import Loop, coupling_of
 from dmtl.peer.process_groups import hide_ranks_from_accelerate
 from dmtl.runtime.observers import warn
@@ -147,7 +147,7 @@ def join(
     buffers = [buffers] if isinstance(buffers, str) else buffers
     peer = Peer(backend, loop, private, buffers, resolved_method, start, weight_limit)
     if make_backend is _make_process_backend:
-        atexit.register(peer._close_at_exit)
+        atexit.register(close_at_exit, peer)
     else:
         thread_context.peers.append(peer)
     return peer

@@ -26,7 +26,7 @@ from dmtl.peer.pieces import Loop
 from dmtl.peer.process_groups import refuse_ddp
 from dmtl.runtime.observers import warn
 
-__all__ = ["Peer"]
+__all__ = ["Peer", "close_at_exit", "end_training", "flush_steps"]
 
 D = TypeVar("D")
 M = TypeVar("M")
@@ -573,32 +573,6 @@ class Peer:
     def _checkpoints(self) -> Checkpoints:
         return Checkpoints(self, bool(self._backend.settings.get("overwrite")))
 
-    def _flush(self) -> None:
-        """Exchange the optimiser steps that were taken since the last exchange, because no more will follow."""
-        if not self._training_has_ended:
-            self._optimizers.flush()
-
-    def _end_training(self) -> bool:
-        """Make the model final, and wait until all ranks have finished; return whether that has changed the model."""
-        if self._training_has_ended:
-            return False
-        exchanges_before = self.averages
-        self._optimizers.connect_if_needed()
-        self._optimizers.flush()
-        self._scheduler.serve_until_idle(final=True)
-        self._training_has_ended = True
-        was_averaged = self.averages > exchanges_before and not isinstance(self._method, Coupling)
-        return self._optimizers.finalise() or was_averaged
-
-    def _close_at_exit(self) -> None:
-        """Close a peer that the script has left open. A change to the model now comes too late for the script."""
-        if self._leave(None):
-            text = (
-                f"the model of rank {self.rank} has changed in exchanges after the end of the script. Call "
-                f"peer.close() before you evaluate or save the final model, or use 'with dmtl.join(...) as peer'."
-            )
-            warn([text])
-
     def _leave(self, error: BaseException | None) -> bool:
         """Leave the network, unless the rank has; return whether the end of training has changed the model."""
         if self._scheduler.has_left:
@@ -606,7 +580,7 @@ class Peer:
         has_changed = False
         try:
             if error is None:
-                has_changed = self._end_training()
+                has_changed = end_training(self)
                 for action in self._leaving_actions:
                     action()
         except BaseException as raised:
@@ -628,3 +602,32 @@ class Peer:
         if weight is not None and self._backend.settings.get("transport") == "async":
             raise CompatibilityError("weights need synchronous ranks. Leave out weight, or transport='async'.")
         return check_weight(weight)
+
+
+def flush_steps(peer: Peer) -> None:
+    """Exchange the optimiser steps that were taken since the last exchange, because no more will follow."""
+    if not peer._training_has_ended:
+        peer._optimizers.flush()
+
+
+def end_training(peer: Peer) -> bool:
+    """Make the model final, and wait until all ranks have finished; return whether that has changed the model."""
+    if peer._training_has_ended:
+        return False
+    exchanges_before = peer.averages
+    peer._optimizers.connect_if_needed()
+    peer._optimizers.flush()
+    peer._scheduler.serve_until_idle(final=True)
+    peer._training_has_ended = True
+    was_averaged = peer.averages > exchanges_before and not isinstance(peer._method, Coupling)
+    return peer._optimizers.finalise() or was_averaged
+
+
+def close_at_exit(peer: Peer) -> None:
+    """Close a peer that the script has left open. A change to the model now comes too late for the script."""
+    if peer._leave(None):
+        text = (
+            f"the model of rank {peer.rank} has changed in exchanges after the end of the script. Call "
+            f"peer.close() before you evaluate or save the final model, or use 'with dmtl.join(...) as peer'."
+        )
+        warn([text])

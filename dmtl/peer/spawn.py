@@ -30,6 +30,7 @@ from dmtl.peer._exchange.backend import Connection
 from dmtl.peer._exchange.records import LoggingNode
 from dmtl.peer.join import override_settings, thread_context
 from dmtl.peer.network import bound_diameter, check_judge, find_neighbours, make_absence_error, make_folder_name
+from dmtl.peer.peer import close_at_exit
 from dmtl.peer.pieces import Loop, loops
 from dmtl.results._resumed_loops import mark_finished
 from dmtl.runtime.observers import Warner, warn
@@ -351,7 +352,7 @@ class _ThreadRank:
         try:
             self.result = train()
             for peer in thread_context.peers:  # as at the exit of a process
-                peer._close_at_exit()
+                close_at_exit(peer)
         except BaseException as error:
             self._error = error
         self.running = False

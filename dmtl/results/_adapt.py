@@ -16,7 +16,7 @@ from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks, to_classes
 from dmtl._mixed.summary import Design
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.data._frame import Frame
-from dmtl.data.file import File
+from dmtl.data.file import File, continue_schema
 from dmtl.data.pool import Dataset, Pool
 from dmtl.data.split import divided
 from dmtl.data.tables.streams import stem
@@ -114,7 +114,7 @@ def _read_rows(facts: Facts, data: Any, task_column: str) -> Pool:
         source = make("data", settings | file_spec(os.fspath(data)))
     else:
         source = Frame("the frame", **settings).holding(data)  # type: ignore[arg-type]
-    return source._continuing(schema, facts.kinds).load(0, 0)
+    return continue_schema(source, schema, facts.kinds).load(0, 0)
 
 
 def write_adapted(folder: Path, models: Mapping[str, Model], overwrite: bool) -> None:

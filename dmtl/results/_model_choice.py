@@ -47,12 +47,12 @@ class ModelChoice:
     """The models of one folder, which may hold only some tasks of its run."""
 
     def __init__(self, models: Mapping[str, Model]) -> None:
-        self._models = models
+        self.models = models
         self._facts = next(iter(models.values())).facts
 
     def choose(self, task: str) -> Model:
         """Return the model for a task, or for rows that name none; raise ConfigError if there is none."""
-        models = self._models
+        models = self.models
         if task in models:
             return models[task]
         if not task and len(models) == 1:
@@ -77,15 +77,15 @@ class ModelChoice:
     @cached_property
     def names(self) -> tuple[str, ...]:
         """The tasks of the run that are known here; none if the run had a single task, whose model serves for all."""
-        return () if self._facts.ranks == 1 else tuple({*self._models, *self._tasks_of_run})
+        return () if self._facts.ranks == 1 else tuple({*self.models, *self._tasks_of_run})
 
     def is_elsewhere(self, task: str) -> bool:
         """Return whether a task is known to have been in the run, although this folder lacks its model."""
-        return task not in self._models and task in self._tasks_of_run
+        return task not in self.models and task in self._tasks_of_run
 
     def describe_new(self, tasks: Iterable[str]) -> list[str]:
         """Return a note if some of these tasks, all of which get a model, get that of the population."""
-        new = [task for task in tasks if task and task not in self._models]
+        new = [task for task in tasks if task and task not in self.models]
         if not new or self._facts.ranks == 1:
             return []
         fallback = self._population or (None if self._common else self._typical)
@@ -95,7 +95,7 @@ class ModelChoice:
 
     @cached_property
     def _tasks_of_run(self) -> frozenset[str]:
-        informed = best_informed(self._models)
+        informed = best_informed(self.models)
         return frozenset(informed[1].names if informed else ())
 
     @property
@@ -105,20 +105,20 @@ class ModelChoice:
 
     @cached_property
     def _population(self) -> _Fallback | None:
-        informed = best_informed(self._models)
+        informed = best_informed(self.models)
         if not (informed and self._has_one_target):
             return None
         return _Fallback(population_model(*informed), "the population model, which is less certain")
 
     @cached_property
     def _typical(self) -> _Fallback | None:
-        model = typical_model(self._models) if self._has_one_target else None
+        model = typical_model(self.models) if self._has_one_target else None
         return model and _Fallback(model, "the median of the tasks' models")
 
     @cached_property
     def _common(self) -> Model | None:
         """The mean of all honest models, if they differ by no more than the ranks' last disagreement."""
-        models = [model for model in self._models.values() if not model.facts.byzantine]
+        models = [model for model in self.models.values() if not model.facts.byzantine]
         if not models or len({model.models.shape for model in models}) > 1:
             return None
         if len(models) == 1:  # It agrees with itself, which says nothing about the models of other sites.

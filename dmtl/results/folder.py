@@ -23,7 +23,7 @@ from dmtl import __version__
 from dmtl._inputs.advice import advise
 from dmtl._inputs.files import open_regular, open_to_write
 from dmtl.core.errors import ResultsError
-from dmtl.experiment.config import Config, digest, load, to_toml
+from dmtl.experiment.config import Config, digest, load, to_toml, true_format
 from dmtl.experiment.plan import Plan
 from dmtl.formats.durable import make_folder, sync, sync_path
 from dmtl.formats.host_files import remove_old
@@ -84,7 +84,8 @@ def prepare(plan: Plan, run: int, answers: bytes = b"") -> Path:
         remove_old(folder, run)
         for stale in (folder / ".stopped", *folder.glob(f".*{CONTACTS}")):  # Each start has keys of its own.
             stale.unlink(missing_ok=True)
-        for name, text in _common_files(plan, {} if run or plan.config._format == FORMAT else read_config(folder)):
+        earlier = {} if run or true_format(plan.config) == FORMAT else read_config(folder)
+        for name, text in _common_files(plan, earlier):
             with replacing(folder / name) as file:
                 file.write(text.encode())
         if answers:

@@ -17,6 +17,7 @@ from dmtl.experiment._stored_inference import (
     read_population,
     verdict_at,
 )
+from dmtl.experiment.config import true_format
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES, FORMAT
@@ -73,7 +74,7 @@ def _describe_model(plan: Plan, node: Node, models: Mat, shares: Vec, inference:
         method=config.algorithm["name"],
         ranks=plan.topology.size,
         one_model=trains_one_model(config.algorithm["name"], config.private),
-        has_sample=config.algorithm.get("nearest") == 0 and config._format >= FIRST_FORMAT_WITH_SAMPLES,
+        has_sample=config.algorithm.get("nearest") == 0 and true_format(config) >= FIRST_FORMAT_WITH_SAMPLES,
     )
     own = None
     population = None
@@ -85,7 +86,8 @@ def _describe_model(plan: Plan, node: Node, models: Mat, shares: Vec, inference:
             names = [*map(plan.label, inference.ranks.tolist())]
             population = read_population(population_arrays(inference), len(models[0]), names)
     statistics = np.array([node.task.statistics(model) for model in models])
-    marginals = data.dictionary.marginals if data.dictionary else None
+    dictionary = data.agree_on_dictionary()
+    marginals = dictionary.marginals if dictionary else None
     shares = np.asarray(shares, np.float64)
     return Model(facts, np.asarray(models), shares, *scale, filling, statistics, own, population, marginals)
 

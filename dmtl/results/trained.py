@@ -32,7 +32,16 @@ if TYPE_CHECKING:
     from dmtl.results._summary_display import DisplayedSummary
     from dmtl.results.new_rows import NewRows
 
-__all__ = ["Trained", "linear_form", "load"]
+__all__ = [
+    "Trained",
+    "attach_record",
+    "bound_rows",
+    "check_interval",
+    "choice_of",
+    "linear_form",
+    "load",
+    "predict_rows",
+]
 
 _RowsByTask = Mapping[str, NDArray[np.int64]]
 
@@ -262,11 +271,11 @@ class Trained:
         UserWarning
             For a task or a category that the run has not seen.
         """
-        self._check_interval(interval, conformal)
+        check_interval(self, interval, conformal)
         rows = self._read(x, task)
         notes = [*rows.notes]
-        outputs = self._outputs(rows)
-        bounds = None if interval is None else self._bounds(rows, interval, conformal, notes)
+        outputs = predict_rows(self, rows)
+        bounds = None if interval is None else bound_rows(self, rows, interval, conformal, notes)
         self._warn(rows, notes)
         predictions = np.array(self.classes)[outputs.argmax(axis=1)] if self.facts.classes else outputs
         if self.facts.schema and self.facts.schema.has_totals:
@@ -302,7 +311,7 @@ class Trained:
         if not self.facts.classes:
             raise ConfigError("the run predicts numbers, which have no probabilities. Use predict.")
         rows = self._read(x, task)
-        outputs = self._outputs(rows)
+        outputs = predict_rows(self, rows)
         self._warn(rows, rows.notes)
         return outputs
 
@@ -439,55 +448,70 @@ class Trained:
         return ModelChoice(self._tasks)
 
     def _read(self, x: Any, task: str) -> NewRows:
-        from dmtl.results.new_rows import read_given  # loads the readers of tables
+        from dmtl.results.new_rows import read_given  # It loads the readers of tables.
 
         return read_given(self.facts, x, str(task), self._choice.names)
 
     def _warn(self, rows: NewRows, notes: Sequence[str]) -> None:
         for note in dict.fromkeys((*notes, *self._choice.describe_new(rows.tasks))):
-            warnings.warn(note, stacklevel=4)  # the caller of predict, beyond its decorator
+            warnings.warn(note, stacklevel=4)  # That is the caller of predict, beyond its decorator.
 
     def _inputs(
-        self, rows: Mat, tasks: _RowsByTask, place: Callable[[int], str]
+        self, rows: Mat, tasks: _RowsByTask, describe_row: Callable[[int], str]
     ) -> Iterator[tuple[str, NDArray[np.int64], Model, Mat]]:
         """Yield each task with the numbers of its rows, its model, and these rows as that model reads them."""
         for task, own in tasks.items():
             model = self.model(task)
             part = rows if len(own) == rows.shape[0] else rows[own]
-            yield task, own, model, model_inputs(model, part, lambda row: place(int(own[row])))  # noqa: B023
+            yield task, own, model, model_inputs(model, part, lambda row: describe_row(int(own[row])))  # noqa: B023
 
-    def _outputs(self, rows: NewRows) -> Mat:
-        outputs = self.outputs(rows.features, rows.tasks, rows.describe_row)
-        return rows.offset + (outputs if rows.exposure is None else outputs * rows.exposure)
 
-    def _check_interval(self, level: float | None, conformal: bool) -> None:
-        if level is None:
-            if conformal:
-                raise ConfigError("conformal intervals need a level. Give an interval too, such as 0.9.")
-            return
-        from dmtl.results._intervals import check_level
+def choice_of(run: Trained) -> ModelChoice:
+    """Return the models of a run, and the rule by which one of them answers for a task."""
+    return run._choice
 
-        check_level(level)
-        if conformal and self.facts.classes:
-            raise ConfigError("conformal intervals are for numbers and counts, and this run predicts classes.")
 
-    def _bounds(self, rows: NewRows, level: float, conformal: bool, notes: list[str]) -> dict[str, Vec]:
-        """Return the columns ``low`` and ``high``, NaN for a row without a task; add to ``notes``."""
-        from dmtl.results._intervals import Calibration, posterior_bounds, variance_of_gaps
+def attach_record(run: Trained, record: FitRecord) -> None:
+    """Give a run without a folder the record of its fit."""
+    run._record = record
 
-        low, high = np.full((2, rows.features.shape[0]), np.nan)
-        exposure = np.ones(len(low)) if rows.exposure is None else rows.exposure
-        calibration = Calibration(self._tasks, self._record, level) if conformal else None
-        for task, own, model, inputs in self._inputs(rows.features, rows.tasks, rows.describe_row):
-            if calibration:
-                name = task or model.facts.label
-                low[own], high[own] = calibration.bounds(name, compute_outputs(model, inputs) * exposure[own])
-            else:
-                design = design_matrix(model, inputs)
-                unknown = variance_of_gaps(model, rows.features[own], notes) if model.own else 0.0
-                low[own], high[own] = posterior_bounds(model, design, exposure[own], level, unknown)
-        notes += calibration.notes if calibration else []
-        return {"low": low + rows.offset, "high": high + rows.offset}
+
+def predict_rows(run: Trained, rows: NewRows) -> Mat:
+    """Return the ``outputs`` for new rows, with their exposure and offset."""
+    outputs = run.outputs(rows.features, rows.tasks, rows.describe_row)
+    return rows.offset + (outputs if rows.exposure is None else outputs * rows.exposure)
+
+
+def check_interval(run: Trained, level: float | None, conformal: bool) -> None:
+    """Raise ConfigError unless the run can give such intervals."""
+    if level is None:
+        if conformal:
+            raise ConfigError("conformal intervals need a level. Give an interval too, such as 0.9.")
+        return
+    from dmtl.results._intervals import check_level
+
+    check_level(level)
+    if conformal and run.facts.classes:
+        raise ConfigError("conformal intervals are for numbers and counts, and this run predicts classes.")
+
+
+def bound_rows(run: Trained, rows: NewRows, level: float, conformal: bool, notes: list[str]) -> dict[str, Vec]:
+    """Return the columns ``low`` and ``high``, NaN for a row without a task; add to ``notes``."""
+    from dmtl.results._intervals import Calibration, posterior_bounds, variance_of_gaps
+
+    low, high = np.full((2, rows.features.shape[0]), np.nan)
+    exposure = np.ones(len(low)) if rows.exposure is None else rows.exposure
+    calibration = Calibration(run._tasks, run._record, level) if conformal else None
+    for task, own, model, inputs in run._inputs(rows.features, rows.tasks, rows.describe_row):
+        if calibration:
+            name = task or model.facts.label
+            low[own], high[own] = calibration.bounds(name, compute_outputs(model, inputs) * exposure[own])
+        else:
+            design = design_matrix(model, inputs)
+            unknown = variance_of_gaps(model, rows.features[own], notes) if model.own else 0.0
+            low[own], high[own] = posterior_bounds(model, design, exposure[own], level, unknown)
+    notes += calibration.notes if calibration else []
+    return {"low": low + rows.offset, "high": high + rows.offset}
 
 
 def _with_kind_of_method(models: dict[str, Model], folder: Path) -> dict[str, Model]:
@@ -504,7 +528,8 @@ def _with_kind_of_method(models: dict[str, Model], folder: Path) -> dict[str, Mo
 
 def linear_form(model: Model) -> tuple[Mat, Vec] | None:
     """Return slopes (p, outputs) and intercepts (outputs,) in the units of the data; None for other models."""
-    facts, w = model.facts, weighted_sum(model.shares, list(model.models))
+    facts = model.facts
+    w = weighted_sum(model.shares, list(model.models))
     outputs = len(w) // (facts.columns + 1)
     if facts.mapping or facts.layers or len(w) != outputs * (facts.columns + 1):
         return None
@@ -515,15 +540,16 @@ def linear_form(model: Model) -> tuple[Mat, Vec] | None:
 
 def _coefficients(model: Model) -> dict[str, float]:
     """Return the parameters by name; a linear model is converted to the units of the data."""
-    facts, linear = model.facts, linear_form(model)
+    facts = model.facts
+    linear = linear_form(model)
     if linear is None:
         return {f"w{number}": float(value) for number, value in enumerate(weighted_sum(model.shares, [*model.models]))}
     names: Sequence[str] = facts.features or [f"x{column}" for column in range(facts.columns)]
     slopes, intercepts = linear
     outputs = len(intercepts)
     kinds = [f" ({kind})" for kind in facts.kinds] if outputs > 1 and facts.kinds else [""] * outputs
-    found = dict[str, float]()
+    coefficients = dict[str, float]()
     for output, kind in enumerate(kinds):
-        found |= {f"{name}{kind}": float(slopes[row, output]) for row, name in enumerate(names)}
-        found[f"intercept{kind}"] = float(intercepts[output])
-    return found
+        coefficients |= {f"{name}{kind}": float(slopes[row, output]) for row, name in enumerate(names)}
+        coefficients[f"intercept{kind}"] = float(intercepts[output])
+    return coefficients

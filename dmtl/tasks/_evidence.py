@@ -35,7 +35,7 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import gram, is_sparse, moments
 from dmtl.tasks.linear import LinearTask
 from dmtl.tasks.newton import proximal_point
-from dmtl.tasks.rows import Part, _in_double_precision, check_settings
+from dmtl.tasks.rows import Part, check_settings, in_double_precision
 
 __all__ = ["AUTO", "ClassTask", "check_ridge", "for_numbers"]
 
@@ -194,7 +194,7 @@ class ClassTask(LinearTask, Smooth, Likelihood):
         rows = self.training_rows
         bias = self.settings.bias
         features = _Features.of(self.parts.train, bias)
-        exact = replace(self, parts=self.parts._replace(train=_in_double_precision(self.parts.train)))
+        exact = replace(self, parts=self.parts._replace(train=in_double_precision(self.parts.train)))
         # The intercept is the score at the origin, which may be far from all rows.
         free = 1 / (_LEVEL * (1 + float(features.mean @ features.mean) / features.spread))
 

@@ -15,8 +15,8 @@ from dmtl.core.likelihood import Expansion
 from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import gram
 from dmtl.tasks._evidence import AUTO
-from dmtl.tasks._poisson import _LEAST_CURVATURE, _OVERFLOW, Poisson, PoissonTask, _mean_count, _scores
-from dmtl.tasks.rows import Part, Parts, _apply_weights
+from dmtl.tasks._poisson import LEAST_CURVATURE, OVERFLOW, Poisson, PoissonTask, compute_mean_count, compute_scores
+from dmtl.tasks.rows import Part, Parts, apply_weights
 
 __all__ = ["NegativeBinomial", "NegativeBinomialTask"]
 
@@ -57,8 +57,8 @@ class NegativeBinomial(Poisson):
 
     def _bind(self, parts: Parts, smoothness: float) -> PoissonTask:
         if not isinstance(self.dispersion, str):
-            return NegativeBinomialTask(self, parts, smoothness, _OVERFLOW, self.dispersion)
-        task = NegativeBinomialTask(self, parts, smoothness, _OVERFLOW, 1.0)
+            return NegativeBinomialTask(self, parts, smoothness, OVERFLOW, self.dispersion)
+        task = NegativeBinomialTask(self, parts, smoothness, OVERFLOW, 1.0)
         level = task._level_model()
         task = task._with_dispersion_at(level, 1)
         if task.training_rows < _ROWS_PER_PARAMETER * task.dim:
@@ -80,16 +80,16 @@ class NegativeBinomialTask(PoissonTask):
         """Return the gradient and the Hessian of ``misfit``."""
         train = self.parts.train
         slopes, curvatures, _ = differentiate_counts(train.y, self._predicted(train, w), self.dispersion)
-        least = _LEAST_CURVATURE / (1 / _mean_count(train) + self.dispersion)
-        hessian = gram(train.x, _apply_weights(train, curvatures + least))
-        return Expansion(train.x.T @ _apply_weights(train, slopes), hessian, np.ones((1, 1)))
+        least = LEAST_CURVATURE / (1 / compute_mean_count(train) + self.dispersion)
+        hessian = gram(train.x, apply_weights(train, curvatures + least))
+        return Expansion(train.x.T @ apply_weights(train, slopes), hessian, np.ones((1, 1)))
 
     def _with_dispersion_at(self, model: Vec, parameters: int) -> NegativeBinomialTask:
         """Return the task with the dispersion of the residuals of a model that has fitted so many parameters."""
         train = self.parts.train
         y = train.y.astype(np.float64)
         means = self._predicted(train, model).astype(np.float64)
-        weights = _apply_weights(train, np.ones(len(y)))
+        weights = apply_weights(train, np.ones(len(y)))
         leverages = np.full(len(y), min(parameters / weights.sum(), 1 / _ROWS_PER_PARAMETER))
         dispersion = self.dispersion
         for _ in range(_SCORING_STEPS):
@@ -104,12 +104,12 @@ class NegativeBinomialTask(PoissonTask):
 
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
         train = self.parts.train
-        curvatures = _apply_weights(train, self._continue(train.y, _scores(train, w), self.log_ceiling)[2])
+        curvatures = apply_weights(train, self._continue(train.y, compute_scores(train, w), self.log_ceiling)[2])
         return curvatures, curvatures.sum(keepdims=True)[None]
 
     def _slopes(self, part: Part, w: Vec) -> Mat:
-        excess, slopes, curvatures = self._continue(part.y, _scores(part, w), self.log_ceiling)
-        return _apply_weights(part, slopes + excess * curvatures)
+        excess, slopes, curvatures = self._continue(part.y, compute_scores(part, w), self.log_ceiling)
+        return apply_weights(part, slopes + excess * curvatures)
 
     def _half_deviances(self, y: Vec, scores: Vec, log_ceiling: float) -> Vec:
         excess, slopes, curvatures = self._continue(y, scores, log_ceiling)

@@ -21,16 +21,16 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.sparse import gram, is_sparse
 from dmtl.tasks._evidence import ClassTask, check_ridge
-from dmtl.tasks.linear import _scale_rows, top_eigenvalue
+from dmtl.tasks.linear import scale_rows, top_eigenvalue
 from dmtl.tasks.newton import conjugate_gradients, proximal_point
 from dmtl.tasks.rows import (
     Part,
     Parts,
     RidgeSettings,
-    _apply_weights,
-    _average,
-    _in_double_precision,
-    _WeightedPart,
+    WeightedPart,
+    apply_weights,
+    average_rows,
+    in_double_precision,
     prepare,
     report,
     weighted_sum,
@@ -40,11 +40,11 @@ __all__ = ["Poisson", "PoissonTask"]
 
 _HEADROOM = 4.0
 """ratio of the ceiling to a task's largest count"""
-_OVERFLOW = 30.0
+OVERFLOW = 30.0
 """logarithm of a ceiling that no count reaches; it keeps the loss of any model finite, in single precision too"""
 _PRIOR_EVENTS = 0.5
 """events that are added to a task's sum, so that a task without any has a finite level"""
-_LEAST_CURVATURE = 1e-3
+LEAST_CURVATURE = 1e-3
 """share of a task's mean count that an expansion adds to the curvature of each row"""
 
 
@@ -92,9 +92,9 @@ class Poisson(RidgeSettings):
         check_counts = partial(_check_counts, self._name)
         parts = prepare(self._name, data, self.bias, check_counts, takes_weights=True, takes_exposure=True)
         settings = replace(self, l2=0.0) if isinstance(self.l2, str) else self
-        top = top_eigenvalue(_scale_rows(parts.train))
+        top = top_eigenvalue(scale_rows(parts.train))
         # While the task is fitted, its smoothness only says how large the rounding errors of a gradient are.
-        task = settings._bind(parts, top * _mean_count(parts.train))
+        task = settings._bind(parts, top * compute_mean_count(parts.train))
         task = task.by_evidence() if isinstance(self.l2, str) else task._solve(task._level_model())
         assert task.solution is not None
         expected = task._predicted(parts.train, task.solution)
@@ -103,7 +103,7 @@ class Poisson(RidgeSettings):
 
     def _bind(self, parts: Parts, smoothness: float) -> PoissonTask:
         """Return the task of these rows without a ceiling."""
-        return PoissonTask(self, parts, smoothness, _OVERFLOW)
+        return PoissonTask(self, parts, smoothness, OVERFLOW)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -134,14 +134,14 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
     def misfit(self, w: Vec) -> float:
         """Return half the deviance of the training rows, without the ceiling."""
         train = self.parts.train
-        return number(np.sum(_apply_weights(train, self._half_deviances(train.y, _scores(train, w), _OVERFLOW))))
+        return number(np.sum(apply_weights(train, self._half_deviances(train.y, compute_scores(train, w), OVERFLOW))))
 
     def expansion(self, w: Vec) -> Expansion:
         """Return the gradient and the Hessian of ``misfit``."""
         train = self.parts.train
         expected = self._predicted(train, w)
-        curvatures = _apply_weights(train, expected + _LEAST_CURVATURE * _mean_count(train))
-        slope = train.x.T @ _apply_weights(train, expected - train.y)
+        curvatures = apply_weights(train, expected + LEAST_CURVATURE * compute_mean_count(train))
+        slope = train.x.T @ apply_weights(train, expected - train.y)
         return Expansion(slope, gram(train.x, curvatures), np.ones((1, 1)))
 
     def alone(self) -> tuple[Vec, float]:
@@ -154,8 +154,8 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         train = self.parts.train
         level = self._level_model()
         # The prior of the intercept is centred at the task's own level, so that the unit of the exposure has no effect.
-        centred = cast(Part, _WeightedPart(train.x, train.y, train.weights, _scores(train, level)))
-        chosen = ClassTask.by_evidence(replace(self, parts=self.parts._replace(train=centred), log_ceiling=_OVERFLOW))
+        centred = cast(Part, WeightedPart(train.x, train.y, train.weights, compute_scores(train, level)))
+        chosen = ClassTask.by_evidence(replace(self, parts=self.parts._replace(train=centred), log_ceiling=OVERFLOW))
         assert chosen.solution is not None
         model = chosen.solution + level
         l2 = chosen.settings.l2
@@ -186,21 +186,21 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         return report(self.parts, measure(self.parts.train)["loss"] * self._mean_weight(), measure)
 
     def _without_ceiling(self) -> Self:
-        return replace(self, log_ceiling=_OVERFLOW)
+        return replace(self, log_ceiling=OVERFLOW)
 
     def _level_model(self) -> Vec:
         """Return the model (d,) that has the rate of all training rows as its intercept, and no slopes."""
-        train = _in_double_precision(self.parts.train)
+        train = in_double_precision(self.parts.train)
         model = np.zeros(self.dim)
         if self.intercepts:
-            exposure = _apply_weights(train, np.exp(_scores(train, model))).sum()
-            model[-1] = math.log((_apply_weights(train, train.y).sum() + _PRIOR_EVENTS) / exposure)
+            exposure = apply_weights(train, np.exp(compute_scores(train, model))).sum()
+            model[-1] = math.log((apply_weights(train, train.y).sum() + _PRIOR_EVENTS) / exposure)
         return model
 
     def _solve(self, start: Vec) -> Self:
         """Return the task with the minimiser that it has without the ceiling."""
         train = self.parts.train
-        exact = replace(self._without_ceiling(), parts=self.parts._replace(train=_in_double_precision(train)))
+        exact = replace(self._without_ceiling(), parts=self.parts._replace(train=in_double_precision(train)))
         return replace(self, solution=proximal_point(exact, exact._solver(0.0), start, 0.0).astype(train.x.dtype))
 
     def _solver(self, rho: float) -> Callable[[Vec, Vec], Vec]:
@@ -221,33 +221,33 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
 
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
         train = self.parts.train
-        curvatures = _apply_weights(train, np.exp(np.minimum(_scores(train, w), self.log_ceiling)))
+        curvatures = apply_weights(train, np.exp(np.minimum(compute_scores(train, w), self.log_ceiling)))
         return curvatures, curvatures.sum(keepdims=True)[None]
 
     def _observations(self) -> Observations:
         return self._training_observations("poisson", self.parts.train.y)
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
-        expected: Vec = np.exp(np.minimum(_scores(part, w), _OVERFLOW))
+        expected: Vec = np.exp(np.minimum(compute_scores(part, w), OVERFLOW))
         return expected
 
     def _slopes(self, part: Part, w: Vec) -> Mat:
-        scores = _scores(part, w)
+        scores = compute_scores(part, w)
         capped = np.minimum(scores, self.log_ceiling)
-        return _apply_weights(part, np.exp(capped) * (1 + (scores - capped)) - part.y)
+        return apply_weights(part, np.exp(capped) * (1 + (scores - capped)) - part.y)
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
-        return _apply_weights(part, self._half_deviances(part.y, _scores(part, w), self.log_ceiling))
+        return apply_weights(part, self._half_deviances(part.y, compute_scores(part, w), self.log_ceiling))
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        return self._count_metrics(part, _scores(part, w))
+        return self._count_metrics(part, compute_scores(part, w))
 
     def _count_metrics(self, part: Part, scores: Vec) -> dict[str, float]:
         """Return Poisson's mean deviance, the mean loss, and the root mean squared error of exp(``scores``)."""
-        errors = np.exp(np.minimum(scores, _OVERFLOW)) - part.y
-        deviance = 2 * _average(part, PoissonTask._half_deviances(self, part.y, scores, _OVERFLOW))
-        loss = _average(part, self._half_deviances(part.y, scores, _OVERFLOW))
-        return {"deviance": deviance, "loss": loss, "rmse": _average(part, errors * errors) ** 0.5}
+        errors = np.exp(np.minimum(scores, OVERFLOW)) - part.y
+        deviance = 2 * average_rows(part, PoissonTask._half_deviances(self, part.y, scores, OVERFLOW))
+        loss = average_rows(part, self._half_deviances(part.y, scores, OVERFLOW))
+        return {"deviance": deviance, "loss": loss, "rmse": average_rows(part, errors * errors) ** 0.5}
 
     def _half_deviances(self, y: Vec, scores: Vec, log_ceiling: float) -> Vec:
         """Return mu - y + y log(y / mu), (m,), with mu = exp(scores) continued by a parabola above the ceiling."""
@@ -268,12 +268,12 @@ def _check_counts(task: str, y: Vec) -> Vec:
     return y
 
 
-def _mean_count(part: Part) -> float:
+def compute_mean_count(part: Part) -> float:
     """Return the weighted mean of the counts, which is above 0 even without an event."""
-    return _average(part, part.y) + _PRIOR_EVENTS / len(part.y)
+    return average_rows(part, part.y) + _PRIOR_EVENTS / len(part.y)
 
 
-def _scores(part: Part, w: Vec) -> Vec:
+def compute_scores(part: Part, w: Vec) -> Vec:
     """Return the logarithms (m,) of the expected counts."""
     scores: Vec = part.x @ w
     return scores if part.offsets is None else scores + part.offsets

@@ -17,14 +17,14 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.data.sparse import is_sparse
 from dmtl.tasks._evidence import check_ridge, for_numbers
-from dmtl.tasks.linear import SingleScore, _scale_rows, second_moment, signs, top_eigenvalue
+from dmtl.tasks.linear import SingleScore, scale_rows, second_moment, signs, top_eigenvalue
 from dmtl.tasks.newton import conjugate_gradients
 from dmtl.tasks.rows import (
     Part,
     Rescalable,
     RidgeSettings,
-    _apply_weights,
-    _average,
+    apply_weights,
+    average_rows,
     misfit,
     prepare,
     report,
@@ -79,7 +79,7 @@ class LeastSquares(RidgeSettings, Rescalable):
         if data.classes not in (0, 2):
             raise misfit("least-squares", "numbers or two classes", data.classes)
         parts = prepare("least-squares", data, self.bias, signs if data.classes else lambda y: y, takes_weights=True)
-        x = _scale_rows(parts.train)
+        x = scale_rows(parts.train)
         if isinstance(self.l2, str):
             l2, w = for_numbers(parts.train, self.bias)
             task = Iterative(replace(self, l2=l2), parts, data.classes, top_eigenvalue(x) + l2)
@@ -93,7 +93,7 @@ class LeastSquares(RidgeSettings, Rescalable):
             moment = second_moment(x)
             values, vectors = np.linalg.eigh(moment)
             hessian = _with_ridge(moment, self.l2)
-        projection = vectors.T @ (parts.train.x.T @ _apply_weights(parts.train, parts.train.y) / len(x))
+        projection = vectors.T @ (parts.train.x.T @ apply_weights(parts.train, parts.train.y) / len(x))
         values = np.maximum(values, 0.0) + self.l2  # rounding may have made an eigenvalue negative
         return Decomposed(self, parts, data.classes, values, vectors, projection, hessian)
 
@@ -133,7 +133,7 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
     def expansion(self, w: Vec) -> Expansion:
         """Return X'(Xw - y) and X'X."""
         train = self.parts.train
-        hessian = second_moment(_scale_rows(train)) * train.x.shape[0]
+        hessian = second_moment(scale_rows(train)) * train.x.shape[0]
         return Expansion(train.x.T @ self._slopes(train, w), hessian, np.ones((1, 1)))
 
     def alone(self) -> tuple[Vec, float]:
@@ -146,11 +146,11 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
 
     def curvature(self, w: Vec) -> Mat:
         """Return X'X/m + l2 I, (d, d)."""
-        return second_moment(_scale_rows(self.parts.train)) + self._l2 * np.eye(self.dim)
+        return second_moment(scale_rows(self.parts.train)) + self._l2 * np.eye(self.dim)
 
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
         """Return B'HB (r, r), by the scores of the columns of B."""
-        return second_moment(_scale_rows(self.parts.train) @ basis) + self._ridge_on(basis)
+        return second_moment(scale_rows(self.parts.train) @ basis) + self._ridge_on(basis)
 
     def conjugate(self, alpha: Vec) -> float:
         """Return mean(alpha^2 / (2v) - y alpha), v the weights; every ``alpha`` (m,) is feasible."""
@@ -168,7 +168,7 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         """Return ``dual_step`` for all rows, (m,)."""
         train = self.parts.train
         curvature = q if train.weights is None else q * train.weights
-        moved: Vec = alpha + (_apply_weights(train, train.y - z) - alpha) / (1 + curvature)
+        moved: Vec = alpha + (apply_weights(train, train.y - z) - alpha) / (1 + curvature)
         return moved
 
     def surprise(self, w: Vec) -> tuple[float, float]:
@@ -187,15 +187,15 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         return SingleScore._predicted(self, part, w) if self.classes else part.x @ w
 
     def _slopes(self, part: Part, w: Vec) -> Mat:
-        return _apply_weights(part, part.x.dot(w) - part.y)
+        return apply_weights(part, part.x.dot(w) - part.y)
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
         residual: Vec = part.x @ w - part.y
-        return _apply_weights(part, residual * residual / 2)
+        return apply_weights(part, residual * residual / 2)
 
     def _mean_loss(self, part: Part, w: Vec) -> float:
         residual = part.x.dot(w) - part.y
-        return number(residual.dot(_apply_weights(part, residual))) / (2 * len(residual))
+        return number(residual.dot(apply_weights(part, residual))) / (2 * len(residual))
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         if self.classes:
@@ -206,7 +206,7 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
             variance = number(centred.dot(centred)) / len(centred)
         else:
             shifted = part.y - part.y[np.argmax(part.weights)]  # equal targets then have a variance of exactly 0
-            variance = _average(part, (shifted - _average(part, shifted)) ** 2)
+            variance = average_rows(part, (shifted - average_rows(part, shifted)) ** 2)
         return {"rmse": (2 * loss) ** 0.5, **({"r2": 1 - 2 * loss / variance} if variance > 0 else {})}
 
 
@@ -266,8 +266,8 @@ class Iterative(LeastSquaresTask):
         wide, rows = v.astype(np.float64), x.shape[0]
 
         def product(s: Vec) -> Vec:
-            hessian_product: Vec = x.T @ _apply_weights(train, x @ s) / rows + (self._l2 + rho) * s
+            hessian_product: Vec = x.T @ apply_weights(train, x @ s) / rows + (self._l2 + rho) * s
             return hessian_product
 
-        slope = x.T @ _apply_weights(train, x @ wide - train.y) / rows + self._l2 * wide
+        slope = x.T @ apply_weights(train, x @ wide - train.y) / rows + self._l2 * wide
         return (wide - conjugate_gradients(product, slope, EXACT)).astype(v.dtype)

@@ -17,7 +17,7 @@ from dmtl.core.task import Clipping, Dual, Reweighting
 from dmtl.core.types import Mat, Vec
 from dmtl.data.sparse import dense, gram, is_sparse, row_norms
 from dmtl.tasks._classes import labels
-from dmtl.tasks.rows import Part, RidgeTask, Targets, _average, _select, batch_rows, draw
+from dmtl.tasks.rows import Part, RidgeTask, Targets, average_rows, batch_rows, draw, select_rows
 
 __all__ = ["LinearTask", "SingleScore", "second_moment", "sign_error", "signs", "top_eigenvalue", "two_classes"]
 
@@ -103,7 +103,7 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, each row's part times its ``weights`` (m,)."""
         rows = batch_rows(self.training_rows, self.settings.batch, rng)
-        return self._weighted(_select(self.parts.train, rows), w, weights[rows])
+        return self._weighted(select_rows(self.parts.train, rows), w, weights[rows])
 
     def _weighted(self, part: Part, w: Vec, weights: Vec) -> Vec:
         slopes = self._slopes(part, w).reshape(len(weights), -1)
@@ -158,7 +158,7 @@ class SingleScore(LinearTask, Dual):
         return two_classes((part.x @ w > 0).astype(w.dtype))
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        return {"error": _average(part, (part.x @ w > 0) != (part.y > 0)), "loss": self._reported_loss(part, w)}
+        return {"error": average_rows(part, (part.x @ w > 0) != (part.y > 0)), "loss": self._reported_loss(part, w)}
 
 
 def two_classes(share: Vec) -> Mat:
@@ -176,7 +176,7 @@ def sign_error(z: Vec, y: Targets) -> float:
     return number(np.mean((z > 0) != (y > 0)))
 
 
-def _scale_rows(part: Part) -> Mat:
+def scale_rows(part: Part) -> Mat:
     """Return the features (m, q) times the roots of the weights, so that their second moment is the weighted one."""
     if part.weights is None:
         return part.x

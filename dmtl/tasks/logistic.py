@@ -16,9 +16,9 @@ from dmtl.data.pool import Dataset
 from dmtl.data.sparse import gram, is_sparse
 from dmtl.tasks._classes import probabilities, report_classes
 from dmtl.tasks._evidence import ClassTask, check_ridge
-from dmtl.tasks.linear import SingleScore, _scale_rows, signs, top_eigenvalue, two_classes
+from dmtl.tasks.linear import SingleScore, scale_rows, signs, top_eigenvalue, two_classes
 from dmtl.tasks.newton import conjugate_gradients, proximal_point
-from dmtl.tasks.rows import Part, Parts, RidgeSettings, _apply_weights, misfit, prepare, weighted_sum
+from dmtl.tasks.rows import Part, Parts, RidgeSettings, apply_weights, misfit, prepare, weighted_sum
 
 __all__ = ["Logistic", "LogisticTask"]
 
@@ -65,7 +65,7 @@ class Logistic(RidgeSettings):
         if isinstance(self.l2, str):
             return replace(self, l2=0.0).build(data).by_evidence()
         parts = prepare("logistic", data, self.bias, signs, takes_weights=True)
-        return LogisticTask(self, parts, top_eigenvalue(_scale_rows(parts.train)) / 4 + self.l2)
+        return LogisticTask(self, parts, top_eigenvalue(scale_rows(parts.train)) / 4 + self.l2)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -118,7 +118,7 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
             p = p / train.weights
             # An average of feasible duals may exceed the weight by a rounding error.
             p = np.where(p <= 1 + 4 * np.finfo(train.weights.dtype).eps, np.minimum(p, 1), p)
-        return -float(np.mean(_apply_weights(train, _entropy(p)))) if ((p >= 0) & (p <= 1)).all() else math.inf
+        return -float(np.mean(apply_weights(train, _entropy(p)))) if ((p >= 0) & (p <= 1)).all() else math.inf
 
     def dual_step(self, row: int, alpha: float, z: float, q: float) -> float:
         """Return y v p, v the weight of the row, and p the root of log(p / (1 - p)) + y z + q (v p - y alpha)."""
@@ -133,7 +133,7 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         y = train.y
         levels = y * (q * alpha - z)
         curvatures = [q] * len(y) if train.weights is None else (q * train.weights).tolist()
-        return _apply_weights(train, y * np.fromiter(map(_root, levels.tolist(), curvatures), y.dtype, len(y)))
+        return apply_weights(train, y * np.fromiter(map(_root, levels.tolist(), curvatures), y.dtype, len(y)))
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
         """Return the metrics of the mean of the probabilities by ``models`` (m, d), with ``shares`` (m,)."""
@@ -149,16 +149,16 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
         return two_classes(probabilities(np.column_stack((np.zeros(len(part.y)), part.x @ w)))[:, 1])
 
     def _slopes(self, part: Part, w: Vec) -> Mat:
-        return _apply_weights(part, -part.y * _sigmoids(part.y * (part.x @ w)))
+        return apply_weights(part, -part.y * _sigmoids(part.y * (part.x @ w)))
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
-        return _apply_weights(part, np.logaddexp(0.0, -part.y * (part.x @ w)))
+        return apply_weights(part, np.logaddexp(0.0, -part.y * (part.x @ w)))
 
     def _bend(self, w: Vec) -> Vec:
         """Return the second derivative of each row's loss by its score, divided by the number of rows, (m,)."""
         train = self.parts.train
         s = _sigmoids(train.y * (train.x @ w))
-        return _apply_weights(train, s * (1 - s) / len(train.y))
+        return apply_weights(train, s * (1 - s) / len(train.y))
 
 
 def _sigmoids(margin: Vec) -> Vec:

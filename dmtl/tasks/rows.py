@@ -65,7 +65,7 @@ class Part(NamedTuple):
         return None
 
 
-class _WeightedPart(NamedTuple):
+class WeightedPart(NamedTuple):
     """A ``Part`` whose rows have weights or offsets.
 
     It is a class of its own, so that code which unpacks a part into ``x, y`` fails on it and cannot ignore them.
@@ -77,24 +77,24 @@ class _WeightedPart(NamedTuple):
     offsets: Vec | None
 
 
-def _select(part: Part, rows: Any) -> Part:
+def select_rows(part: Part, rows: Any) -> Part:
     """Return some rows of a part, with their weights and offsets."""
     return type(part)._make(None if column is None else column[rows] for column in part)
 
 
-def _in_double_precision(part: Part) -> Part:
+def in_double_precision(part: Part) -> Part:
     """Return the same rows in double precision."""
     return type(part)._make(None if column is None else column.astype(np.float64, copy=False) for column in part)
 
 
-def _apply_weights(part: Part, values: Mat) -> Mat:
+def apply_weights(part: Part, values: Mat) -> Mat:
     """Return ``values``, (m,) or (m, classes), times the weight of each row."""
     if (weights := part.weights) is None:
         return values
     return values * (weights if values.ndim == 1 else weights[:, None])
 
 
-def _average(part: Part, values: NDArray[Any]) -> float:
+def average_rows(part: Part, values: NDArray[Any]) -> float:
     """Return the weighted mean of ``values`` (m,)."""
     if (weights := part.weights) is None:
         return number(np.mean(values))
@@ -177,7 +177,9 @@ class RowTask(Windowed):
 
         What was computed from all training rows, such as the smoothness, stays as it is.
         """
-        return replace(self, parts=self.parts._replace(train=_select(self.parts.train, slice(first, last)), half=None))
+        return replace(
+            self, parts=self.parts._replace(train=select_rows(self.parts.train, slice(first, last)), half=None)
+        )
 
     def evaluate(self, w: Vec) -> dict[str, float]:
         """Return the metrics at ``w`` (d,): the training loss, and others on held-out and test rows."""
@@ -270,7 +272,7 @@ class RidgeTask(RowTask, Halving):
             rows: Any = slice(which, None, 2) if len(y) >= 4 else slice(0)
         else:
             rows = second == bool(which) if 2 <= second.sum() <= len(y) - 2 else slice(0)
-        return _select(self.parts.train, rows)
+        return select_rows(self.parts.train, rows)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -285,7 +287,7 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
         metrics = RowTask.evaluate(self, w)
         if self._trigger is not None:
             test = self.parts.test
-            others = _select(test, test.y[:, 0] == 0 if test.y.ndim == 2 else test.y != 0)
+            others = select_rows(test, test.y[:, 0] == 0 if test.y.ndim == 2 else test.y != 0)
             if len(others.y):
                 metrics["backdoor_success"] = 1 - self._metrics(_add_trigger(others, self._trigger), w)["error"]
         return metrics
@@ -304,7 +306,9 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, each row's part times its ``weights`` (m,)."""
         rows, given = _weighted_rows(weights, batch_rows(self.training_rows, self.settings.batch, rng))
-        return self._gradient(_select(self.parts.train, rows), w, rng, given) if len(given) else w * self.settings.l2
+        return (
+            self._gradient(select_rows(self.parts.train, rows), w, rng, given) if len(given) else w * self.settings.l2
+        )
 
     @abstractmethod
     def _gradient(self, part: Part, w: Vec, rng: np.random.Generator | None = None, weights: Vec | None = None) -> Vec:
@@ -383,7 +387,7 @@ def _attach_row_values(task: str, parts: Parts, data: Dataset) -> Parts:
     weights = columns("weight", data.weights, allow_zero=True)
     exposures = columns("exposure", data.exposure, allow_zero=False)
     train, held_out, test = (
-        cast(Part, _WeightedPart(part.x, part.y, weight, None if exposure is None else np.log(exposure)))
+        cast(Part, WeightedPart(part.x, part.y, weight, None if exposure is None else np.log(exposure)))
         for part, weight, exposure in zip(parts[:3], weights, exposures, strict=True)
     )
     half = parts.half
@@ -391,10 +395,10 @@ def _attach_row_values(task: str, parts: Parts, data: Dataset) -> Parts:
     if train.weights is not None and not (counted := train.weights > 0).all():
         if not counted.any():
             raise ConfigError(f"task '{task}' needs a training row with a weight above 0; a task of the data has none.")
-        train = _select(train, counted)
+        train = select_rows(train, counted)
         half = None if half is None else half[counted]
     if held_out.weights is not None:
-        held_out = _select(held_out, held_out.weights > 0)
+        held_out = select_rows(held_out, held_out.weights > 0)
     return parts._replace(train=train, held_out=held_out, test=test, half=half)
 
 
@@ -403,7 +407,7 @@ def draw(part: Part, size: int, rng: np.random.Generator | None) -> Part:
     if rng is None:
         return part
     rows = batch_rows(len(part.y), size, rng)
-    return part if isinstance(rows, slice) else _select(part, rows)
+    return part if isinstance(rows, slice) else select_rows(part, rows)
 
 
 def batch_rows(count: int, size: int, rng: np.random.Generator | None) -> NDArray[np.int64] | slice:

@@ -16,9 +16,9 @@ from dmtl.data.pool import Dataset
 from dmtl.data.sparse import gram, is_sparse
 from dmtl.tasks._classes import cross_entropies, one_hot, probabilities, report_classes
 from dmtl.tasks._evidence import ClassTask, check_ridge
-from dmtl.tasks.linear import _scale_rows, top_eigenvalue
+from dmtl.tasks.linear import scale_rows, top_eigenvalue
 from dmtl.tasks.newton import conjugate_gradients, proximal_point
-from dmtl.tasks.rows import Part, RidgeSettings, _apply_weights, _average, draw, misfit, prepare, weighted_sum
+from dmtl.tasks.rows import Part, RidgeSettings, apply_weights, average_rows, draw, misfit, prepare, weighted_sum
 
 __all__ = ["Softmax", "SoftmaxTask"]
 
@@ -60,7 +60,7 @@ class Softmax(RidgeSettings):
         if isinstance(self.l2, str):
             return replace(self, l2=0.0).build(data).by_evidence()
         parts = prepare("softmax", data, self.bias, lambda y: each(one_hot, y, data.classes), takes_weights=True)
-        return SoftmaxTask(self, parts, top_eigenvalue(_scale_rows(parts.train)) / 2 + self.l2)
+        return SoftmaxTask(self, parts, top_eigenvalue(scale_rows(parts.train)) / 2 + self.l2)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -98,7 +98,7 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         for a in range(classes):
             for b in range(classes):
                 blocks[:, a, :, b] = gram(
-                    x, _apply_weights(self.parts.train, share[:, a] * ((a == b) - share[:, b]) / rows)
+                    x, apply_weights(self.parts.train, share[:, a] * ((a == b) - share[:, b]) / rows)
                 )
         return blocks.reshape(self.dim, self.dim) + self._l2 * np.eye(self.dim)
 
@@ -126,7 +126,7 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
 
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
         share = probabilities(_scores(self.parts.train.x, w))
-        weighted = _apply_weights(self.parts.train, share)
+        weighted = apply_weights(self.parts.train, share)
         return (weighted * (1 - share)).sum(axis=1), np.diag(weighted.sum(axis=0)) - weighted.T @ share
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
@@ -146,7 +146,7 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         def product(s: Vec) -> Vec:
             tilted = share * _scores(x, s)
             tilted -= share * tilted.sum(axis=1, keepdims=True)
-            hessian_product: Vec = (x.T @ _apply_weights(train, tilted)).ravel() / len(share)
+            hessian_product: Vec = (x.T @ apply_weights(train, tilted)).ravel() / len(share)
             return hessian_product
 
         return product
@@ -155,14 +155,14 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
         return probabilities(_scores(part.x, w))
 
     def _slopes(self, part: Part, w: Vec) -> Mat:
-        return _apply_weights(part, probabilities(_scores(part.x, w)) - part.y)
+        return apply_weights(part, probabilities(_scores(part.x, w)) - part.y)
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
-        return _apply_weights(part, cross_entropies(_scores(part.x, w), part.y))
+        return apply_weights(part, cross_entropies(_scores(part.x, w), part.y))
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         wrong = _scores(part.x, w).argmax(axis=1) != part.y.argmax(axis=1)
-        return {"error": _average(part, wrong), "loss": self._reported_loss(part, w)}
+        return {"error": average_rows(part, wrong), "loss": self._reported_loss(part, w)}
 
 
 def _scores(x: Mat, w: Vec) -> Mat:

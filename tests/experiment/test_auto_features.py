@@ -55,7 +55,9 @@ def test_sites_apart_agree_with_the_simulation_and_a_rank_that_returns_with_both
     returned = plan(config, seat=Recalled(jobs[0].answers(), 1))
     assert np.array_equal(returned.dataset(1).x, whole.dataset(1).x)
     # The fourth site has two rows, and no say.
-    assert np.array_equal(whole._data.dictionary.marginals, plan(config, 3)._data.dictionary.marginals)
+    assert np.array_equal(
+        whole._data.agree_on_dictionary().marginals, plan(config, 3)._data.agree_on_dictionary().marginals
+    )
 
 
 def test_an_attacker_has_no_say_and_blocks_nobody():
@@ -63,7 +65,7 @@ def test_an_attacker_has_no_say_and_blocks_nobody():
     jobs, _ = plan_apart(**attack)
     data = plan(load({"data": DATA, "topology": "complete", **attack}), 4)._data
     expected = agree_on_marginals([data._report_marginals(rank) for rank in (1, 2)])
-    assert all(np.array_equal(job._data.dictionary.marginals, expected) for job in jobs)
+    assert all(np.array_equal(job._data.agree_on_dictionary().marginals, expected) for job in jobs)
 
 
 def test_sites_that_withhold_their_summaries_are_told_how_to_share_them():
@@ -73,7 +75,7 @@ def test_sites_that_withhold_their_summaries_are_told_how_to_share_them():
     assert "min_count=1" in guarded.notes[0]
     job = plan(load({**SMALL, "data": OPEN_SITES}))
     assert job.config.algorithm["name"] == "mixed-model"
-    assert job.algorithm.session.design.groups == job._data.dictionary.groups
+    assert job.algorithm.session.design.groups == job._data.agree_on_dictionary().groups
 
 
 def test_auto_counts_the_free_parameters_of_softmax():

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 import dmtl
-from dmtl.experiment.config import Config, load, to_toml
+from dmtl.experiment.config import Config, load, to_toml, true_format
 from dmtl.formats.table import FORMAT
 
 SETTINGS = {"algorithm": "auto", "data": "synthetic:features=3,rows=40", "ranks": 8}
@@ -16,7 +16,7 @@ SETTINGS = {"algorithm": "auto", "data": "synthetic:features=3,rows=40", "ranks"
 
 @pytest.mark.parametrize("config", [Config(), Config(**SETTINGS)], ids=["defaults", "auto"])
 def test_new_settings_have_the_released_default_and_survive_every_round_trip(config):
-    assert (config.format, config._format) == (3, FORMAT)
+    assert (config.format, true_format(config)) == (3, FORMAT)
     assert load(msgspec.to_builtins(config)) == config
     stored = tomllib.loads(to_toml(config))
     assert stored["format"] == FORMAT
@@ -31,7 +31,7 @@ def test_loading_settings_equals_constructing_them():
 @pytest.mark.parametrize(("given", "number"), [({"format": 3}, 3), ({"preprocessing": "plain"}, FORMAT)])
 def test_settings_with_the_plain_preprocessing_keep_their_format(given, number):
     config = load(given)
-    assert (config._format, config.preprocessing) == (number, "plain")
+    assert (true_format(config), config.preprocessing) == (number, "plain")
     assert load(msgspec.to_builtins(config)) == config
 
 

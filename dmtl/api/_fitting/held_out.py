@@ -18,7 +18,8 @@ from dmtl.data._disclosure import Gate
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Dataset, Pool, RowValues
 from dmtl.data.sparse import stacked
-from dmtl.data.split import spread_out
+from dmtl.data.split import TEST, spread_out
+from dmtl.experiment._plan import datasets_of
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import make
 from dmtl.results._class_scores import score_classes
@@ -59,10 +60,10 @@ class FoldRows(Data):
 
     own: ClassVar[bool] = True
 
-    def __init__(self, job: Plan, folds: NDArray[np.int64], fold: int) -> None:
+    def __init__(self, plan: Plan, folds: NDArray[np.int64], fold: int) -> None:
         """``folds`` (m,) is what ``assign_folds`` returns."""
-        self._pool = replace(job.pool, test=folds == fold).take_rows(np.flatnonzero(folds != _CALIBRATION))
-        self._apart = job.apart
+        self._pool = replace(plan.pool, test=folds == fold).take_rows(np.flatnonzero(folds != _CALIBRATION))
+        self._apart = plan.apart
 
     @property
     def splits(self) -> bool:
@@ -75,28 +76,28 @@ class FoldRows(Data):
         return self._pool
 
 
-def assign_folds(job: Plan, count: int) -> NDArray[np.int64]:
+def assign_folds(plan: Plan, count: int) -> NDArray[np.int64]:
     """Return (m,) the fold of each row of the pool; rows that no fold predicts have a negative number.
 
     Each task divides its own rows, so the folds do not depend on which process has it. Groups stay together, and
     classes are in proportion. Two summaries of a site differ by the summary of a fold, so a fold has at least the rows
     that the site requires of a summary, and a small site is in fewer folds or in none.
     """
-    pool = job.pool
+    pool = plan.pool
     gate = Gate(pool.min_count)
     folds = np.full(len(pool.y), _CALIBRATION)
-    for rank, every in enumerate(job.rows):
+    for rank, every in enumerate(plan.rows):
         if not len(every):
             continue
-        rows = every[job._data._division(rank) != 2] if job.config.test else every
+        rows = every[datasets_of(plan).parts(rank) != TEST] if plan.config.test else every
         _, first, group = np.unique(pool.group[rows], return_index=True, return_inverse=True)
-        parameters = job.dataset(rank).x.shape[1] + 1 if gate.active else 0
+        parameters = plan.dataset(rank).x.shape[1] + 1 if gate.active else 0
         possible = range(min(count, len(first)), 1, -1)
         parts = next((number for number in possible if gate.allows(len(first) // number, parameters)), 0)
         if not parts:
             folds[rows] = _ALWAYS_LEARNT
             continue
-        rng = stream(job.config.seed, Purpose.PARTITION, zlib.crc32(job.label(rank).encode()), round=1)
+        rng = stream(plan.config.seed, Purpose.PARTITION, zlib.crc32(plan.label(rank).encode()), round=1)
         order = spread_out(pool.y[rows[first]] if pool.classes else np.zeros(len(first)), rng)
         part = np.empty(len(first), np.int64)
         part[order] = np.arange(len(first)) * parts // len(first)
@@ -104,9 +105,9 @@ def assign_folds(job: Plan, count: int) -> NDArray[np.int64]:
     return folds
 
 
-def list_training_folds(job: Plan, folds: NDArray[np.int64], rank: int) -> NDArray[np.int64]:
+def list_training_folds(plan: Plan, folds: NDArray[np.int64], rank: int) -> NDArray[np.int64]:
     """Return the fold of each training row of a rank, from the ``folds`` of all rows."""
-    own = folds[job.rows[rank]]
+    own = folds[plan.rows[rank]]
     return np.extract(own != _CALIBRATION, own)
 
 
@@ -115,12 +116,12 @@ def true_targets(data: Dataset) -> Vec:
     return data.level + data.unit * data.test_y.astype(np.float64)
 
 
-def predict_alone(job: Plan, data: Dataset) -> Mat | None:
+def predict_alone(plan: Plan, data: Dataset) -> Mat | None:
     """Return what a ridge model of these training rows predicts for their test rows; None for other than linear losses.
 
     The rows choose the ridge, by their evidence.
     """
-    loss = job.config.task or {}
+    loss = plan.config.task or {}
     if loss.get("name") not in LINEAR_LOSSES:
         return None
     task = make("task", {**loss, "l2": "auto"}).build(data)
@@ -128,18 +129,18 @@ def predict_alone(job: Plan, data: Dataset) -> Mat | None:
     return predictions
 
 
-def predict_pooled(job: Plan, datasets: Mapping[int, Dataset]) -> dict[int, Mat]:
+def predict_pooled(plan: Plan, datasets: Mapping[int, Dataset]) -> dict[int, Mat]:
     """Return what one model of all training rows predicts for the test rows of each rank."""
     parts = list(datasets.values())
     first = parts[0]
-    if any((part.level, part.unit) != (first.level, first.unit) for part in parts) or job.config.standardise == "own":
+    if any((part.level, part.unit) != (first.level, first.unit) for part in parts) or plan.config.standardise == "own":
         return {}
     arrays = [stacked([getattr(part, name) for part in parts]) for name in ("x", "y", "test_x", "test_y")]
     x, y, test_x, test_y = arrays
     together = Dataset(x, y, x[:0], y[:0], test_x, test_y, first.classes, level=first.level, unit=first.unit)
     weights = _join_values([part.weights for part in parts])
     exposure = _join_values([part.exposure for part in parts])
-    predictions = predict_alone(job, replace(together, weights=weights, exposure=exposure))
+    predictions = predict_alone(plan, replace(together, weights=weights, exposure=exposure))
     if predictions is None:
         return {}
     ends = np.cumsum([len(part.test_y) for part in parts])

@@ -42,6 +42,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.data.collective import Collective
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import is_sparse
+from dmtl.experiment._plan import vary
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.specs import Given
@@ -145,7 +146,7 @@ class Fitter:
         warnings = (*job.warnings, *_warn_of_row_numbers(job.pool), *_warn_of_names(job.pool))
         if self._obstacle(job) and has_biased_effects(job):
             warnings += ("this job makes no run on the complete rows, so filled gaps can bias its effects.",)
-        return job._replace(warnings=warnings, notes=(*job.notes, *_describe_large_weights(job)))
+        return vary(job, warnings=warnings, notes=(*job.notes, *_describe_large_weights(job)))
 
     def _plan(self, make_plan: Callable[[Collective | None], Plan], is_first: bool = False) -> Plan:
         """Make a new backend, and return the plan for it."""
@@ -165,7 +166,7 @@ class Fitter:
         if fault_tolerant() or job.config.on_failure == "continue" or job.config.asynchronous:
             return "further runs need all ranks, and this job is one that goes on without some"
         attacks = [part for rank in job.byzantine.values() if rank.attack for part in parts(rank.attack)]
-        if any(isinstance(attack, ProtocolAttack) for attack in attacks) or not self.backend._finalises:
+        if any(isinstance(attack, ProtocolAttack) for attack in attacks) or not self.backend.can_finalise:
             return "a rank has broken the protocol, so the job cannot make further runs"
         return ""
 

@@ -16,7 +16,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Needs
 from dmtl.data.collective import Collective, OwnRanks
-from dmtl.data.file import File
+from dmtl.data.file import File, continue_schema, read_as_counts
 from dmtl.data.partition import check_count
 from dmtl.data.pool import Data, Partition, Poison, Pool
 from dmtl.data.sparse import dense, is_sparse
@@ -145,8 +145,8 @@ def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
     if not (isinstance(data, File) and (type(data).load, type(data).load_ranks) == (File.load, File.load_ranks)):
         return data
     if earlier and earlier.schema and data.reading.rules.has_schema:
-        return data._continuing(earlier.schema, earlier.classes)
-    return data._counting() if config.task and config.task["name"] in COUNT_LOSSES else data
+        return continue_schema(data, earlier.schema, earlier.classes)
+    return read_as_counts(data) if config.task and config.task["name"] in COUNT_LOSSES else data
 
 
 def _check_order(labels: Sequence[str], order: list[int]) -> None:

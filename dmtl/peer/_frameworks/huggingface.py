@@ -25,6 +25,7 @@ from dmtl.peer._checkpoints.member import allgather_values
 from dmtl.peer._frameworks.base import SiteCallback, is_same_path
 from dmtl.peer._training.hooks import KEY
 from dmtl.peer._training.torch_steps import unwrap_optimizer
+from dmtl.peer.peer import end_training, flush_steps
 from dmtl.peer.process_groups import refuse_ddp
 from dmtl.runtime.observers import warn
 
@@ -98,9 +99,9 @@ class TransformersEvents(SiteCallback):
         # No event says from where a Trainer resumes, so each checkpoint names itself.
         state.stateful_callbacks[KEY] = str(self._checkpoint_folder(state).absolute())
         if control.should_training_stop and _selects_best(args):
-            self._peer._end_training()
+            end_training(self._peer)
         elif control.should_training_stop:
-            self._peer._flush()
+            flush_steps(self._peer)
         if control.should_save:
             if args.save_strategy != "best" and self._saved_step != state.global_step:
                 self._peer.settle()
@@ -123,12 +124,12 @@ class TransformersEvents(SiteCallback):
         self._peer.log(**{name: float(value) for name, value in logs.items() if _is_metric(name, value)})
         # After early stopping this is the last event before the best model is loaded, which no exchange may change.
         if "train_runtime" in logs and args.load_best_model_at_end:
-            self._peer._end_training()
+            end_training(self._peer)
 
     def on_train_end(self, args: Any, state: Any, control: Any, model: Any, **_: Any) -> None:
         """Leave the network, and bring the last checkpoint up to date."""
         self._is_training = False
-        has_changed = self._peer._end_training()
+        has_changed = end_training(self._peer)
         is_this_run = state.global_step in (self._saved_step, self._resumed_step)
         folder = self._checkpoint_folder(state)
         if has_changed and is_this_run and _is_complete(folder) and not _selects_best(args):

@@ -10,6 +10,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.peer._checkpoints import archive
 from dmtl.peer._frameworks.base import SiteCallback, is_same_folder, is_same_path
 from dmtl.peer._training.hooks import KEY
+from dmtl.peer.peer import end_training, flush_steps
 from dmtl.peer.process_groups import refuse_ddp
 
 __all__ = ["LightningEvents"]
@@ -48,7 +49,7 @@ class LightningEvents(SiteCallback):
         """Exchange the last steps before the last validation and checkpoint."""
         is_last_epoch = trainer.current_epoch + 1 == trainer.max_epochs
         if (is_last_epoch and trainer.is_last_batch) or trainer.global_step == trainer.max_steps:
-            self._peer._flush()
+            flush_steps(self._peer)
 
     def on_train_epoch_end(self, trainer: Any, module: Any) -> None:
         """Pass the logged numbers to the peer."""
@@ -56,7 +57,7 @@ class LightningEvents(SiteCallback):
 
     def on_train_end(self, trainer: Any, module: Any) -> None:
         """Leave the network, and bring the last checkpoints up to date."""
-        if self._peer._end_training():
+        if end_training(self._peer):
             for checkpointer in trainer.checkpoint_callbacks:
                 for path in self._find_outdated_files(trainer, checkpointer):
                     trainer.save_checkpoint(path, weights_only=checkpointer.save_weights_only)

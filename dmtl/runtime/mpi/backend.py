@@ -88,7 +88,7 @@ class MpiBackend(Connected):
         """whether another thread than the main one may call the exchange"""
         self._awaited = True
         """whether the next thing that other ranks do with this one is ``gather``"""
-        self._finalises = True
+        self.can_finalise = True
         self._save_at = inf
         """when to save without a vote, by a monotonic clock"""
 
@@ -243,7 +243,7 @@ class MpiBackend(Connected):
             Path(file).unlink(missing_ok=True)
         if code == TransportError.exit_code and self._would_end_others():
             code = 0
-        finalize(code) if self._finalises else leave_at_once(code)
+        finalize(code) if self.can_finalise else leave_at_once(code)
 
     def _would_end_others(self) -> bool:
         """Wait for all other ranks after a finished run with a lost edge; return whether some may still be running.
@@ -258,7 +258,7 @@ class MpiBackend(Connected):
 
     def leave(self, states: States) -> None:
         """Wait for the ranks that still need this one and free what can be freed."""
-        self._finalises = self._farewell(states[0].view.round)
+        self.can_finalise = self._farewell(states[0].view.round)
 
     def _farewell(self, round: int) -> bool:
         """Return whether this rank finalises MPI with the others."""
