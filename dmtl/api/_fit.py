@@ -154,16 +154,16 @@ def fit(
         options={**options, "out": out},
     )
 
-    def run(job: Plan, backend: Backend) -> Outcome:
-        files = RunFiles(job) if job.config.out else None
-        return Runner(job, backend, files=files, history=True, progress=False).run()
+    def run(plan: Plan, backend: Backend) -> Outcome:
+        files = RunFiles(plan) if plan.config.out else None
+        return Runner(plan, backend, files=files, history=True, progress=False).run()
 
     try:
         with collect_rarely(), Stages(progress) as stages:
             fitted = Fitter(request, stages).fit(run)
     except AgreedError as error:
         error.exit()
-    warn(warn_of_cuts(fitted.job, is_fit=True))
+    warn(warn_of_cuts(fitted.plan, is_fit=True))
     fitted.outcome.warn()
     if not fitted.models:
         raise TransportError("the fit has stopped, because it cannot go on without a rank that it has lost.")

@@ -145,18 +145,18 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
     def _fit(self, data: Arrays) -> None:
         """Run the network on these rows and keep its models."""
         runner, outcome = self._run_on_mpi(data) if self._is_rank() else _run(plan_for_runner(self._configure(data)))
-        job = runner.plan
-        trained = (model_of(job, node, state) for node, state in zip(runner.nodes, outcome.states, strict=True))
+        plan = runner.plan
+        trained = (model_of(plan, node, state) for node, state in zip(runner.nodes, outcome.states, strict=True))
         models = {model.facts.label: model for model in trained if model}
         self.network_ = Trained.in_memory(models, list_evaluations(outcome.history, models))
         self.tasks_ = np.array(self.network_.tasks)
         self.n_iter_ = outcome.round
         self.history_ = dict(outcome.history)
-        self.notes_ = (*job.pool.notes, *job.notes)
+        self.notes_ = (*plan.pool.notes, *plan.notes)
         is_default = self.algorithm is _DEFAULT_ALGORITHM and "algorithm" not in gathered(self.settings or {})
-        if is_default and job.several_tasks:
+        if is_default and plan.several_tasks:
             warn([_DEFAULT_WARNING])
-        unconverged = outcome.unsettled or _describe_unconverged(job, outcome)
+        unconverged = outcome.unsettled or _describe_unconverged(plan, outcome)
         outcome._replace(unsettled=unconverged).warn(ConvergenceWarning)
 
     def _is_rank(self) -> bool:
@@ -536,19 +536,19 @@ class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
         return float(accuracy_score(y, self.predict(X, tasks), sample_weight=sample_weight))
 
 
-def _run(job: Plan, backend: Backend | None = None) -> tuple[Runner, Outcome]:
-    files = RunFiles(job) if job.config.out or job.config.name != Config().name else None
-    runner = Runner(job, backend, files=files, history=True)
+def _run(plan: Plan, backend: Backend | None = None) -> tuple[Runner, Outcome]:
+    files = RunFiles(plan) if plan.config.out or plan.config.name != Config().name else None
+    runner = Runner(plan, backend, files=files, history=True)
     return runner, runner.run()
 
 
-def _describe_unconverged(job: Plan, outcome: Outcome) -> str:
+def _describe_unconverged(plan: Plan, outcome: Outcome) -> str:
     """Return a warning if the rounds that the user has given were too few, and otherwise an empty string."""
-    config = job.config
-    if job.method.planned_rounds:
-        return describe_unfinished(job.method, config)
-    if config.stop or config.stream or config.tune or job.last_third or outcome.reason != "rounds":
+    config = plan.config
+    if plan.method.planned_rounds:
+        return describe_unfinished(plan.method, config)
+    if config.stop or config.stream or config.tune or plan.last_third or outcome.reason != "rounds":
         return ""  # The run has judged that itself, or its losses are not comparable.
     before_last_third = int(np.searchsorted(outcome.history["round"], 2 * config.rounds // 3, side="right")) - 1
-    losses = zip(job.held, outcome.history["loss"][[0, before_last_third, -1]].T.tolist(), strict=True)
-    return describe_unsettled(config.rounds, [curve for rank, curve in losses if rank not in job.byzantine])
+    losses = zip(plan.held, outcome.history["loss"][[0, before_last_third, -1]].T.tolist(), strict=True)
+    return describe_unsettled(config.rounds, [curve for rank, curve in losses if rank not in plan.byzantine])

@@ -185,13 +185,13 @@ def simulate(
         "eval_every": every,
         "force": force,
     }
-    job = plan_for_runner(load(settings), tasks=list(tasks))
-    nodes = [job.node(rank) for rank in job.held]
+    plan = plan_for_runner(load(settings), tasks=list(tasks))
+    nodes = [plan.node(rank) for rank in plan.held]
     if states and len(states) != len(nodes):
         raise ConfigError(f"there are {len(states)} states and {len(nodes)} tasks. Give those of the same network.")
     states = [_wrap_state(node, state) for node, state in zip(nodes, states, strict=True)] if states else None
-    job = _continue_plan(job, states[0].view.round if states else 0, curves)
-    outcome = Runner(job, Local(nodes), [Warner()], states=states, history=curves).run()
+    plan = _continue_plan(plan, states[0].view.round if states else 0, curves)
+    outcome = Runner(plan, Local(nodes), [Warner()], states=states, history=curves).run()
     final_warnings = [outcome.unsettled] if outcome.unsettled and outcome.unsettled not in outcome.warnings else []
     warn(final_warnings)
     return Result(
@@ -203,13 +203,13 @@ def simulate(
     )
 
 
-def _continue_plan(job: Plan, rounds_done: int, curves: bool) -> Plan:
+def _continue_plan(plan: Plan, rounds_done: int, curves: bool) -> Plan:
     """Shift a plan by the rounds already done. Without curves it evaluates only to check for convergence."""
-    last_round = rounds_done + job.config.rounds
-    last_third = rounds_done + job.last_third if job.last_third else 0
-    eval_every = job.config.every if curves else last_third or last_round
-    config = msgspec.structs.replace(job.config, rounds=last_round, eval_every=eval_every)
-    return replace(job, config=config, last_third=last_third)
+    last_round = rounds_done + plan.config.rounds
+    last_third = rounds_done + plan.last_third if plan.last_third else 0
+    eval_every = plan.config.every if curves else last_third or last_round
+    config = msgspec.structs.replace(plan.config, rounds=last_round, eval_every=eval_every)
+    return replace(plan, config=config, last_third=last_third)
 
 
 def _wrap_state(node: Node, state: NodeState) -> NodeState:

@@ -114,12 +114,12 @@ def _print_result(fitted: Fitted, quiet: bool) -> None:
     folder = fitted.outcome.folder
     assert folder is not None
     # Other processes have written their errors and models into the folder, if they share it.
-    summary = Trained(folder).summary() if fitted.job.seat else summarise(fitted.models, fitted.record)
+    summary = Trained(folder).summary() if fitted.plan.seat else summarise(fitted.models, fitted.record)
     if quiet:
         for sentence in describe_flagged(summary):
             say(sentence, warning=True)
         return
-    notes = tuple(note for note in summary.notes if note.rstrip(".") not in fitted.job.pool.notes[-1:])
+    notes = tuple(note for note in summary.notes if note.rstrip(".") not in fitted.plan.pool.notes[-1:])
     print(format_summary(msgspec.structs.replace(summary, notes=notes), task_table=False), flush=True)
     if defence := read_defence(folder, summary):
         print(f"\nDefence: {defence.sentence}.\n{defence.format_table()}", flush=True)

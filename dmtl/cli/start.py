@@ -19,7 +19,7 @@ from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.specs import make
 from dmtl.results._flagged import describe_flagged, read_model_summary
-from dmtl.results._summary import Summary
+from dmtl.results._summary import FitSummary
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.evaluation import Evaluation
@@ -47,7 +47,7 @@ def describe_method(plan: Plan) -> str:
     return f"method {config.algorithm['name']}, graph {config.topology['name']}, screen {name_defence(plan)}"
 
 
-def say_findings(folder: Path, summary: Summary | None, quiet: bool) -> None:
+def say_findings(folder: Path, summary: FitSummary | None, quiet: bool) -> None:
     """Print the table of the defence, and the tasks that do not fit, which even a quiet run must not hide."""
     from dmtl.results._defence import read_defence  # Only the first process needs it.
 

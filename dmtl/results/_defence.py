@@ -20,7 +20,7 @@ from dmtl.results._defence_table import Defence, RankWeight, format_mean
 from dmtl.results._flagged import read_model_summary
 from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
-from dmtl.results._summary import Summary
+from dmtl.results._summary import FitSummary
 from dmtl.results.files import first_start, list_ranks, read_settings
 
 __all__ = ["read_defence", "read_screen"]
@@ -62,7 +62,7 @@ def read_screen(config: Mapping[str, Any], start: Mapping[str, Any]) -> str:
     return str(start.get("defence") or name_screen(config.get("algorithm") or {}, names))  # Before format 5.
 
 
-def read_defence(folder: Path, summary: Summary | None = None) -> Defence | None:
+def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | None:
     """Return the defence of a run; None if it has no Byzantine rank with events in this folder.
 
     The ``summary`` of a mixed model has the reasons for its weights, and is read unless it is given.

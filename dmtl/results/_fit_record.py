@@ -20,7 +20,7 @@ from dmtl.experiment.saved_models import Model
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
 from dmtl.results._class_scores import ClassScores, pool_calibration
-from dmtl.results._summary import Score, Summary, TaskSummary
+from dmtl.results._summary import FitSummary, Score, TaskSummary
 from dmtl.results.folder import replacing, writing
 
 __all__ = [
@@ -56,7 +56,7 @@ class TaskRecord(msgspec.Struct, frozen=True):
     """Conformity scores of the rows that entered no fit and no message, ascending."""
     complete: TaskSummary | None = None
     """Its effects in the run on the complete rows; None without gaps."""
-    population: Summary | None = None
+    population: FitSummary | None = None
     """The summary of that run without its tasks, which the best informed task of each process keeps."""
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from dmtl._inputs.text import visible
 from dmtl.core.errors import ResultsError
-from dmtl.results._summary import Summary, describe_cut_off, describe_overdispersion
+from dmtl.results._summary import FitSummary, describe_cut_off, describe_overdispersion
 
 __all__ = ["describe_flagged", "read_model_summary"]
 
@@ -15,7 +15,7 @@ _MOST_SENTENCES = 8
 _MOST_NAMES = 6
 
 
-def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("mixed-model",)) -> Summary | None:
+def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("mixed-model",)) -> FitSummary | None:
     """Return the summary of the run in a folder; None if its models cannot be read.
 
     It is also None unless its ``method`` is among ``methods``: other models may be large, and flag no task.
@@ -30,7 +30,7 @@ def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("m
         return None
 
 
-def describe_flagged(summary: Summary | None) -> list[str]:
+def describe_flagged(summary: FitSummary | None) -> list[str]:
     """Return a sentence for each reason with its tasks, the rarest first, and others on cuts and overdispersion."""
     names_by_reason: dict[str, list[str]] = {}
     for task in summary.flagged if summary else ():

@@ -1,4 +1,4 @@
-"""From stored models to their ``Summary``."""
+"""From stored models to their ``FitSummary``."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from dmtl.results._effects import estimate_effects, list_population_effects, lis
 from dmtl.results._fit_record import FitRecord, TaskRecord, limit_weights, pool_class_scores, pool_scores
 from dmtl.results._model_choice import list_names
 from dmtl.results._new_tasks import best_informed, typical_model
-from dmtl.results._summary import Between, Curve, Effect, Summary, TaskSummary, Validation, describe_overdispersion
+from dmtl.results._summary import Between, Curve, Effect, FitSummary, TaskSummary, Validation, describe_overdispersion
 from dmtl.results._summary_display import DisplayedSummary
 from dmtl.results._term_tests import list_term_tests
 from dmtl.results.baseline import LINEAR_LOSSES
@@ -52,7 +52,7 @@ def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummar
     """Return the summary of the models of one folder, by the names of their tasks."""
     facts = next(iter(models.values())).facts
     categories = facts.schema.categories if facts.schema else {}
-    summary = Summary(
+    summary = FitSummary(
         target=_target(facts),
         task_column=facts.by,
         method=facts.method,
@@ -77,7 +77,7 @@ def _from_complete_rows(task: TaskSummary, record: FitRecord) -> TaskSummary:
     return replace(task, weight=complete.weight, level=complete.level, effects=complete.effects)
 
 
-def _with_validation(summary: Summary, models: Mapping[str, Model], record: FitRecord) -> Summary:
+def _with_validation(summary: FitSummary, models: Mapping[str, Model], record: FitRecord) -> FitSummary:
     """Add the cross-validated errors. One task in other units can make their mean large, so there are two."""
     scored = {name: task for name, task in record.tasks.items() if task.scores and task.weight > 0}
     # Up to format 4, tasks that were cut off counted as flagged, and a finished fit keeps its figures.
@@ -110,7 +110,7 @@ def _pool_errors(tasks: Sequence[TaskRecord], record: FitRecord) -> Validation |
     return Validation(record.folds, len(tasks), rows, pool_scores(tasks), pool_class_scores(tasks))
 
 
-def _without_population(summary: Summary, models: Mapping[str, Model]) -> Summary:
+def _without_population(summary: FitSummary, models: Mapping[str, Model]) -> FitSummary:
     tasks = []
     for name, model in models.items():
         effects: tuple[Effect, ...] = ()
@@ -142,7 +142,9 @@ def _list_curves(model: Model, population: Population | None) -> tuple[Curve, ..
     return compute_curves(model, population) if model.facts.task.get("name") in LINEAR_LOSSES else ()
 
 
-def _with_population(summary: Summary, models: Mapping[str, Model], model: Model, population: Population) -> Summary:
+def _with_population(
+    summary: FitSummary, models: Mapping[str, Model], model: Model, population: Population
+) -> FitSummary:
     notes = []
     if len(population.names) < model.facts.ranks and model.facts.has_sample:
         summary = replace(summary, sampled_tasks=len(population.names))

@@ -18,9 +18,9 @@ __all__ = [
     "Curve",
     "CurvePoint",
     "Effect",
+    "FitSummary",
     "PopulationEffect",
     "Score",
-    "Summary",
     "TaskSummary",
     "TermTest",
     "Validation",
@@ -198,7 +198,7 @@ class Validation(msgspec.Struct, frozen=True):
         ]
 
 
-class Summary(msgspec.Struct, frozen=True, kw_only=True):
+class FitSummary(msgspec.Struct, frozen=True, kw_only=True):
     """What a run has learnt. ``DisplayedSummary`` adds its tables and its plot."""
 
     target: str
@@ -252,7 +252,7 @@ class Summary(msgspec.Struct, frozen=True, kw_only=True):
         return plain
 
 
-def describe_overdispersion(summary: Summary | None) -> list[str]:
+def describe_overdispersion(summary: FitSummary | None) -> list[str]:
     """Return a sentence if the loss is Poisson's and the counts refute it."""
     if not (summary and summary.loss == "poisson" and summary.dispersion):
         return []

@@ -1,4 +1,4 @@
-"""A ``Summary`` as plain text and as a plot."""
+"""A ``FitSummary`` as plain text and as a plot."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 from dmtl._inputs.text import align, visible
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
-from dmtl.results._summary import Between, Curve, Summary, Validation, describe_cut_off
+from dmtl.results._summary import Between, Curve, FitSummary, Validation, describe_cut_off
 
 __all__ = ["DisplayedSummary", "format_summary"]
 
@@ -23,7 +23,7 @@ _QUANTILES = (0.05, 0.25, 0.5, 0.75, 0.95)
 _LEVELS = 8
 
 
-class DisplayedSummary(Summary, frozen=True, kw_only=True):
+class DisplayedSummary(FitSummary, frozen=True, kw_only=True):
     """A summary that ``print`` and a notebook show as tables."""
 
     def plot(self) -> Any:
@@ -40,7 +40,7 @@ class DisplayedSummary(Summary, frozen=True, kw_only=True):
         return format_summary(self)
 
 
-def format_summary(summary: Summary, all_tasks: bool = False, task_table: bool = True) -> str:
+def format_summary(summary: FitSummary, all_tasks: bool = False, task_table: bool = True) -> str:
     """Return the summary as paragraphs and tables."""
     sections = [
         _heading(summary),
@@ -58,7 +58,7 @@ def format_summary(summary: Summary, all_tasks: bool = False, task_table: bool =
     return "\n\n".join(filter(None, ("\n".join(lines) for lines in sections)))
 
 
-def _heading(summary: Summary) -> Iterator[str]:
+def _heading(summary: FitSummary) -> Iterator[str]:
     rows = sum(task.rows or 0 for task in summary.tasks)
     size = _count(len(summary.tasks), "task")
     if summary.sampled_tasks:
@@ -69,7 +69,7 @@ def _heading(summary: Summary) -> Iterator[str]:
     yield visible(f"{summary.target} by {summary.task_column}: {size}; {method}loss {summary.loss}")
 
 
-def _effects(summary: Summary) -> Iterator[str]:
+def _effects(summary: FitSummary) -> Iterator[str]:
     if not summary.effects:
         return
     deviations = summary.between.sd if summary.between else {}
@@ -87,7 +87,7 @@ def _effects(summary: Summary) -> Iterator[str]:
         yield fill(visible(f"Reference levels: {levels}"), _WIDTH, initial_indent="  ", subsequent_indent="    ")
 
 
-def _describe_terms(summary: Summary) -> Iterator[str]:
+def _describe_terms(summary: FitSummary) -> Iterator[str]:
     if not summary.terms:
         return
     rows = [["", "effects", "F", "degrees of freedom", "p"]]
@@ -103,7 +103,7 @@ def _format_p_value(p: float | None) -> str:
     return "-" if p is None else "<0.0001" if p < 0.0001 else f"{p:.4f}"
 
 
-def _describe_certified(summary: Summary) -> Iterator[str]:
+def _describe_certified(summary: FitSummary) -> Iterator[str]:
     if not summary.assumptions:
         return
     rows = [["", "95 % low", "95 % high", "sign survives"]]
@@ -116,7 +116,7 @@ def _describe_certified(summary: Summary) -> Iterator[str]:
     yield fill(summary.assumptions, _WIDTH, initial_indent="  ", subsequent_indent="  ")
 
 
-def _importance(summary: Summary, all_columns: bool) -> Iterator[str]:
+def _importance(summary: FitSummary, all_columns: bool) -> Iterator[str]:
     if not summary.curves:
         return
     curves = summary.curves if all_columns else summary.curves[:_TASKS]
@@ -129,7 +129,7 @@ def _importance(summary: Summary, all_columns: bool) -> Iterator[str]:
     yield from _table(rows)
 
 
-def _curves(summary: Summary, all_columns: bool) -> Iterator[str]:
+def _curves(summary: FitSummary, all_columns: bool) -> Iterator[str]:
     if not summary.curves:
         return
     curves = summary.curves if all_columns else summary.curves[:_COLUMNS]
@@ -170,7 +170,7 @@ def _between(between: Between, dispersion: float | None) -> Iterator[str]:
     yield from _table([*rows, ["intraclass correlation", icc]])
 
 
-def _describe_flagged(summary: Summary) -> Iterator[str]:
+def _describe_flagged(summary: FitSummary) -> Iterator[str]:
     if summary.flagged:
         yield f"Tasks that do not fit: {len(summary.flagged)} of {len(summary.tasks)}"
         yield from (visible(f"  {task.name}: {task.reason}") for task in summary.flagged)
@@ -179,7 +179,7 @@ def _describe_flagged(summary: Summary) -> Iterator[str]:
     yield from (fill(f"Apart from that, {sentence}", _WIDTH) for sentence in describe_cut_off(summary.tasks))
 
 
-def _tasks(summary: Summary, all_tasks: bool) -> Iterator[str]:
+def _tasks(summary: FitSummary, all_tasks: bool) -> Iterator[str]:
     names = next(([effect.name for effect in task.effects] for task in summary.tasks if task.effects), [])
     if not names:
         return

@@ -194,7 +194,7 @@ class Trained:
 
         Returns
         -------
-        Summary
+        FitSummary
             The population ``effects`` with standard errors and 95 % intervals, the deviation ``between`` tasks, the
             effects of all ``tasks``, those that are ``flagged`` with the reason, and the cross-validated errors.
             ``print`` shows it as tables, ``plot()`` draws a forest plot, and ``to_dict()`` returns plain values. Its

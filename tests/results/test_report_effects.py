@@ -10,7 +10,7 @@ from msgspec.structs import replace as changed
 
 from dmtl.core.errors import ResultsError
 from dmtl.results._flagged import describe_flagged
-from dmtl.results._summary import Between, Certified, PopulationEffect, Summary, TaskSummary
+from dmtl.results._summary import Between, Certified, FitSummary, PopulationEffect, TaskSummary
 from dmtl.results.report._forest import forest_plot
 from dmtl.results.report._score_figures import gain_plot
 from dmtl.results.report.answer import answers
@@ -42,7 +42,7 @@ def model_summary(tasks, income=3.0):
         for index, level in enumerate(levels)
     ]
     effects = (effect("intercept", 500), effect("age", 2.5), effect("income", income, income / 9))
-    return Summary(
+    return FitSummary(
         target="dose",
         task_column="site",
         method="mixed-model",

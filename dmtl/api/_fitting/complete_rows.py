@@ -32,7 +32,7 @@ from dmtl.experiment.saved_models import Model
 from dmtl.results._fit_record import FitRecord
 from dmtl.results._new_tasks import best_informed
 from dmtl.results._summarise import summarise
-from dmtl.results._summary import Summary
+from dmtl.results._summary import FitSummary
 
 __all__ = ["choose_left_out", "has_biased_effects", "plan_complete_rows", "with_effects"]
 
@@ -99,7 +99,7 @@ def with_effects(record: FitRecord, models: Mapping[str, Model], complete: Mappi
         f"The effects rest on {sum(rows):,} complete rows of {len(rows):,} tasks, because filled gaps would bias them. "
         "They assume that gaps do not depend on the target. The models that predict have learnt from all rows."
     )
-    population = replace(Summary(**asdict(summary)), tasks=(), complete_rows=sum(rows), notes=(note, *summary.notes))
+    population = replace(FitSummary(**asdict(summary)), tasks=(), complete_rows=sum(rows), notes=(note, *summary.notes))
     tasks = {**record.tasks}
     tasks |= {task.name: replace(tasks[task.name], complete=task) for task in summary.tasks if task.name in tasks}
     label = informed[0].facts.label

@@ -71,7 +71,7 @@ _FILLED = "The effects rest on filled gaps, which can bias them."
 class Fitted(NamedTuple):
     """What a fit has made in this process."""
 
-    job: Plan
+    plan: Plan
     outcome: Outcome
     models: dict[str, Model]
     """Empty if the run was stopped."""
@@ -101,52 +101,52 @@ class Fitter:
         Under MPI, errors before round 0 are an AgreedError in all processes.
         """
         self._stages.begin(f"reading {self._settings['data']['path']}")
-        job = self._plan(self._plan_fit, is_first=True)
-        self._stages.begin(f"fitting {job.topology.size:,} tasks")
-        outcome = run(job, self.backend)
+        plan = self._plan(self._plan_fit, is_first=True)
+        self._stages.begin(f"fitting {plan.topology.size:,} tasks")
+        outcome = run(plan, self.backend)
         if outcome.stopped:
-            return Fitted(job, outcome, {}, FitRecord())
+            return Fitted(plan, outcome, {}, FitRecord())
         nodes = self.backend.nodes
         models = dict[str, Model]()
         tasks = dict[str, TaskRecord]()
         for node, state in zip(nodes, outcome.states, strict=True):
-            if model := model_of(job, node, state):
+            if model := model_of(plan, node, state):
                 models[model.facts.label] = model
-                calibration = _calibrate(job, node, state)
+                calibration = _calibrate(plan, node, state)
                 tasks[model.facts.label] = TaskRecord(digest_model(model), calibration=calibration)
         record = FitRecord(
-            notes=tuple(store(note if note.endswith(".") else note + ".") for note in (*job.pool.notes, *job.notes)),
+            notes=tuple(store(note if note.endswith(".") else note + ".") for note in (*plan.pool.notes, *plan.notes)),
             tasks=tasks,
         )
 
         def save() -> None:
             if outcome.folder:
-                write_fit_record(outcome.folder, job.held[0], record)
+                write_fit_record(outcome.folder, plan.held[0], record)
 
-        obstacle = self._obstacle(job)
+        obstacle = self._obstacle(plan)
         if self._request.folds and obstacle:
             record = replace(record, notes=(*record.notes, f"There is no cross-validated error: {obstacle}."))
         # Until the effects of the complete rows are stored, the folder says that it lacks them.
         unqualified = record
-        if has_gaps := has_biased_effects(job):
+        if has_gaps := has_biased_effects(plan):
             reason = f", because {obstacle}" if obstacle else ""
             record = replace(record, notes=(*record.notes, f"{_FILLED} There are none from complete rows{reason}."))
         save()
         if not obstacle and any(answer for (answer,) in self.backend.gather([int(has_gaps)])):
-            record = self._estimate_effects(job, unqualified, models)
+            record = self._estimate_effects(plan, unqualified, models)
             save()
         if self._request.folds and not obstacle:
-            record = self._validate(job, nodes, record)
+            record = self._validate(plan, nodes, record)
         if not obstacle:
             self.backend.together(save)
-        return Fitted(job, outcome, models, record)
+        return Fitted(plan, outcome, models, record)
 
     def _plan_fit(self, seat: Collective | None) -> Plan:
-        job = self._request.plan(self._settings, seat)
-        warnings = (*job.warnings, *_warn_of_row_numbers(job.pool), *_warn_of_names(job.pool))
-        if self._obstacle(job) and has_biased_effects(job):
+        plan = self._request.plan(self._settings, seat)
+        warnings = (*plan.warnings, *_warn_of_row_numbers(plan.pool), *_warn_of_names(plan.pool))
+        if self._obstacle(plan) and has_biased_effects(plan):
             warnings += ("this job makes no run on the complete rows, so filled gaps can bias its effects.",)
-        return vary(job, warnings=warnings, notes=(*job.notes, *_describe_large_weights(job)))
+        return vary(plan, warnings=warnings, notes=(*plan.notes, *_describe_large_weights(plan)))
 
     def _plan(self, make_plan: Callable[[Collective | None], Plan], is_first: bool = False) -> Plan:
         """Make a new backend, and return the plan for it."""
@@ -159,41 +159,43 @@ class Fitter:
             lambda: self._request.configure(self._settings), lambda _, __, seat: make_plan(seat)
         )
 
-    def _obstacle(self, job: Plan) -> str:
+    def _obstacle(self, plan: Plan) -> str:
         """Return why the processes cannot make further runs together; the same in all of them."""
         if not isinstance(self.backend, MpiBackend):
             return ""
-        if fault_tolerant() or job.config.on_failure == "continue" or job.config.asynchronous:
+        if fault_tolerant() or plan.config.on_failure == "continue" or plan.config.asynchronous:
             return "further runs need all ranks, and this job is one that goes on without some"
-        attacks = [part for rank in job.byzantine.values() if rank.attack for part in parts(rank.attack)]
+        attacks = [part for rank in plan.byzantine.values() if rank.attack for part in parts(rank.attack)]
         if any(isinstance(attack, ProtocolAttack) for attack in attacks) or not self.backend.can_finalise:
             return "a rank has broken the protocol, so the job cannot make further runs"
         return ""
 
-    def _estimate_effects(self, job: Plan, record: FitRecord, models: Mapping[str, Model]) -> FitRecord:
+    def _estimate_effects(self, plan: Plan, record: FitRecord, models: Mapping[str, Model]) -> FitRecord:
         """Return the record with the effects of the complete rows, or with a note why it has none."""
         self._stages.begin("estimating the effects from complete rows")
         try:
-            plan = self._plan(partial(plan_complete_rows, job))
-            states = self._run_quietly(plan)
+            complete_plan = self._plan(partial(plan_complete_rows, plan))
+            states = self._run_quietly(complete_plan)
         except DmtlError as error:
             if self._on_mpi and not isinstance(error, AgreedError):
                 raise
             return replace(record, notes=(*record.notes, f"{_FILLED} The run on complete rows has failed. {error}"))
-        described = (model_of(plan, node, state) for node, state in zip(self.backend.nodes, states, strict=True))
+        described = (
+            model_of(complete_plan, node, state) for node, state in zip(self.backend.nodes, states, strict=True)
+        )
         complete = {model.facts.label: model for model in described if model}
         note = f"{_FILLED} Too few rows are complete; leave out the columns with the most gaps."
         return with_effects(record, models, complete) or replace(record, notes=(*record.notes, note))
 
-    def _validate(self, job: Plan, nodes: Sequence[Node], record: FitRecord) -> FitRecord:
+    def _validate(self, plan: Plan, nodes: Sequence[Node], record: FitRecord) -> FitRecord:
         """Return the record with the cross-validated errors of this process's tasks, or with a note why it has none."""
         count = int(self._request.folds)
-        folds = assign_folds(job, count)
+        folds = assign_folds(plan, count)
         held_out = defaultdict[int, list[HeldOut]](list)
         used = {fold for own in self.backend.gather(np.unique(folds[folds >= 0]).tolist()) for fold in own}
-        run_fold = partial(self._run_planned_fold, job, folds)
-        if isinstance(job.algorithm, Gossip):
-            run_fold = partial(self._run_summary_fold, SummaryFolds(job, nodes, folds, count))
+        run_fold = partial(self._run_planned_fold, plan, folds)
+        if isinstance(plan.algorithm, Gossip):
+            run_fold = partial(self._run_summary_fold, SummaryFolds(plan, nodes, folds, count))
         try:
             for fold in sorted(used & set(range(count))):
                 self._stages.begin(f"cross-validation: fold {fold + 1} of {count}", fold, count)
@@ -206,7 +208,7 @@ class Fitter:
             return replace(record, notes=(*record.notes, note))
         tasks = dict(record.tasks)
         for rank, own in held_out.items():
-            tasks[job.label(rank)] = with_scores(tasks[job.label(rank)], own, _has_counts(job))
+            tasks[plan.label(rank)] = with_scores(tasks[plan.label(rank)], own, _has_counts(plan))
         notes = record.notes
         if not held_out:
             notes = (*notes, "There is no cross-validated error: no task here has enough rows to hold some out.")
@@ -230,36 +232,36 @@ class Fitter:
             trace=False,
             timeline=False,
         )
-        job = self._plan(lambda seat: plan_for_runner(config, 0, seat))
-        states = self._run_quietly(job)
+        plan = self._plan(lambda seat: plan_for_runner(config, 0, seat))
+        states = self._run_quietly(plan)
         predictions = {
             node.view.rank: _predict(node, state) for node, state in zip(self.backend.nodes, states, strict=True)
         }
-        datasets = {rank: job.dataset(rank) for rank in predictions}
+        datasets = {rank: plan.dataset(rank) for rank in predictions}
         pooled: Mapping[int, Mat] = {}
-        if not job.apart:
+        if not plan.apart:
             pooled = predict_pooled(
-                job, {rank: datasets.get(rank) or job.dataset(rank) for rank in range(config.ranks)}
+                plan, {rank: datasets.get(rank) or plan.dataset(rank) for rank in range(config.ranks)}
             )
         held_out = dict[int, HeldOut]()
         for rank, data in datasets.items():
             if len(data.test_y):
                 weights = data.weights.test.astype(np.float64) if data.weights else np.ones(len(data.test_y))
-                alone = predict_alone(job, data)
+                alone = predict_alone(plan, data)
                 held_out[rank] = HeldOut(true_targets(data), weights, predictions[rank], alone, pooled.get(rank))
         return held_out
 
-    def _run_quietly(self, job: Plan) -> Sequence[NodeState]:
-        outcome = Runner(job, self.backend, progress=False).run(judge=False)
+    def _run_quietly(self, plan: Plan) -> Sequence[NodeState]:
+        outcome = Runner(plan, self.backend, progress=False).run(judge=False)
         if outcome.stopped:
             raise TransportError("a further run of the fit has lost a rank. The fitted models are complete.")
         return outcome.states
 
 
-def _describe_large_weights(job: Plan) -> list[str]:
+def _describe_large_weights(plan: Plan) -> list[str]:
     """Return a note if weights may be those of a survey, and the loss has no residual variance that absorbs them."""
-    pool = job.pool
-    if pool.weights is None or not pool.schema or pool.schema.has_totals or not (pool.classes or _has_counts(job)):
+    pool = plan.pool
+    if pool.weights is None or not pool.schema or pool.schema.has_totals or not (pool.classes or _has_counts(plan)):
         return []
     if pool.weights.sum() < _LARGE_WEIGHT * max(int(np.count_nonzero(pool.weights)), 1):
         return []
@@ -293,8 +295,8 @@ def _warn_of_names(pool: Pool) -> list[str]:
     ]
 
 
-def _has_counts(job: Plan) -> bool:
-    return (job.config.task or {}).get("name") in COUNT_LOSSES
+def _has_counts(plan: Plan) -> bool:
+    return (plan.config.task or {}).get("name") in COUNT_LOSSES
 
 
 def _predict(node: Node, state: NodeState) -> Mat:
@@ -304,9 +306,9 @@ def _predict(node: Node, state: NodeState) -> Mat:
     return weighted_sum(shares, [task.predictions(model) for model in models])
 
 
-def _calibrate(job: Plan, node: Node, state: NodeState) -> tuple[float, ...]:
+def _calibrate(plan: Plan, node: Node, state: NodeState) -> tuple[float, ...]:
     """Return the conformity scores of a rank's test rows, ascending; none for classes."""
-    if not job.config.test or job.pool.classes:
+    if not plan.config.test or plan.pool.classes:
         return ()
-    targets = true_targets(job.dataset(node.view.rank))
-    return tuple(np.sort(conformity_scores(targets, _predict(node, state), _has_counts(job))).tolist())
+    targets = true_targets(plan.dataset(node.view.rank))
+    return tuple(np.sort(conformity_scores(targets, _predict(node, state), _has_counts(plan))).tolist())

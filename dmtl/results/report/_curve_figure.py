@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dmtl.results._summary import Curve, Summary
+from dmtl.results._summary import Curve, FitSummary
 from dmtl.results.report.figures import COLOURS, new_figure
 from dmtl.results.report.formatting import shorten
 from dmtl.results.report.lettering import add_fallback_fonts, literal
@@ -30,7 +30,7 @@ _FEW_VALUES = 2
 """A column with at most so many numbers is drawn as points, because nothing is known between them."""
 
 
-def curve_plot(summary: Summary) -> Figure:
+def curve_plot(summary: FitSummary) -> Figure:
     """Return bars of the most important columns, and their curves on one scale."""
     curves = summary.curves[:_MOST_CURVES]
     width = min(len(curves), _PANELS_IN_A_ROW)
@@ -58,7 +58,7 @@ def curve_plot(summary: Summary) -> Figure:
     return add_fallback_fonts(figure)
 
 
-def _draw_importance(axes: Axes, summary: Summary, curves: Sequence[Curve]) -> None:
+def _draw_importance(axes: Axes, summary: FitSummary, curves: Sequence[Curve]) -> None:
     rows = np.arange(len(curves))
     axes.barh(rows, [curve.importance for curve in curves], 0.7, color=_LIGHT_BLUE, label="with interactions")
     axes.barh(rows, [curve.curve_sd for curve in curves], 0.7, color=_BLUE, label="its curve alone")

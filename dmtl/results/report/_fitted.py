@@ -8,7 +8,7 @@ from typing import NamedTuple
 from dmtl._inputs.text import visible
 from dmtl.results._class_scores import ClassScores
 from dmtl.results._flagged import describe_flagged, read_model_summary
-from dmtl.results._summary import Summary as ModelSummary
+from dmtl.results._summary import FitSummary
 from dmtl.results.report.formatting import number
 from dmtl.results.report.reader import Run
 from dmtl.results.report.summary import difference
@@ -21,7 +21,7 @@ class Fitted(NamedTuple):
 
     name: str
     """The name of the run in the report."""
-    model: ModelSummary
+    model: FitSummary
 
     @property
     def gains(self) -> list[tuple[str, float]]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dmtl.core.errors import ResultsError
-from dmtl.results._summary import Effect, Summary, TaskSummary
+from dmtl.results._summary import Effect, FitSummary, TaskSummary
 from dmtl.results.report.figures import COLOURS, RED, new_figure
 from dmtl.results.report.formatting import shorten, significant
 from dmtl.results.report.lettering import add_fallback_fonts, literal
@@ -31,17 +31,17 @@ _VARYING = 0.25
 """An effect has a panel if its deviation between tasks is at least this share of its standard error."""
 
 
-def can_draw_forest(summary: Summary) -> bool:
+def can_draw_forest(summary: FitSummary) -> bool:
     """Return whether the data determine at least one population effect."""
     return any(effect.estimate is not None for effect in summary.effects)
 
 
-def forest_plot(summary: Summary) -> Figure:
+def forest_plot(summary: FitSummary) -> Figure:
     """Draw the population effects and the tasks' own effects with their 95 % intervals.
 
     Parameters
     ----------
-    summary : Summary
+    summary : FitSummary
         What ``Trained.summary`` returns.
 
     Returns
@@ -69,7 +69,7 @@ def forest_plot(summary: Summary) -> Figure:
     return add_fallback_fonts(figure)
 
 
-def _choose_effects(summary: Summary) -> list[int]:
+def _choose_effects(summary: FitSummary) -> list[int]:
     """Return the effects to draw: of many the clearest, and intercepts only if there is nothing else."""
     known = [index for index, effect in enumerate(summary.effects) if effect.estimate is not None]
     slopes = [index for index in known if not _is_intercept(summary.effects[index], summary)] or known
@@ -81,7 +81,7 @@ def _choose_effects(summary: Summary) -> list[int]:
     return sorted(sorted(slopes, key=clarity, reverse=True)[:_MOST_EFFECTS])
 
 
-def _is_intercept(effect: Effect, summary: Summary) -> bool:
+def _is_intercept(effect: Effect, summary: FitSummary) -> bool:
     """Return whether an effect is named as the first, but for its class; a column may be named "intercept" too."""
     return effect.name.partition(" (")[0] == summary.effects[0].name.partition(" (")[0]
 
@@ -92,7 +92,7 @@ def _figures(effects: Sequence[Effect | None]) -> np.ndarray:
     return np.array(rows, np.float64).reshape(-1, 3).T
 
 
-def _draw_population(axes: Axes, summary: Summary, indices: Sequence[int]) -> None:
+def _draw_population(axes: Axes, summary: FitSummary, indices: Sequence[int]) -> None:
     effects = [summary.effects[index] for index in indices]
     figures = _figures(effects)
     fitting = [task for task in summary.tasks if task.effects and not task.flagged]
@@ -135,7 +135,7 @@ def _describe(effect: Effect) -> str:
     return f"{significant(effect.estimate)}{interval}"
 
 
-def _choose_panels(summary: Summary, tasks: Sequence[TaskSummary]) -> list[tuple[str, Effect, np.ndarray]]:
+def _choose_panels(summary: FitSummary, tasks: Sequence[TaskSummary]) -> list[tuple[str, Effect, np.ndarray]]:
     """Return title, population effect and the tasks' figures of the level and of the effects that vary most."""
     deviations = summary.between.sd if summary.between else {}
     variation = {
@@ -155,7 +155,7 @@ def _choose_panels(summary: Summary, tasks: Sequence[TaskSummary]) -> list[tuple
     return panels
 
 
-def _draw_tasks(figure: SubFigure, summary: Summary, tasks: Sequence[TaskSummary]) -> None:
+def _draw_tasks(figure: SubFigure, summary: FitSummary, tasks: Sequence[TaskSummary]) -> None:
     from matplotlib.lines import Line2D
     from matplotlib.patches import Patch
 
