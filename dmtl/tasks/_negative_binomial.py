@@ -41,6 +41,12 @@ class NegativeBinomial(Poisson):
     Reference: J. Lawless, Negative binomial and mixed Poisson regression, Canadian Journal of Statistics, 1987.
     """
 
+    l2: float | str = 1e-3
+    """as for 'poisson'"""
+    batch: int = 0
+    """as for 'poisson'"""
+    bias: bool = True
+    """as for 'poisson'"""
     dispersion: float | str = AUTO
     """alpha, above 0; auto: estimated"""
     example: ClassVar[Mapping[str, Any]] = {"dispersion": 0.5}
