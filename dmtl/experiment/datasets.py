@@ -261,7 +261,7 @@ class Datasets:
 
     def _raw_stacks(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
         weighted = self.pool.weights is not None or self.pool.exposure is not None
-        if self.shift or weighted or not self._complete or is_sparse(self.pool.x):
+        if self.shift or weighted or not self.is_complete or is_sparse(self.pool.x):
             return
         for group in _group_by_key(ranks, [len(self.rows[rank]) for rank in ranks]):
             rows = np.array([self.rows[rank] for rank in group])
@@ -285,7 +285,7 @@ class Datasets:
     def _raw_data(self, rank: int) -> Dataset:
         data = self.unscaled(rank)
         self._agree_on_population()  # A process without gaps must join the collective call too.
-        if not self._complete and _has_gaps(data):
+        if not self.is_complete and _has_gaps(data):
             data = filled(data, self._filling(rank))
         return self.shift.shifted(data, rank, len(self.rows), self.config.seed) if self.shift else data
 
@@ -348,7 +348,7 @@ class Datasets:
         """A cached function from a rank to the known values of its training rows."""
 
         def describe(rank: int) -> KnownValues:
-            if not self._complete:
+            if not self.is_complete:
                 return describe_known(self.unscaled(rank).x)
             mean, variance = self._unscaled_statistics(rank)
             count = np.full(len(mean), np.count_nonzero(is_training(self.parts(rank))), np.float64)
@@ -364,7 +364,7 @@ class Datasets:
     @property
     def _has_population(self) -> bool:
         """Whether ranks exchange the means of their known values. It never depends on rows that others cannot see."""
-        return bool(self.pool.missing) or not (self.local_rows_only or self._complete)
+        return bool(self.pool.missing) or not (self.local_rows_only or self.is_complete)
 
     @once
     def _agree_on_population(self) -> Population | None:
@@ -383,13 +383,13 @@ class Datasets:
         return [KnownValues(*answer) for answer in self.allgather("known values", describe)]
 
     @cached_property
-    def _complete(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether no feature is missing."""
         return not np.isnan(entries(self.pool.x)).any()
 
     def scaling(self, rank: int) -> tuple[Scale, Vec | None]:
         """Return the scale of a rank's features, and the values that replace missing ones; see ``Plan.scaling``."""
-        is_filled = self.pool.missing or (not self._complete and _has_gaps(self.unscaled(rank)))
+        is_filled = self.pool.missing or (not self.is_complete and _has_gaps(self.unscaled(rank)))
         row = self._filling(rank) if is_filled else None
         if self.config.start_from:
             scale = self._earlier_scale(rank)
@@ -433,7 +433,7 @@ class Datasets:
         def is_measured(rank: int) -> Mask | bool:
             return True if not known or known[rank].count.all() else known[rank].count > 0
 
-        is_unchanged = self._complete and not self.shift
+        is_unchanged = self.is_complete and not self.shift
         local = self._unscaled_statistics if is_unchanged else self._measure(self._raw_data, lambda data: data.x)
         return self._gather("features", self.pool.x.shape[1], local, is_measured)
 

@@ -80,6 +80,8 @@ class Facts(msgspec.Struct, frozen=True):
     """whether all ranks aimed at the same model, so that this one serves for other tasks too"""
     has_sample: bool = False
     """whether a population that lacks some tasks is a random sample, and not that of the nearest ones"""
+    has_gaps: bool = False
+    """whether the process of this task has filled gaps in its features"""
 
 
 class Model(NamedTuple):

@@ -75,6 +75,7 @@ def _describe_model(plan: Plan, node: Node, models: Mat, shares: Vec, inference:
         ranks=plan.topology.size,
         one_model=trains_one_model(config.algorithm["name"], config.private),
         has_sample=config.algorithm.get("nearest") == 0 and true_format(config) >= FIRST_FORMAT_WITH_SAMPLES,
+        has_gaps=not data.is_complete,
     )
     own = None
     population = None

@@ -1,6 +1,6 @@
-"""Where the release of format 1 computed something wrong, and the line that tells the user so.
+"""Where an earlier release computed something wrong, and the line that tells the user so.
 
-Such a run goes on from its models with the corrected method. Every other run of that format reaches the models of its
+Such a run goes on from its models with the corrected method. Every other run reaches the models of its
 release. ``benchmarks/tools/stored_runs.py`` tries both on all methods.
 """
 
@@ -42,6 +42,11 @@ def correction(plan: Plan, node: Node | None = None) -> str:
 
     ``node`` is that of rank 0; None: it is made here, which a rank of an MPI job must not do alone.
     """
+    if plan.config.format == 4 and plan.config.algorithm["name"] == "mixed-model":
+        return (
+            "this run has format 4, whose effects could be biased and whose intervals too narrow. It finishes with "
+            "the corrected estimator, so its figures may differ from those of that version."
+        )
     if plan.config.format != 1 or not (faults := _list_faults(plan, node or plan.node(0))):
         return ""
     return (
