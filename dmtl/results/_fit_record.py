@@ -106,6 +106,8 @@ def read_fit_record(folder: Path, models: Mapping[str, Model]) -> FitRecord:
             notes += record.notes
             folds = record.folds
             format_number = record.format
+    if not tasks and any(model.population and model.facts.has_gaps for model in models.values()):
+        notes.append("The effects rest on filled gaps, which can bias them. 'dmtl fit' takes them from complete rows.")
     return FitRecord(
         format_number, folds, tuple(dict.fromkeys(notes)), {name: tasks[name] for name in models if name in tasks}
     )

@@ -10,6 +10,7 @@ from scipy.special import expit
 import dmtl
 from dmtl.api._fitting import runs
 from dmtl.api._fitting.complete_rows import choose_left_out
+from tests.support.commands import dmtl as command
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
@@ -107,3 +108,10 @@ def test_sites_that_are_too_small_to_send_change_nothing_for_the_others(tmp_path
 def test_large_weights_that_count_as_rows_get_a_note(loss, weight, has_note):
     summary = fit(confounded(loss).dropna().assign(w=weight), row_weights="w").summary()
     assert any("read as that number of rows" in note for note in summary.notes) == has_note
+
+
+def test_the_summary_of_a_run_says_that_its_effects_rest_on_filled_gaps(tmp_path):
+    confounded().to_csv(tmp_path / "t.csv", index=False)
+    data = f"{tmp_path / 't.csv'},task=site,target=y,missing=mean"
+    assert command("run", "--data", data, "--algorithm", "auto", "--out", str(tmp_path / "run")).code == 0
+    assert any("rest on filled gaps" in note for note in dmtl.load(tmp_path / "run").summary().notes)
