@@ -215,7 +215,7 @@ class MedianPull(Algorithm[State]):
         psi = state.psi
         others = inbox.messages[:, 0]
         present = inbox.valid & (view.weights[1:] > 0)
-        allowed = (mix.trust() * present).astype(np.float64)
+        allowed: Vec = (mix.trust() * present).astype(np.float64)
         if task.held_out_rows and allowed.any():
             allowed = drop_harmful(psi, others, allowed, task)
         blocks = _split_into_blocks(len(psi))
@@ -266,7 +266,8 @@ def _sample(length: int) -> NDArray[np.int64]:
     strata = np.arange(SAMPLE_LENGTH // RUN_LENGTH)
     golden_ratio = (1 + sqrt(5)) / 2
     starts = (strata + strata * golden_ratio % 1) * (length - RUN_LENGTH) / len(strata)
-    return (starts.astype(np.int64)[:, None] + np.arange(RUN_LENGTH)).ravel()
+    runs: NDArray[np.int64] = starts.astype(np.int64)[:, None] + np.arange(RUN_LENGTH)
+    return runs.ravel()
 
 
 def _centre(sampled: Vec) -> Vec:
