@@ -48,7 +48,7 @@ def lines(text: str) -> list[str]:
     """The commands of a block without comments, without programs behind a pipe, and without mpirun."""
     found = []
     for line in re.sub(r"\\\n\s*", "", text).splitlines():
-        if match := re.match(r"(?:mpirun (?:--oversubscribe )?-n (\d+) )?(dmtl [^#|]*|python -c .*)", line):
+        if match := re.match(r'(?:mpirun (?:--oversubscribe )?-n (\d+) )?(dmtl (?:"[^"]*"|[^#|])*|python -c .*)', line):
             found.append(match[2].strip() + (f" --ranks {match[1]}" if match[1] and "--ranks" not in line else ""))
     return found
 
