@@ -68,7 +68,7 @@ def test_a_rank_on_a_ring_loads_neither_networkx_nor_scipy():
 import sys
 from dmtl.experiment.config import load
 from dmtl.cli import start
-start.plan(load({"data": "synthetic", "algorithm": "gradient-tracking"}), 4).node(1)
+start.plan_for_runner(load({"data": "synthetic", "algorithm": "gradient-tracking"}), 4).node(1)
 print(sorted({"networkx", "scipy", "rich", "pandas", "torch"} & set(sys.modules)))
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)

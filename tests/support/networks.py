@@ -83,8 +83,9 @@ class Quadratic(Smooth, Proximable, Curved, Dual, Weighted, Likelihood):
         return Expansion(self.grad(w), self.hessian, np.ones((1, 1)))
 
     def _observations(self):
-        x = np.linalg.cholesky(self.hessian).T
-        return Observations("gaussian", x, x @ self.b, np.ones(self.dim), np.zeros(self.dim))
+        # Repeated rows show that there is no noise, so that the evidence chooses no ridge.
+        x = np.tile(np.linalg.cholesky(self.hessian).T / 2, (4, 1))
+        return Observations("gaussian", x, x @ self.b, np.ones(len(x)), np.zeros(len(x)))
 
     def alone(self):
         return self.b, 1.0
