@@ -33,7 +33,7 @@ from dmtl.core.errors import ConfigError, ResultsError, TransportError
 from dmtl.experiment.config import Config
 from dmtl.results._flagged import read_model_summary
 from dmtl.results._sites import Site, describe_sites, name_sites
-from dmtl.results.ending import Ending, read_ending
+from dmtl.results.ending import Ending, describe_folder, read_ending
 from dmtl.runtime.backend import AgreedError
 from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.mpi.stalls import LEAST_PATIENCE
@@ -105,10 +105,12 @@ def _say_closing_lines(closing: Closing, warnings: list[str], has_folder: bool, 
     ending = Ending()
     if has_folder and not quiet:
         ending = read_ending(folder, closing.ranks, closing.byzantine, closing.last_third, closing.judged)
-    for line in ending._replace(sites=tuple(warnings)).lines(None if quiet else folder):
+    for line in ending._replace(sites=tuple(warnings)).lines(None):
         say(*line)
     if has_folder:
         say_findings(folder, read_model_summary(folder, closing.method), quiet)
+    if not quiet:
+        say(describe_folder(folder))
 
 
 def _seconds(settings: Mapping[str, Any], key: str) -> float:

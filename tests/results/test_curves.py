@@ -169,8 +169,8 @@ def test_curves_and_importance_are_means_over_independent_columns(trained, curve
         assert np.sqrt(shares @ (centred**2).mean(axis=1)) == pytest.approx(curves[column].importance, rel=0.03)
 
 
-def test_one_model_file_gives_the_curves(trained):
-    assert summarise({"C": trained.model("C")}, FitRecord()).curves == trained.summary().curves
+def test_the_model_file_of_the_first_rank_gives_the_curves(trained):
+    assert summarise({"A": trained.model("A")}, FitRecord()).curves == trained.summary().curves
 
 
 def test_a_flag_names_the_column_of_a_wave_and_none_for_a_product(trained):

@@ -67,7 +67,7 @@ def test_the_advice_on_the_baseline_works_when_followed_and_gains_then_count_aga
     assert "fairer" not in final
 
 
-def test_a_real_report_has_one_table_then_the_answer_and_its_page_begins_with_answer_and_figure(tmp_path, capsys):
+def test_a_real_report_has_one_table_then_the_answer_and_its_page_begins_with_the_graph(tmp_path, capsys):
     pytest.importorskip("matplotlib")
     common = ["--data", "synthetic:rows=30,features=4", "--topology", "complete", "--ranks", "7", "--rounds", "12"]
     attack = ["--algorithm", "diffusion", "--byzantine", "1", "--attack", "constant:value=100"]
@@ -81,4 +81,4 @@ def test_a_real_report_has_one_table_then_the_answer_and_its_page_begins_with_an
     assert unscreened.startswith("0 of 6 honest ranks gain over alone, and 6 lose; nothing held the attack 'constant'")
     assert "'constant' was stopped: it could not get past the median screen (weight 0.00" in screened
     page = (tmp_path / "report.html").read_text("utf-8")
-    assert page.index("nothing held") < page.index("<img") < page.index("<table")
+    assert page.index("<img") < page.index("<table") < page.index("nothing held")
