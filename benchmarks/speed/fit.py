@@ -38,6 +38,13 @@ model <- if (given[3] == "logistic") glmer(given[2], rows, binomial) else lmer(g
 print(coef(summary(model)))
 """
 READ_AND_MULTIPLY = "import sys, pandas; x = pandas.read_csv(sys.argv[1]).to_numpy(); print(x.T @ x)"
+ACCOUNTANT = """
+import resource, subprocess, sys
+subprocess.run(sys.argv[1:], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=True)
+usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+print(usage.ru_utime + usage.ru_stime, usage.ru_maxrss)
+"""
+"""A small process starts each command, because the peak memory of a child begins at that of its parent."""
 LONGEST = 900
 """Seconds of one command."""
 
@@ -65,12 +72,9 @@ def draw_table(folder: Path, tasks: int, rows: int = 50, loss: str = "least-squa
 
 def measure(command: Sequence[object]) -> Cost:
     began = perf_counter()
-    words = ["timeout", str(LONGEST), *map(str, command)]
-    process = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    _, status, usage = os.wait4(process.pid, 0)
-    if status:
-        raise SystemExit(f"{' '.join(words)} has failed.")
-    return Cost(usage.ru_utime + usage.ru_stime, perf_counter() - began, usage.ru_maxrss / 1e6)
+    words = [sys.executable, "-S", "-c", ACCOUNTANT, "timeout", str(LONGEST), *map(str, command)]
+    seconds, kilobytes = map(float, subprocess.check_output(words).split())
+    return Cost(seconds, perf_counter() - began, kilobytes / 1e6)
 
 
 def measure_in_turns(turns: int, *commands: Sequence[object]) -> list[Cost]:
