@@ -9,6 +9,8 @@ Bates, Maechler, Bolker and Walker, "Fitting linear mixed-effects models using l
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import numpy as np
 
 from dmtl._mixed.marginal import estimate_mean, whiten
@@ -65,10 +67,12 @@ def _minimise(criterion: _Criterion, size: int) -> tuple[Mat, bool]:
     from scipy.optimize import minimize
 
     factor: Mat = np.eye(size)
-    for _ in range(MOST_STARTS):
-        start = np.arcsinh(factor[np.tril_indices(size)])
-        result = minimize(criterion, start, jac=True, method="L-BFGS-B", options={"ftol": 1e-14, "gtol": 1e-7})
-        factor = _make_factor(result.x, size)
+    for attempt in range(MOST_STARTS):
+        make_factor = _make_sinh_factor if attempt else _make_log_cholesky_factor
+        start = np.arcsinh(factor[np.tril_indices(size)]) if attempt else np.zeros(size * (size + 1) // 2)
+        options = {"ftol": 1e-14, "gtol": 1e-7}
+        result = minimize(criterion, start, (make_factor,), jac=True, method="L-BFGS-B", options=options)
+        factor = make_factor(result.x, size)[0]
         deviance, gradient, _ = criterion.evaluate(factor)
         # Try to add variance along the steepest direction, by steps of many lengths.
         values, vectors = np.linalg.eigh(gradient)
@@ -86,11 +90,24 @@ def _minimise(criterion: _Criterion, size: int) -> tuple[Mat, bool]:
     return factor, False
 
 
-def _make_factor(entries: Vec, size: int) -> Mat:
-    """Return L from its lower triangle. The hyperbolic sine is linear near zero, and reaches large variances soon."""
+def _make_log_cholesky_factor(entries: Vec, size: int) -> tuple[Mat, Mat]:
+    """Return L and its derivative by each entry, with logarithms on the diagonal. The first start uses this form."""
     factor = np.zeros((size, size))
-    factor[np.tril_indices(size)] = np.sinh(np.clip(entries, -LARGEST_ENTRY, LARGEST_ENTRY))
-    return factor
+    factor[np.tril_indices(size)] = entries
+    diagonal = np.exp(np.minimum(np.diagonal(factor), LARGEST_ENTRY - 1))
+    derivative = np.ones((size, size))
+    np.fill_diagonal(factor, diagonal)
+    np.fill_diagonal(derivative, diagonal)
+    return factor, derivative
+
+
+def _make_sinh_factor(entries: Vec, size: int) -> tuple[Mat, Mat]:
+    """Return the same for a restart. The hyperbolic sine is linear near zero, so a variance can grow from there."""
+    factor = np.zeros((size, size))
+    factor[np.tril_indices(size)] = entries
+    is_inside = np.abs(factor) < LARGEST_ENTRY
+    factor = np.sinh(np.clip(factor, -LARGEST_ENTRY, LARGEST_ENTRY))
+    return factor, np.hypot(1.0, factor) * is_inside
 
 
 class _Criterion:
@@ -111,12 +128,11 @@ class _Criterion:
         self.has_noise = design.has_noise
         self.least_squares = 1e-12 * scales.target_variance * self.dof
 
-    def __call__(self, entries: Vec) -> tuple[float, Vec]:
+    def __call__(self, entries: Vec, make_factor: Callable[[Vec, int], tuple[Mat, Mat]]) -> tuple[float, Vec]:
         size = self.random.shape[2]
-        factor = _make_factor(entries, size)
+        factor, derivative = make_factor(entries, size)
         deviance, gradient, _ = self.evaluate(factor)
-        by_entries = 2 * gradient @ factor * np.hypot(1.0, factor)
-        return deviance, by_entries[np.tril_indices(size)] * (np.abs(entries) < LARGEST_ENTRY)
+        return deviance, (2 * gradient @ factor * derivative)[np.tril_indices(size)]
 
     def evaluate(self, factor: Mat) -> tuple[float, Mat, float]:
         """Return the deviance, its gradient by the covariance L L' of the ``factor`` L, and the residual variance."""

@@ -75,6 +75,9 @@ def estimate_mean(rows: Whitened, weights: Vec, prior_variances: Vec) -> Mean:
     x = (rows.x * roots[:, None, None]).reshape(-1, rows.x.shape[2])
     covariance = invert(x.T @ x + np.diag(1 / prior_variances))
     value = covariance @ ((rows.y * roots[:, None]).ravel() @ x)
+    # One step of iterative refinement: with collinear columns, the product above loses about ten digits.
+    misfit = (rows.y * roots[:, None]).ravel() - x @ value
+    value += covariance @ (misfit @ x - value / prior_variances)
     residuals = rows.y - rows.x @ value
     return Mean(value, covariance, residuals, (residuals[:, None, :] @ rows.x)[:, 0])
 

@@ -13,6 +13,8 @@ from benchmarks.effects.certified import add_liars
 from benchmarks.effects.simulated_sites import Study, draw_plain, find_half_widths, fit_study, list_effects
 from dmtl._mixed import certificate, classical
 from dmtl._mixed.findings import Findings
+from dmtl._mixed.marginal import Whitened, estimate_mean
+from dmtl._mixed.population import UNDETERMINED
 from dmtl.core._inference import Flag
 
 
@@ -165,3 +167,11 @@ def test_a_swap_is_named_only_if_it_repairs_the_users_values():
     # Here only the standardised slopes are exchanged, which no swap of the columns does.
     other_slopes = np.where(site == 3, y + z @ [-3, 3], y)
     assert Findings(fit_study(Study(site, x, other_slopes, ()))).flags[0][3] == Flag.OUTLYING_SLOPE
+
+
+def test_the_mean_keeps_its_digits_if_the_levels_of_a_category_add_up_to_the_constant():
+    rng = np.random.default_rng(0)
+    x = np.column_stack((np.eye(3)[rng.integers(3, size=400)], np.ones(400)))
+    y = x @ [1.0, -0.5, 0.2, 0.7] + rng.normal(size=400)
+    mean = estimate_mean(Whitened(x[None], y[None]), np.ones(1), np.full(4, UNDETERMINED))
+    assert x @ mean.value == pytest.approx(x @ np.linalg.lstsq(x, y)[0], abs=1e-9)
