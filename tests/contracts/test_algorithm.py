@@ -117,6 +117,7 @@ class ByHand:
 
 
 @pytest.mark.parametrize("spec", ALGORITHMS)
+@pytest.mark.quick
 def test_a_run_that_is_saved_and_resumed_ends_like_a_whole_one(spec):
     tasks = quadratics(8)
     whole = run_nodes(network(GRAPHS["ring"], made(spec), tasks, stochastic=True), 9)
