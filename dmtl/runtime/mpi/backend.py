@@ -212,7 +212,7 @@ class MpiBackend(Connected):
             self._awaited = False
         else:
             self._depart()
-        if hasattr(self, "job") and self.plan.config.on_failure == "continue" and isinstance(error, Exception):
+        if hasattr(self, "plan") and self.plan.config.on_failure == "continue" and isinstance(error, Exception):
             why = f" {error}" if isinstance(error, DmtlError) else f"\n{''.join(traceback.format_exception(error))}"
             logging.getLogger("dmtl").error("dmtl: rank %d gives up:%s", self.comm.rank, why)
             os.kill(os.getpid(), signal.SIGKILL)  # An orderly exit without MPI_Finalize would end the whole job.
