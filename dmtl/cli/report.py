@@ -109,7 +109,8 @@ def _print_tables(
         output.print(fold_to_terminal(sentence, "  "))
     defences = {summary.name: summary.defence for summary in summaries if summary.defence}
     for name, defence in defences.items() if (everything and not grid_only) or len(defences) == 1 else ():
-        output.print(f"\ndefence of {name}\n{defence.format_table()}", soft_wrap=True)
+        title = in_lines(f"defence of {name}", most=output.width)
+        output.print(f"\n{title}\n{defence.format_table()}", soft_wrap=True)
     if grid_only:
         explain([COST, held_out_note(summaries)])
         output.print(f"{len(summaries)} runs: --json and the page of --html list them one by one.")

@@ -27,6 +27,7 @@ from dmtl.results.folder import replacing, writing
 from dmtl.runtime.mpi.watchdog import is_first
 from dmtl.runtime.mpi.world import launcher
 from dmtl.study._figures import draw
+from dmtl.study._former_stars import FIRST_FORMAT_WITH_T_TESTS, restore_former_stars
 from dmtl.study._results import GRID, Grid, Result, read_format, read_grid
 from dmtl.study.grid import Study, combinations, parse_over, read_study
 from dmtl.study.page import write_page
@@ -240,6 +241,8 @@ def report_study(
     single = {name: values[0] for name, values in partner.items()}
     layout = Layout(names, columns, metric, parse_over(where, "--where"), single, worst)
     table = summarise(results, grid.over, _choose_layout(grid, layout))
+    if read_format(path) < FIRST_FORMAT_WITH_T_TESTS:
+        table = restore_former_stars(table, results)
     print(formatted(table, form), end="")
     done = [runs[key] for key in grid.runs if key in runs]
     _say_reasons([one.why for one in done if one.why.startswith(DIVERGED)], False)

@@ -25,7 +25,9 @@ __all__ = [
     "Cell",
     "Layout",
     "Places",
+    "Row",
     "Table",
+    "find_sign",
     "interval",
     "measured",
     "paired_ratio",
@@ -94,6 +96,8 @@ class Table(NamedTuple):
     """whether some runs are missing, so that competitors have only what all of them have"""
     untested: Sequence[str] = ()
     """the algorithms on which none of the attacks had a way to act"""
+    has_former_stars: bool = False
+    """whether the best cells were tested over ranks, as before format 5"""
 
     @property
     def averaged(self) -> dict[str, Sequence[str]]:
@@ -131,7 +135,7 @@ def summarise(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     groups = defaultdict[tuple[Row, str], list[tuple[Row, str]]](list)
     for (row, column), by_value in candidates.items():
         groups[layout.group_of(row), column].append((row, column))
-        worst = max(by_value, key=lambda value: _sign(layout.metric) * np.mean([*by_value[value].values()]))
+        worst = max(by_value, key=lambda value: find_sign(layout.metric) * np.mean([*by_value[value].values()]))
         samples[row, column] = worst, by_value[worst]
     for group in groups.values():
         common = set.intersection(*(set(samples[place][1]) for place in group))
@@ -178,7 +182,7 @@ def places(table: Table) -> Places:
         ((row, column) for row in table.rows for column in table.columns if (row, column) not in table.cells), None
     ):
         raise ConfigError(f"{', '.join(missing[0])!r} has no results on {missing[1]!r}, so places cannot be compared.")
-    sign = _sign(table.layout.metric)
+    sign = find_sign(table.layout.metric)
     means = np.array([[sign * table.cells[row, column].mean for column in table.columns] for row in table.rows])
     found = rankdata(means, axis=0).mean(axis=1)
     count, sets = means.shape
@@ -250,7 +254,7 @@ def _measure(
     are honest in both. A run without a partner is left out.
     """
     partners = {(result.seed, *result.settings.values()): result.ranks for result in results}
-    worst = _sign(layout.metric) * np.inf
+    worst = find_sign(layout.metric) * np.inf
 
     def average(ranks: Ranks, chosen_ranks: Iterable[int]) -> float:
         return float(np.array([ranks[rank].get(layout.metric) for rank in chosen_ranks], float).mean())
@@ -275,7 +279,7 @@ def _measure(
             yield settings, seed, average(ranks, shared) - average(partner, shared)
 
 
-def _sign(metric: str) -> int:
+def find_sign(metric: str) -> int:
     """Return 1 for a metric of which less is better, and -1 for the others."""
     return -1 if metric.endswith("r2") else 1
 
@@ -292,7 +296,9 @@ def _find_best(seeds: Mapping[tuple[Row, str], Sequence[float]], metric: str) ->
     """Return the place of the best cell, if it is better than each other one beyond chance."""
     from scipy.stats import t
 
-    errors = {place: _sign(metric) * np.array(values) for place, values in seeds.items() if np.isfinite(values).all()}
+    errors = {
+        place: find_sign(metric) * np.array(values) for place, values in seeds.items() if np.isfinite(values).all()
+    }
     if len(errors) < 2:
         return None
     best = min(errors, key=lambda place: errors[place].mean())

@@ -46,7 +46,10 @@ def legend(table: Table, escaped: Callable[[str], str] = texts.visible) -> str:
     if any(cell.best for cell in table.cells.values()):
         shared = " and ".join(layout.group_of(layout.rows))
         rivals = f" with the same {escaped(shared)}" if shared else ""
-        sentences.append(f"*: better than all others in its column{rivals} (paired t-test over seeds, Holm; p < 0.05).")
+        test = "Wilcoxon's test over ranks" if table.has_former_stars else "paired t-test over seeds"
+        sentences.append(f"*: better than all others in its column{rivals} ({test}, Holm; p < 0.05).")
+        if table.has_former_stars:
+            sentences.append("That test of an earlier release takes ranks as independent, and gives too many stars.")
     return " ".join(sentences)
 
 

@@ -213,6 +213,22 @@ def test_a_study_keeps_its_runs_and_adds_comparable_ones(enter, release):
     assert [row["loss"] for row in now["rows"]] == pytest.approx([row["loss"] for row in was["rows"]])
 
 
+@pytest.mark.parametrize(("number", "stars"), [(4, ["1", "0"]), (5, ["0", "0"])])
+def test_a_stored_study_keeps_the_stars_of_its_format(enter, number, stars):
+    """One method is better at every rank, which satisfies Wilcoxon's test, but its lead differs between two seeds."""
+    enter(LATER[-1], "study")
+    grid = json.loads(Path("study/study.json").read_text())
+    runs = [json.loads(line) for line in Path("study/runs.jsonl").read_text().splitlines()]
+    for run in runs:
+        settings = grid["runs"][run["key"]]
+        for row in run["rows"]:
+            row["test_rmse"] = 1.0 + (settings["algorithm"] != "local") * (0.1 + settings["seed"] + row["rank"] / 100)
+    Path("study/runs.jsonl").write_text("".join(f"{json.dumps(run)}\n" for run in runs))
+    Path("study/study.json").write_text(json.dumps({**grid, "format": number}))
+    lines = dmtl("report", "study", "--format", "csv").stdout.splitlines()
+    assert [line.split(",")[-1] for line in lines[1:]] == stars
+
+
 @pytest.mark.parametrize("release", LATER)
 def test_a_pickled_estimator_predicts_the_same(enter, release):
     enter(release, "estimator.pickle")

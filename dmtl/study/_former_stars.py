@@ -1,0 +1,44 @@
+"""The stars of a study that began before format 5, which keeps the table that its release showed."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+import numpy as np
+
+from dmtl.study._results import Result
+from dmtl.study.statistics import LEVEL, Row, Table, find_sign
+
+__all__ = ["FIRST_FORMAT_WITH_T_TESTS", "restore_former_stars"]
+
+FIRST_FORMAT_WITH_T_TESTS = 5
+
+
+def restore_former_stars(table: Table, results: Sequence[Result]) -> Table:
+    """Return the table with stars by Wilcoxon's test over all ranks, if an earlier release could show that table."""
+    from scipy.stats import wilcoxon
+
+    layout = table.layout
+    if layout.where or layout.against or layout.worst or len(layout.rows) != 1:
+        return table
+    sign = find_sign(layout.metric)
+    errors = defaultdict[tuple[Row, str], dict[tuple[object, ...], float]](dict)
+    for result in results:
+        place = (result.settings[layout.rows[0]],), result.settings.get(layout.columns, "")
+        run = (result.seed, *(result.settings[name] for name in table.others))
+        for rank, metrics in result.ranks.items():
+            errors[place][*run, rank] = sign * float(np.array(metrics[layout.metric], float))
+    cells = {place: cell._replace(best=False) for place, cell in table.cells.items()}
+    for column in table.columns:
+        places = [place for place in errors if place[1] == column and np.isfinite(cells[place].mean)]
+        if len(places) < 2:
+            continue
+        best, *rivals = sorted(places, key=lambda place: sign * cells[place].mean)
+        chances = []
+        for rival in rivals:
+            differences = [error - errors[best][pair] for pair, error in errors[rival].items() if pair in errors[best]]
+            chances.append(wilcoxon(differences, alternative="greater").pvalue if any(differences) else 1.0)
+        corrected = np.sort(chances) * np.arange(len(chances), 0, -1)
+        cells[best] = cells[best]._replace(best=bool(corrected.max() < 1 - LEVEL))
+    return table._replace(cells=cells, has_former_stars=True)
