@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 import numpy as np
@@ -40,6 +40,8 @@ class Collective(ABC):
         """``rank`` is the number of this process, and ``size`` that of all."""
         self.rank, self.size = rank, size
         self._known: dict[str, list[bytes]] = {}
+        self.listings: dict[tuple[str, str], Any] = {}
+        """What this process has found under a path with some settings. A second plan need not read it again."""
 
     @abstractmethod
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
@@ -73,6 +75,7 @@ class OwnRanks:
     def __init__(self, collective: Collective, process: NDArray[np.int64] | None = None) -> None:
         """``process`` (n,) has the process of each rank; None: each process is the rank of its number."""
         self._collective = collective
+        self.listings = collective.listings
         self.process = np.arange(collective.size) if process is None else process
         self.size = len(self.process)
         self.ranks: tuple[int, ...] = tuple(np.flatnonzero(self.process == collective.rank).tolist())

@@ -64,10 +64,13 @@ def own_pool(
     ``min_count`` is that of ``File``, with 0 where it depends on whether all ranks find the same files.
     """
 
-    @cache
     def list_path(at: Path) -> _Listing:
-        files, notes = files_of(at, how)
-        return _Listing(files, tuple(sorted(files or _tasks_in(at, how), key=name_order)), notes)
+        key = (str(at), repr(how))
+        if key not in own.listings:
+            files, notes = files_of(at, how)
+            own.listings[key] = _Listing(files, tuple(sorted(files or _tasks_in(at, how), key=name_order)), notes)
+        listing: _Listing = own.listings[key]
+        return listing
 
     listings = _list_together(own, path_of, list_path, Gate(min_count or MIN_COUNT))
     first = listings[own.ranks[0]]
