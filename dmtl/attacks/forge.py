@@ -123,11 +123,11 @@ class _Ascending(Rushing):
         """Return the length of the step for all targets. The copy plays target ``index``, whose place is forged too."""
         rehearsed = np.empty((len(is_honest), *own.shape), own.dtype)
         rehearsed[is_honest] = honest - honest[index] + own
-        place = np.flatnonzero(is_honest)[index]
+        target_row = np.flatnonzero(is_honest)[index]
         for length in STEPS:
-            rehearsed[place] = own + length * step
-            rehearsed[~is_honest] = rehearsed[place]
-            if self.method._rehearse(self.state, rehearsed)[place] >= ENOUGH:
+            rehearsed[target_row] = own + length * step
+            rehearsed[~is_honest] = rehearsed[target_row]
+            if self.method._rehearse(self.state, rehearsed)[target_row] >= ENOUGH:
                 break
         return length
 

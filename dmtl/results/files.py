@@ -221,7 +221,7 @@ def read_events(log: Log) -> tuple[list[dict[str, Any]], int]:
 
 def _seconds_before(start: Mapping[str, Any], events: Sequence[Mapping[str, Any]]) -> float:
     """Return the seconds that a rank had run for before a start, at the last evaluation up to the resumed round."""
-    if start.get("resumed") is None or start.get("seconds") is None:  # Earlier versions have added them already.
+    if start.get("resumed") is None or start.get("seconds") is None:  # A log without them has the total in each event.
         return 0.0
     known = [event for event in events if event["event"] == "round" and event["round"] <= start["resumed"]]
     return float(known[-1].get("seconds") or 0.0) if known else 0.0

@@ -195,13 +195,13 @@ def _add_legend(figure: Figure, title: str) -> None:
 
 def _draw_places(table: Table, width: float) -> Figure:
     """Draw the mean places over data sets; a bar joins those whose difference may be chance."""
-    found = places(table)
-    names, means = list(found.mean), list(found.mean.values())
+    ranking = places(table)
+    names, means = list(ranking.mean), list(ranking.mean.values())
     groups = [
         (first, last)
         for first in range(len(means))
-        for last in [max(place for place in range(len(means)) if means[place] - means[first] < found.critical)]
-        if last > first and (first == 0 or means[last] - means[first - 1] >= found.critical)
+        for last in [max(place for place in range(len(means)) if means[place] - means[first] < ranking.critical)]
+        if last > first and (first == 0 or means[last] - means[first - 1] >= ranking.critical)
     ]
     figure = new_figure(width, 0.6 + 0.2 * len(names) + 0.08 * len(groups))
     axes = figure.add_subplot()

@@ -25,16 +25,16 @@ def restore_former_stars(table: Table, results: Sequence[Result]) -> Table:
     sign = find_sign(layout.metric)
     errors = defaultdict[tuple[Row, str], dict[tuple[object, ...], float]](dict)
     for result in results:
-        place = (result.settings[layout.rows[0]],), result.settings.get(layout.columns, "")
+        position = (result.settings[layout.rows[0]],), result.settings.get(layout.columns, "")
         run = (result.seed, *(result.settings[name] for name in table.others))
         for rank, metrics in result.ranks.items():
-            errors[place][*run, rank] = sign * float(np.array(metrics[layout.metric], float))
-    cells = {place: cell._replace(best=False) for place, cell in table.cells.items()}
+            errors[position][*run, rank] = sign * float(np.array(metrics[layout.metric], float))
+    cells = {position: cell._replace(best=False) for position, cell in table.cells.items()}
     for column in table.columns:
-        places = [place for place in errors if place[1] == column and np.isfinite(cells[place].mean)]
-        if len(places) < 2:
+        positions = [position for position in errors if position[1] == column and np.isfinite(cells[position].mean)]
+        if len(positions) < 2:
             continue
-        best, *rivals = sorted(places, key=lambda place: sign * cells[place].mean)
+        best, *rivals = sorted(positions, key=lambda position: sign * cells[position].mean)
         chances = []
         for rival in rivals:
             differences = [error - errors[best][pair] for pair, error in errors[rival].items() if pair in errors[best]]

@@ -123,9 +123,9 @@ def summarise(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     candidates = defaultdict[tuple[Row, str], dict[str, _Sample]](lambda: defaultdict(dict))
     counted = list(_measure(chosen, results, layout))
     for settings, seed, value in counted:
-        place = tuple(settings[name] for name in layout.rows), settings.get(layout.columns, "")
+        position = tuple(settings[name] for name in layout.rows), settings.get(layout.columns, "")
         pair = (seed, *(settings[name] for name in others if name != layout.worst))
-        candidates[place][settings.get(layout.worst, "")][pair] = value
+        candidates[position][settings.get(layout.worst, "")][pair] = value
     if not candidates:
         raise ConfigError(
             "the table would be empty: no run with these settings has results. 'dmtl study' says which runs it left "
@@ -138,16 +138,16 @@ def summarise(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
         worst = max(by_value, key=lambda value: find_sign(layout.metric) * np.mean([*by_value[value].values()]))
         samples[row, column] = worst, by_value[worst]
     for group in groups.values():
-        common = set.intersection(*(set(samples[place][1]) for place in group))
+        common = set.intersection(*(set(samples[position][1]) for position in group))
         seeds = {}
-        for place in group:
-            worst, sample = samples[place]
+        for position in group:
+            worst, sample = samples[position]
             partial |= 0 < len(common) < len(sample)
-            seeds[place] = _average_by_seed({pair: sample[pair] for pair in sample if pair in common or not common})
+            seeds[position] = _average_by_seed({pair: sample[pair] for pair in sample if pair in common or not common})
             diverged = [value for value in sample.values() if np.isinf(value)]
-            cells[place] = interval(diverged[:1] or seeds[place])._replace(worst=worst)
+            cells[position] = interval(diverged[:1] or seeds[position])._replace(worst=worst)
             if diverged:
-                del seeds[place]
+                del seeds[position]
         if common and (best := _find_best(seeds, layout.metric)):
             cells[best] = cells[best]._replace(best=True)
     orders = [[*over[name], ALONE, ""] for name in layout.rows]
@@ -293,16 +293,18 @@ def _average_by_seed(sample: _Sample) -> list[float]:
 
 
 def _find_best(seeds: Mapping[tuple[Row, str], Sequence[float]], metric: str) -> tuple[Row, str] | None:
-    """Return the place of the best cell, if it is better than each other one beyond chance."""
+    """Return the position of the best cell, if it is better than each other one beyond chance."""
     from scipy.stats import t
 
     errors = {
-        place: find_sign(metric) * np.array(values) for place, values in seeds.items() if np.isfinite(values).all()
+        position: find_sign(metric) * np.array(values)
+        for position, values in seeds.items()
+        if np.isfinite(values).all()
     }
     if len(errors) < 2:
         return None
-    best = min(errors, key=lambda place: errors[place].mean())
-    differences = np.array([errors[place] - errors[best] for place in errors if place != best])
+    best = min(errors, key=lambda position: errors[position].mean())
+    differences = np.array([errors[position] - errors[best] for position in errors if position != best])
     count = differences.shape[1]
     if count < 2 or not differences.any(axis=1).all():
         return None
