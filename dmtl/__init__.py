@@ -1,7 +1,7 @@
 """Multi-task learning without a master.
 
 The names below are loaded when they are first used: ``import dmtl`` costs no more than Python itself, because a
-thousand ranks import it from one file system at the same time. Pieces are in the packages of their kind:
+thousand ranks import it from one file system at the same time. Components are in the packages of their kind:
 ``dmtl.algorithms.Diffusion``, ``dmtl.screens.Median``, ``dmtl.attacks.SignFlip`` ...
 """
 

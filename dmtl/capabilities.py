@@ -1,6 +1,6 @@
-"""Deprecated: the optional abilities of pieces in the first release, as protocols for ``isinstance``.
+"""Deprecated: the optional abilities of components in the first release, as protocols for ``isinstance``.
 
-A piece now declares an ability by its base class. Each name here warns with its own successor.
+A component now declares an ability by its base class. Each name here warns with its own successor.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ FOLDERS = (
 )
 """a folder imports from itself and from those before it"""
 APART = {"screens", "attacks", "algorithms", "tasks"}
-"""kinds of pieces that know nothing of each other"""
+"""kinds of components that know nothing of each other"""
 IMPURE = {"os", "pathlib", "time", "logging", "json", "mpi4py", "matplotlib", "torch"}
 NOT_OURS = ("os._exit", "._make", "layer._buffers", "layer._parameters")
 """attributes of libraries that have the name of a private one of dmtl"""
@@ -92,7 +92,7 @@ def test_the_core_knows_nothing_of_the_former_interface_and_no_module_imports_by
 
 
 def test_no_modules_import_each_other_in_a_circle():
-    """Imports inside functions and for type checkers count. A listing names its pieces for the latter only."""
+    """Imports inside functions and for type checkers count. A listing names its components for the latter only."""
     listings = {name for name, path in modules().items() if path.name == "__init__.py"}
     graph = {name: own(path, typing=name not in listings) - {name} for name, path in modules().items()}
     TopologicalSorter(graph).prepare()

@@ -187,11 +187,11 @@ class Final(NamedTuple):
     """(rank, neighbour, entry of the tasks' covariance) as the ranks report them"""
 
 
-def network(made: Tasks, piece: Any, steps: int) -> Final:
+def network(made: Tasks, method: Any, steps: int) -> Final:
     """Run a method on the small world for as many rounds as ``steps`` of FISTA take."""
     graph = SmallWorld(k=4, p=0.3).graph(T, 1)
     topology, info = metropolis(graph), graph_info(graph)
-    algorithm = piece.on_graph(info)
+    algorithm = method.on_graph(info)
     nodes = [Node(topology.view(rank), task, algorithm, Average()) for rank, task in enumerate(made.tasks)]
     states = run_nodes(nodes, info.diameter + steps * len(info.roots))
     reported = []

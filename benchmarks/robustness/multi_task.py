@@ -215,10 +215,10 @@ def bound(cases: list[Case], screen: GateCapAnchor, attack: str) -> float:
 
 def candidates(name: str) -> list[Any]:
     """Return the screens of that name, with the settings that are tried."""
-    piece = find("screen", name)
-    known = {field.name: field.default for field in fields(piece)}
+    component = find("screen", name)
+    known = {field.name: field.default for field in fields(component)}
     grid = GRIDS.get(name) or {key: [1, 2, 3] for key in ("b", "f") if key in known}
-    return [piece(**dict(zip(grid, values, strict=True))) for values in product(*grid.values())]
+    return [component(**dict(zip(grid, values, strict=True))) for values in product(*grid.values())]
 
 
 def held_rows(screen: Any) -> int:

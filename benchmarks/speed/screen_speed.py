@@ -47,7 +47,7 @@ Cell = dict[str, Any]
 
 
 def settings(kind: str, name: str, k: int, d: int) -> dict[str, Any]:
-    """Return the settings of a piece: a budget of k // 4, and defaults."""
+    """Return the settings of a component: a budget of k // 4, and defaults."""
     given: dict[str, Any] = {}
     for field in fields(find(kind, name)):
         if field.name in ("f", "b"):
@@ -60,17 +60,19 @@ def settings(kind: str, name: str, k: int, d: int) -> dict[str, Any]:
 
 
 def call_of(kind: str, name: str, k: int, d: int) -> Callable[[Mat, Vec], Any]:
-    """Return the piece as a function of rows and weights; raises ConfigError if it is left out."""
-    piece = find(kind, name)(**settings(kind, name, k, d))
-    if piece.needs_held_out or piece.needs_byzantine:
-        raise ConfigError("judges on held-out data" if piece.needs_held_out else "needs to know the Byzantine ranks")
-    if piece.least_neighbours() > k:
-        raise ConfigError(f"needs {piece.least_neighbours()} neighbours")
+    """Return the component as a function of rows and weights; raises ConfigError if it is left out."""
+    component = find(kind, name)(**settings(kind, name, k, d))
+    if component.needs_held_out or component.needs_byzantine:
+        raise ConfigError(
+            "judges on held-out data" if component.needs_held_out else "needs to know the Byzantine ranks"
+        )
+    if component.least_neighbours() > k:
+        raise ConfigError(f"needs {component.least_neighbours()} neighbours")
     here, task = view(k), harness.Quadratic(np.zeros(d))
     if kind == "pre-screen":
-        return lambda rows, weights: piece(rows, weights, task, here)
-    memory = piece.init(task, here)
-    return lambda rows, weights: piece(rows, weights, memory, task, here)
+        return lambda rows, weights: component(rows, weights, task, here)
+    memory = component.init(task, here)
+    return lambda rows, weights: component(rows, weights, memory, task, here)
 
 
 def view(k: int) -> View:
@@ -87,34 +89,34 @@ def draw(k: int, d: int, dtype: str) -> tuple[Mat, Vec]:
     return rows, np.full(1 + k, 1 / (1 + k), dtype)
 
 
-def in_turn(pieces: list[Callable[[], object]], repeats: int, seconds: float) -> list[list[float]]:
-    """Return the seconds per call of each piece in each repeat.
+def in_turn(functions: list[Callable[[], object]], repeats: int, seconds: float) -> list[list[float]]:
+    """Return the seconds per call of each function in each repeat.
 
-    A piece is called as often as fits in ``seconds``, and once at least. The first one changes from repeat to repeat,
-    so that a drift of the machine favours none.
+    A function is called as often as fits in ``seconds``, and once at least. The first one changes from repeat to
+    repeat, so that a drift of the machine favours none.
     """
-    calls = [max(1, int(seconds / max(once(piece, 1), 1e-9))) for piece in pieces]
+    calls = [max(1, int(seconds / max(once(function, 1), 1e-9))) for function in functions]
     found = []
     for repeat in range(repeats):
-        order = [(repeat + turn) % len(pieces) for turn in range(len(pieces))]
-        taken = {index: once(pieces[index], calls[index]) for index in order}
-        found.append([taken[index] for index in range(len(pieces))])
+        order = [(repeat + turn) % len(functions) for turn in range(len(functions))]
+        taken = {index: once(functions[index], calls[index]) for index in order}
+        found.append([taken[index] for index in range(len(functions))])
     return found
 
 
-def once(piece: Callable[[], object], calls: int) -> float:
+def once(function: Callable[[], object], calls: int) -> float:
     """Return the processor seconds per call, which other jobs disturb less than the time of the clock."""
     start = process_time()
     for _ in range(calls):
-        piece()
+        function()
     return (process_time() - start) / calls
 
 
-def extra(piece: Callable[[], object]) -> int:
+def extra(function: Callable[[], object]) -> int:
     """Return the largest memory of a call in bytes, beyond what was in use before; its answer included."""
     tracemalloc.start()
     before = tracemalloc.get_traced_memory()[0]
-    piece()
+    function()
     most = tracemalloc.get_traced_memory()[1] - before
     tracemalloc.stop()
     return most
@@ -129,16 +131,16 @@ def measure(kind: str, name: str, k: int, d: int, dtype: str, options: argparse.
         call()
     except ConfigError as error:
         return cell | {"left_out": str(error).rstrip(".")}
-    pieces: list[Callable[[], object]] = [partial(np.add.reduce, rows, axis=0), call]
+    functions: list[Callable[[], object]] = [partial(np.add.reduce, rows, axis=0), call]
     cell["bytes"] = extra(call)
     other: Peer | None = peer(name, rows, k // 4) if options.byzfl else None
     if other is not None and other.left_out:
         cell["peer_left_out"] = other.left_out
     elif other is not None:
-        pieces.append(other.call)
+        functions.append(other.call)
         cell["peer_bytes"] = extra(other.call)
         cell["apart"] = float(np.max(np.abs(other.answer(other.call()) - answer(call()))))
-    cell["seconds"] = in_turn(pieces, options.repeats, options.seconds)
+    cell["seconds"] = in_turn(functions, options.repeats, options.seconds)
     return cell
 
 
@@ -153,7 +155,7 @@ def worker(options: argparse.Namespace) -> None:
     for k in options.neighbours:
         for d in options.dims:
             for dtype in options.dtypes:
-                for kind, name in options.pieces:
+                for kind, name in options.components:
                     harness.say(f"{name}: k={k}, d={d:,}, {dtype} ...")
                     print(json.dumps(measure(kind, name, k, d, dtype, options)), flush=True)
 
@@ -185,12 +187,12 @@ def main() -> None:
     parser.add_argument("--dims", type=int, nargs="+", default=[100_000, 1_000_000])
     parser.add_argument("--dtypes", nargs="+", choices=["float32", "float64"], default=["float32", "float64"])
     parser.add_argument("--repeats", type=int, default=7)
-    parser.add_argument("--seconds", type=float, default=0.02, help="duration of one timed piece, of one call at least")
+    parser.add_argument("--seconds", type=float, default=0.02, help="time for each function, one call at least")
     parser.add_argument("--byzfl", metavar="PYTHON", help="interpreter of an environment that has byzfl")
     parser.add_argument("--json", metavar="FILE", help="write all single times to this file")
     parser.add_argument("--worker", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
-    options.pieces = [piece for piece in everything if not options.screens or piece[1] in options.screens]
+    options.components = [(kind, name) for kind, name in everything if not options.screens or name in options.screens]
     if options.worker:
         return worker(options)
     load = harness.load()

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import numpy as np
 
-from dmtl.algorithms import PIECES
+from dmtl.algorithms import COMPONENTS
 from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError
 from dmtl.core.types import Mat
 from dmtl.runtime.simulated import run_nodes
@@ -80,7 +80,7 @@ def main() -> None:
     flags.add_argument("--rounds", type=int, default=1000)
     flags.add_argument("--jobs", type=int, default=1)
     given = flags.parse_args()
-    names = given.methods or [*filter(sends_vectors, PIECES["algorithm"]), *MORE]
+    names = given.methods or [*filter(sends_vectors, COMPONENTS["algorithm"]), *MORE]
     one = partial(row, graphs=given.graphs, compressors=given.compressors, rounds=given.rounds)
     with ProcessPoolExecutor(given.jobs) as pool:
         rows = list(pool.map(one, names))

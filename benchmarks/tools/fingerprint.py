@@ -92,16 +92,16 @@ GIVEN = {
     "near": "radius=2",
     "random-regular": "d=3",
 }
-"""settings of pieces without defaults, or whose defaults have no effect in so few rounds"""
+"""settings of components without defaults, or whose defaults have no effect in so few rounds"""
 
 
 def specs(kind: str) -> list[str]:
-    """Return the specifications of all pieces of a kind."""
+    """Return the specifications of all components of a kind."""
     return [f"{name}:{GIVEN[name]}" if name in GIVEN else name for name in names(kind)] + [*VARIANTS.get(kind, ())]
 
 
 def one_of(options: Sequence[Any], spec: str) -> Any:
-    """Return the option of that piece, which stays the same when other pieces are added."""
+    """Return the option of that component, which stays the same when other components are added."""
     return options[zlib.crc32(spec.encode()) % len(options)]
 
 
@@ -175,8 +175,8 @@ def links() -> Iterator[Settings]:
     yield {"topology": "file:florentine", "ranks": 15}
     yield from ({"topology": "ring", "weights": weights} for weights in names("weights"))
     one_peer = {"topology": "exponential:directed=true", "weights": "uniform"}
-    for piece in ("activation:p=0.5", "matching", "one-peer-exponential"):
-        yield {"time_varying": piece, **(one_peer if piece.startswith("one") else {})}
+    for spec in ("activation:p=0.5", "matching", "one-peer-exponential"):
+        yield {"time_varying": spec, **(one_peer if spec.startswith("one") else {})}
     for compressor in names("compressor"):
         for attack in (None, "alie", "two-faced"):
             groups = [{"count": 1, "attack": attack}] if attack else []

@@ -2,8 +2,8 @@
 
     python benchmarks/tools/random_configurations.py --count 20000 --seed 1
 
-Pieces and their settings are drawn from the registry, and the other settings from ``Config``, so new ones are covered
-without a change here. Values are sensible, extreme or of the wrong type. A run has a few rounds on a few rows.
+Components and their settings are drawn from the registry, and the other settings from ``Config``, so new ones are
+covered without a change here. Values are sensible, extreme or of the wrong type. A run has a few rounds on a few rows.
 A failure is an exception that is no ``DmtlError``, a warning of numpy, too much time or too much memory. Each distinct
 one is printed with its number and the smallest command found that reproduces it.
 """
@@ -45,7 +45,7 @@ from dmtl.cli.start import start
 from dmtl.core.errors import DivergedError, DmtlError
 from dmtl.experiment.config import Config
 from dmtl.experiment.registry import BUILTIN, find, names
-from dmtl.experiment.specs import PIECES, make, settings
+from dmtl.experiment.specs import NESTED_KINDS, make, settings
 from dmtl.results import recorder
 
 Settings = dict[str, Any]
@@ -92,8 +92,8 @@ class Draw:
         """Return a value for a setting with this type."""
         if self.chance(self.strange):
             return self.one_of(STRANGE if self.chance(0.7) else WRONG)
-        if hint in PIECES:
-            return self.piece(PIECES[hint])
+        if hint in NESTED_KINDS:
+            return self.draw_component(NESTED_KINDS[hint])
         options = typing.get_args(hint) or (hint,)
         if typing.get_origin(hint) is typing.Literal:
             return self.one_of(options)
@@ -106,9 +106,9 @@ class Draw:
             return float(self.one_of([0.0, 0.01, 0.1, 0.1, 0.3, 0.5, 0.9, 1.0, 2.0, 10.0]))
         return self.one_of([*SCHEDULES, *STRENGTHS, "2", "0.1", "2x2", "3x2"])
 
-    def piece(self, kind: str) -> Settings:
-        """Return the spec of a piece; one that is wrong by itself is mostly drawn again."""
-        spec = self._piece(kind)
+    def draw_component(self, kind: str) -> Settings:
+        """Return the spec of a component; one that is wrong by itself is mostly drawn again."""
+        spec = self._draw_component(kind)
         for _ in range(9):
             try:
                 made = make(kind, spec)
@@ -118,16 +118,16 @@ class Draw:
             except Exception:  # the run will show it
                 if self.chance(self.strange):
                     break
-                spec = self._piece(kind)
+                spec = self._draw_component(kind)
         return spec
 
-    def _piece(self, kind: str) -> Settings:
+    def _draw_component(self, kind: str) -> Settings:
         name = self.one_of(names(kind))
         if (name == "torch" or (kind == "data" and name not in SMALL)) and not self.chance(0.003):  # they take long
             name = names(kind)[-2]
         spec: Settings = {"name": name, **SMALL.get(name, {})}
-        piece = find(kind, name)
-        given = fields(piece) if is_dataclass(piece) else ()
+        component = find(kind, name)
+        given = fields(component) if is_dataclass(component) else ()
         needed = {field.name for field in given if field.default is field.default_factory is MISSING}
         for key, hint in settings(kind, name).items():
             if key in needed or self.chance(0.15):
@@ -144,8 +144,8 @@ class Draw:
         for _ in range(self.one_of([1, 1, 2])):
             placed = {"ranks": self.ranks_of(1)} if self.chance(0.3) else {"count": self.one_of([1, 1, 2, 3])}
             kinds = self.one_of([["attack"], ["attack"], ["poison"], ["attack", "poison"]])
-            pieces = {kind: self.piece(kind) for kind in kinds}
-            groups.append({**placed, **pieces})
+            components = {kind: self.draw_component(kind) for kind in kinds}
+            groups.append({**placed, **components})
         return groups
 
     def forms(self) -> Settings:
@@ -172,17 +172,21 @@ class Draw:
         """Return the settings of a run."""
         given: Settings = {
             "rounds": self.one_of([1, 2, 2, 3, 3, 3, 3, 12]),
-            "data": self.piece("data"),
+            "data": self.draw_component("data"),
             "ranks": self.ranks,
         }
-        given |= {"topology": self.piece("topology"), "algorithm": self.piece("algorithm"), "force": self.chance(0.8)}
+        given |= {
+            "topology": self.draw_component("topology"),
+            "algorithm": self.draw_component("algorithm"),
+            "force": self.chance(0.8),
+        }
         if given["data"]["name"] == "synthetic":
             given["data"].setdefault("classes", self.one_of([0, 0, 2]))
         if self.chance(0.2):
-            given["task"] = self.piece("task")
+            given["task"] = self.draw_component("task")
         if self.chance(0.6):
-            given["screen"] = [self.piece("pre-screen") for _ in range(self.one_of([0, 0, 1, 2]))]
-            given["screen"].append(self.piece("screen") if self.chance(0.95) else {"name": "auto"})
+            given["screen"] = [self.draw_component("pre-screen") for _ in range(self.one_of([0, 0, 1, 2]))]
+            given["screen"].append(self.draw_component("screen") if self.chance(0.95) else {"name": "auto"})
         if self.chance(0.5):
             given["byzantine"] = self.byzantine()
         forms = self.forms()
@@ -190,7 +194,9 @@ class Draw:
             if key in (*given, *LEFT_OUT, "screen", "byzantine") or not self.chance(0.05):
                 continue
             kind = key.replace("_", "-")
-            given[key] = forms[key] if key in forms else self.piece(kind) if kind in BUILTIN else self.value(hint)
+            given[key] = (
+                forms[key] if key in forms else self.draw_component(kind) if kind in BUILTIN else self.value(hint)
+            )
         for key in given:
             if self.chance(self.strange / 10):
                 given[key] = self.one_of(WRONG + STRANGE)

@@ -68,7 +68,7 @@ VARIANTS = (
 
 
 def cases() -> Iterator[str]:
-    """Yield the arguments of runs, for the pieces of the dmtl on the path."""
+    """Yield the arguments of runs, for the components of the dmtl on the path."""
     try:
         registry = import_module("dmtl.experiment.registry")
     except ImportError:

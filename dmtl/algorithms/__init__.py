@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from dmtl.core.lazy import lazy
 from dmtl.legacy.members import with_former_members
 
-PIECES = {
+COMPONENTS = {
     "algorithm": {
         "aligned-mtl": "task_weights.aligned_mtl:AlignedMTL",
         "amtl": "coupled.amtl:AMTL",
@@ -169,5 +169,5 @@ if TYPE_CHECKING:
     from dmtl.algorithms.task_weights.uncertainty_weighted import UncertaintyWeighted as UncertaintyWeighted
     from dmtl.algorithms.task_weights.upgrad import UPGrad as UPGrad
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, PIECES)
+    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS)
     __getattr__ = with_former_members(__getattr__)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.lazy import lazy
 
-PIECES = {
+COMPONENTS = {
     "attack": {
         "alie": "alie:ALIE",
         "backdoor": "_teaching:Backdoor",
@@ -104,4 +104,4 @@ if TYPE_CHECKING:
     from dmtl.attacks.uniform_noise import UniformNoise as UniformNoise
     from dmtl.attacks.zero_sum import ZeroSum as ZeroSum
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, PIECES)
+    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS)

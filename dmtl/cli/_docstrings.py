@@ -1,7 +1,7 @@
-"""Reads the manual page of a piece from its source: the docstring, the settings, and the string after each setting.
+"""Reads the manual page of a component from its source: the docstring, the settings, and the string after each setting.
 
-Python drops those strings, so they are read from the syntax tree. That works even for a piece whose module cannot be
-imported because a package is missing.
+Python drops those strings, so they are read from the syntax tree. That works even for a component whose module cannot
+be imported because a package is missing.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any, NamedTuple, TypeAlias
 
 from dmtl.core.errors import unknown
 from dmtl.experiment.registry import find, kinds, where
-from dmtl.experiment.specs import PIECES, describe, settings
+from dmtl.experiment.specs import NESTED_KINDS, describe, settings
 
 __all__ = ["WRITTEN", "Page", "Setting", "kind_of", "read", "rewrap"]
 
@@ -30,7 +30,7 @@ WRITTEN = 112
 
 
 class Setting(NamedTuple):
-    """One setting of a piece."""
+    """One setting of a component."""
 
     name: str
     type: str
@@ -48,13 +48,13 @@ class Setting(NamedTuple):
 
 
 class Page(NamedTuple):
-    """What the source of a piece says about it."""
+    """What the source of a component says about it."""
 
     kind: str
     name: str
     doc: str
     settings: tuple[Setting, ...]
-    piece: Any
+    component: Any
     """the class or function; None if it cannot be imported"""
     error: str
     """why it cannot be imported"""
@@ -91,7 +91,7 @@ def rewrap(text: str, most: int) -> str:
 
 
 def kind_of(text: str) -> str:
-    """Return the kind of pieces that a singular or plural names; raise ConfigError if there is none."""
+    """Return the kind of components that a singular or plural names; raise ConfigError if there is none."""
     if text in ("loss", "losses"):
         return "task"
     for kind in kinds():
@@ -101,29 +101,29 @@ def kind_of(text: str) -> str:
 
 
 def read(kind: str, name: str) -> Page:
-    """Return the page of one piece; raise ConfigError for an unknown kind or name."""
+    """Return the page of one component; raise ConfigError for an unknown kind or name."""
     location = where(kind, name)
     try:
-        piece = find(kind, name)
+        component = find(kind, name)
     except Exception as error:  # A third-party module may raise anything at import.
         source = _source_of_module(location)
         doc = (ast.get_docstring(source) if source else None) or ""
         return Page(kind, name, doc, tuple(_settings_in(source)), None, str(error))
-    doc = inspect.getdoc(piece) or ""
-    return Page(kind, name, doc, tuple(_settings_of(kind, name, piece)), piece, "")
+    doc = inspect.getdoc(component) or ""
+    return Page(kind, name, doc, tuple(_settings_of(kind, name, component)), component, "")
 
 
-def _settings_of(kind: str, name: str, piece: Any) -> Iterator[Setting]:
-    """Yield the settings of an imported piece."""
+def _settings_of(kind: str, name: str, component: Any) -> Iterator[Setting]:
+    """Yield the settings of an imported component."""
     hints = settings(kind, name)
-    docs = {setting.name: setting.doc for setting in _settings_in(_source_of(piece))}
-    for field in dataclasses.fields(piece) if hints else ():
+    docs = {setting.name: setting.doc for setting in _settings_in(_source_of(component))}
+    for field in dataclasses.fields(component) if hints else ():
         default = field.default if field.default_factory is dataclasses.MISSING else field.default_factory()
         required = default is dataclasses.MISSING
         if required:
             default = None
         if dataclasses.is_dataclass(default) and not isinstance(default, type):
-            default = describe(PIECES[hints[field.name]], default)["name"]
+            default = describe(NESTED_KINDS[hints[field.name]], default)["name"]
         yield Setting(field.name, _type_name(hints[field.name]), required, default, docs.get(field.name, ""))
 
 
@@ -160,12 +160,12 @@ def _string(statement: ast.stmt | None) -> str:
     return ""
 
 
-def _source_of(piece: Any) -> Definition | None:
+def _source_of(component: Any) -> Definition | None:
     try:
-        tree = ast.parse(dedent(inspect.getsource(piece)))
+        tree = ast.parse(dedent(inspect.getsource(component)))
     except (OSError, TypeError):  # It is installed without its source.
         return None
-    return _definition(tree, piece.__name__)
+    return _definition(tree, component.__name__)
 
 
 def _source_of_module(location: str) -> Definition | None:

@@ -122,11 +122,11 @@ def _run_lines(plan: Plan, shares: Sequence[Share]) -> list[Line]:
     if len({share.message for share in shares}) > 1:
         warnings.append("ranks differ in the shape of their messages and cannot exchange them. Use equal features.")
     keys = ("data", "partition", "shift", "features", "task", "algorithm")
-    pieces = {key: getattr(config, key) for key in keys}
+    components = {key: getattr(config, key) for key in keys}
     absolute = describe("algorithm", plan.absolute_method)
     return [
         Line("ranks", len(shares), str(len(shares))),
-        *(Line(key, spec, str(spec["name"])) for key, spec in pieces.items() if spec),
+        *(Line(key, spec, str(spec["name"])) for key, spec in components.items() if spec),
         *([Line("notes", list(plan.notes), "\n".join(plan.notes))] if plan.notes else []),
         *([] if plan.absolute_method is plan.method else [Line("absolute_strengths", absolute, spec_text(absolute))]),
         *_data_lines(plan, shares),

@@ -70,7 +70,7 @@ def _print_overview() -> None:
 
 def _list_options(page: Page) -> list[str] | None:
     """Return the options that a method accepts; None if it cannot be imported or needs settings."""
-    return accepted(page.name) if page.piece else None
+    return accepted(page.name) if page.component else None
 
 
 def _print_methods(with_options: bool) -> None:
@@ -104,7 +104,7 @@ def _format_options(page: Page) -> str:
 
 
 def _read_pages(kind: str) -> list[Page]:
-    """Return the pages of all pieces of a kind; for topologies, the bundled graphs too."""
+    """Return the pages of all components of a kind; for topologies, the bundled graphs too."""
     pages = [read(kind, name) for name in names(kind)]
     if kind == "topology":
         sources = bundled_sources()

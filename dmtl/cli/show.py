@@ -1,4 +1,4 @@
-"""``dmtl show``: the manual page of a piece, made from its docstring and settings."""
+"""``dmtl show``: the manual page of a component, made from its docstring and settings."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ import click
 
 from dmtl.cli._console import print_table, width
 from dmtl.cli._docstrings import Page, Setting, kind_of, read, rewrap
+from dmtl.core._component import Component
 from dmtl.core.errors import unknown
-from dmtl.core.piece import Piece
 from dmtl.core.types import Needs
 from dmtl.experiment.accepted import accepted, recovery_of
 from dmtl.experiment.families import family_of, is_recommended
@@ -55,7 +55,7 @@ OPTIONS = {
     "screen": "--topology complete --screen {}",
     "task": "--loss {}",
 }
-"""options of ``dmtl run`` that use a piece, where these are not --KIND NAME"""
+"""options of ``dmtl run`` that use a component, where these are not --KIND NAME"""
 
 _NO_OPTION = "no screen, compression, lossy links or own loop"
 
@@ -64,7 +64,7 @@ _NEIGHBOURS = (4, 8, 16)
 
 
 def print_page(name: str, kind: str | None) -> None:
-    """Print the manual page of a piece; without a kind, the pages of all pieces of that name."""
+    """Print the manual page of a component; without a kind, the pages of all components of that name."""
     if is_place(name):
         _print(read(kind_of(kind or "task"), name))
         return
@@ -73,7 +73,7 @@ def print_page(name: str, kind: str | None) -> None:
         kind = kind or "topology"
     chosen = [kind_of(kind)] if kind else [each for each in kinds() if name in names(each)]
     if not chosen:
-        raise unknown("piece", name, {other for each in kinds() for other in names(each)})
+        raise unknown("component", name, {other for each in kinds() for other in names(each)})
     for number, each in enumerate(chosen):
         if number:
             click.echo()
@@ -81,11 +81,12 @@ def print_page(name: str, kind: str | None) -> None:
 
 
 def example(page: Page) -> str:
-    """Return a command that runs a piece with the settings of its ``example``.
+    """Return a command that runs a component with the settings of its ``example``.
 
     A required setting without an example value stands in capitals, for the user to replace.
     """
-    given = dict(page.piece.example) if inspect.isclass(page.piece) and issubclass(page.piece, Piece) else {}
+    has_example = inspect.isclass(page.component) and issubclass(page.component, Component)
+    given = dict(page.component.example) if has_example else {}
     missing = {setting.name: setting.name.upper() for setting in page.settings if setting.required}
     spec = spec_text({"name": page.name, **missing, **given})
     kind = page.kind
@@ -116,16 +117,16 @@ def _default_text(default: Any) -> str:
 
 
 def properties(page: Page) -> list[tuple[str, str]]:
-    """Return what a piece states beside its settings."""
-    if page.piece is None:
+    """Return what a component states beside its settings."""
+    if page.component is None:
         return [("error", page.error)]
     if page.kind == "algorithm":
-        needs = _read_attribute(page.piece, "needs")
+        needs = _read_attribute(page.component, "needs")
         if isinstance(needs, Needs):
             needs = "\n".join(text for flag, text in NEEDS.items() if flag in needs) or "nothing"
         return [*([] if is_place(page.name) else _standing(page)), ("needs", needs)]
     if page.kind == "attack":
-        knowledge, rushing = (_read_attribute(page.piece, name) for name in ("knowledge", "rushing"))
+        knowledge, rushing = (_read_attribute(page.component, name) for name in ("knowledge", "rushing"))
         if isinstance(rushing, bool):
             rushing = "yes: it receives the messages of a round before it sends" if rushing else "no"
         return [("knowledge", KNOWLEDGE.get(knowledge, knowledge)), ("rushing", rushing)]
@@ -145,10 +146,10 @@ def _standing(page: Page) -> list[tuple[str, str]]:
 
 def _capacity(page: Page) -> list[tuple[str, str]]:
     """Return what a screen needs and withstands with the settings of its ``example``."""
-    given = dict(page.piece.example)
+    given = dict(page.component.example)
     if any(setting.required and setting.name not in given for setting in page.settings):
         return []
-    screen = page.piece(**given)
+    screen = page.component(**given)
     least = screen.least_neighbours()
     withstood = [screen.capacity(neighbours) for neighbours in _NEIGHBOURS]
     rows = [("least neighbours", str(least))] if least else []
@@ -158,11 +159,11 @@ def _capacity(page: Page) -> list[tuple[str, str]]:
     return rows
 
 
-def _read_attribute(piece: type[Any], name: str) -> Any:
-    """Return an attribute that all instances of a piece share; the docstring of one that depends on the settings."""
-    if isinstance(inspect.getattr_static(piece, name), property):
-        return _first_line(inspect.getattr_static(piece, name))
-    return getattr(object.__new__(piece), name)  # Some settings may have no default, so none is given.
+def _read_attribute(component: type[Any], name: str) -> Any:
+    """Return an attribute that all instances of a component share, or its docstring if it depends on settings."""
+    if isinstance(inspect.getattr_static(component, name), property):
+        return _first_line(inspect.getattr_static(component, name))
+    return getattr(object.__new__(component), name)  # Some settings may have no default, so none is given.
 
 
 def _first_line(documented: Any) -> str:

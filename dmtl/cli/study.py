@@ -343,7 +343,7 @@ def _group(sentences: Iterable[str]) -> Iterator[tuple[int, str, str]]:
 
 
 def _find_incompatibility(raw: Mapping[str, Any]) -> str:
-    """Return why pieces do not go together; empty if they do. Raises ConfigError for wrong input."""
+    """Return why components do not go together; empty if they do. Raises ConfigError for wrong input."""
     try:
         plan(load(raw)).node(0)
     except CompatibilityError as error:

@@ -10,12 +10,12 @@ from typing import Any, get_args
 import numpy as np
 from numpy.typing import ArrayLike
 
+from dmtl.core._component import default
 from dmtl.core._summary import Conduct, Forgery, Rehearsal, Relay, Summary
 from dmtl.core.arrays import Block, Mat, Vec
 from dmtl.core.attack import Attack
 from dmtl.core.errors import ConfigError
 from dmtl.core.messages import Inbox, View
-from dmtl.core.piece import default
 from dmtl.core.random import Purpose, stream
 from dmtl.core.task import Task
 

@@ -14,13 +14,13 @@ from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast
 
 import numpy as np
 
+from dmtl.core._component import Component, default
 from dmtl.core._inference import Inference
 from dmtl.core._joint import GatherHashes, JointRounds
 from dmtl.core._mix import Mix
 from dmtl.core._needs import Needs, Recovery
 from dmtl.core.arrays import Block, Mat, Vec
 from dmtl.core.messages import Inbox, View
-from dmtl.core.piece import Piece, default
 from dmtl.core.schedules import Schedule
 from dmtl.core.task import Task
 
@@ -38,7 +38,7 @@ class ModelState(Protocol):
 S = TypeVar("S", bound=ModelState)
 
 
-class Method(Piece, ABC):
+class Method(Component, ABC):
     """The properties of a method that follow from its settings alone, before there is a graph or a task."""
 
     __slots__ = ()

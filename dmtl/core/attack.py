@@ -8,17 +8,17 @@ from typing import Any
 
 from numpy.typing import NDArray
 
+from dmtl.core._component import Component, default
 from dmtl.core._summary import Conduct
 from dmtl.core.algorithm import Algorithm
 from dmtl.core.arrays import Block, Mat
 from dmtl.core.messages import Inbox, View
-from dmtl.core.piece import Piece, default
 from dmtl.core.task import Task
 
 __all__ = ["Attack", "ProtocolAttack"]
 
 
-class Attack(Piece, ABC):
+class Attack(Component, ABC):
     """The base class of attacks, which replace the messages of a Byzantine rank.
 
     A Byzantine rank runs the honest method too. The attack receives the honest messages and returns a separate message

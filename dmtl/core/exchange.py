@@ -6,8 +6,8 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from dmtl.core._component import default
 from dmtl.core.messages import Inbox, Outbox
-from dmtl.core.piece import default
 
 __all__ = ["Exchange", "LostEdge"]
 

@@ -15,19 +15,22 @@ __all__ = ["lazy"]
 
 
 def lazy(
-    package: str, pieces: Mapping[str, Mapping[str, str]], **others: Iterable[str]
+    package: str, components: Mapping[str, Mapping[str, str]], **others: Iterable[str]
 ) -> tuple[Callable[[str], Any], Callable[[], list[str]], list[str]]:
     """Return ``__getattr__``, ``__dir__`` and ``__all__`` for a package.
 
-    ``pieces`` maps each kind and command-line name to ``module:class``, the module being one of the package. ``others``
-    are further names by module.
+    ``components`` maps each kind and command-line name to ``module:class``, the module being one of the package.
+    ``others`` are further names by module.
     """
     modules = {name: module for module, names in others.items() for name in names}
-    for paths in pieces.values():
+    for paths in components.values():
         # The class name is enough: a command-line name such as ``trimmed-mean`` is no attribute.
         modules |= {name: module for module, _, name in (path.partition(":") for path in paths.values())}
+    get_former = vars(sys.modules[package]).get("__getattr__")  # The loader of a package with former names sets it.
 
     def load(name: str) -> Any:
+        if name not in modules and get_former:
+            return get_former(name)
         if name not in modules:
             raise AttributeError(f"module {package!r} has no attribute {name!r}")
         value = getattr(import_module(f"{package}.{modules[name]}"), name)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from abc import abstractmethod
 from typing import NamedTuple
 
+from dmtl.core._component import default
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Mat, Vec
-from dmtl.core.piece import default
 from dmtl.core.task import Task
 
 __all__ = ["Expansion", "Likelihood"]

@@ -8,13 +8,13 @@ from typing import ClassVar
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
+from dmtl.core._component import Component, default
 from dmtl.core.arrays import Mask, Mat, Vec
-from dmtl.core.piece import Piece, default
 
 __all__ = ["Compressor", "TimeVarying"]
 
 
-class TimeVarying(Piece, ABC):
+class TimeVarying(Component, ABC):
     """The base class of time-varying graphs. Each is a pure function of the round, so ranks need not coordinate."""
 
     __slots__ = ()
@@ -67,7 +67,7 @@ class TimeVarying(Piece, ABC):
         return None
 
 
-class Compressor(Piece, ABC):
+class Compressor(Component, ABC):
     """The base class of compressors, which encode vectors in fewer bytes.
 
     Decoding must give the same bits on both ends of a link. The encoding must end with a floating-point number, so that

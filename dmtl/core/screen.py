@@ -11,9 +11,9 @@ from typing import Any, ClassVar, Literal, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._component import Component, default
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.messages import Mixed, View
-from dmtl.core.piece import Piece, default
 from dmtl.core.task import Task
 
 __all__ = ["Bound", "PreScreen", "Screen"]
@@ -30,7 +30,7 @@ class Bound(NamedTuple):
     """A distance in the units of the model."""
 
 
-class _Rule(Piece, ABC):
+class _Rule(Component, ABC):
     """The properties that both screens and pre-screens declare."""
 
     __slots__ = ()

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from dmtl.core._component import default
 from dmtl.core.arrays import Vec
-from dmtl.core.piece import default
 from dmtl.core.task import Task
 
 __all__ = ["Solved"]

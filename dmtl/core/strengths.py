@@ -8,9 +8,9 @@ from dataclasses import fields, is_dataclass, replace
 from types import MappingProxyType
 from typing import Any, ClassVar, TypeVar
 
+from dmtl.core._component import Component
 from dmtl.core.arrays import Mat
 from dmtl.core.errors import ConfigError
-from dmtl.core.piece import Piece
 
 __all__ = ["Scaled", "Strength", "absolute", "amount", "check_strength", "is_relative"]
 
@@ -23,10 +23,10 @@ Friedman, Hastie and Tibshirani, "Regularization paths for generalized linear mo
 Statistical Software 33, 2010 (for the lasso).
 """
 
-P = TypeVar("P", bound=Piece)
+P = TypeVar("P", bound=Component)
 
 
-class Scaled(Piece):
+class Scaled(Component):
     """A component whose strengths may be relative, because they multiply norms that can make parameters exactly 0."""
 
     __slots__ = ()
@@ -51,7 +51,7 @@ def amount(strength: Strength) -> float:
     return strength
 
 
-def check_strength(piece: str, strength: Strength, name: str = "strength") -> None:
+def check_strength(method: str, strength: Strength, name: str = "strength") -> None:
     """Raise ConfigError unless a strength is a finite, non-negative number or percentage."""
     try:
         value = _share(strength) if isinstance(strength, str) else strength
@@ -59,18 +59,18 @@ def check_strength(piece: str, strength: Strength, name: str = "strength") -> No
         value = math.nan
     if not (math.isfinite(value) and value >= 0):
         raise ConfigError(
-            f"'{piece}' has {name}={strength}. {name} is a finite number of at least 0, or a percentage such as 10%."
+            f"'{method}' has {name}={strength}. {name} is a finite number of at least 0, or a percentage such as 10%."
         )
 
 
-def is_relative(piece: Piece) -> bool:
+def is_relative(component: Component) -> bool:
     """Return whether a component, or a component among its settings, has a relative strength."""
-    return bool(_relative(piece, "dual_norms") or _relative(piece, "norms")) or any(
-        map(is_relative, _pieces(piece).values())
+    return bool(_relative(component, "dual_norms") or _relative(component, "norms")) or any(
+        map(is_relative, _get_nested(component).values())
     )
 
 
-def absolute(piece: P, gradients: Mat, models: Callable[[], Mat] | None = None) -> P:
+def absolute(component: P, gradients: Mat, models: Callable[[], Mat] | None = None) -> P:
     """Return a copy of a component with every relative strength converted to a number.
 
     ``gradients`` (d, n) has a column for each task: the gradient of its loss at the point where the intercepts are
@@ -79,26 +79,27 @@ def absolute(piece: P, gradients: Mat, models: Callable[[], Mat] | None = None) 
     0, because no task gains from any other model. ``models`` returns the models (d, n) to which ``Scaled.norms``
     refers.
     """
-    penalised = piece.penalised(gradients) if isinstance(piece, Scaled) else gradients
-    numbers = {name: share * norm(penalised) for name, (share, norm) in _relative(piece, "dual_norms").items()}
+    penalised = component.penalised(gradients) if isinstance(component, Scaled) else gradients
+    numbers = {name: share * norm(penalised) for name, (share, norm) in _relative(component, "dual_norms").items()}
     if models:
-        numbers |= {name: share * norm(models()) for name, (share, norm) in _relative(piece, "norms").items()}
-    pieces = {name: absolute(part, penalised) for name, part in _pieces(piece).items() if is_relative(part)}
-    changed: Any = piece
-    return replace(changed, **numbers, **pieces) if numbers or pieces else piece
+        numbers |= {name: share * norm(models()) for name, (share, norm) in _relative(component, "norms").items()}
+    inner = {name: absolute(part, penalised) for name, part in _get_nested(component).items() if is_relative(part)}
+    changed: Any = component
+    return replace(changed, **numbers, **inner) if numbers or inner else component
 
 
-def _relative(piece: Piece, kind: str) -> dict[str, tuple[float, Callable[[Mat], float]]]:
+def _relative(component: Component, kind: str) -> dict[str, tuple[float, Callable[[Mat], float]]]:
     """Return the fraction and the norm of each relative strength that is listed in the attribute ``kind``."""
-    norms = getattr(piece, kind) if isinstance(piece, Scaled) else {}
-    given = {name: getattr(piece, name) for name in norms}
+    norms = getattr(component, kind) if isinstance(component, Scaled) else {}
+    given = {name: getattr(component, name) for name in norms}
     return {name: (_share(value), norms[name]) for name, value in given.items() if isinstance(value, str)}
 
 
-def _pieces(piece: Any) -> dict[str, Piece]:
+def _get_nested(component: Any) -> dict[str, Component]:
     """Return the settings that are themselves components."""
-    given = {field.name: getattr(piece, field.name) for field in fields(piece)} if is_dataclass(piece) else {}
-    return {name: value for name, value in given.items() if isinstance(value, Piece)}
+    settings = fields(component) if is_dataclass(component) else ()
+    given = {field.name: getattr(component, field.name) for field in settings}
+    return {name: value for name, value in given.items() if isinstance(value, Component)}
 
 
 def _share(text: str) -> float:

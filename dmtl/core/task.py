@@ -15,9 +15,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from dmtl.core._component import Component, default
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.errors import ConfigError
-from dmtl.core.piece import Piece, default
 
 __all__ = [
     "Clipping",
@@ -49,7 +49,7 @@ class Layer(NamedTuple):
 _NO_LAYERS: Mapping[str, Layer] = MappingProxyType({})
 
 
-class Task(Piece, ABC):
+class Task(Component, ABC):
     """The base class of tasks: a rank's local data, behind a loss on one flat parameter vector.
 
     A subclass sets `dim` and implements `loss` and `grad`. Methods that need more, such as a Lipschitz constant or a
@@ -273,7 +273,7 @@ class Task(Piece, ABC):
         return 0.0
 
 
-class TaskSettings(Piece, ABC):
+class TaskSettings(Component, ABC):
     """The settings of a task, which are the same on all ranks. `build` binds them to a rank's data."""
 
     __slots__ = ()

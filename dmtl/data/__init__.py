@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.lazy import lazy
 
-PIECES = {
+COMPONENTS = {
     "data": {
         "chem97": "schools:Chem97",
         "digits": "digits:Digits",
@@ -93,5 +93,5 @@ if TYPE_CHECKING:
     from dmtl.data.watch import Watch as Watch
 else:
     __getattr__, __dir__, __all__ = lazy(
-        __name__, PIECES, pool=("Data", "Dataset", "FeatureMap", "Partition", "Poison", "Pool", "Shift")
+        __name__, COMPONENTS, pool=("Data", "Dataset", "FeatureMap", "Partition", "Poison", "Pool", "Shift")
     )

@@ -1,4 +1,4 @@
-"""The piece ``--features auto``. A run fits its dictionary to the marginals on which the ranks agree."""
+"""The component ``--features auto``. A run fits its dictionary to the marginals on which the ranks agree."""
 
 from __future__ import annotations
 

@@ -19,10 +19,10 @@ SHARE = 179
 """1797 images among ten tasks"""
 
 
-def _read(piece: str) -> tuple[Mat, Vec]:
+def _read(source: str) -> tuple[Mat, Vec]:
     """Return (1797, 64) pixels in [0, 1] and (1797,) digits."""
     # read from its file: importing scikit-learn takes a second on each rank, this a tenth
-    path = installed_file(piece, "scikit-learn", "sklearn", "datasets/data/digits.csv.gz")
+    path = installed_file(source, "scikit-learn", "sklearn", "datasets/data/digits.csv.gz")
     table = np.loadtxt(path, delimiter=",")
     return table[:, :-1] / 16, table[:, -1].copy()
 

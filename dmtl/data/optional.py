@@ -12,27 +12,27 @@ from dmtl.core.errors import ConfigError
 __all__ = ["installed_file", "missing", "optional_module"]
 
 
-def missing(piece: str, package: str, extra: str = "data") -> ConfigError:
+def missing(source: str, package: str, extra: str = "data") -> ConfigError:
     """Return the error for data whose package is not installed."""
-    return ConfigError(f"data {piece!r} needs {package}: pip install 'dmtl[{extra}]'.")
+    return ConfigError(f"data {source!r} needs {package}: pip install 'dmtl[{extra}]'.")
 
 
-def optional_module(piece: str, package: str, name: str, extra: str = "data") -> Any:
+def optional_module(source: str, package: str, name: str, extra: str = "data") -> Any:
     """Import module ``name`` of an optional package; raise ConfigError if it is not installed."""
     try:
         return import_module(name)
     except ImportError as error:
-        raise missing(piece, package, extra) from error
+        raise missing(source, package, extra) from error
 
 
-def installed_file(piece: str, package: str, name: str, path: str) -> Path:
+def installed_file(source: str, package: str, name: str, path: str) -> Path:
     """Return a file of the installed package ``name``, without importing the package, which may take a second."""
     spec = find_spec(name)
     if spec is None or not spec.submodule_search_locations:
-        raise missing(piece, package)
+        raise missing(source, package)
     place = Path(spec.submodule_search_locations[0], path)
     if not place.is_file():
         raise ConfigError(
-            f"data {piece!r}: the installed {package} has no file {path!r}. Install another version of it."
+            f"data {source!r}: the installed {package} has no file {path!r}. Install another version of it."
         )
     return place

@@ -1,4 +1,4 @@
-"""Data before and after they are divided among the ranks, and the base classes of the pieces that make them."""
+"""Data before and after they are divided among the ranks, and the base classes of the components that make them."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from typing import ClassVar, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._component import Component
 from dmtl.core.errors import ConfigError
-from dmtl.core.piece import Piece
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.tables.schema import Schema
@@ -159,7 +159,7 @@ class Dataset:
     """(m,) the group of each training row, if the rows of a group share a random intercept"""
 
 
-class Data(Piece, ABC):
+class Data(Component, ABC):
     """A source of a pool."""
 
     __slots__ = ()
@@ -192,7 +192,7 @@ class Data(Piece, ABC):
         return self.load_ranks(OwnRanks(seat), arranged)
 
 
-class Partition(Piece, ABC):
+class Partition(Component, ABC):
     """A division of a pool among the ranks."""
 
     __slots__ = ()
@@ -202,7 +202,7 @@ class Partition(Piece, ABC):
         """Return the row numbers of each rank, ascending: disjoint, none empty."""
 
 
-class FeatureMap(Piece, ABC):
+class FeatureMap(Component, ABC):
     """New features computed from the old ones row by row; it depends on no data, so all ranks have the same."""
 
     __slots__ = ()
@@ -212,7 +212,7 @@ class FeatureMap(Piece, ABC):
         """Return the map of rows (m, columns) to rows (m, q); raise ConfigError where q is too large."""
 
 
-class Shift(Piece, ABC):
+class Shift(Component, ABC):
     """A change of the features that differs between ranks and affects test rows too: another sensor, another angle."""
 
     __slots__ = ()
@@ -222,7 +222,7 @@ class Shift(Piece, ABC):
         """Return the data of ``rank`` under its change; raise ConfigError where they do not have the form for it."""
 
 
-class Poison(Piece, ABC):
+class Poison(Component, ABC):
     """A falsification of a Byzantine rank's training data; the rank then follows the protocol honestly."""
 
     __slots__ = ()

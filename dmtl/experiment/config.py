@@ -10,7 +10,7 @@ from typing import Any, Literal, TypeVar
 import msgspec
 
 from dmtl.core.errors import ConfigError, unknown
-from dmtl.experiment.settings import DEFAULTS, PIECES, combine, overridden, read_file, spelled
+from dmtl.experiment.settings import DEFAULTS, SPEC_KEYS, combine, overridden, read_file, spelled
 from dmtl.experiment.specs import LARGEST, Spec
 from dmtl.formats.settings import UNSTORED, completed, format_of, numbered, without_additions
 from dmtl.formats.table import FORMAT
@@ -32,7 +32,7 @@ __all__ = [
 
 S = TypeVar("S", bound=msgspec.Struct)
 
-_SPELLED = (*PIECES, "screen", "byzantine")
+_SPELLED = (*SPEC_KEYS, "screen", "byzantine")
 """The settings that may be given in several forms."""
 _HOUSEKEEPING = (
     *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline"),

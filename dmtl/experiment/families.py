@@ -1,6 +1,6 @@
 """The families of methods, screens and attacks, and the methods to try first.
 
-``dmtl list`` and the reference take their groups from here. A piece of another package belongs to no family.
+``dmtl list`` and the reference take their groups from here. A component of another package belongs to no family.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ __all__ = ["FAMILIES", "RECOMMENDED", "Family", "families", "family_of", "is_rec
 
 
 class Family(NamedTuple):
-    """Pieces of one kind that work alike."""
+    """Components of one kind that work alike."""
 
     name: str
     about: str
@@ -107,7 +107,7 @@ _SELF_SCREENING = ("auto", "mixed-model", "empirical-bayes")
 
 
 def is_recommended(kind: str, name: str) -> bool:
-    """Return whether a piece is one of the methods to try first."""
+    """Return whether a component is one of the methods to try first."""
     return kind == "algorithm" and name in RECOMMENDED
 
 
@@ -118,7 +118,7 @@ def name_screen(method: Mapping[str, Any], screen: str) -> str:
 
 
 def families(kind: str) -> list[Family]:
-    """Return the registered pieces of a kind by family, recommended ones first; none for a kind without families."""
+    """Return the registered components of a kind by family, recommended ones first; none if it has no families."""
     if kind not in FAMILIES:
         return []
 
@@ -135,5 +135,5 @@ def families(kind: str) -> list[Family]:
 
 
 def family_of(kind: str, name: str) -> str:
-    """Return the name of the family of a registered piece; empty for a kind without families."""
+    """Return the name of the family of a registered component; empty for a kind without families."""
     return next((family.name for family in families(kind) if name in family.members), "")

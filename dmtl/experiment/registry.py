@@ -1,8 +1,8 @@
 """Look up components by their command-line names. A module is imported only when one of its components is needed.
 
-Each package of components lists its own in ``PIECES``. Another installed package adds components through entry points
-in the groups ``dmtl.algorithms``, ``dmtl.screens`` and so on. A component without a name is given by its import path,
-such as ``FILE.py:CLASS``; see ``user_code``.
+Each package of components lists its own in ``COMPONENTS``. Another installed package adds components through entry
+points in the groups ``dmtl.algorithms``, ``dmtl.screens`` and so on. A component without a name is given by its import
+path, such as ``FILE.py:CLASS``; see ``user_code``.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.core.types import Needs
-from dmtl.experiment.user_code import as_piece, is_place, piece
+from dmtl.experiment.user_code import as_component, import_component, is_place
 
 if TYPE_CHECKING:
     from importlib import metadata
@@ -32,8 +32,8 @@ FOLDERS = (
 def _collect_built_in() -> dict[str, Mapping[str, str]]:
     by_kind: dict[str, Mapping[str, str]] = {}
     for folder in FOLDERS:
-        pieces: Mapping[str, Mapping[str, str]] = import_module(f"dmtl.{folder}").PIECES
-        for kind, paths in pieces.items():
+        components: Mapping[str, Mapping[str, str]] = import_module(f"dmtl.{folder}").COMPONENTS
+        for kind, paths in components.items():
             by_kind[kind] = MappingProxyType({name: f"dmtl.{folder}.{path}" for name, path in paths.items()})
     return by_kind
 
@@ -103,14 +103,14 @@ def named(kind: str, path: str) -> str:
 def find(kind: str, name: str) -> Any:
     """Import a component: a frozen dataclass whose fields are its settings, or a function for mixing weights."""
     if is_place(name):
-        return piece(kind, name)
+        return import_component(kind, name)
     path = where(kind, name)
     module, _, attribute = path.partition(":")
     try:
         component = getattr(import_module(module), attribute)
     except ImportError as error:
         raise ConfigError(f"{kind} {name!r} cannot be imported: {error}.") from error
-    return component if name in BUILTIN[kind] else as_piece(kind, component, path)
+    return component if name in BUILTIN[kind] else as_component(kind, component, path)
 
 
 def tasks_that_are(ability: type[Any]) -> str:

@@ -37,7 +37,7 @@ from dmtl.formats.settings import completed
 __all__ = ["Facts", "Model", "completed_model", "read_model", "read_models", "unpacked_model"]
 
 MODELS_OF_FORMAT_1 = "dmtl.legacy.models:model_files"
-"""Makes the model files that format 1 lacks. It plans that run, so it is found by its name, as a piece is."""
+"""Makes the model files that format 1 lacks. It plans that run, so it is found by its name, as a component is."""
 
 
 class Facts(msgspec.Struct, frozen=True):
@@ -148,9 +148,9 @@ def read_model(place: Place) -> Model:
 
 
 def completed_model(model: Model, number: int) -> Model:
-    """Return a model of that format with the settings that its pieces have gained since."""
-    pieces = completed({"task": model.facts.task, "features": model.facts.mapping}, number)
-    return model._replace(facts=msgspec.structs.replace(model.facts, task=pieces["task"], mapping=pieces["features"]))
+    """Return a model of that format with the settings that its components have gained since."""
+    specs = completed({"task": model.facts.task, "features": model.facts.mapping}, number)
+    return model._replace(facts=msgspec.structs.replace(model.facts, task=specs["task"], mapping=specs["features"]))
 
 
 def unpacked_model(content: bytes, place: object) -> Model:

@@ -32,15 +32,15 @@ from dmtl.data.pool import Poison
 from dmtl.experiment._byzantine_count import parse_count
 from dmtl.experiment.registry import names
 from dmtl.experiment.specs import Given, Spec, describe, parse, parse_chain
-from dmtl.experiment.user_code import BASES, as_piece
+from dmtl.experiment.user_code import BASES, as_component
 from dmtl.formats.settings import numbered
 from dmtl.network.generators.given import GivenGraph
 from dmtl.network.weights import as_text
 from dmtl.screens.piped import Piped
 
-__all__ = ["DEFAULTS", "PIECES", "combine", "gathered", "overridden", "piece", "read_file", "spelled"]
+__all__ = ["DEFAULTS", "SPEC_KEYS", "combine", "gathered", "overridden", "read_file", "spelled", "to_spec"]
 
-PIECES = ("data", "shift", "features", "task", "partition", "topology", "time_varying", "algorithm", "compressor")
+SPEC_KEYS = ("data", "shift", "features", "task", "partition", "topology", "time_varying", "algorithm", "compressor")
 """The settings whose value is one component."""
 DEFAULTS = {"data": "synthetic", "topology": "ring", "algorithm": "diffusion"}
 """The components that every run has, with their defaults."""
@@ -117,24 +117,25 @@ def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[
 
 def spelled(key: str, value: Any) -> Any:
     """Convert every component in the value of a setting to a spec."""
-    if key in PIECES:
-        return None if value is None and key not in DEFAULTS else piece(key.replace("_", "-"), value, key)
+    if key in SPEC_KEYS:
+        return None if value is None and key not in DEFAULTS else to_spec(key.replace("_", "-"), value, key)
     if key == "screen":
         if isinstance(value, str):
             return parse_chain(value, key)
         parts = [*value.pre, value.screen] if isinstance(value, Piped) else value
         parts = parts if isinstance(parts, list | tuple) else [parts]
-        specs = [piece("pre-screen" if isinstance(part, PreScreen) else key, part, key) for part in parts]
+        specs = [to_spec("pre-screen" if isinstance(part, PreScreen) else key, part, key) for part in parts]
         return [*specs, {"name": "average"}] if parts and isinstance(parts[-1], PreScreen) else parse_chain(specs, key)
     if key == "byzantine":
         return [
-            group | {kind: piece(kind, group[kind], f"{key} {kind}") for kind in _FAULTS if group.get(kind) is not None}
+            group
+            | {kind: to_spec(kind, group[kind], f"{key} {kind}") for kind in _FAULTS if group.get(kind) is not None}
             for group in _parse_groups(value)
         ]
     return value
 
 
-def piece(kind: str, given: Any, where: str) -> Spec:
+def to_spec(kind: str, given: Any, where: str) -> Spec:
     """Convert a component in any form to a spec. ``where`` names the setting, for error messages."""
     given = _to_builtin(given)
     networkx = sys.modules.get("networkx")
@@ -146,7 +147,7 @@ def piece(kind: str, given: Any, where: str) -> Spec:
         if other := next((other for other, bases in BASES.items() if isinstance(given, bases)), ""):
             raise ConfigError(f"{where} is {given!r}, which is of the kind {other!r}. Give one of the kind {kind!r}.")
         values = {field.name: getattr(given, field.name) for field in dataclasses.fields(given) if field.init}
-        given = as_piece(kind, type(given), type(given).__qualname__)(**values)
+        given = as_component(kind, type(given), type(given).__qualname__)(**values)
     if isinstance(given, BASES[kind]):
         return Given(describe(kind, given), given)
     return parse(f"file:{given}" if kind == "data" and isinstance(given, str) and _is_file(given) else given, where)
@@ -219,8 +220,8 @@ def _assign(raw: dict[str, Any], path: list[str], value: Any) -> None:
         raw[head] = value
         return
     inner = raw.get(head, {})
-    if head in PIECES:
-        inner = piece(head.replace("_", "-"), raw.get(head, DEFAULTS.get(head, {})), head)
+    if head in SPEC_KEYS:
+        inner = to_spec(head.replace("_", "-"), raw.get(head, DEFAULTS.get(head, {})), head)
     elif not isinstance(inner, dict):
         raise ConfigError(f"--set {'.'.join(path)}: {head!r} is a single value. Write --set {head}=VALUE.")
     raw[head] = dict(inner)

@@ -30,7 +30,7 @@ from dmtl.screens.piped import Piped
 
 __all__ = [
     "LARGEST",
-    "PIECES",
+    "NESTED_KINDS",
     "Given",
     "Spec",
     "describe",
@@ -52,16 +52,16 @@ LARGEST = 10**9
 """The largest integer that a setting may have, so that counts and indices fit into machine integers."""
 EXTREME = 1e30
 """The largest finite number in a setting, and the inverse of the smallest, so that products of a few stay finite."""
-PIECES: Mapping[Any, str] = {Attack: "attack", Penalty: "penalty", Penalty | None: "penalty", Linked: "penalty"}
+NESTED_KINDS: Mapping[Any, str] = {Attack: "attack", Penalty: "penalty", Penalty | None: "penalty", Linked: "penalty"}
 """The kind of each type of setting that is itself a component."""
 
 
 class Given(dict[str, Any]):
     """The spec of a component that was given as an object. ``make`` returns that same object."""
 
-    def __init__(self, spec: Spec, piece: Any) -> None:
+    def __init__(self, spec: Spec, component: Any) -> None:
         super().__init__(spec)
-        self.piece = piece
+        self.component = component
 
 
 def parse(text: Any, where: str) -> Spec:
@@ -99,7 +99,7 @@ def parse_chain(text: Any, where: str) -> list[Spec]:
     """
     parts: list[Any] = text.split("+") if isinstance(text, str) else text if isinstance(text, list) else [text]
     if not parts:
-        raise ConfigError(f"{where} is an empty list. Leave it out, or name a piece in it.")
+        raise ConfigError(f"{where} is an empty list. Leave it out, or name a component in it.")
     specs = [parse(part, where) for part in parts]
     last = specs[-1]["name"]
     is_screen = last in BUILTIN["screen"] or last not in names("pre-screen")
@@ -112,11 +112,11 @@ def settings(kind: str, name: str) -> dict[str, Any]:
 
 
 @cache
-def _get_field_types(piece: Any) -> dict[str, Any]:
-    if not dataclasses.is_dataclass(piece):
+def _get_field_types(component: Any) -> dict[str, Any]:
+    if not dataclasses.is_dataclass(component):
         return {}
-    hints = typing.get_type_hints(piece)
-    return {field.name: hints[field.name] for field in dataclasses.fields(piece)}
+    hints = typing.get_type_hints(component)
+    return {field.name: hints[field.name] for field in dataclasses.fields(component)}
 
 
 def make(kind: str, spec: Spec) -> Any:
@@ -129,12 +129,12 @@ def _make_nested(kind: str, spec: Spec, depth: int) -> Any:
     if depth:
         NESTING.check(kind, depth)
     if isinstance(spec, Given):
-        return spec.piece
+        return spec.component
     name = spec["name"]
     hints = settings(kind, name)
     values: dict[str, Any] = {}
-    piece = find(kind, name)
-    for key, value in renamed(spec, getattr(piece, "_former_keywords", {}), f"{kind} {name!r}").items():
+    component = find(kind, name)
+    for key, value in renamed(spec, getattr(component, "_former_keywords", {}), f"{kind} {name!r}").items():
         if key == "name":
             continue
         field = key or next(iter(hints), "")
@@ -142,15 +142,15 @@ def _make_nested(kind: str, spec: Spec, depth: int) -> Any:
             raise _unknown_setting(kind, name, key or str(value), hints)
         if field in values:
             raise ConfigError(f"{kind} {name!r} has {field!r} twice. Give it once.")
-        if hints[field] in PIECES:
+        if hints[field] in NESTED_KINDS:
             inner = parse(_strip_brackets(value), f"{field} of {kind} {name!r}")
-            values[field] = _make_nested(PIECES[hints[field]], inner, depth + 1)
+            values[field] = _make_nested(NESTED_KINDS[hints[field]], inner, depth + 1)
         else:
             values[field] = _convert(value, hints[field], f"{kind} {name!r} has {field}={value!r}")
-    missing = [field.name for field in dataclasses.fields(piece) if _is_required(field) and field.name not in values]
+    missing = [each.name for each in dataclasses.fields(component) if _is_required(each) and each.name not in values]
     if missing:
         raise ConfigError(f"{kind} {name!r} needs {missing[0]!r}. Write {name}:{missing[0]}=VALUE.")
-    return piece(**values)
+    return component(**values)
 
 
 def optional(kind: str, spec: Spec | None) -> Any:
@@ -158,24 +158,24 @@ def optional(kind: str, spec: Spec | None) -> Any:
     return make(kind, spec) if spec else None
 
 
-def explicit(kind: str, piece: Any, spec: Spec | None = None) -> Spec | None:
+def explicit(kind: str, component: Any, spec: Spec | None = None) -> Spec | None:
     """Return the full spec of a component that was created from ``spec``, or None if there is no component."""
-    if isinstance(spec, Given) and spec.piece is piece:
+    if isinstance(spec, Given) and spec.component is component:
         return spec
-    return None if piece is None else describe(kind, piece)
+    return None if component is None else describe(kind, component)
 
 
-def describe(kind: str, piece: Any) -> Spec:
+def describe(kind: str, component: Any) -> Spec:
     """Return the full spec of a component: its name and every setting that is not None."""
-    name = named(kind, f"{type(piece).__module__}:{type(piece).__qualname__}")
-    fields = dataclasses.fields(piece) if dataclasses.is_dataclass(piece) else ()
-    given = {field.name: value for field in fields if (value := getattr(piece, field.name)) is not None}
+    name = named(kind, f"{type(component).__module__}:{type(component).__qualname__}")
+    fields = dataclasses.fields(component) if dataclasses.is_dataclass(component) else ()
+    given = {field.name: value for field in fields if (value := getattr(component, field.name)) is not None}
     return {"name": name, **{key: _describe_value(value) for key, value in given.items()}}
 
 
 def _describe_value(value: Any) -> Any:
     """Return a setting's value, or its spec if it is itself a component."""
-    kind = next((kind for base, kind in PIECES.items() if isinstance(value, base)), "")
+    kind = next((kind for base, kind in NESTED_KINDS.items() if isinstance(value, base)), "")
     return describe(kind, value) if kind else value
 
 

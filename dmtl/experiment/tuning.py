@@ -11,8 +11,8 @@ from dmtl.algorithms.wrappers.swept import Swept
 from dmtl.algorithms.wrappers.tuned import Path
 from dmtl.algorithms.wrappers.until import Until
 from dmtl.algorithms.wrappers.voted import Voted
+from dmtl.core._component import Component
 from dmtl.core.errors import ConfigError, DmtlError, unknown
-from dmtl.core.piece import Piece
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method
 
@@ -88,7 +88,7 @@ def _parse_path(text: str, method: Method, task: TaskSettings, open_ends: bool) 
         return Path(labels, factors.index(1.0), len(before), len(after), close=True), changes
     owner: Any = method if _has_field(method, key) else task
     if not _has_field(owner, key):
-        raise unknown("setting for --tune", key, [field.name for piece in (method, task) for field in _fields(piece)])
+        raise unknown("setting for --tune", key, [field.name for field in (*_fields(method), *_fields(task))])
     if has_values:
         grid = [_parse_number(key, value) for value in values.split(":")]
     elif key == _RIDGE:
@@ -118,33 +118,33 @@ def _parse_number(key: str, text: str) -> float:
         raise ConfigError(f"--tune {key}: {text!r} is no number. Write --tune {key}=0.01:0.1:1.") from None
 
 
-def _fields(piece: Any) -> Sequence[Any]:
-    return fields(piece) if is_dataclass(piece) else ()
+def _fields(component: Any) -> Sequence[Any]:
+    return fields(component) if is_dataclass(component) else ()
 
 
-def _has_field(piece: Any, key: str) -> bool:
-    return any(field.name == key for field in _fields(piece))
+def _has_field(component: Any, key: str) -> bool:
+    return any(field.name == key for field in _fields(component))
 
 
-def _strengths(piece: Any) -> Mapping[str, Any]:
+def _strengths(component: Any) -> Mapping[str, Any]:
     """Return the strength hyperparameters of a method or a penalty, by name."""
-    names = getattr(piece, "strengths", ("strength",))
-    return {name: getattr(piece, name) for name in names if getattr(piece, name, None) is not None}
+    names = getattr(component, "strengths", ("strength",))
+    return {name: getattr(component, name) for name in names if getattr(component, name, None) is not None}
 
 
-def _scale_strengths(piece: Any, factor: float) -> Any:
+def _scale_strengths(component: Any, factor: float) -> Any:
     """Multiply all strengths of a method or a penalty by a factor. A norm bound is divided by its square root."""
     changes = dict[str, Any]()
-    bounds = getattr(piece, "norms", ())
-    for name, value in _strengths(piece).items():
+    bounds = getattr(component, "norms", ())
+    for name, value in _strengths(component).items():
         multiplier = factor**-0.5 if name in bounds else factor
-        if isinstance(value, Piece):
+        if isinstance(value, Component):
             changes[name] = _scale_strengths(value, factor)
         elif isinstance(value, str):
             changes[name] = f"{float(value.rstrip('% ')) * multiplier:g}%"
         else:
             changes[name] = value * multiplier
     try:
-        return replace(piece, **changes)
+        return replace(component, **changes)
     except DmtlError:
-        return piece  # The method does not allow the scaled value.
+        return component  # The method does not allow the scaled value.

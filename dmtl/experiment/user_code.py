@@ -19,13 +19,13 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, PreScreen, Screen, TimeVarying
 from dmtl.data.pool import Data, FeatureMap, Partition, Poison, Shift
+from dmtl.legacy.components import adopted_class
 from dmtl.legacy.members import restore
-from dmtl.legacy.pieces import adopted_class
 from dmtl.legacy.tasks import adopted_task
 from dmtl.network.generators.common import GraphGenerator
 from dmtl.places import checked, named
 
-__all__ = ["as_piece", "checked", "files", "is_place", "named", "piece"]
+__all__ = ["as_component", "checked", "files", "import_component", "is_place", "named"]
 
 BASES: Mapping[str, tuple[Any, ...]] = MappingProxyType(
     {
@@ -64,12 +64,12 @@ def files(settings: Any) -> list[str]:
     return sorted({file for part in parts for file in files(part)})
 
 
-def piece(kind: str, path: str) -> Any:
+def import_component(kind: str, path: str) -> Any:
     """Import the component at an import path."""
-    return as_piece(kind, named(path, f"the {kind}"), path)
+    return as_component(kind, named(path, f"the {kind}"), path)
 
 
-def as_piece(kind: str, cls: Any, path: str) -> Any:
+def as_component(kind: str, cls: Any, path: str) -> Any:
     """Check an imported object and return it as a component: a dataclass of settings, or a function for mixing weights.
 
     A task may also be a plain class whose constructor takes a rank's data. Its other parameters become the settings.
@@ -109,7 +109,7 @@ def _add_base(plain: type[Any], base: type[Any]) -> type[Any]:
     """Return a plain dataclass as a subclass of ``base``.
 
     The result is cached, because instances of two different dataclasses are never equal. The annotations are repeated
-    so that ``Piece`` sees the settings, and refuses one that would hide a method.
+    so that ``Component`` sees the settings, and refuses one that would hide a method.
     """
     identity = {name: getattr(plain, name) for name in ("__module__", "__qualname__", "__doc__")}
     settings = {field.name: field.type for field in dataclasses.fields(plain)}

@@ -54,7 +54,7 @@ _BLOCK = 512
 _MAGIC, _MAGIC_AT = b"ustar", 257
 _NAME_BYTES, _CHECKSUM = 100, slice(148, 154)
 _BATCH, _PARTS = 2**18, 512
-"""bytes and pieces from which records are written; one call takes up to 1,024 pieces"""
+"""bytes and parts from which records are written; one call takes up to 1,024 parts"""
 _LINES = 128
 """events that are formatted by one call"""
 SHARED = 2**30

@@ -14,10 +14,10 @@ from typing import Any
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT, SETTINGS
 
-__all__ = ["UNSTORED", "completed", "format_of", "numbered", "resumed", "with_pieces", "without_additions"]
+__all__ = ["UNSTORED", "completed", "format_of", "map_specs", "numbered", "resumed", "without_additions"]
 
 Change = Callable[[str, dict[str, Any]], dict[str, Any]]
-"""kind and spec of a piece -> its new spec"""
+"""kind and spec of a component -> its new spec"""
 
 DIGESTS = 2
 """the format whose settings are in every digest"""
@@ -30,7 +30,7 @@ _KINDS = {
     "attack": "attack",
     "poison": "poison",
 }
-_PIECES = (*_KINDS, "screen", "byzantine")
+_SPEC_KEYS = (*_KINDS, "screen", "byzantine")
 _ALWAYS = frozenset(
     "name data tasks test held_out standardise stream private topology weights algorithm screen byzantine rounds stop "  # noqa: SIM905
     "eval_every seed dtype ranks link splits join slow pace max_age seconds transport force on_failure patience "
@@ -62,10 +62,10 @@ def numbered(raw: Mapping[str, Any], where: object = "the configuration") -> dic
 
 def completed(raw: Mapping[str, Any], number: int) -> dict[str, Any]:
     """Return settings of that format with all that it did not have."""
-    found = with_pieces(raw, _of_format_1) if number == 1 else dict(raw)
+    found = map_specs(raw, _of_format_1) if number == 1 else dict(raw)
     for later in range(number + 1, FORMAT + 1):
         added = SETTINGS.get(later, {})
-        found = with_pieces({**added.get("config", {}), **found}, partial(_completed, added))
+        found = map_specs({**added.get("config", {}), **found}, partial(_completed, added))
     return found
 
 
@@ -75,12 +75,12 @@ def resumed(stored: Mapping[str, Any], before: Mapping[str, Any], now: Mapping[s
     ``before`` are the same in today's terms, and ``now`` those of the resumed run. Only what the user has changed, such
     as the number of rounds, is written, so the file keeps its format.
     """
-    changed = {key: value for key, value in now.items() if value != before[key] and key not in (*_PIECES, "out")}
+    changed = {key: value for key, value in now.items() if value != before[key] and key not in (*_SPEC_KEYS, "out")}
     return {**numbered(stored), **changed} if changed else None
 
 
 def _of_format_1(kind: str, spec: dict[str, Any]) -> dict[str, Any]:
-    """Return a piece with what a row of the table cannot say."""
+    """Return a component with what a row of the table cannot say."""
     if kind == "screen" and spec["name"] in ("balance", "sketch-guard"):
         return {"stop" if key == "horizon" else key: value for key, value in spec.items()}
     if (kind, spec["name"], spec.get("form")) == ("algorithm", "mgda", "neighbourhood"):
@@ -97,11 +97,11 @@ def without_additions(plain: Mapping[str, Any]) -> dict[str, Any]:
     found = dict(plain)
     for later in range(DIGESTS + 1, FORMAT + 1):
         added = SETTINGS.get(later, {})
-        found = with_pieces(_without(added.get("config", {}), found), partial(_piece_without, added))
+        found = map_specs(_without(added.get("config", {}), found), partial(_component_without, added))
     return found
 
 
-def _piece_without(added: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]) -> dict[str, Any]:
+def _component_without(added: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]) -> dict[str, Any]:
     return _without(added.get(f"{kind} {spec['name']}", {}), spec)
 
 
@@ -111,19 +111,19 @@ def _without(earlier: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, 
     return {key: value for key, value in whole.items() if key not in earlier or value != earlier[key]}
 
 
-def with_pieces(raw: Mapping[str, Any], change: Change) -> dict[str, Any]:
-    """Return settings in which each piece that is a table is changed, also those inside other pieces."""
-    found = {key: _piece(_KINDS[key], value, change) if key in _KINDS else value for key, value in raw.items()}
+def map_specs(raw: Mapping[str, Any], change: Change) -> dict[str, Any]:
+    """Return settings in which each component that is a table is changed, also those inside other components."""
+    found = {key: _change(_KINDS[key], value, change) if key in _KINDS else value for key, value in raw.items()}
     if isinstance(chain := raw.get("screen"), list | tuple):
         kinds = ["pre-screen"] * (len(chain) - 1) + ["screen"]
-        found["screen"] = [_piece(kind, spec, change) for kind, spec in zip(kinds, chain, strict=False)]
+        found["screen"] = [_change(kind, spec, change) for kind, spec in zip(kinds, chain, strict=False)]
     if isinstance(groups := raw.get("byzantine"), list | tuple):
-        found["byzantine"] = [with_pieces(group, change) if isinstance(group, Mapping) else group for group in groups]
+        found["byzantine"] = [map_specs(group, change) if isinstance(group, Mapping) else group for group in groups]
     return found
 
 
-def _piece(kind: str, spec: Any, change: Change) -> Any:
+def _change(kind: str, spec: Any, change: Change) -> Any:
     if not (isinstance(spec, Mapping) and isinstance(spec.get("name"), str)):
         return spec
     inner = "attack" if kind == "attack" else "penalty"
-    return change(kind, {key: _piece(inner, value, change) for key, value in spec.items()})
+    return change(kind, {key: _change(inner, value, change) for key, value in spec.items()})

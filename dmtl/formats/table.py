@@ -1,6 +1,6 @@
 """What each format has added, and what a file of an earlier format means by its absence.
 
-A setting that is added to ``Config`` needs a row in ``SETTINGS``. One that is added to a piece needs a row if its
+A setting that is added to ``Config`` needs a row in ``SETTINGS``. One that is added to a component needs a row if its
 default changes models. The value in the row is that with which the earlier releases' models are reached.
 """
 
@@ -69,7 +69,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "data file": {"trials": "", "formula": "", "outvote": False},
     },
 }
-"""format that added them -> 'config' or 'KIND NAME' of a piece -> setting -> its value in all earlier formats"""
+"""format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""
 
 ARRAYS: Mapping[int, tuple[str, ...]] = {
     2: ("*.moments.*", "*.unit", "*.solved", "*.floor", "*.curvature", "*.root", "model.whole", "model.told"),

@@ -3,11 +3,11 @@
 Theory of operation
 -------------------
 A program that was written against a release keeps working, and each use of a former name warns and names its successor.
-Adapters translate once, where the user's code enters: at an import, a name of ``dmtl``, a piece given by its place, a
-command. ``core/`` imports none of them, and a round of present pieces runs through none.
+Adapters translate once, where the user's code enters: at an import, a name of ``dmtl``, a component given by its path,
+a command. ``core/`` imports none of them, and a round of present components runs through none.
 
 ``paths`` and ``drivers``: import paths. ``_names``: contents of modules. ``members`` and ``nodes``: members of classes.
-``pieces`` and ``tasks``: abilities that a class has by the names of its members. ``calls``: arguments of functions.
+``components`` and ``tasks``: abilities that a class has by the names of its members. ``calls``: arguments of functions.
 ``keys``: JSON output. ``commands``: flags.
 
 ``import dmtl`` loads this module, ``paths``, ``_names``, ``members`` and ``calls``, so they import heavy modules
@@ -82,7 +82,7 @@ def renamed(given: dict[str, Any], successors: dict[str, str], owner: str) -> di
 
 
 def former_keywords(**successors: str) -> Callable[[T], T]:
-    """Let a class take keywords by their former names; for a piece they are settings as well."""
+    """Let a class take keywords by their former names; for a component they are settings as well."""
 
     def extend(cls: Any) -> Any:
         present = cls.__init__

@@ -16,13 +16,26 @@ from dmtl.legacy import warn
 __all__ = ["FORMER_NAMES", "FormerNamesLoader"]
 
 FORMER_NAMES = {
+    "algorithms": {"PIECES": "COMPONENTS"},
     "algorithms.common.solvers": {"Brisk": "Accelerated"},
+    "algorithms.penalties": {"PIECES": "COMPONENTS"},
     "algorithms.regularised.forms": {"formed": "make_form"},
     "algorithms.wrappers.personal": {"taken": "select_parameters"},
     "algorithms.wrappers.regrouped": {"interrupted": "call_census"},
     "algorithms.wrappers.until": {"asking": "make_pause_message"},
     "algorithms.wrappers.voted": {"searched": "search_path"},
+    "attacks": {"PIECES": "COMPONENTS"},
+    "core._component": {"Piece": "Component"},
+    "data": {"PIECES": "COMPONENTS"},
     "experiment.nodes": {"Network": "NodeFactory"},
+    "experiment.settings": {"PIECES": "SPEC_KEYS", "piece": "to_spec"},
+    "experiment.specs": {"PIECES": "NESTED_KINDS"},
+    "experiment.user_code": {"piece": "import_component", "as_piece": "as_component"},
+    "formats.settings": {"with_pieces": "map_specs"},
+    "network": {"PIECES": "COMPONENTS"},
+    "network.compressors": {"PIECES": "COMPONENTS"},
+    "network.generators": {"PIECES": "COMPONENTS"},
+    "network.time_varying": {"PIECES": "COMPONENTS"},
     "peer._checkpoints.archive": {"packed": "to_bytes", "unpacked": "from_bytes"},
     "peer._checkpoints.member": {
         "Member": "CheckpointPeer",
@@ -89,6 +102,7 @@ FORMER_NAMES = {
         "overridden": "override_settings",
         "place": "thread_context",
         "settings_of": "build_settings",
+        "PIECES": "COMPONENTS_MODULE",
     },
     "peer.mpi": {"MpiTurns": "MpiPeerBackend"},
     "peer.network": {
@@ -102,6 +116,7 @@ FORMER_NAMES = {
     "peer.process_groups": {"keep_apart": "hide_ranks_from_accelerate"},
     "results.checkpoints": {"packed": "pack_state"},
     "results.earlier.states": {"upgraded_state": "upgrade_state"},
+    "results.files": {"Piece": "NamedSpec"},
     "results.model_file": {"packed_model": "pack_model", "packed_predictors": "pack_predictors"},
     "results.report.formatting": {
         "fitting": "divide_columns",
@@ -109,10 +124,10 @@ FORMER_NAMES = {
         "listed": "join_names",
         "shortened": "shorten",
     },
-    "results.report.summary": {"Summary": "RunReport"},
     "results.report.hindsight": {"pooled": "pool_tasks"},
     "results.report.lettering": {"lettered": "add_fallback_fonts"},
     "results.report.limits": {"limited": "limit_resources"},
+    "results.report.summary": {"Summary": "RunReport"},
     "results.report.trust_matrices": {"ordered": "order_ranks"},
     "results.signature": {"signed": "sign"},
     "runtime.links.failures": {"listed": "name_ranks", "stalled": "log_stall"},
@@ -121,6 +136,8 @@ FORMER_NAMES = {
     "runtime.simulated": {"Network": "LocalRound", "terminated": "have_terminated"},
     "runtime.stacks": {"started": "start_nodes"},
     "runtime.tcp.meeting": {"Seat": "RankAssignment"},
+    "screens": {"PIECES": "COMPONENTS"},
+    "tasks": {"PIECES": "COMPONENTS"},
     "tasks.rows": {"_WeightedPart": "WeightedPart"},
 }
 """present path without ``dmtl.`` -> former name -> successor"""

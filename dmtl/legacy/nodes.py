@@ -7,7 +7,7 @@ from typing import Any
 
 from dmtl.core.channel import Channel
 from dmtl.legacy import alias, warn
-from dmtl.legacy.pieces import adopted_object
+from dmtl.legacy.components import adopted_object
 from dmtl.legacy.tasks import adopted_task
 
 __all__ = ["extend"]

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.lazy import lazy
 
-PIECES = {
+COMPONENTS = {
     "weights": {
         "laplacian": "weights:laplacian",
         "max-degree": "weights:max_degree",
@@ -23,4 +23,4 @@ if TYPE_CHECKING:
     from dmtl.network.weights import metropolis as metropolis
     from dmtl.network.weights import uniform as uniform
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, PIECES, topology=("Topology",))
+    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS, topology=("Topology",))

@@ -71,8 +71,8 @@ def find_worst_cut(links: Links, count: int, free: Sequence[int]) -> list[int]:
         cut = _find_narrowest(neighbours, starts, count - len(chosen))
         cut = cut or sorted(part.intersection(neighbours[starts[0]]))[: count - len(chosen)] or starts
         chosen += cut
-        for piece in _split(neighbours, part.difference(cut)):
-            heapq.heappush(parts, (-len(piece), piece))
+        for connected_component in _split(neighbours, part.difference(cut)):
+            heapq.heappush(parts, (-len(connected_component), connected_component))
     return min(chosen, hubs, key=lambda cut: max(map(len, _split(neighbours, set(free).difference(cut))), default=0))
 
 

@@ -14,7 +14,7 @@ from dmtl.algorithms.coupled.in_a_loop import Coupling, has_form
 from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Method
-from dmtl.experiment.settings import combine, gathered, piece, spelled
+from dmtl.experiment.settings import combine, gathered, spelled, to_spec
 from dmtl.peer._exchange.backend import PeerBackend, SingleRankBackend
 from dmtl.peer.options import MARK, read_options
 from dmtl.peer.peer import Peer, close_at_exit
@@ -26,7 +26,7 @@ __all__ = ["MARK", "build_settings", "join", "override_settings", "resolve_metho
 
 PATIENCE = 3600.0
 """seconds that a neighbour may train between two averages, unless ``patience`` is given"""
-PIECES = "dmtl.peer.pieces"
+COMPONENTS_MODULE = "dmtl.peer.pieces"
 AVERAGE = "average"
 """the method that only averages models"""
 _LOOP_SETTINGS = (
@@ -171,7 +171,7 @@ def resolve_method(method: str | Method) -> InnerOuter | Coupling | None:
 
     if method == AVERAGE or isinstance(method, InnerOuter):
         return None if isinstance(method, str) else method
-    spec = piece("algorithm", method, "method")
+    spec = to_spec("algorithm", method, "method")
     kind = find("algorithm", spec["name"]) if isinstance(method, str) else type(method)
     if has_form(kind):
         return coupling_of(method)
@@ -197,7 +197,7 @@ def build_settings(flags: Mapping[str, Any], method: InnerOuter | Coupling | Non
         plain = {key: value for key, value in options.items() if key not in ("config", "assignments", "method")}
         raw = combine(raw, plain, options.get("assignments", ()))
     raw = _normalise(raw)
-    algorithm: dict[str, Any] = {"name": f"{PIECES}:OwnLoop"}
+    algorithm: dict[str, Any] = {"name": f"{COMPONENTS_MODULE}:OwnLoop"}
     if isinstance(method, Coupling):
         algorithm |= {"coupling": method.name}
     elif method is not None:
@@ -212,10 +212,10 @@ def build_settings(flags: Mapping[str, Any], method: InnerOuter | Coupling | Non
         "name": Path(sys.argv[0]).stem or "loop",
         "eval_every": 1,
         **raw,
-        "data": {"name": f"{PIECES}:NoData"},
-        "task": {"name": f"{PIECES}:OwnModel"},
+        "data": {"name": f"{COMPONENTS_MODULE}:NoData"},
+        "task": {"name": f"{COMPONENTS_MODULE}:OwnModel"},
         "algorithm": algorithm,
-        "partition": {"name": f"{PIECES}:OwnRows"},
+        "partition": {"name": f"{COMPONENTS_MODULE}:OwnRows"},
         "rounds": OPEN_END,
         "test": 0.0,
         "standardise": "none",

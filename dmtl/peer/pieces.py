@@ -19,7 +19,7 @@ from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Algorithm, Inbox, Mat, Method, Mix, Needs, Vec, View
 from dmtl.data.pool import Data, Dataset, Partition, Pool
 from dmtl.experiment.registry import find
-from dmtl.experiment.settings import piece
+from dmtl.experiment.settings import to_spec
 from dmtl.experiment.specs import make, settings
 
 __all__ = ["Loop", "NoData", "OwnLoop", "OwnModel", "OwnRows", "OwnTask", "State", "TensorView", "coupling_of", "loops"]
@@ -197,7 +197,7 @@ class OwnLoop(Algorithm[State]):
 
 def coupling_of(method: Any) -> Coupling:
     """Return a multi-task method for a training loop, from any spelling; raise ConfigError for wrong settings."""
-    spec = piece("algorithm", method, "method")
+    spec = to_spec("algorithm", method, "method")
     name = spec["name"]
     given = {key: value for key, value in spec.items() if key != "name"}
     kind = type(method) if isinstance(method, Method) else find("algorithm", name)

@@ -37,7 +37,7 @@ from dmtl.experiment.config import Config, identity, load
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import describe, make
 from dmtl.formats.host_files import HostFiles, Place, members
-from dmtl.formats.settings import numbered, with_pieces
+from dmtl.formats.settings import map_specs, numbered
 from dmtl.formats.table import FORMAT
 from dmtl.network.weights import eccentricity
 from dmtl.results.earlier.digests import has_data, run_identity_as_stored
@@ -360,7 +360,7 @@ def _check_origin(folder: Path, node: Node, arrays: Mapping[str, Any], plan: Pla
 
 
 def _identities(folder: Path, plan: Plan) -> Iterator[str]:
-    """Yield the digests under which a run has saved its states: a piece may have gained a setting since."""
+    """Yield the digests under which a run has saved its states: a component may have gained a setting since."""
     yield plan.run_identity
     yield run_identity_as_stored(plan, saved_settings(folder))
     for log in list_ranks(folder).values():
@@ -397,9 +397,9 @@ def check_same(folder: Path, plan: Plan) -> None:
 
 
 def _add_later_defaults(config: Config) -> Config:
-    """Return a stored configuration with the defaults of the settings that its pieces have gained since."""
+    """Return a stored configuration with the defaults of the settings that its components have gained since."""
     given = {key: value for key, value in msgspec.to_builtins(config).items() if value is not None}
-    return load(with_pieces(given, lambda kind, spec: describe(kind, make(kind, spec))) | {"format": FORMAT})
+    return load(map_specs(given, lambda kind, spec: describe(kind, make(kind, spec))) | {"format": FORMAT})
 
 
 def check_identity(folder: Path, plan: Plan) -> None:

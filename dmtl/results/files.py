@@ -90,7 +90,7 @@ class Event(msgspec.Struct):
     loss: float | None = None
 
 
-class Piece(msgspec.Struct):
+class NamedSpec(msgspec.Struct):
     """A spec; its settings may be anything."""
 
     name: str
@@ -100,8 +100,8 @@ class Group(msgspec.Struct):
     """Byzantine ranks."""
 
     ranks: list[Count] = []
-    attack: Piece | None = None
-    poison: Piece | None = None
+    attack: NamedSpec | None = None
+    poison: NamedSpec | None = None
 
 
 class Settings(msgspec.Struct):
@@ -112,11 +112,11 @@ class Settings(msgspec.Struct):
     ranks: Count = 0
     rounds: Count = 0
     eval_every: Count = 0
-    algorithm: Piece | None = None
-    features: Piece | None = None
-    topology: Piece | None = None
-    task: Piece | None = None
-    screen: list[Piece] = []
+    algorithm: NamedSpec | None = None
+    features: NamedSpec | None = None
+    topology: NamedSpec | None = None
+    task: NamedSpec | None = None
+    screen: list[NamedSpec] = []
     byzantine: list[Group] = []
 
 

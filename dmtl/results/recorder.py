@@ -17,7 +17,7 @@ from dmtl.experiment._cut_warnings import find_cut_off
 from dmtl.experiment._powerless import find_powerless
 from dmtl.experiment._safeguard import find_weakness, name_defence
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.specs import describe as describe_piece
+from dmtl.experiment.specs import describe as describe_component
 from dmtl.formats.host_files import HostFiles
 from dmtl.formats.table import FORMAT
 from dmtl.legacy.keys import of_round
@@ -137,7 +137,7 @@ def _describe_run(plan: Plan) -> dict[str, Any]:
     """Return what the first events of all ranks of a process have in common."""
     method = plan.absolute_method
     # Where strengths are relative, the configuration does not tell the numbers.
-    known = {} if method is plan.method else {"algorithm": describe_piece("algorithm", method)}
+    known = {} if method is plan.method else {"algorithm": describe_component("algorithm", method)}
     return {**known, "identity": plan.data_identity, "run": plan.run_identity, **environment()}
 
 

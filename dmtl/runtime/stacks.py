@@ -33,10 +33,10 @@ from dmtl.algorithms.wrappers.tuned import Tuned
 from dmtl.core._batched.stacked import Indices, Stacked, StackError, joined, stacked, taken, unstacked
 from dmtl.core._batched.stacked_functions import rows_of
 from dmtl.core._batched.stacked_task import FEWEST, StackedTask, split_after
+from dmtl.core._component import Component
 from dmtl.core.mailbox import CAP, inbox_of, silence
 from dmtl.core.mixing import Rule
 from dmtl.core.node import Node, NodeState
-from dmtl.core.piece import Piece
 from dmtl.core.types import Inbox, Mask, Outbox
 from dmtl.experiment._batching import batching_enabled, log_fallback
 
@@ -117,7 +117,7 @@ def _is_pure(component: Any) -> bool:
         return all(map(_is_pure, component))
     cls = type(component)
     built_in = cls.__module__.startswith(_PURE_PACKAGES)
-    if not (built_in or isinstance(component, Piece)):
+    if not (built_in or isinstance(component, Component)):
         return True  # It is a plain value.
     if not vars(cls).get("stackable", built_in):
         return False

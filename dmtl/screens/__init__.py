@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.lazy import lazy
 
-PIECES = {
+COMPONENTS = {
     "pre-screen": {
         "arc": "arc:ARC",
         "bucketing": "bucketing:Bucketing",
@@ -86,4 +86,4 @@ if TYPE_CHECKING:
     from dmtl.screens.ubar import UBAR as UBAR
     from dmtl.screens.w_msr import WMSR as WMSR
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, PIECES)
+    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS)

@@ -31,8 +31,8 @@ def tile_width(rows: Mat) -> int:
     """Return the largest number of columns, at least 1, of the nearly equal tiles of ``rows`` (m, d)."""
     m, d = len(rows), rows.shape[1]
     most = max(_BYTES // (m * rows.itemsize), _LEAST)
-    pieces = max(-(-d // most), 1)
-    return int(max(-(-d // pieces), 1))
+    tiles = max(-(-d // most), 1)
+    return int(max(-(-d // tiles), 1))
 
 
 def ordered_tiles(

@@ -16,7 +16,7 @@ from dmtl.screens._distances import tiles
 
 __all__ = ["Piped"]
 
-_PIECE = 2**17
+_CHUNK_LENGTH = 2**17
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,11 +125,11 @@ class Piped(Screen):
     def _in_place(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mixed:
         """Apply a screen that works coordinate by coordinate to spent rows, with the answer in the first of them."""
         d, trust = rows.shape[1], np.zeros(len(rows) - 1)
-        for first in range(0, d, _PIECE):
-            piece = np.ascontiguousarray(rows[:, first : first + _PIECE])
-            mixed = self.screen(piece, weights, (), task, view)
-            rows[0, first : first + _PIECE] = mixed.value
-            trust += mixed.trust * piece.shape[1]
+        for first in range(0, d, _CHUNK_LENGTH):
+            chunk = np.ascontiguousarray(rows[:, first : first + _CHUNK_LENGTH])
+            mixed = self.screen(chunk, weights, (), task, view)
+            rows[0, first : first + _CHUNK_LENGTH] = mixed.value
+            trust += mixed.trust * chunk.shape[1]
         return Mixed(rows[0], trust / d, (), mixed.status)
 
 

@@ -63,7 +63,7 @@ def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[
 def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[str]]:
     """Return the values in texts such as ``algorithm=local,laplacian:strength=0.1,l2=2``.
 
-    A comma ends a value, unless what follows is a further setting of the same piece. ``option`` is named in errors.
+    A comma ends a value, unless what follows is a further setting of the same component. ``option`` is named in errors.
     """
     found: dict[str, list[str]] = {}
     for text in texts:

@@ -51,7 +51,7 @@ GIVEN = MappingProxyType(
         "tv": "lam=0.0018",
     }
 )
-"""settings of pieces without a default; screens have the scales of ``benchmarks/robustness/leaderboard_scales.py``"""
+"""settings that have no default; screens have the scales of ``benchmarks/robustness/leaderboard_scales.py``"""
 _COMMON = {
     "agreement": "trusting",
     "topology": "complete",
@@ -118,7 +118,7 @@ def attacks() -> list[str]:
 
 
 def spec(kind: str, name: str) -> str:
-    """Return a piece with the settings that it has in the comparison; one with settings of its own stays as it is."""
+    """Return a component with its settings for the comparison; one with settings of its own stays as it is."""
     from dmtl.experiment.registry import names
     from dmtl.experiment.specs import settings
 

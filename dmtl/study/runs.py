@@ -75,7 +75,7 @@ def key_of(raw: Mapping[str, Any]) -> str:
 
     config = load(raw)
     found = hashlib.sha256(digest(config).encode())
-    named = [piece.get("path") for piece in (config.data, config.topology, config.time_varying or {})]
+    named = [spec.get("path") for spec in (config.data, config.topology, config.time_varying or {})]
     for path in [*filter(None, named), *files(msgspec.to_builtins(config))]:
         found.update(_content(str(Path(path).expanduser())))
     return found.hexdigest()

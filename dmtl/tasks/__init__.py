@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.lazy import lazy
 
-PIECES = {
+COMPONENTS = {
     "task": {
         "bearing": "bearing:Bearing",
         "gp-features": "gp_features:GPFeatures",
@@ -36,4 +36,4 @@ if TYPE_CHECKING:
     from dmtl.tasks.softmax import Softmax as Softmax
     from dmtl.tasks.torch import Torch as Torch
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, PIECES)
+    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS)

@@ -273,7 +273,7 @@ class TorchModel:
         """Return the gradient (d,) at ``w`` of the rows' losses times their weights, and of the ridge.
 
         With ``seed`` dropout draws. Back-propagation adds to views of the returned vector, so that no gradient is put
-        together from pieces.
+        together from parts.
         """
         torch = _torch()
         self._load(w)

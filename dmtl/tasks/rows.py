@@ -17,8 +17,8 @@ from numpy.typing import NDArray
 
 from dmtl.core._batched.stacked import number
 from dmtl.core._classifier import Classifier
+from dmtl.core._component import default
 from dmtl.core.errors import ConfigError
-from dmtl.core.piece import default
 from dmtl.core.task import Halving, TaskSettings, Weighted, Windowed
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.pool import Dataset, RowValues

@@ -16,7 +16,7 @@ sys.path.insert(0, str(HERE))
 import notation  # noqa: E402
 
 import dmtl  # noqa: E402
-from dmtl.core.piece import default  # noqa: E402
+from dmtl.core._component import default  # noqa: E402
 
 project = "dmtl"
 project_copyright = "the authors of dmtl"

@@ -1,8 +1,8 @@
 """The plain-text mathematics of docstrings, typeset: x_k+ = x_k - mu grad f_k(x_k) with subscripts and Greek letters.
 
 Docstrings are read in terminals too, so they mark no formulas. ``blocks`` finds their paragraphs. ``inline`` finds
-code, names of pieces and formulas in a paragraph and returns reStructuredText. ``html`` typesets a part of a formula.
-What is not recognised stays as it was written.
+code, names of components and formulas in a paragraph and returns reStructuredText. ``html`` typesets a part of a
+formula. What is not recognised stays as it was written.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def is_reference(text: str) -> bool:
 
 
 def inline(text: str, link: Callable[[str], str] = lambda name: "", formulas: bool = True) -> str:
-    """Return a paragraph as reStructuredText; ``link`` gives the label of a piece's page, or an empty text."""
+    """Return a paragraph as reStructuredText; ``link`` gives the label of a component's page, or an empty text."""
     found, end = [], 0
     for code in _CODE.finditer(text):
         found.append(_plain(text[end : code.start()], formulas))

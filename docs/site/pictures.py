@@ -1,4 +1,4 @@
-"""A small picture of what a piece does, for its page of the reference: exact computations, drawn as SVG.
+"""A small picture of what a component does, for its page of the reference: exact computations, drawn as SVG.
 
 Methods learn eight small tasks, screens answer one set of messages, attacks send theirs, and graphs are drawn.
 """
@@ -40,7 +40,7 @@ def picture(kind: str, name: str) -> tuple[str, str]:
         "attack": _attack,
         "topology": _topology,
     }
-    with suppress(DmtlError):  # a piece that needs what this example does not have
+    with suppress(DmtlError):  # a component that needs what this example does not have
         return draw[kind](name) if kind in draw else ("", "")
     return "", ""
 
@@ -132,8 +132,8 @@ def _view(rank: int, others: Iterable[int], colluders: tuple[int, ...], round: i
 
 
 def _screen(name: str) -> tuple[str, str]:
-    piece = find("screen", name)
-    screen = piece(**piece.example)
+    component = find("screen", name)
+    screen = component(**component.example)
     rng = np.random.default_rng(2)
     x = rng.normal(size=(26, 2))
     y = x @ [0.5, 0.1] + 0.5 * rng.normal(size=26)
@@ -158,13 +158,13 @@ def _screen(name: str) -> tuple[str, str]:
 
 
 def _attack(name: str) -> tuple[str, str]:
-    piece = find("attack", name)
+    component = find("attack", name)
     graph = nx.complete_graph(9)
     honest = np.concatenate([[OWN], HONEST, [[0.0, 0.25], [0.25, 0.05]]])
     tasks = _tasks()[0]
     method, screen = find("algorithm", "diffusion")(), find("screen", "average")()
     knowledge = Knowledge(2, Topology(graph, metropolis(graph)), method, screen, (7, 8), lambda rank: tasks[rank % 8])
-    attack = informed(piece(**piece.example), knowledge)
+    attack = informed(component(**component.example), knowledge)
     drawn, plane = 0, Plane(np.concatenate([honest * 1.8, honest * -1.2]))
     for rank in (7, 8):
         view = _view(rank, (other for other in range(9) if other != rank), (7, 8), 1)
@@ -198,8 +198,8 @@ CIRCLES = ("ring", "complete", "exponential", "small-world")
 def _topology(name: str) -> tuple[str, str]:
     if name == "file":
         return "", ""
-    piece = find("topology", name)
-    graph = piece(**piece.example).graph(16, 0)
+    component = find("topology", name)
+    graph = component(**component.example).graph(16, 0)
     where = nx.circular_layout(graph) if name in CIRCLES else nx.kamada_kawai_layout(nx.Graph(graph))
     plane = Plane(np.array(list(where.values())))
     for one, other in graph.edges:

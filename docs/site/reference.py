@@ -1,4 +1,4 @@
-"""The pages of the reference, made from the package: pieces from the registry, the Python API, the command line."""
+"""The pages of the reference, made from the package: components from the registry, the Python API, the command line."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ KINDS = {
 }
 """kind -> title and description"""
 SEPARATE = ("algorithm", "attack", "screen")
-"""kinds with a page for each piece"""
+"""kinds with a page for each component"""
 
 GROUPS = {
     "Run a network": ("simulate", "Result", "plan", "Plan", "Config", "Topology"),
@@ -84,10 +84,15 @@ def pages() -> Iterator[tuple[str, str]]:
         if kind in SEPARATE:
             yield f"reference/{kind}/index.rst", _listing(kind, found)
             for page in found:
-                yield f"reference/{kind}/{page.name}.rst", _piece(page, "=")
+                yield f"reference/{kind}/{page.name}.rst", _describe_component(page, "=")
         else:
             title, about = _about(kind)
-            parts = [_heading(title, "=") + about, "", *(_piece(page, "-") for page in found), _files(kind)]
+            parts = [
+                _heading(title, "=") + about,
+                "",
+                *(_describe_component(page, "-") for page in found),
+                _files(kind),
+            ]
             yield f"reference/{kind}.rst", "\n".join(parts)
     yield "reference/python.rst", _python()
     yield "reference/command-line.rst", _command_line()
@@ -130,7 +135,7 @@ def _index(found: Sequence[str]) -> str:
 
 
 def _listing(kind: str, found: Sequence[Page]) -> str:
-    """Return the page that lists the pieces of a kind by family."""
+    """Return the page that lists the components of a kind by family."""
     title, text = _about(kind)
     by_name = {page.name: page for page in found}
     parts = [_heading(title, "=") + text, ""]
@@ -159,8 +164,8 @@ def _link(kind: str) -> Any:
     return label
 
 
-def _piece(page: Page, line: str) -> str:
-    """Return the description of one piece."""
+def _describe_component(page: Page, line: str) -> str:
+    """Return the description of one component."""
     link = _link(page.kind)
     summary, _, rest = page.doc.partition("\n")
     parts = [
@@ -227,18 +232,18 @@ def _default(value: Any) -> str:
 
 
 def _in_python(page: Page) -> str:
-    """Return the lines that create the piece in Python. A required setting without an example is in capitals."""
-    if not inspect.isclass(page.piece):
+    """Return the lines that create the component in Python. A required setting without an example is in capitals."""
+    if not inspect.isclass(page.component):
         return ""
     package, name = _public_import(page.kind, page.name)
     placeholders = {setting.name: setting.name.upper() for setting in page.settings if setting.required}
-    settings = {**placeholders, **getattr(page.piece, "example", {})}
+    settings = {**placeholders, **getattr(page.component, "example", {})}
     given = ", ".join(f"{key}={value!r}" for key, value in settings.items())
     return f".. code-block:: python\n\n   from {package} import {name}\n\n   {name}({given})\n"
 
 
 def _facts(page: Page) -> Iterator[tuple[str, str]]:
-    """Yield what is known of a piece beside its docstring."""
+    """Yield what is known of a component beside its docstring."""
     if page.kind == "algorithm" and (sizes := _message_sizes(page.name)):
         yield "message size", sizes
     for name, text in properties(page):
@@ -291,18 +296,18 @@ def _python() -> str:
 
 
 def _packages() -> Iterator[str]:
-    """Yield the packages of pieces with their classes, which lead to the pages of the pieces."""
+    """Yield the packages of components with their classes, which lead to the pages of the components."""
     found: dict[str, list[str]] = {}
     for kind in kinds():
         for name in names(kind):
-            package, piece = _public_import(kind, name)
-            found.setdefault(package, []).append(f":ref:`{piece} <{kind}-{name}>`")
-    for package, pieces in sorted(found.items()):
-        yield _entry(f":code:`{package}`", ", ".join(sorted(pieces, key=str.lower)))
+            package, component = _public_import(kind, name)
+            found.setdefault(package, []).append(f":ref:`{component} <{kind}-{name}>`")
+    for package, components in sorted(found.items()):
+        yield _entry(f":code:`{package}`", ", ".join(sorted(components, key=str.lower)))
 
 
 def _public_import(kind: str, name: str) -> tuple[str, str]:
-    """Return the public package that offers a piece, and the piece's name there."""
+    """Return the public package that offers a component, and the component's name there."""
     module, _, attribute = where(kind, name).partition(":")
     packages = [f"dmtl.{folder}" for folder in FOLDERS if module.startswith(f"dmtl.{folder}.")]
     return max(packages, key=len, default=module), attribute

@@ -32,8 +32,8 @@ PENALTIES = [
 LIFTS = [*(lift_of(penalty, 5) for penalty in PENALTIES), Common(Entries(0.3), 5), Common(None, 5)]
 
 
-def names(piece: object) -> str:
-    return type(piece).__name__
+def names(component: object) -> str:
+    return type(component).__name__
 
 
 def pairs(lift, count: int, size: float = 2.0):

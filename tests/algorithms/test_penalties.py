@@ -23,8 +23,8 @@ GRAPH = graph_info(GRAPHS["random"])
 
 def known(name: str):
     """A penalty with the settings of its example, for gradients of size 1, on the edges of a graph if it needs them."""
-    piece = find("penalty", name)
-    penalty = absolute(piece(**piece.example), np.eye(D, T))
+    component = find("penalty", name)
+    penalty = absolute(component(**component.example), np.eye(D, T))
     return penalty.linked(GRAPH) if isinstance(penalty, Linked) else penalty
 
 

@@ -46,8 +46,8 @@ def report(*arguments):
     return json.loads(output("check", *OPTIONS, *arguments, "--json"))
 
 
-def topology(piece, ranks=None):
-    graph = piece.graph(ranks, 0)
+def topology(generator, ranks=None):
+    graph = generator.graph(ranks, 0)
     return Topology(graph, uniform(graph))
 
 
@@ -56,8 +56,8 @@ def topology(piece, ranks=None):
 
 @pytest.mark.parametrize("screen", [Median(), TrimmedMean(1), CSPlus(1), SelfCentredClipping(), Average()])
 def test_the_capacity_at_any_places_is_that_of_all_placements(screen):
-    for piece in (Ring(), Star(), Complete(), Grid("2x3")):
-        small = topology(piece, 6)
+    for generator in (Ring(), Star(), Complete(), Grid("2x3")):
+        small = topology(generator, 6)
 
         def holds(count, small=small):
             return all(

@@ -29,7 +29,7 @@ EXAMPLES = (
     ("join first --rank 0", 4, "no neighbour of rank 0 can be reached"),
     ("rejoin first --rank 0", 4, "no neighbour of rank 0 can be reached"),
     ("list nothing", 2, "unknown kind 'nothing'"),
-    ("show nothing", 2, "unknown piece 'nothing'"),
+    ("show nothing", 2, "unknown component 'nothing'"),
     ("check --data synthetic --ranks 4 --screen nothing", 2, "unknown screen 'nothing'"),
     ("topology ring", 2, "give --ranks N"),
     ("study --data synthetic --over algorithm=nothing", 2, "unknown algorithm 'nothing'"),

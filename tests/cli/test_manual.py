@@ -1,4 +1,4 @@
-"""``dmtl list`` and ``dmtl show``: manual pages made from docstrings and settings, for every registered piece."""
+"""``dmtl list`` and ``dmtl show``: manual pages made from docstrings and settings, for every registered component."""
 
 import json
 import re
@@ -49,7 +49,7 @@ def foreign(monkeypatch, tmp_path):
 
 
 @pytest.mark.parametrize("kind", kinds())
-def test_every_piece_has_a_page_with_a_summary_and_all_settings(kind):
+def test_every_component_has_a_page_with_a_summary_and_all_settings(kind):
     for name in names(kind):
         page, text = read(kind, name), output("show", name, "--kind", kind)
         assert len(page.summary) > 10, name
@@ -78,7 +78,7 @@ def test_the_example_of_a_page_is_a_command_that_runs(kind):
             plan(load(reader({key: value for key, value in flags.items() if key not in ("quiet", "print_config")})()))
 
 
-def test_the_list_has_every_piece_once_in_one_line():
+def test_the_list_has_every_component_once_in_one_line():
     kind, listed = "", []
     for line in output("list", "--all").splitlines():
         if line and not line.startswith(" "):
@@ -121,13 +121,15 @@ def test_one_kind_can_be_listed_in_singular_and_plural():
 
 
 def test_the_json_has_types_defaults_and_descriptions_of_settings():
-    pieces = {piece["name"]: piece for piece in json.loads(output("list", "screens", "--json"))["screen"]}
-    assert list(pieces) == names("screen")
-    tau, b, _ = pieces["self-centred-clipping"]["settings"]
+    components = {
+        component["name"]: component for component in json.loads(output("list", "screens", "--json"))["screen"]
+    }
+    assert list(components) == names("screen")
+    tau, b, _ = components["self-centred-clipping"]["settings"]
     assert (tau["name"], tau["type"], tau["default"], tau["required"]) == ("tau", "float | None", None, False)
     assert (b["name"], b["type"], b["default"], b["required"]) == ("b", "int", 1, False)
     assert b["doc"]
-    assert pieces["trimmed-mean"]["settings"][0]["required"]
+    assert components["trimmed-mean"]["settings"][0]["required"]
 
 
 def test_a_name_finds_all_its_pages_and_a_kind_chooses_one():
@@ -167,12 +169,12 @@ def test_pages_describe_needs_knowledge_and_capacity():
     assert "capacity" not in output("show", "average")
 
 
-def test_a_piece_that_cannot_be_imported_is_listed_and_has_a_page(foreign):
+def test_a_component_that_cannot_be_imported_is_listed_and_has_a_page(foreign):
     listed = output("list", "screen")
     assert "A sieve: it keeps small vectors." in listed
     assert "no_module_here" in listed
     page = read("screen", "sieve")
-    assert page.piece is None
+    assert page.component is None
     assert page.settings == (
         ("mesh", "float", True, None, "width of a hole"),
         ("layers", "int", False, 3, "number\nof layers"),

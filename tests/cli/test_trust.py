@@ -63,9 +63,9 @@ def test_a_report_runs_no_code(key):
     assert dmtl("run", "-q", *SMALL, "--out", "run").code == 0
     place = write("run/own.py")
     config = Path("run/config.toml")
-    piece = place if key == "weights" else {"name": place}
+    spec = place if key == "weights" else {"name": place}
 
-    config.write_text(tomli_w.dumps({**tomllib.loads(config.read_text()), key: piece}))
+    config.write_text(tomli_w.dumps({**tomllib.loads(config.read_text()), key: spec}))
     done = dmtl("report", "--json", "run")
     assert done.code == 0
     assert "a report runs no code" in done.stderr

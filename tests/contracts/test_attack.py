@@ -27,13 +27,13 @@ KNOWN = Knowledge(2, Topology(GRAPH, metropolis(GRAPH)), Diffusion(), Average(),
 def cases():
     """Each attack with its example settings, and with every other choice where a setting is one of a few."""
     for name in names("attack"):
-        piece = find("attack", name)
-        usual = piece(**piece.example)
+        component = find("attack", name)
+        usual = component(**component.example)
         yield pytest.param(usual, id=name)
         for setting, hint in settings("attack", name).items():
             for value in typing.get_args(hint) if typing.get_origin(hint) is typing.Literal else ():
                 if value != getattr(usual, setting):
-                    yield pytest.param(piece(**{**piece.example, setting: value}), id=f"{name}-{value}")
+                    yield pytest.param(component(**{**component.example, setting: value}), id=f"{name}-{value}")
 
 
 every = pytest.mark.parametrize("plain", list(cases()))

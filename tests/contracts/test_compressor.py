@@ -21,7 +21,7 @@ VARIANTS = {
     "top-k": (":share=0.01", ":share=0.4", ":share=1", ":share=0.2,values=bfloat16"),
 }
 """settings that take another path through the code"""
-PIECES = [name + more for name in names("compressor") for more in VARIANTS.get(name, ("",))]
+SPECS = [name + more for name in names("compressor") for more in VARIANTS.get(name, ("",))]
 ROUNDING = {"float32": 2.0**-24, "bfloat16": 2.0**-8}
 
 NUMBERS = st.one_of(st.just(0.0), st.floats(2**-30, 2**30, width=32), st.floats(-(2**30), -(2**-30), width=32))
@@ -30,7 +30,7 @@ VECTORS = st.tuples(st.sampled_from((np.float64, np.float32)), st.integers(1, 3)
 )
 
 
-def piece(text: str):
+def make_compressor(text: str):
     return make("compressor", parse(text, "compressor"))
 
 
@@ -61,11 +61,11 @@ def error_bound(text: str, compressor, v):
     return 0 * norm if text in ROUNDING else norm
 
 
-@pytest.mark.parametrize("text", PIECES)
+@pytest.mark.parametrize("text", SPECS)
 @given(VECTORS)
 @settings(max_examples=15, deadline=None)
 def test_the_error_is_bounded_and_a_second_compression_changes_nothing(text, v):
-    compressor = piece(text)
+    compressor = make_compressor(text)
     raw, received = transmitted(compressor, v)
     assert (received.dtype, received.shape) == (v.dtype, v.shape)
     rounding = ROUNDING.get(getattr(compressor, "values", text), 0.0) ** 2 + (1e-6 if v.dtype == np.float32 else 1e-14)
@@ -78,36 +78,36 @@ def test_the_error_is_bounded_and_a_second_compression_changes_nothing(text, v):
     assert last != silence(np.uint32)
 
 
-@pytest.mark.parametrize("text", PIECES)
+@pytest.mark.parametrize("text", SPECS)
 @given(st.integers(1, 50), st.integers(1, 3), st.sampled_from((np.float64, np.float32)), st.data())
 @settings(max_examples=10, deadline=None)
 def test_any_bytes_are_unpacked_without_an_error(text, d, f, dtype, data):
-    compressor = piece(text)
+    compressor = make_compressor(text)
     size = f * compressor.size(d, dtype)
     raw = np.frombuffer(data.draw(st.binary(min_size=size, max_size=size)), np.uint8).reshape(f, -1)
     received = compressor.unpack(raw, d, dtype, np.random.default_rng(0) if compressor.draws else None)
     assert (received.dtype, received.shape) == (dtype, (f, d))
 
 
-@pytest.mark.parametrize("text", PIECES)
+@pytest.mark.parametrize("text", SPECS)
 def test_a_message_that_is_not_finite_stays_so(text):
     for bad in (np.nan, np.inf, -np.inf):
         for dtype in (np.float32, np.float64):
             with np.errstate(invalid="ignore"):
-                _, received = transmitted(piece(text), np.full((2, 6), bad, dtype))
+                _, received = transmitted(make_compressor(text), np.full((2, 6), bad, dtype))
             assert not np.isfinite(received).all(axis=1).any()
 
 
 def test_random_k_loses_the_share_that_it_leaves_out_on_average():
     v = np.arange(1.0, 11)[None]
-    lost = np.mean([squares(transmitted(piece("random-k:share=0.3"), v, seed)[1] - v) for seed in range(600)])
+    lost = np.mean([squares(transmitted(make_compressor("random-k:share=0.3"), v, seed)[1] - v) for seed in range(600)])
     assert lost == pytest.approx(0.7 * squares(v)[0], rel=4 / np.sqrt(600))
 
 
 @given(st.lists(st.floats(-100, 100, width=16), min_size=1, max_size=12))
 def test_sparse_loco_leaves_the_smallest_error_of_all_pairs_of_sizes(numbers):
     v = np.array([numbers])
-    _, received = transmitted(piece("sparse-loco:share=1"), v)
+    _, received = transmitted(make_compressor("sparse-loco:share=1"), v)
     ordered = np.sort(np.abs(v[0]))
     splits = [np.split(ordered, [at]) for at in range(len(ordered))]
     best = min(sum(len(group) * group.var() for group in split if len(group)) for split in splits)
@@ -117,7 +117,7 @@ def test_sparse_loco_leaves_the_smallest_error_of_all_pairs_of_sizes(numbers):
 
 def test_sparse_loco_sends_the_largest_numbers_of_each_chunk():
     v = np.random.default_rng(0).standard_normal((2, 9000))  # three chunks
-    _, received = transmitted(piece("sparse-loco:share=0.01"), v)
+    _, received = transmitted(make_compressor("sparse-loco:share=0.01"), v)
     chunks = np.abs(v).reshape(6, 3000)
     np.testing.assert_array_equal(received.reshape(6, 3000) != 0, chunks >= np.sort(chunks, axis=1)[:, [-30]])
     assert (np.sign(received) * np.sign(v) >= 0).all()
@@ -146,7 +146,7 @@ def test_bfloat16_rounds_to_nearest_and_ties_to_even(x):
 def test_float32_and_bfloat16_keep_the_numbers_that_they_represent():
     v = np.array([[1.0, -0.0, 2.0**-130, 1.5, 3.0, -255.0]])
     for text in ("float32", "bfloat16"):
-        assert transmitted(piece(text), v)[1].tobytes() == v.tobytes()
+        assert transmitted(make_compressor(text), v)[1].tobytes() == v.tobytes()
 
 
 @pytest.mark.parametrize(
@@ -158,7 +158,7 @@ def test_float32_and_bfloat16_keep_the_numbers_that_they_represent():
     ],
 )
 def test_the_step_towards_the_average_is_as_documented(text, step):
-    assert piece(text).step == pytest.approx(step)
+    assert make_compressor(text).step == pytest.approx(step)
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ def test_the_step_towards_the_average_is_as_documented(text, step):
 def test_settings_out_of_range_are_refused(text):
     name, _, setting = text.partition(":")
     with pytest.raises(ConfigError, match=rf"^'{name}' has {setting}\."):
-        piece(text)
+        make_compressor(text)
 
 
 @pytest.mark.parametrize(
@@ -189,4 +189,4 @@ def test_settings_out_of_range_are_refused(text):
     ],
 )
 def test_the_size_of_a_vector_is_as_documented(text, d, dtype, size):
-    assert piece(text).size(d, dtype) == size
+    assert make_compressor(text).size(d, dtype) == size

@@ -28,9 +28,9 @@ def dataset(dtype: type = np.float64) -> Dataset:
 
 @each
 def test_the_map_depends_on_the_columns_and_the_seed_only(name: str) -> None:
-    piece, x = find("features", name)(), dataset().x
-    assert np.array_equal(piece.drawn(COLUMNS, 7)(x), piece.drawn(COLUMNS, 7)(x))
-    assert len(piece.drawn(COLUMNS + 1, 7)(np.ones((2, COLUMNS + 1)))) == 2
+    component, x = find("features", name)(), dataset().x
+    assert np.array_equal(component.drawn(COLUMNS, 7)(x), component.drawn(COLUMNS, 7)(x))
+    assert len(component.drawn(COLUMNS + 1, 7)(np.ones((2, COLUMNS + 1)))) == 2
 
 
 @each

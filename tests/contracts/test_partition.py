@@ -45,8 +45,8 @@ def test_shares_are_a_disjoint_cover_and_divide_no_group(name: str, ranks: int, 
 def test_the_partition_depends_on_the_seed_unless_nothing_is_drawn(name: str) -> None:
     y = np.repeat(np.arange(4.0), 50)
     pool = Pool(np.zeros((200, 1)), y, task=np.arange(200) % 4, group=np.arange(200), classes=4)
-    piece = find("partition", name)()
-    one, again, other = (piece.assign(pool, 4, seed) for seed in (1, 1, 2))
+    component = find("partition", name)()
+    one, again, other = (component.assign(pool, 4, seed) for seed in (1, 1, 2))
     assert all(np.array_equal(a, b) for a, b in zip(one, again, strict=True))
     by_task = all(np.array_equal(rows, np.flatnonzero(pool.task == rank)) for rank, rows in enumerate(one))
     assert all(np.array_equal(a, b) for a, b in zip(one, other, strict=True)) == by_task

@@ -40,8 +40,8 @@ PIPES = (
 def screens():
     """Yield each registered screen with its example, with a budget of 2, and with every switch turned; then others."""
     for name in names("screen"):
-        piece = find("screen", name)
-        example = piece(**piece.example)
+        component = find("screen", name)
+        example = component(**component.example)
         yield example
         for field in fields(example):
             value = getattr(example, field.name)
@@ -56,14 +56,14 @@ def screens():
         )
 
 
-def rescaled(piece, length, coordinate):
+def rescaled(component, length, coordinate):
     """The same screen in other units: lengths of vectors and single coordinates times these factors."""
-    if isinstance(piece, Piped):
-        parts = [rescaled(part, length, coordinate) for part in (*piece.pre, piece.screen)]
+    if isinstance(component, Piped):
+        parts = [rescaled(part, length, coordinate) for part in (*component.pre, component.screen)]
         return Piped(tuple(parts[:-1]), parts[-1])
-    factors = {name: length if unit == "length" else coordinate for name, unit in piece.units.items()}
-    values = {name: getattr(piece, name) for name in factors}
-    return replace(piece, **{name: factors[name] * value for name, value in values.items() if value is not None})
+    factors = {name: length if unit == "length" else coordinate for name, unit in component.units.items()}
+    values = {name: getattr(component, name) for name in factors}
+    return replace(component, **{name: factors[name] * value for name, value in values.items() if value is not None})
 
 
 def view(k):

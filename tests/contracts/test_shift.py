@@ -24,8 +24,8 @@ def dataset(held: int) -> Dataset:
 @pytest.mark.parametrize("name", names("shift"))
 @pytest.mark.parametrize("held", [0, 4])
 def test_all_features_of_a_rank_change_and_targets_stay(name: str, held: int) -> None:
-    data, piece = dataset(held), find("shift", name)()
-    new, again, next_rank = (piece.shifted(data, rank, 4, 7) for rank in (1, 1, 2))
+    data, component = dataset(held), find("shift", name)()
+    new, again, next_rank = (component.shifted(data, rank, 4, 7) for rank in (1, 1, 2))
     for field in fields(data):
         before, after = getattr(data, field.name), getattr(new, field.name)
         if field.name not in ("x", "held_x", "test_x", "truth"):

@@ -42,12 +42,12 @@ def known(name):
 
 def build(name, data, **settings):
     """The task with its example settings, and those of these that it has."""
-    piece = find("task", name)
+    component = find("task", name)
     if name in ("poisson", "negative-binomial") and not data.classes:
         counts = {field: frozen(np.abs(getattr(data, field)).round()) for field in ("y", "held_y", "test_y")}
         data = dataclasses.replace(data, **counts)
     given = {key: value for key, value in {"l2": L2, **settings}.items() if key in known(name)}
-    return piece(**{**piece.example, **given}).build(data)
+    return component(**{**component.example, **given}).build(data)
 
 
 def kinds(name):
@@ -62,9 +62,9 @@ def kinds(name):
 
 def needs_more(name):
     """Whether a setting has neither a default nor an example, such as the user's own module."""
-    piece = find("task", name)
-    fields = [field.name for field in dataclasses.fields(piece) if field.default is dataclasses.MISSING]
-    return not set(fields) <= set(piece.example)
+    component = find("task", name)
+    fields = [field.name for field in dataclasses.fields(component) if field.default is dataclasses.MISSING]
+    return not set(fields) <= set(component.example)
 
 
 BUILT = [name for name in names("task") if not needs_more(name)]
@@ -110,12 +110,12 @@ def test_a_task_accepts_some_data_and_names_another_task_for_others(name):
 
 @pytest.mark.parametrize("name", names("task"))
 def test_a_wrong_ridge_or_batch_is_refused_with_its_value(name):
-    piece = find("task", name)
-    required = {field.name: "" for field in dataclasses.fields(piece) if field.default is dataclasses.MISSING}
+    component = find("task", name)
+    required = {field.name: "" for field in dataclasses.fields(component) if field.default is dataclasses.MISSING}
     for key, value in (("l2", -0.1), ("l2", math.nan), ("l2", math.inf), ("batch", -1)):
         if key in known(name):
             with pytest.raises(ConfigError, match=f"^'{name}' has {key}={value}"):
-                piece(**{**required, key: value})
+                component(**{**required, key: value})
 
 
 @ridge

@@ -8,7 +8,16 @@ import numpy as np
 import pytest
 
 from dmtl.network.time_varying.changing_graph import coverage
-from tests.support.changing_graphs import CASES, SEED, base_of, changing, links_of, own_graph, piece, weights_for
+from tests.support.changing_graphs import (
+    CASES,
+    SEED,
+    base_of,
+    changing,
+    links_of,
+    make_component,
+    own_graph,
+    weights_for,
+)
 
 ROUNDS = 12
 
@@ -19,7 +28,7 @@ each = pytest.mark.parametrize(("name", "directed"), CASES)
 def test_the_active_links_depend_on_seed_and_round_only(name, directed, tmp_path):
     links = links_of(base_of(name, directed))
     before = links.tobytes()
-    one, two = piece(name, links, tmp_path), piece(name, links, tmp_path)
+    one, two = make_component(name, links, tmp_path), make_component(name, links, tmp_path)
     forwards = [one.active(links, 10, round, SEED) for round in range(80)]
     backwards = [two.active(links, 10, round, SEED) for round in reversed(range(80))][::-1]
     np.testing.assert_array_equal(forwards, backwards)
@@ -29,7 +38,7 @@ def test_the_active_links_depend_on_seed_and_round_only(name, directed, tmp_path
     assert masks.shape == (80, len(links))
     assert masks.any(axis=0).all()  # every link is active in some round
     assert not masks.all(axis=0).any()  # and none in all
-    assert piece(name, links[:0], tmp_path).active(links[:0], 1, 0, SEED).shape == (0,)
+    assert make_component(name, links[:0], tmp_path).active(links[:0], 1, 0, SEED).shape == (0,)
 
 
 @each
@@ -39,7 +48,7 @@ def test_the_active_links_do_not_depend_on_how_ranks_are_numbered(name, directed
     regular = directed or own_graph(name) is not None
     numbers = (np.arange(10) + 5) % 10 if regular else np.random.default_rng(2).permutation(10)
     renumbered = numbers[links] if directed else np.sort(numbers[links], axis=1)
-    one, two = piece(name, links, tmp_path), piece(name, renumbered, tmp_path)
+    one, two = make_component(name, links, tmp_path), make_component(name, renumbered, tmp_path)
     for round in range(ROUNDS):
         np.testing.assert_array_equal(one.active(links, 10, round, SEED), two.active(renumbered, 10, round, SEED))
 

@@ -54,8 +54,8 @@ def under(conditions: Conditions, algorithm, graph="ring", **more):
     return network(GRAPHS[graph], algorithm, TASKS, **ages, **more)
 
 
-def changing(piece, graph="ring"):
-    return ChangingGraph(GRAPHS[graph], "metropolis", piece, 3)
+def changing(component, graph="ring"):
+    return ChangingGraph(GRAPHS[graph], "metropolis", component, 3)
 
 
 # one message
@@ -114,12 +114,12 @@ class Honest(Attack):
         return outbox.copy(), ()
 
 
-@pytest.mark.parametrize("piece", [None, Activation(0.3)], ids=str)
+@pytest.mark.parametrize("component", [None, Activation(0.3)], ids=str)
 @pytest.mark.parametrize("algorithm", [Laplacian(), PDMM()], ids=str)
-def test_receiving_before_sending_changes_nothing_by_itself(piece, algorithm):
+def test_receiving_before_sending_changes_nothing_by_itself(component, algorithm):
     """The method of such a rank continues from the messages of this round, not from those of the last."""
-    conditions = Conditions(2, Link(drop=0.2, age=3 * (piece is None)), (parse_split("0-3|4-7@10-20", 8),))
-    schedule = None if piece is None else changing(piece)
+    conditions = Conditions(2, Link(drop=0.2, age=3 * (component is None)), (parse_split("0-3|4-7@10-20", 8),))
+    schedule = None if component is None else changing(component)
     runs = [run_nodes(under(conditions, algorithm, byzantine=b, schedule=schedule), 40) for b in ({}, {2: Honest()})]
     assert np.array_equal(*map(xs, runs))
 
@@ -200,10 +200,10 @@ def test_a_state_holds_all_that_a_run_needs_to_go_on_from_it():
         assert bits(run_nodes(nodes, 20, states=run_nodes(nodes, 20, stop=Stop(stop)))) == whole
 
 
-@pytest.mark.parametrize("piece", [Activation(0.1), Matching()], ids=str)
-def test_a_screen_gets_the_rows_of_active_links_only(piece):
+@pytest.mark.parametrize("component", [Activation(0.1), Matching()], ids=str)
+def test_a_screen_gets_the_rows_of_active_links_only(component):
     graph = nx.complete_graph(8)
-    schedule, x = ChangingGraph(graph, "metropolis", piece, 1), X0
+    schedule, x = ChangingGraph(graph, "metropolis", component, 1), X0
     nodes = network(graph, Diffusion(0.0), TASKS, Median(), schedule=schedule)
     states = [node.start(row) for node, row in zip(nodes, x, strict=True)]
     counts = set()
@@ -215,4 +215,4 @@ def test_a_screen_gets_the_rows_of_active_links_only(piece):
             counts.add(int(active.sum()))
             group = before[[rank, *np.flatnonzero(active)]]
             np.testing.assert_allclose(x[rank], np.median(group, axis=0), rtol=0, atol=1e-15)
-    assert counts >= ({1} if isinstance(piece, Matching) else {0, 1})
+    assert counts >= ({1} if isinstance(component, Matching) else {0, 1})

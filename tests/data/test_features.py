@@ -33,8 +33,8 @@ def points(count: int, columns: int, seed: int = 0) -> np.ndarray:
     return np.random.default_rng(seed).standard_normal((count, columns))
 
 
-def inner(piece: RBF | Polynomial, x: np.ndarray, seed: int = 0) -> np.ndarray:
-    phi = piece.drawn(x.shape[1], seed)(x)
+def inner(component: RBF | Polynomial, x: np.ndarray, seed: int = 0) -> np.ndarray:
+    phi = component.drawn(x.shape[1], seed)(x)
     return phi @ phi.T
 
 
@@ -171,15 +171,15 @@ def test_features_are_mapped_after_standardisation_and_poison_and_before_roundin
 
 
 @pytest.mark.parametrize(
-    ("piece", "setting", "value"),
+    ("component", "setting", "value"),
     [
         *((RBF, "count", 0), (RBF, "count", 7), (RBF, "width", 0.0), (RBF, "width", np.inf)),
         *((Polynomial, "degree", 1), (Polynomial, "offset", -1.0), (Polynomial, "offset", np.nan)),
     ],
 )
-def test_settings_out_of_range_are_refused(piece: type, setting: str, value: float) -> None:
+def test_settings_out_of_range_are_refused(component: type, setting: str, value: float) -> None:
     with pytest.raises(ConfigError, match=rf"^'\w+' has {setting}={value}"):
-        piece(**{setting: value})
+        component(**{setting: value})
 
 
 def dmtl(*arguments: str) -> str:

@@ -13,9 +13,9 @@ from dmtl.data.mixture import Mixture, Recipe
 from dmtl.data.pool import Pool
 
 
-def drawn(piece: Mixture, ranks: int = 4, seed: int = 0) -> tuple[Pool, Recipe, np.ndarray]:
+def drawn(component: Mixture, ranks: int = 4, seed: int = 0) -> tuple[Pool, Recipe, np.ndarray]:
     """The pool, its parameters, and (m, M) the label that each component gives to each row without noise."""
-    pool, recipe = piece.load(ranks, seed), piece.recipe(ranks, seed)
+    pool, recipe = component.load(ranks, seed), component.recipe(ranks, seed)
     return pool, recipe, (pool.x @ recipe.components.T > 0).astype(float)
 
 

@@ -71,8 +71,8 @@ def test_dirichlet_shares_have_the_variance_of_the_distribution() -> None:
 @settings(max_examples=20)
 @given(least=st.integers(1, 40), groups=st.sampled_from([-1, 1, 3, 10]), seed=st.integers(0, 2**32))
 def test_label_skews_leave_no_rank_with_fewer_rows_than_least(least: int, groups: int, seed: int) -> None:
-    for piece in (Dirichlet(0.5, least), DirichletGroups(groups, 1.0, least)):
-        assert min(len(rows) for rows in piece.assign(pool_of(), 4, seed)) >= least
+    for component in (Dirichlet(0.5, least), DirichletGroups(groups, 1.0, least)):
+        assert min(len(rows) for rows in component.assign(pool_of(), 4, seed)) >= least
 
 
 @settings(max_examples=20)
@@ -153,7 +153,7 @@ def test_sizes_are_met_to_within_the_largest_group(largest: int, ranks: int, alp
 
 
 @pytest.mark.parametrize(
-    ("piece", "pool", "ranks", "named"),
+    ("component", "pool", "ranks", "named"),
     [
         (Natural(), pool_of(tasks=65), 10, "65 tasks .* 10 ranks.*--tasks 0-9, or start 65 ranks"),
         (Natural(), pool_of(), 4, "1 task .* 4 ranks.*Start 1 rank, .*--partition iid"),
@@ -168,13 +168,13 @@ def test_sizes_are_met_to_within_the_largest_group(largest: int, ranks: int, alp
         (DirichletGroups(), REGRESSION, 2, "'dirichlet-groups' .* regression"),
     ],
 )
-def test_impossible_partitions_are_refused(piece: Partition, pool: Pool, ranks: int, named: str) -> None:
+def test_impossible_partitions_are_refused(component: Partition, pool: Pool, ranks: int, named: str) -> None:
     with pytest.raises(ConfigError, match=named):
-        piece.assign(pool, ranks, 0)
+        component.assign(pool, ranks, 0)
 
 
 @pytest.mark.parametrize(
-    ("piece", "named"),
+    ("make", "named"),
     [
         (lambda: Dirichlet(alpha=0), "'dirichlet' has alpha=0"),
         (lambda: Dirichlet(alpha=float("nan")), "'dirichlet' has alpha=nan"),
@@ -186,6 +186,6 @@ def test_impossible_partitions_are_refused(piece: Partition, pool: Pool, ranks: 
         (lambda: QuantitySkew(float("inf")), "'quantity-skew' has alpha=inf"),
     ],
 )
-def test_settings_out_of_range_are_refused(piece: Callable[[], object], named: str) -> None:
+def test_settings_out_of_range_are_refused(make: Callable[[], object], named: str) -> None:
     with pytest.raises(ConfigError, match=named):
-        piece()
+        make()

@@ -31,9 +31,9 @@ def images(side: int, count: int = 3, seed: int = 0) -> np.ndarray:
     return np.random.default_rng(seed).random((count, side, side))
 
 
-def rotated(piece: Rotation, pictures: np.ndarray) -> np.ndarray:
+def rotated(component: Rotation, pictures: np.ndarray) -> np.ndarray:
     x = pictures.reshape(len(pictures), -1)
-    return piece.shifted(dataset(x), 0, 8, 0).x.reshape(pictures.shape)
+    return component.shifted(dataset(x), 0, 8, 0).x.reshape(pictures.shape)
 
 
 # rotation
@@ -135,7 +135,7 @@ def test_a_report_warns_if_runs_have_different_shifts(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("piece", "match"),
+    ("make", "match"),
     [
         (lambda: Rotation().shifted(dataset(np.zeros((4, 10))), 0, 4, 0), "'rotation' .* 10 features"),
         (lambda: Rotation("0x"), "'rotation' has angles='0x'"),
@@ -147,6 +147,6 @@ def test_a_report_warns_if_runs_have_different_shifts(tmp_path: Path) -> None:
         (lambda: Noise(float("inf")), "'noise' has sigma=inf"),
     ],
 )
-def test_settings_out_of_range_are_refused(piece: Callable[[], object], match: str) -> None:
+def test_settings_out_of_range_are_refused(make: Callable[[], object], match: str) -> None:
     with pytest.raises(ConfigError, match=match):
-        piece()
+        make()

@@ -91,7 +91,7 @@ def test_words_names_and_code_in_a_docstring_are_told_from_formulas(script):
 
 
 @pytest.mark.parametrize("kind", [kind for kind in kinds() if kind != "weights"])
-def test_the_python_lines_on_the_page_of_each_piece_create_that_piece(script, kind):
+def test_the_python_lines_on_the_page_of_each_component_create_that_component(script, kind):
     reference = script("docs/site/reference.py")
     for name in names(kind):
         block = reference._in_python(reference.read(kind, name))

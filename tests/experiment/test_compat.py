@@ -1,4 +1,4 @@
-"""Compatibility of pieces: refusals and warnings before round 0, each with the pieces and settings that it names."""
+"""Compatibility of components: refusals and warnings before round 0, and the components and settings they name."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ REFUSED = [
 
 @pytest.mark.parametrize(("settings", "named"), REFUSED, ids=[named for _, named in REFUSED])
 def test_incompatible_settings_are_refused(settings, named):
-    """``named`` has the pieces, options and numbers of the message in their order."""
+    """``named`` has the components, options and numbers of the message in their order."""
     wrong = ConfigError if "haed" in named or named == "--private local" else CompatibilityError
     with pytest.raises(wrong, match=".*".join(map(re.escape, named.split()))) as caught:
         job(**settings).node(0)

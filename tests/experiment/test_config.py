@@ -1,4 +1,4 @@
-"""Configurations: precedence, notation of pieces, digests, and refusals; and what the plan derives from them."""
+"""Configurations: precedence, notation of components, digests, and refusals; and what the plan derives from them."""
 
 from __future__ import annotations
 
@@ -137,14 +137,14 @@ def test_a_poison_changes_training_data_only():
 
 @settings(max_examples=20)
 @given(st.dictionaries(st.sampled_from(["strength", "sigma"]), st.floats(0.001, 10), max_size=2))
-def test_a_piece_as_text_is_the_piece(values):
+def test_a_component_as_text_is_the_component(values):
     text = "network-lasso" + (":" if values else "") + ",".join(f"{key}={value!r}" for key, value in values.items())
-    piece = make("algorithm", parse(text, "algorithm"))
-    assert all(getattr(piece, key) == value for key, value in values.items())
-    assert make("algorithm", describe("algorithm", piece)) == piece
+    component = make("algorithm", parse(text, "algorithm"))
+    assert all(getattr(component, key) == value for key, value in values.items())
+    assert make("algorithm", describe("algorithm", component)) == component
 
 
-def test_a_first_value_needs_no_key_and_pieces_may_contain_pieces():
+def test_a_first_value_needs_no_key_and_components_may_contain_components():
     assert make("topology", parse("torus:2x4", "topology")).shape == "2x4"
     assert make("algorithm", parse("diffusion:step-size=0.1/t", "algorithm")).step_size == "0.1/t"
     assert make("algorithm", parse("diffusion:0.25", "algorithm")).step_size == 0.25
@@ -154,14 +154,14 @@ def test_a_first_value_needs_no_key_and_pieces_may_contain_pieces():
 
 
 @pytest.mark.parametrize("kind", [kind for kind in kinds() if kind != "weights"])
-def test_every_piece_is_a_frozen_dataclass_that_can_be_described(kind):
+def test_every_component_is_a_frozen_dataclass_that_can_be_described(kind):
     assert names(kind) == sorted(names(kind))
     for name in names(kind):
-        piece = find(kind, name)
-        assert dataclasses.is_dataclass(piece)
-        assert piece.__dataclass_params__.frozen, name
-        if all(field.default is not dataclasses.MISSING for field in dataclasses.fields(piece)):
-            assert make(kind, describe(kind, piece())) == piece()
+        component = find(kind, name)
+        assert dataclasses.is_dataclass(component)
+        assert component.__dataclass_params__.frozen, name
+        if all(field.default is not dataclasses.MISSING for field in dataclasses.fields(component)):
+            assert make(kind, describe(kind, component())) == component()
 
 
 def test_data_with_one_task_are_divided_evenly_and_others_by_task(tmp_path):

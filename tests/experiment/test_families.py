@@ -1,4 +1,4 @@
-"""Families of pieces, and what ``dmtl list algorithms`` says that a method accepts."""
+"""Families of components, and what ``dmtl list algorithms`` says that a method accepts."""
 
 import json
 import re
@@ -19,16 +19,19 @@ FLAGS = {"screen": "--screen=trimmed-mean:b=1", "compression": "--compress=float
 
 @pytest.fixture(scope="module")
 def methods():
-    return {piece["name"]: piece for piece in json.loads(dmtl("list", "algorithms", "--json").stdout)["algorithm"]}
+    return {
+        component["name"]: component
+        for component in json.loads(dmtl("list", "algorithms", "--json").stdout)["algorithm"]
+    }
 
 
 @pytest.mark.parametrize("kind", FAMILIES)
-def test_every_built_in_piece_is_in_one_family(kind):
+def test_every_built_in_component_is_in_one_family(kind):
     members = [name for family in FAMILIES[kind] for name in family.members]
     assert [name for name in BUILTIN[kind] if members.count(name) != 1] == []
 
 
-def test_a_piece_of_another_package_comes_last(monkeypatch):
+def test_a_component_of_another_package_comes_last(monkeypatch):
     extended = {**BUILTIN["algorithm"], "added": BUILTIN["algorithm"]["diffusion"]}
     monkeypatch.setattr(registry, "BUILTIN", MappingProxyType({**BUILTIN, "algorithm": extended}))
     assert families("algorithm")[-1][::2] == ("others", ("added",))
@@ -41,9 +44,9 @@ def test_the_list_and_its_json_agree_and_recommended_methods_lead_their_families
             family, leading = heading[1], True
         elif row := re.match(r"  (\S+)( \*)? +([SCLO-]{4})  ", line):
             name, marked, letters = row.groups()
-            piece = methods[name]
-            assert (piece["family"], piece["recommended"]) == (family, bool(marked))
-            assert letters.replace("-", "") == "".join(option[0].upper() for option in piece["accepts"])
+            component = methods[name]
+            assert (component["family"], component["recommended"]) == (family, bool(marked))
+            assert letters.replace("-", "") == "".join(option[0].upper() for option in component["accepts"])
             assert leading or not marked
             leading = bool(marked)
             listed.append(name)
@@ -71,7 +74,7 @@ def test_the_methods_for_an_own_loop_are_those_that_join_takes(methods):
         except ConfigError:
             return False
 
-    found = [name for name, piece in methods.items() if OWN_LOOP in piece["accepts"]]
+    found = [name for name, component in methods.items() if OWN_LOOP in component["accepts"]]
     assert "local-gossip" in found
     assert found == [name for name in methods if joins(name)]
 

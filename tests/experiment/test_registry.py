@@ -1,4 +1,4 @@
-"""Names of pieces: the listing of each folder, lazy imports, installed packages, and wrong names."""
+"""Names of components: the listing of each folder, lazy imports, installed packages, and wrong names."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests import test_layers
 
 
 def unshared() -> set[str]:
-    """Return the public modules that no other folder imports, apart from the listing of pieces above them."""
+    """Return the public modules that no other folder imports, apart from the listing of components above them."""
     paths = test_layers.modules()
     shared = {
         imported
@@ -37,10 +37,10 @@ def unshared() -> set[str]:
 
 
 @pytest.mark.parametrize("folder", FOLDERS)
-def test_a_folder_lists_every_piece_for_type_checkers_and_by_name(folder):
+def test_a_folder_lists_every_component_for_type_checkers_and_by_name(folder):
     package = import_module(f"dmtl.{folder}")
     place = Path(dmtl.__file__).parent.joinpath(*folder.split("."))
-    listed = {tuple(each.split(":")) for pieces in package.PIECES.values() for each in pieces.values()}
+    listed = {tuple(each.split(":")) for components in package.COMPONENTS.values() for each in components.values()}
     static = set()
     for node in ast.walk(ast.parse((place / "__init__.py").read_text("utf-8"))):
         if isinstance(node, ast.ImportFrom) and node.module.startswith(f"{package.__name__}."):
@@ -52,7 +52,7 @@ def test_a_folder_lists_every_piece_for_type_checkers_and_by_name(folder):
     for module, name in static:
         assert getattr(package, name) is getattr(import_module(f"{package.__name__}.{module}"), name)
     modules = {f"{folder}.{module}" for module, _ in listed}
-    if folder != "network":  # which has other modules, and pieces in one of them
+    if folder != "network":  # which has other modules, and components in one of them
         homes = {module.rpartition(".")[0] for module in modules}
         assert {name for name in unshared() if name.rpartition(".")[0] in homes} <= modules, (
             "list it, or make it private"
@@ -61,7 +61,7 @@ def test_a_folder_lists_every_piece_for_type_checkers_and_by_name(folder):
         package.Nothing  # noqa: B018
 
 
-def test_importing_the_folders_loads_neither_numpy_nor_a_piece():
+def test_importing_the_folders_loads_neither_numpy_nor_a_component():
     code = f"import {', '.join(f'dmtl.{folder}' for folder in FOLDERS)}, sys; print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=True)
     loaded = set(done.stdout.split())

@@ -28,8 +28,8 @@ RANK_3 = [
     {"byzantine": [{"ranks": [3], "attack": "sign-flip"}]},
     {"byzantine": [ByzantineGroup(ranks=(3,), attack={"name": "sign-flip"})]},
 ]
-PIECES = [{"topology": "complete", "screen": "median"}, {"topology": nx.complete_graph(5), "screen": Median()}]
-SPELLINGS = [{**PIECES[number % 2], **ranks} for number, ranks in enumerate(RANK_3)]
+COMPONENTS = [{"topology": "complete", "screen": "median"}, {"topology": nx.complete_graph(5), "screen": Median()}]
+SPELLINGS = [{**COMPONENTS[number % 2], **ranks} for number, ranks in enumerate(RANK_3)]
 
 
 def from_load(given):
@@ -61,8 +61,8 @@ def from_spawn(given):
 def from_estimator(given):
     pytest.importorskip("sklearn", reason="estimators need the optional package scikit-learn")
     x, given = np.random.default_rng(0).normal(size=(40, 2)), dict(given)
-    pieces = {key: given.pop(key) for key in ("topology", "screen")}
-    model = dmtl.MultiTaskRegressor("diffusion", rounds=3, settings=given, **pieces)
+    components = {key: given.pop(key) for key in ("topology", "screen")}
+    model = dmtl.MultiTaskRegressor("diffusion", rounds=3, settings=given, **components)
     return model.fit(x, x[:, 0], np.arange(40) % 5).coef_
 
 
@@ -72,7 +72,7 @@ def test_every_spelling_gives_the_same_models(models):
     first, *others = map(models, SPELLINGS)
     for other in others:
         np.testing.assert_array_equal(other, first)
-    assert not np.array_equal(models(PIECES[0]), first)
+    assert not np.array_equal(models(COMPONENTS[0]), first)
 
 
 def test_a_configuration_reads_its_own_arguments_and_stores_objects_as_their_settings():

@@ -1,4 +1,4 @@
-"""Pieces in the user's code, given by their place: with and without a base class, described, and refused by name."""
+"""Components in the user's code, given by their path: with and without a base class, described, and refused by name."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dmtl.core.types import Algorithm
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import describe, make, parse
-from dmtl.experiment.user_code import files, piece
+from dmtl.experiment.user_code import files, import_component
 from dmtl.runtime.simulated import run_nodes
 
 TASK = '''
@@ -97,19 +97,19 @@ def test_a_dataclass_is_an_algorithm_with_and_without_the_base_class(place, base
     start, end = (np.array([state.x for state in run_nodes(nodes, rounds)]) for rounds in (0, 20))
     losses = [[node.task.loss(x) for node, x in zip(nodes, models, strict=True)] for models in (start, end)]
     assert np.mean(losses[1]) < np.mean(losses[0])
-    assert "Go halfway to the average" in piece("algorithm", name).__doc__
+    assert "Go halfway to the average" in import_component("algorithm", name).__doc__
 
 
 def test_a_setting_may_not_hide_a_method_of_the_base_class(place):
     hiding = ALGORITHM.replace("parts", "send")
     for text in (hiding, hiding.replace("class Halfway", "class Halfway(Algorithm)")):
         with pytest.raises(ConfigError, match="Halfway has a setting 'send', and Algorithm"):
-            piece("algorithm", f"{place(text)}:Halfway")
+            import_component("algorithm", f"{place(text)}:Halfway")
 
 
 def test_a_place_may_be_a_module_or_name_a_function_for_weights():
     assert describe("task", make("task", parse("dmtl.tasks.mlp:MLP:hidden=3", "task")))["name"] == "mlp"
-    assert piece("weights", "dmtl.network.weights:uniform")
+    assert import_component("weights", "dmtl.network.weights:uniform")
 
 
 def test_the_code_is_part_of_the_identity_of_a_run(place):
@@ -159,7 +159,7 @@ def test_faults_in_a_task_are_named(place, tmp_path, text, name, named):
 def test_a_missing_method_is_named(place):
     name = f"{place(ALGORITHM.replace('def step', 'def stop'))}:Halfway"
     with pytest.raises(ConfigError, match=r"Halfway' lacks 'step'\. dmtl.core.algorithm.Algorithm"):
-        piece("algorithm", name)
+        import_component("algorithm", name)
 
 
 def test_ranks_with_different_numbers_of_parameters_are_refused_before_round_0(place, tmp_path):

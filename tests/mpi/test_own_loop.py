@@ -84,7 +84,7 @@ def test_steps_of_an_optimiser_that_overlap_with_messages_have_the_bits_of_one_p
 
 
 def sites(folder):
-    """Return a loop that joins several networks of uneven sites, with models of many pieces."""
+    """Return a loop that joins several networks of uneven sites, with models of many chunks."""
 
     def train():
         import dmtl.peer._exchange.channels
@@ -108,7 +108,7 @@ def sites(folder):
 
 
 @pytest.mark.slow
-def test_uneven_sites_and_attacks_on_the_pieces_leave_the_bits_of_one_process(mpirun, tmp_path):
+def test_uneven_sites_and_attacks_on_the_chunks_leave_the_bits_of_one_process(mpirun, tmp_path):
     pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
     assert dmtl.launch(sites(tmp_path / "run"), ranks=4, timeout=200) == dmtl.spawn(sites(tmp_path / "one"), ranks=4)
 

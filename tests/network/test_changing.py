@@ -121,7 +121,7 @@ def test_rounds_may_be_asked_for_in_any_order_and_are_read_only():
             array[0] = 0
 
 
-def test_weights_and_pieces_that_do_not_fit_the_graph_are_refused():
+def test_weights_and_components_that_do_not_fit_the_graph_are_refused():
     with pytest.raises(CompatibilityError, match=r"'laplacian'.*'uniform'"):
         ChangingGraph(base(), "laplacian", Matching())
     with pytest.raises(ConfigError, match=r"'metropolis'.*'uniform'"):

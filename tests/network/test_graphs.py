@@ -37,10 +37,10 @@ def file(tmp_path, name, text):
 # generators
 
 
-@pytest.mark.parametrize("piece", ANY_SIZE, ids=lambda piece: type(piece).__name__)
-def test_every_rule_gives_a_connected_simple_graph_of_any_size(piece):
+@pytest.mark.parametrize("generator", ANY_SIZE, ids=lambda generator: type(generator).__name__)
+def test_every_rule_gives_a_connected_simple_graph_of_any_size(generator):
     for n in (1, 2, 3, 7, 12):
-        graph = piece.graph(n, 0)
+        graph = generator.graph(n, 0)
         assert list(graph) == list(range(n))
         assert nx.is_connected(graph)
         assert nx.number_of_selfloops(graph) == 0
@@ -73,11 +73,11 @@ def test_an_exponential_graph_links_ranks_a_power_of_two_apart(n):
 @pytest.mark.parametrize("sides", [(3, 4), (1, 5), (2, 2), (2, 3, 4)])
 def test_lattices_are_products_of_paths_and_of_rings(sides):
     shape, n = "x".join(map(str, sides)), math.prod(sides)
-    for piece, lattice in ((Path, Grid(shape).graph(None, 0)), (Ring, Torus(shape).graph(n, 0))):
+    for generator, lattice in ((Path, Grid(shape).graph(None, 0)), (Ring, Torus(shape).graph(n, 0))):
         expected = np.zeros((n, n))
         for axis, side in enumerate(sides):
             before, after = math.prod(sides[:axis]), math.prod(sides[axis + 1 :])
-            expected += np.kron(np.kron(np.eye(before), laplacian(piece().graph(side, 0))), np.eye(after))
+            expected += np.kron(np.kron(np.eye(before), laplacian(generator().graph(side, 0))), np.eye(after))
         np.testing.assert_array_equal(laplacian(lattice), expected)
 
 
@@ -116,13 +116,13 @@ def test_a_barbell_is_two_cliques_and_a_path():
         assert nx.utils.graphs_equal(Barbell(path).graph(n, 0), nx.barbell_graph((n - path) // 2, path))
 
 
-@pytest.mark.parametrize("piece", DRAWN, ids=lambda piece: type(piece).__name__)
-def test_a_random_graph_depends_on_the_seed_only(piece):
-    graph = piece.graph(20, 5)
+@pytest.mark.parametrize("generator", DRAWN, ids=lambda generator: type(generator).__name__)
+def test_a_random_graph_depends_on_the_seed_only(generator):
+    graph = generator.graph(20, 5)
     assert list(graph) == list(range(20))
-    assert nx.utils.graphs_equal(graph, piece.graph(20, 5))
-    assert nx.utils.graphs_equal(graph, replace(piece, seed=5).graph(20, 1))
-    assert any(not nx.utils.graphs_equal(graph, piece.graph(20, other)) for other in (6, 7))
+    assert nx.utils.graphs_equal(graph, generator.graph(20, 5))
+    assert nx.utils.graphs_equal(graph, replace(generator, seed=5).graph(20, 1))
+    assert any(not nx.utils.graphs_equal(graph, generator.graph(20, other)) for other in (6, 7))
 
 
 @settings(max_examples=10)

@@ -186,8 +186,8 @@ def schedule(folder, text, name="schedule.txt", **settings):
     return File(str(folder / name), **settings)
 
 
-def active(piece, round, links=SQUARE, ranks=4):
-    return [tuple(link) for link in links[piece.active(links, ranks, round, 0)].tolist()]
+def active(component, round, links=SQUARE, ranks=4):
+    return [tuple(link) for link in links[component.active(links, ranks, round, 0)].tolist()]
 
 
 def test_a_schedule_is_followed_in_any_order_of_lines_and_ends_and_repeats(tmp_path):
@@ -203,8 +203,8 @@ def test_a_schedule_is_followed_in_any_order_of_lines_and_ends_and_repeats(tmp_p
 
 def test_links_of_a_directed_graph_have_a_direction(tmp_path):
     links = links_of(nx.DiGraph([(0, 1), (1, 0), (1, 2), (2, 0)]))
-    piece = schedule(tmp_path, "0: 1-0\n1: 0-1 2-0")
-    assert [active(piece, round, links, 3) for round in (0, 1)] == [[(1, 0)], [(0, 1), (2, 0)]]
+    component = schedule(tmp_path, "0: 1-0\n1: 0-1 2-0")
+    assert [active(component, round, links, 3) for round in (0, 1)] == [[(1, 0)], [(0, 1), (2, 0)]]
     with pytest.raises(ConfigError, match=r"lines 1 \(0-2\)"):
         active(schedule(tmp_path, "0: 0-2"), 0, links, 3)
 

@@ -148,8 +148,8 @@ def example(kind, name):
 @pytest.mark.parametrize(("kind", "name"), [(kind, name) for kind in ("screen", "attack") for name in names(kind)])
 @pytest.mark.filterwarnings("ignore::UserWarning")
 def test_every_screen_and_attack_runs(kind, name):
-    piece = example(kind, name) | ({"step_size": 1.0} if name == "gate-cap-anchor" else {})
-    settings = {"screen": piece} if kind == "screen" else {"screen": "median", "byzantine": "4,", "attack": piece}
+    spec = example(kind, name) | ({"step_size": 1.0} if name == "gate-cap-anchor" else {})
+    settings = {"screen": spec} if kind == "screen" else {"screen": "median", "byzantine": "4,", "attack": spec}
     for method in ("auto", "laplacian", "network-lasso"):
         assert np.isfinite(error(sites(method, rounds=3, judged=True, force=True, **settings)))
 

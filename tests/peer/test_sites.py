@@ -112,8 +112,8 @@ def test_the_best_offer_replaces_no_common_start_and_brings_no_dead_one(monkeypa
                 np.concatenate([part.detach().numpy().ravel() for _, part in sorted(model.named_parameters())])
             )
 
-    def hashed(pieces, honest=_hash_chunks):
-        whole = np.concatenate(list(pieces))
+    def hashed(chunks, honest=_hash_chunks):
+        whole = np.concatenate(list(chunks))
         return bytes(16) if marks and np.array_equal(whole, marks[0]) else honest([whole])
 
     marks = []

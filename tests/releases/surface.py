@@ -53,7 +53,7 @@ def surface(inherited: bool) -> Surface:
     paths = (".".join(("dmtl", *path.relative_to(root).with_suffix("").parts)) for path in root.rglob("*.py"))
     modules = (path.removesuffix(".__init__") for path in paths)
     found: Surface = {f"module {path}": None for path in modules if "._" not in path and ".legacy" not in path}
-    return dict(sorted({**found, **dict(_names(inherited)), **dict(_commands()), **dict(_pieces())}.items()))
+    return dict(sorted({**found, **dict(_names(inherited)), **dict(_commands()), **dict(_components())}.items()))
 
 
 def breaks(was: Surface, now: Surface) -> set[str]:
@@ -153,12 +153,12 @@ def _commands() -> Iterator[tuple[str, list[str] | None]]:
         yield f"command {name}", [*arguments, "*", *flags]
 
 
-def _pieces() -> Iterator[tuple[str, list[str] | None]]:
+def _components() -> Iterator[tuple[str, list[str] | None]]:
     registry = import_module("dmtl.experiment.registry" if exists("dmtl.experiment.registry") else "dmtl.registry")
     for kind in registry.kinds():
         for name in registry.names(kind):
-            piece = registry.find(kind, name)
-            yield f"piece {kind} {name}", _parameters(piece) if dataclasses.is_dataclass(piece) else None
+            component = registry.find(kind, name)
+            yield f"piece {kind} {name}", _parameters(component) if dataclasses.is_dataclass(component) else None
     config = dmtl.Config()
     yield "config", ["*", *(f"{key}={_text(getattr(config, key))}" for key in config.__struct_fields__)]
 

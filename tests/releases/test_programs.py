@@ -19,10 +19,10 @@ from dmtl.core.types import ProtocolAttack
 from dmtl.experiment.specs import describe, make, parse
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens import Average, Balance
-from tests.releases import former_pieces
+from tests.releases import former_components
 from tests.support.commands import dmtl as command
 
-PIECES = "tests.releases.former_pieces"
+FORMER = "tests.releases.former_components"
 SMALL = {"data": "synthetic:rows=20,features=3", "ranks": 4, "rounds": 8, "topology": "ring"}
 FLAGS = [word for key, value in SMALL.items() for word in (f"--{key}", str(value))]
 
@@ -96,13 +96,13 @@ def test_a_loop_of_the_former_steps_reaches_the_model_of_run():
     assert state.x.tolist() == dmtl.run(node, Alone(node), 3).x.tolist()
 
 
-def test_nodes_are_made_by_hand_of_plain_pieces_with_the_former_arguments():
-    settings = {"algorithm": f"{PIECES}:Descent", "task": "least-squares:bias=false"}
+def test_nodes_are_made_by_hand_of_plain_components_with_the_former_arguments():
+    settings = {"algorithm": f"{FORMER}:Descent", "task": "least-squares:bias=false"}
     job = dmtl.plan(dmtl.load({**SMALL, **settings, "link": "drop=0.3"}))
-    parts = [(job.topology.view(rank), former_pieces.Able(job.dataset(rank))) for rank in range(4)]
+    parts = [(job.topology.view(rank), former_components.Able(job.dataset(rank))) for rank in range(4)]
     with warned("channel=", "dmtl.core.types.Algorithm", "Smooth"):
         made = [
-            dmtl.Node(*part, former_pieces.Descent(), Average(), None, "float64", (), ageing=job.conditions.age)
+            dmtl.Node(*part, former_components.Descent(), Average(), None, "float64", (), ageing=job.conditions.age)
             for part in parts
         ]
     assert isinstance(made[0].task, Smooth)
@@ -136,15 +136,15 @@ def test_former_keywords_and_members_of_settings_plans_and_topologies():
 )
 def test_a_plain_task_with_the_members_of_a_built_in_one_reaches_its_models(task, settings):
     with warned("Proximable", "Smooth"):
-        found = reached(**settings, task=f"{PIECES}:{task}")
+        found = reached(**settings, task=f"{FORMER}:{task}")
     np.testing.assert_allclose(found, reached(**settings, task="least-squares:bias=false"), rtol=1e-9)
 
 
 def test_members_of_another_form_are_no_abilities_and_an_able_task_can_be_copied():
-    task = nodes(task=f"{PIECES}:Dated", algorithm="local:step_size=0.1")[0].task
+    task = nodes(task=f"{FORMER}:Dated", algorithm="local:step_size=0.1")[0].task
     assert type(task) is PlainTask
     with warned("Proximable"):
-        able = copy.copy(nodes(task=f"{PIECES}:Able")[0].task)
+        able = copy.copy(nodes(task=f"{FORMER}:Able")[0].task)
     assert isinstance(able, Proximable)
 
 
@@ -152,12 +152,12 @@ def test_members_of_another_form_are_no_abilities_and_an_able_task_can_be_copied
 def test_capabilities_are_found_by_members_and_can_be_inherited():
     from dmtl import capabilities, types
 
-    class Mine(former_pieces.Bare, types.Task, capabilities.Smooth):
+    class Mine(former_components.Bare, types.Task, capabilities.Smooth):
         smoothness = 2.0
 
     job = dmtl.plan(dmtl.load(SMALL))
     assert isinstance(job.node(0).task, capabilities.Proximable)
-    assert not isinstance(former_pieces.Bare(job.dataset(0)), capabilities.Proximable)
+    assert not isinstance(former_components.Bare(job.dataset(0)), capabilities.Proximable)
     node = dmtl.Node(job.topology.view(0), Mine(job.dataset(0)), job.algorithm, job.screen)
     assert isinstance(node.task, Smooth)
     assert node.task.smoothness == 2
@@ -166,7 +166,7 @@ def test_capabilities_are_found_by_members_and_can_be_inherited():
 @pytest.mark.parametrize(("method", "successor"), [("Refusing", "Mix.reject"), ("Replacing", "Mix.use")])
 def test_a_method_that_turns_all_messages_away_learns_alone(method, successor):
     with warned(successor):
-        found = reached(algorithm=f"{PIECES}:{method}")
+        found = reached(algorithm=f"{FORMER}:{method}")
     for node, model in zip(nodes(), found, strict=True):
         x = np.zeros(4)
         for _ in range(8):
@@ -176,25 +176,25 @@ def test_a_method_that_turns_all_messages_away_learns_alone(method, successor):
 
 def test_a_method_ends_and_reports_by_its_former_members():
     with warned("done", "metrics", "consensus", "on_graph"):
-        network, charted = nodes(algorithm=f"{PIECES}:Short"), nodes(algorithm=f"{PIECES}:UntilAllHaveHeard")
+        network, charted = nodes(algorithm=f"{FORMER}:Short"), nodes(algorithm=f"{FORMER}:UntilAllHaveHeard")
     method, state = network[0].algorithm, run_nodes(network, 8)[0]
     assert (state.view.round, method.optimality_gap(state.model), method.consensus) == (3, 0.25, True)
     assert method.metrics(state.model, state.view) == {"counted": 3}
-    assert describe("algorithm", method) == {"name": f"{PIECES}:Short"}
+    assert describe("algorithm", method) == {"name": f"{FORMER}:Short"}
     assert run_nodes(charted, 8)[0].view.round == 2
 
 
 def test_a_screen_gives_reasons_and_it_and_an_attack_are_told_the_byzantine_ranks():
-    byzantine = [{"ranks": [1, 2], "attack": f"{PIECES}:Counting"}]
+    byzantine = [{"ranks": [1, 2], "attack": f"{FORMER}:Counting"}]
     with warned("Mixed(status=)", "needs_byzantine", "Omniscient", "Knowledge.byzantine"):
-        state = run_nodes(nodes(screen=f"{PIECES}:Deaf", byzantine=byzantine), 1)[0]
+        state = run_nodes(nodes(screen=f"{FORMER}:Deaf", byzantine=byzantine), 1)[0]
     assert (state.status.tolist(), state.view.colluders) == ([4, 4], (1, 2))
     assert state.inbox.messages[0].tolist() == [[2.0] * 4]
 
 
 def test_an_attack_on_the_protocol():
     with warned("transmit", "ProtocolAttack"):
-        attack = make("attack", parse(f"{PIECES}:Twice", "attack"))
+        attack = make("attack", parse(f"{FORMER}:Twice", "attack"))
     assert isinstance(attack, ProtocolAttack)
     assert (attack.breaks_off, list(attack.transmit("message"))) == (True, ["message"] * 2)
 

@@ -247,7 +247,7 @@ def test_a_loop_of_ones_own_goes_on(enter, release):
 
 
 def add_setting(monkeypatch, kind: str, name: str, setting: str, default: float, **members) -> None:
-    """Let a built-in piece have one more setting."""
+    """Let a built-in component have one more setting."""
     module, _, attribute = BUILTIN[kind][name].partition(":")
     base = getattr(import_module(module), attribute)
     space = {"__module__": module, "__annotations__": {setting: float}, setting: default, **members}
@@ -255,7 +255,7 @@ def add_setting(monkeypatch, kind: str, name: str, setting: str, default: float,
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_stored_runs_resume_when_a_piece_gains_settings(enter, monkeypatch, release):
+def test_stored_runs_resume_when_a_component_gains_settings(enter, monkeypatch, release):
     enter(release, "own-file")
     ran("run", "-q", "--config", "own-file/config.toml", "--out", "today", "--rounds", "14")
     ran("run", "-q", "--config", "own-file/config.toml", "--out", "whole", "--rounds", "40")
@@ -294,11 +294,11 @@ def test_the_table_has_every_new_setting_of_a_run_and_only_settings_that_exist(u
     added = {key for number in SETTINGS if number > 2 for key in SETTINGS[number].get("config", {})}
     assert added == {*Config.__struct_fields__} - {*stored} - without_value
     for rows in SETTINGS.values():
-        for piece, values in rows.items():
-            kind, _, name = piece.partition(" ")
+        for component, values in rows.items():
+            kind, _, name = component.partition(" ")
             if kind != "config":
                 module, _, attribute = BUILTIN[kind][name].partition(":")
-                assert values.keys() <= getattr(import_module(module), attribute).__dataclass_fields__.keys(), piece
+                assert values.keys() <= getattr(import_module(module), attribute).__dataclass_fields__.keys(), component
 
 
 def test_stored_settings_are_told_from_those_written_by_hand(unpacked):

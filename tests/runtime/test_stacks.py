@@ -92,7 +92,7 @@ class Wrong(Diffusion):
         return self.adapt(mix() * (1 + 1e-15 * (type(state.psi) is Stacked)), state, task, view, 1)
 
 
-def test_pieces_of_a_user_are_stacked_only_if_they_say_so():
+def test_components_of_a_user_are_stacked_only_if_they_say_so():
     assert not stacks.stacks_of(network(lattice(10), Own(0.1), TASKS[:10]))
     assert not stacks.stacks_of(network(lattice(10), Diffusion(0.1), quadratics(10)))
 

@@ -362,7 +362,7 @@ def test_a_search_comes_near_the_proven_bound_and_never_exceeds_it(rule, share, 
 
 
 @pytest.mark.parametrize(
-    ("piece", "setting"),
+    ("component", "setting"),
     [
         (Krum, {"f": -1}),
         (MultiKrum, {"f": -1}),
@@ -376,10 +376,10 @@ def test_a_search_comes_near_the_proven_bound_and_never_exceeds_it(rule, share, 
         (GeometricMedian, {"steps": 0}),
     ],
 )
-def test_a_wrong_setting_is_refused_by_its_name_and_value(piece, setting):
+def test_a_wrong_setting_is_refused_by_its_name_and_value(component, setting):
     ((key, value),) = setting.items()
     with pytest.raises(ConfigError, match=f"'.+' has {key}={value}"):
-        piece(**setting)
+        component(**setting)
 
 
 def test_capacities_and_least_neighbours():

@@ -233,7 +233,7 @@ def test_the_plan_holds_out_rows_for_them_unless_they_judge_on_training_rows():
 
 
 @pytest.mark.parametrize(
-    ("piece", "setting"),
+    ("component", "setting"),
     [
         (UBAR, {"rho": 0.0}),
         (UBAR, {"rho": 1.1}),
@@ -243,10 +243,10 @@ def test_the_plan_holds_out_rows_for_them_unless_they_judge_on_training_rows():
         (LossWeighted, {"most": 1.1}),
     ],
 )
-def test_a_wrong_setting_is_refused_by_its_name_and_value(piece, setting):
+def test_a_wrong_setting_is_refused_by_its_name_and_value(component, setting):
     ((key, value),) = setting.items()
     with pytest.raises(ConfigError, match=f"'.+' has {key}={value}"):
-        piece(**setting)
+        component(**setting)
 
 
 # evidential trust

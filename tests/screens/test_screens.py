@@ -276,7 +276,7 @@ def test_the_bound_of_a_pipe_is_composed_of_those_of_its_parts():
 
 
 @pytest.mark.parametrize(
-    ("piece", "setting"),
+    ("component", "setting"),
     [
         (TrimmedMean, {"b": -1}),
         (CSPlus, {"b": -2}),
@@ -288,10 +288,10 @@ def test_the_bound_of_a_pipe_is_composed_of_those_of_its_parts():
         (Clip, {"tau": float("nan")}),
     ],
 )
-def test_a_wrong_setting_is_refused_by_its_name_and_value(piece, setting):
+def test_a_wrong_setting_is_refused_by_its_name_and_value(component, setting):
     ((key, value),) = setting.items()
     with pytest.raises(ConfigError, match=f"'.+' has {key}={value}"):
-        piece(**setting)
+        component(**setting)
 
 
 def test_capacities_and_least_neighbours_are_those_of_the_papers():

@@ -285,7 +285,7 @@ def test_cge_is_never_longer_than_the_longest_honest_vector():
 
 
 @pytest.mark.parametrize(
-    ("piece", "setting"),
+    ("component", "setting"),
     [
         (NNA, {"b": -1}),
         (CGE, {"b": -1}),
@@ -304,10 +304,10 @@ def test_cge_is_never_longer_than_the_longest_honest_vector():
         (SelfCentredClipping, {"oracle": True, "tau": 1.0}),
     ],
 )
-def test_a_wrong_setting_is_refused_by_its_name_and_value(piece, setting):
+def test_a_wrong_setting_is_refused_by_its_name_and_value(component, setting):
     key, value = next(iter(setting.items()))
     with pytest.raises(ConfigError, match=f"'.+' has {key}={value}".replace("True", "true")):
-        piece(**setting)
+        component(**setting)
 
 
 def test_bounds_are_those_of_the_docstrings():

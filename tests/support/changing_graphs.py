@@ -1,4 +1,4 @@
-"""Base graphs and a time-varying piece of every kind, for tests."""
+"""Base graphs and a time-varying component of every kind, for tests."""
 
 from __future__ import annotations
 
@@ -22,26 +22,26 @@ def base(directed: bool = False) -> nx.Graph | nx.DiGraph:
 
 
 def own_graph(name: str) -> nx.Graph | nx.DiGraph | None:
-    """Ten ranks of the topology that changes by a piece of the same name, if there is one."""
+    """Ten ranks of the topology that changes by a component of the same name, if there is one."""
     topology = find("topology", name)() if name in names("topology") and name != "file" else None
     return topology.graph(10, 0) if topology else None
 
 
 def base_of(name: str, directed: bool) -> nx.Graph | nx.DiGraph:
-    """The base graph with which a piece is tried."""
+    """The base graph with which a component is tried."""
     own = own_graph(name)
     return base(directed) if own is None or own.is_directed() != directed else own
 
 
 def links_of(graph: nx.Graph | nx.DiGraph) -> np.ndarray:
-    """The links as a time-varying piece gets them."""
+    """The links as a time-varying component gets them."""
     links = np.argwhere(adjacency(graph).T if graph.is_directed() else np.triu(adjacency(graph)))
     links.flags.writeable = False
     return links
 
 
-def piece(name: str, links: np.ndarray, folder: Path):
-    """A piece with its example settings; a file has a fifth of the links in each of five rounds."""
+def make_component(name: str, links: np.ndarray, folder: Path):
+    """A component with its example settings; a file has a fifth of the links in each of five rounds."""
     kind = find("time-varying", name)
     if name != "file":
         return kind(**kind.example)
@@ -53,20 +53,20 @@ def piece(name: str, links: np.ndarray, folder: Path):
 
 
 def supports(name: str, directed: bool) -> bool:
-    """Whether a piece accepts the base graph."""
+    """Whether a component accepts the base graph."""
     links = links_of(base_of(name, directed))
     try:
-        return name == "file" or piece(name, links, Path()).active(links, 10, 0, SEED) is not None
+        return name == "file" or make_component(name, links, Path()).active(links, 10, 0, SEED) is not None
     except ConfigError:
         return False
 
 
 def weights_for(name: str, directed: bool, folder: Path) -> list[str]:
-    """The mixing weights with which a piece can be used."""
+    """The mixing weights with which a component can be used."""
     links = links_of(base_of(name, directed))
     if directed:
         return ["uniform"]
-    own = piece(name, links, folder).link_weights(links, 10, 0, SEED)
+    own = make_component(name, links, folder).link_weights(links, 10, 0, SEED)
     return ["uniform", "metropolis", "max-degree"] if own is None else ["metropolis"]
 
 
@@ -75,6 +75,6 @@ UNDIRECTED = [name for name, directed in CASES if not directed]
 
 
 def changing(name: str, weights: str, directed: bool, folder: Path) -> ChangingGraph:
-    """The base graph under a piece."""
+    """The base graph under a component."""
     graph = base_of(name, directed)
-    return ChangingGraph(graph, weights, piece(name, links_of(graph), folder), SEED)
+    return ChangingGraph(graph, weights, make_component(name, links_of(graph), folder), SEED)

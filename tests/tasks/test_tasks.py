@@ -86,16 +86,16 @@ def test_the_hinge_loss_has_no_gap_to_the_dual_quadratic_programme():
     assert -found.fun == pytest.approx(Hinge(l2=L2).build(data).loss(signed.T @ found.x / L2), abs=1e-7)
 
 
-@pytest.mark.parametrize(("piece", "classes", "share"), [(LeastSquares, 0, 1), (Logistic, 2, 4), (Softmax, 2, 2)])
-def test_the_smoothness_is_attained_at_the_origin_and_follows_from_rows_or_columns(piece, classes, share):
-    task = piece(l2=L2).build(noisy(classes))
+@pytest.mark.parametrize(("component", "classes", "share"), [(LeastSquares, 0, 1), (Logistic, 2, 4), (Softmax, 2, 2)])
+def test_the_smoothness_is_attained_at_the_origin_and_follows_from_rows_or_columns(component, classes, share):
+    task = component(l2=L2).build(noisy(classes))
     assert task.smoothness == pytest.approx(
         np.linalg.norm(differences(task.grad, np.zeros(task.dim), 1e-5), 2), rel=1e-6
     )
     for rows in (3, 30):
         data = noisy(classes, rows=rows, p=8)
         top = np.linalg.norm(np.column_stack([data.x, np.ones(rows)]), 2) ** 2
-        assert piece(l2=L2).build(data).smoothness == pytest.approx(top / (share * rows) + L2)
+        assert component(l2=L2).build(data).smoothness == pytest.approx(top / (share * rows) + L2)
 
 
 def test_least_squares_has_its_hessian_to_the_last_bit_and_its_smallest_eigenvalue():
@@ -129,9 +129,9 @@ def test_softmax_gives_the_losses_of_several_models_on_the_same_rows():
 LINE = dataset([[-2.0], [-1.0], [1.0], [2.0]], [0, 0, 1, 1], 2)
 
 
-@pytest.mark.parametrize("piece", [LeastSquares, Logistic, Hinge])
-def test_errors_and_losses_by_hand(piece):
-    task = piece(l2=0.5).build(LINE)
+@pytest.mark.parametrize("component", [LeastSquares, Logistic, Hinge])
+def test_errors_and_losses_by_hand(component):
+    task = component(l2=0.5).build(LINE)
     assert task.evaluate(np.array([3.0, 0.0]))["test_error"] == 0.0
     assert task.evaluate(np.array([-3.0, 0.0]))["held_out_error"] == 1.0
     assert task.evaluate(np.array([1.0, 1.5]))["test_error"] == 0.25
@@ -164,25 +164,25 @@ def test_a_row_at_the_kink_adds_nothing_to_the_hinge_gradient():
 
 
 def test_data_that_do_not_fit_are_refused():
-    for piece, classes, named in (
+    for component, classes, named in (
         (Logistic, 7, "softmax"),
         (Logistic, 0, "least-squares"),
         (Softmax, 1, "another class"),
     ):
         with pytest.raises(ConfigError, match=named):
-            piece().build(dataset([[1.0], [2.0]], [0, 0], classes))
-    for piece in (LeastSquares, Softmax):
+            component().build(dataset([[1.0], [2.0]], [0, 0], classes))
+    for component in (LeastSquares, Softmax):
         for y in ([1, 2], [-1, 1], [0, 0.5]):
             with pytest.raises(ConfigError, match=r"none of 0 \.\. 1"):
-                piece().build(dataset([[1.0], [2.0]], y, 2))
+                component().build(dataset([[1.0], [2.0]], y, 2))
     with pytest.raises(ConfigError, match="inner task of 'many'"):
         Many(inner="softmax")
 
 
-@pytest.mark.parametrize(("piece", "classes"), [(LeastSquares, 0), (Logistic, 2), (Softmax, 5)])
-def test_the_proximal_point_is_found_from_far_away_on_unscaled_data_without_a_ridge(piece, classes):
+@pytest.mark.parametrize(("component", "classes"), [(LeastSquares, 0), (Logistic, 2), (Softmax, 5)])
+def test_the_proximal_point_is_found_from_far_away_on_unscaled_data_without_a_ridge(component, classes):
     for rows, p in ((60, 8), (5, 12)):
-        task = piece(l2=0.0).build(noisy(classes, rows=rows, p=p, scale=5.0))
+        task = component(l2=0.0).build(noisy(classes, rows=rows, p=p, scale=5.0))
         for far, rho in ((0.0, 1.0), (1e4, 1e-3), (1e4, 1e3)):
             v = far * np.random.default_rng(2).standard_normal(task.dim)
             q = task.prox(v, rho)

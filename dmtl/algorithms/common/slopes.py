@@ -9,8 +9,8 @@ import numpy as np
 
 from dmtl.algorithms.common.recentred import recentred
 from dmtl.algorithms.consensus.typical import largest_typical
+from dmtl.core._component import Component
 from dmtl.core.errors import CompatibilityError, ConfigError
-from dmtl.core.piece import Piece
 from dmtl.core.strengths import absolute, is_relative
 from dmtl.core.types import Mat, Task, Vec
 
@@ -19,7 +19,7 @@ __all__ = ["descent", "in_numbers", "slope", "slopes", "stacked"]
 _SHORT = 1e-4
 """length of the step whose change of the gradient gives the curvature"""
 
-P = TypeVar("P", bound=Piece)
+P = TypeVar("P", bound=Component)
 
 
 def slope(task: Task) -> Vec:

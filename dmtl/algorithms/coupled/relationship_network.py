@@ -44,9 +44,9 @@ class State(NamedTuple):
     right: tuple[Mat, ...]
     """(columns, columns) S2^-1 of each layer, its largest eigenvalue 1"""
     moments: Vec
-    """(pieces p,) this rank's moments in this period, replaced piece by piece by the averages of all ranks"""
+    """(chunks p,) this rank's moments in this period, replaced chunk by chunk by the averages of all ranks"""
     mean: Vec
-    """(p,) the piece whose average is in progress"""
+    """(p,) the chunk whose average is in progress"""
     age: int
     """rounds of this period so far"""
     turns: int
@@ -65,7 +65,7 @@ class RelationshipNetwork(GraphMethod):
     Update: w_t+ = w_t - mu (grad f_t(w_t) + strength S1^-1 (sum_s m_ts (W_t - W_s) + delta W_t) S2^-1), layer by layer.
     Every ``period`` rounds S1 is updated with S2 fixed, then S2 with S1 fixed (flip-flop):
     S1 = A D1 / tr A + eps I, A = sum_{st} (S3^-1)_st W_s S2^-1 W_t', a sum over ranks of terms that each computes from
-    its own and its neighbours' models; S2 likewise. The sums are exact averages, sent piece by piece with the models.
+    its own and its neighbours' models; S2 likewise. The sums are exact averages, sent chunk by chunk with the models.
     Convergence: for fixed S1 and S2 a constant mu <= 1 / (L + strength (2 a + delta)), a the largest edge weight of the
     rank, lowers the objective in every round; S1 = S2 = I with delta = 0 is 'laplacian'. The updates of S1 and S2 lower
     no joint objective, because of their scaling.
@@ -75,7 +75,7 @@ class RelationshipNetwork(GraphMethod):
     covariances at their natural scale. A layer with more than two axes is a matrix whose columns are its last axis; a
     task without layers is one column. There is no defence against Byzantine ranks.
 
-    Message: the model and a piece of the moments, d + q / (period / s) numbers, q the sum over layers of the larger of
+    Message: the model and a chunk of the moments, d + q / (period / s) numbers, q the sum over layers of the larger of
     D1 (D1 + 1) / 2 and D2 (D2 + 1) / 2, s the number of distinct nonzero eigenvalues of the Laplacian, f = 1.
     Long, Cao, Wang and Yu, "Learning multiple tasks with multilinear relationship networks", NIPS 2017.
     """
@@ -125,19 +125,19 @@ class OnGraph(Algorithm[State]):
         return self.settings.step_size
 
     def message_shape(self, task: Task) -> tuple[int, int]:
-        """Return (1, d + p), for the model and a piece of the moments."""
-        return 1, task.dim + self._piece(task)
+        """Return (1, d + p), for the model and a chunk of the moments."""
+        return 1, task.dim + self._chunk_length(task)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with S1 = S2 = I; the first period has no moments."""
-        places, piece = _places(task), self._piece(task)
+        places, length = _places(task), self._chunk_length(task)
         left = tuple(np.eye(place.rows) for place in places)
         right = tuple(np.eye(place.columns) for place in places)
-        moments = np.zeros(piece * self._pieces, x0.dtype)
-        return State(x0, left, right, moments, moments[:piece], 0, -1)
+        moments = np.zeros(length * self._chunk_count, x0.dtype)
+        return State(x0, left, right, moments, moments[:length], 0, -1)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
-        """Send the model and a piece of the moments."""
+        """Send the model and a chunk of the moments."""
         return (np.concatenate((state.x, state.mean)),)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
@@ -147,7 +147,7 @@ class OnGraph(Algorithm[State]):
         weights = (view.weights[1:] * view.couplings)[valid]
         moved = self._moved(state, models[valid], weights, places, task, view)
         state = self._averaged(state, messages[:, task.dim :], valid)
-        if state.age >= max(self.settings.period, self._pieces * len(self.info.roots)):
+        if state.age >= max(self.settings.period, self._chunk_count * len(self.info.roots)):
             state = self._learnt(state, places)
             local = self._moments(state, models[valid], weights, places)
             moments = np.zeros_like(state.moments)
@@ -156,13 +156,13 @@ class OnGraph(Algorithm[State]):
         return state._replace(x=moved)
 
     @property
-    def _pieces(self) -> int:
-        """Number of pieces of the moments that are averaged in a period, one after the other."""
+    def _chunk_count(self) -> int:
+        """Number of chunks of the moments that are averaged in a period, one after the other."""
         return max(1, self.settings.period // max(1, len(self.info.roots)))
 
-    def _piece(self, task: Task) -> int:
+    def _chunk_length(self, task: Task) -> int:
         sizes = (max(place.rows, place.columns) for place in _places(task))
-        return -(-sum(size * (size + 1) // 2 for size in sizes) // self._pieces)
+        return -(-sum(size * (size + 1) // 2 for size in sizes) // self._chunk_count)
 
     def _moved(self, state: State, models: Mat, weights: Vec, places: list[Place], task: Task, view: View) -> Vec:
         """Return the model after a gradient step."""
@@ -175,13 +175,13 @@ class OnGraph(Algorithm[State]):
         moved: Vec = x - x.dtype.type(mu) * (task.grad(x, view.batch()) + x.dtype.type(strength) * pull)
         return moved
 
-    def _averaged(self, state: State, pieces: Mat, valid: np.ndarray) -> State:
-        """Take one round of the current average; once complete, keep it and start the next piece."""
+    def _averaged(self, state: State, chunks: Mat, valid: np.ndarray) -> State:
+        """Take one round of the current average; once complete, keep it and start the next chunk."""
         rounds, size = len(self.info.roots), len(state.mean)
-        number, done = divmod(state.age, rounds) if rounds else (self._pieces, 0)
-        if number >= self._pieces:
+        number, done = divmod(state.age, rounds) if rounds else (self._chunk_count, 0)
+        if number >= self._chunk_count:
             return state._replace(age=state.age + 1)
-        mean = Averaging(state.mean, done).updated(pieces, valid, self.info.roots)
+        mean = Averaging(state.mean, done).updated(chunks, valid, self.info.roots)
         if not mean.complete(self.info.roots):
             return state._replace(mean=mean.x, age=state.age + 1)
         moments = state.moments.copy()

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 
 import numpy as np
 
-from dmtl.core.piece import Piece, default
+from dmtl.core._component import Component, default
 from dmtl.core.types import Mat, Vec
 
 __all__ = ["Lift", "Pair"]
@@ -15,7 +15,7 @@ Pair = tuple[Vec, Mat]
 """(p,) the private variable u of a rank and (copies, q) its copies of the shared variable z"""
 
 
-class Lift(Piece, ABC):
+class Lift(Component, ABC):
     """A penalty g of W as min over z of sum_t phi_t(u_t, z): ranks agree on z, and u_t stays on its rank.
 
     The problem becomes min sum_t [f_t(model(u_t, z_t)) + phi_t(u_t, z_t)], z_t equal on all edges. phi_t is the sum of

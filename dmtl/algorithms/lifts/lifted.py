@@ -13,7 +13,7 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.intercepts import free_lift
 from dmtl.algorithms.lifts.lift import Lift, Pair
 from dmtl.algorithms.penalties.penalty import columns
-from dmtl.core.piece import Piece
+from dmtl.core._component import Component
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
 
@@ -36,7 +36,7 @@ class Local(NamedTuple):
         return self.lift.grad(u, z, self.task.grad(self.lift.model(u, z)))
 
 
-class Engine(Piece, ABC):
+class Engine(Component, ABC):
     """A solver of min sum_t [s_t(u_t, z_t) + r_t(u_t, z_t)], all z_t equal: s_t smooth, r_t with a proximal map.
 
     Its state is a NamedTuple with u (p,) and z (copies, q), at which the objective is measured, and y (copies, q),

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.lazy import lazy
 
-PIECES = {
+COMPONENTS = {
     "penalty": {
         "clustered": "spectral:Clustered",
         "columns": "norms:Columns",
@@ -47,4 +47,4 @@ if TYPE_CHECKING:
     from dmtl.algorithms.penalties.sums import SparseLowRank as SparseLowRank
     from dmtl.algorithms.penalties.tree import Tree as Tree
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, PIECES, penalty=("Penalty",))
+    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS, penalty=("Penalty",))

@@ -9,13 +9,13 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.core.piece import Piece, default
+from dmtl.core._component import Component, default
 from dmtl.core.types import Mat, Vec
 
 __all__ = ["Gauge", "Linked", "Penalty", "Placed", "Separable", "Split", "Summed", "columns", "parts_of"]
 
 
-class Penalty(Piece, ABC):
+class Penalty(Component, ABC):
     """A convex function g of the matrix W (D, T) of all tasks' variables, one column per task.
 
     D is d, or 2 d where each model is the sum of two parts with different penalties, one part above the other.
@@ -112,7 +112,7 @@ class Placed(Penalty):
         """The penalty for the task of that rank."""
 
 
-class Linked(Piece, ABC):
+class Linked(Component, ABC):
     """Settings of a penalty that depends on the edges of the graph or on the number of tasks."""
 
     __slots__ = ()

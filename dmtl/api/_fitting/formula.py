@@ -8,7 +8,7 @@ from dmtl._inputs.advice import advise
 from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables._formula.syntax import parse_formula
-from dmtl.experiment.settings import piece
+from dmtl.experiment.settings import to_spec
 
 __all__ = ["read_arguments"]
 
@@ -33,7 +33,7 @@ def read_arguments(text: str, given: Any) -> dict[str, Any]:
             "the two; " + advise("data.task", formula.task) + " names the tasks without a grouping term."
         )
     loss = given.loss or ("poisson" if given.exposure or formula.offset.startswith(("log(", "np.log(")) else None)
-    has_other_loss = loss and piece("task", loss, "loss")["name"] != "least-squares"
+    has_other_loss = loss and to_spec("task", loss, "loss")["name"] != "least-squares"
     if formula.level and (has_other_loss or formula.response.failures or given.trials):
         raise ConfigError(
             f"the formula has the level {formula.level!r} within the task, which only the loss least-squares has. "

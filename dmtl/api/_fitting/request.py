@@ -17,7 +17,7 @@ from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.registry import names
-from dmtl.experiment.settings import gathered, piece
+from dmtl.experiment.settings import gathered, to_spec
 from dmtl.experiment.specs import Given, Spec
 from dmtl.network.generators.common import MOST_RANKS
 from dmtl.results.new_rows import file_spec
@@ -139,14 +139,14 @@ class Request:
                 + advise("formula")
                 + "."
             )
-        if loss and (kind := _TARGET_KINDS.get(piece("task", loss, "loss")["name"])):
+        if loss and (kind := _TARGET_KINDS.get(to_spec("task", loss, "loss")["name"])):
             spec.setdefault("target_kind", kind)
         if "classes" not in spec:
             spec.setdefault("target_kind", "scales")
         return spec
 
     def _method_spec(self) -> Spec:
-        method = piece("algorithm", self.options.get("algorithm") or "auto", "algorithm")
+        method = to_spec("algorithm", self.options.get("algorithm") or "auto", "algorithm")
         changes: Spec = {} if self.robust else {"robust": False}
         if self.random:
             changes["random"] = join_names(self.random)

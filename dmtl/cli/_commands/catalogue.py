@@ -10,14 +10,14 @@ import click
 
 from dmtl.cli.options import Sectioned, experiment, reader
 
-__all__ = ["check", "doctor", "list_pieces", "show", "topology"]
+__all__ = ["check", "doctor", "list_components", "show", "topology"]
 
 
 @click.command("list")
 @click.argument("kind", required=False)
 @click.option("--all", "everything", is_flag=True, help="List the components of all kinds.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, with every component and its settings.")
-def list_pieces(kind: str | None, everything: bool, as_json: bool) -> None:
+def list_components(kind: str | None, everything: bool, as_json: bool) -> None:
     """List methods, graphs, screens, attacks and data sets.
 
     With a KIND, such as screens, list all of that kind. Without one, count them and show where to begin.

@@ -44,7 +44,7 @@ _ALLOWED = f"{', '.join(READERS)}; text also with .gz, .bz2 or .xz"
 
 
 def names_data(text: str) -> bool:
-    """Return whether a text is the path of a file or folder, perhaps with settings, and names no piece or code."""
+    """Return whether a text is the path of a file or folder, perhaps with settings, and names no component or code."""
     given = text.partition(",")[0]
     path = Path(given).expanduser()
     try:

@@ -129,8 +129,8 @@ def read_rows(
     check_support(describe("task", task)["name"], task, pool, bool(config.stream))
     if is_sparse(pool.x) and (reason := _find_dense_component(config, task, method)):
         pool = replace(pool, x=dense(pool.x, reason))
-    pieces = {"data": data, "partition": partition, "task": task}
-    settings = {kind: explicit(kind, piece, getattr(config, kind)) for kind, piece in pieces.items()}
+    components = {"data": data, "partition": partition, "task": task}
+    settings = {kind: explicit(kind, component, getattr(config, kind)) for kind, component in components.items()}
     warnings: list[str] = []
     if config.test:
         local = own if apart else None
@@ -220,10 +220,10 @@ def with_scales(config: Config, pool: Pool, task: TaskSettings, alone: bool) -> 
 
 def _find_dense_component(config: Config, task: TaskSettings, method: Method) -> str:
     """Return the name of the first component that needs dense rows, or an empty string if none does."""
-    pieces = [("features", config.features), ("shift", config.shift)]
-    for kind, piece in [*pieces, *(("poison", group.poison) for group in config.byzantine)]:
-        if piece:
-            return f"{kind} {piece['name']!r}"
+    specs = [("features", config.features), ("shift", config.shift)]
+    for kind, spec in [*specs, *(("poison", group.poison) for group in config.byzantine)]:
+        if spec:
+            return f"{kind} {spec['name']!r}"
     if not task.takes_sparse:
         return f"task {describe('task', task)['name']!r}"
     return f"method {config.algorithm['name']!r}" if method.needs & Needs.DUAL else ""

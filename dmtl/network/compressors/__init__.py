@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.lazy import lazy
 
-PIECES = {
+COMPONENTS = {
     "compressor": {
         "bfloat16": "rounded:BFloat16",
         "float32": "rounded:Float32",
@@ -26,4 +26,4 @@ if TYPE_CHECKING:
     from dmtl.network.compressors.sparse_loco import SparseLoCo as SparseLoCo
     from dmtl.network.compressors.top_k import TopK as TopK
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, PIECES)
+    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS)

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.lazy import lazy
 
-PIECES = {
+COMPONENTS = {
     "topology": {
         "barabasi-albert": "drawn:BarabasiAlbert",
         "barbell": "cliques:Barbell",
@@ -57,4 +57,4 @@ if TYPE_CHECKING:
     from dmtl.network.generators.lattices import Torus as Torus
     from dmtl.network.generators.near import Near as Near
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, PIECES, common=("GraphGenerator",))
+    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS, common=("GraphGenerator",))

@@ -1,4 +1,4 @@
-"""Graphs that change from round to round by themselves: the union of all links, and the piece that selects them."""
+"""Graphs that change from round to round by themselves: the union of all links, and the component that selects them."""
 
 from __future__ import annotations
 

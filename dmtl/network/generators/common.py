@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dmtl.core._component import Component, default
 from dmtl.core.errors import ConfigError
-from dmtl.core.piece import Piece, default
 from dmtl.core.types import TimeVarying
 from dmtl.network.weights import Links, linked
 
@@ -27,7 +27,7 @@ MOST_LINKS = 10_000_000
 """a graph with so many takes 3 GB"""
 
 
-class GraphGenerator(Piece, ABC):
+class GraphGenerator(Component, ABC):
     """A graph, by a rule, at random or from a file."""
 
     __slots__ = ()

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.core.lazy import lazy
 
-PIECES = {
+COMPONENTS = {
     "time-varying": {
         "activation": "activation:Activation",
         "base-k": "base_k:BaseK",
@@ -29,4 +29,4 @@ if TYPE_CHECKING:
     from dmtl.network.time_varying.matching import Matching as Matching
     from dmtl.network.time_varying.one_peer_exponential import OnePeerExponential as OnePeerExponential
 else:
-    __getattr__, __dir__, __all__ = lazy(__name__, PIECES, changing_graph=("ChangingGraph",))
+    __getattr__, __dir__, __all__ = lazy(__name__, COMPONENTS, changing_graph=("ChangingGraph",))

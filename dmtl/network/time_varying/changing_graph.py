@@ -1,7 +1,7 @@
 """A graph that changes from round to round: the links and mixing weights of each round, and whether they mix.
 
-A time-varying piece selects the links of a base graph that are active in a round; the weights are those of the active
-links. All of it is a pure function of configuration, seed and round, so every rank computes its own row without a
+A time-varying component selects the links of a base graph that are active in a round, and only these links get
+weights. All of it is a pure function of configuration, seed and round, so every rank computes its own row without a
 message. Ranks reach consensus if the links of some number of consecutive rounds together always connect all ranks.
 
 References: Jadbabaie, Lin and Morse, IEEE Transactions on Automatic Control, 2003; Xiao, Boyd and Lall, IPSN, 2005,
@@ -48,16 +48,16 @@ class _Round(NamedTuple):
     degree: Indices
     """(n,) in-degree of each rank"""
     weights: Vec | None
-    """(m,) weights of the links that the piece gives; None: they follow from the degrees"""
+    """(m,) weights of the links that the component gives; None: they follow from the degrees"""
 
 
 class ChangingGraph(LinkSchedule):
-    """A base graph, of which a time-varying piece activates some links in each round, and the weights of the round.
+    """A base graph, of which a time-varying component activates some links in each round, and the weights of the round.
 
     Weights of the active links: 'metropolis' 1 / (1 + the larger degree of the round) and 'max-degree' 1 / (1 + D), D
     being the base graph's largest degree, both doubly stochastic in every round and for undirected graphs only;
     'uniform' 1 / (1 + the in-degree of the round). Other weights are defined for a fixed graph only and are refused. A
-    piece may have weights of its own in place of 'metropolis'.
+    component may have weights of its own in place of 'metropolis'.
     """
 
     __slots__ = (

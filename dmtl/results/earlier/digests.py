@@ -43,6 +43,6 @@ def _digests_of_format_1(plan: Plan) -> set[str]:
 
 
 def run_identity_as_stored(plan: Plan, stored: Mapping[str, Any]) -> str:
-    """Return ``Plan.run_identity`` as it was when its pieces had only the ``stored`` settings."""
+    """Return ``Plan.run_identity`` as it was when its components had only the ``stored`` settings."""
     settings = {**identity(load(stored)), "rounds": 0, "eval_every": 0, "ranks": plan.topology.size}
     return hashlib.sha256(msgspec.json.encode((settings, plan.exact_identity), order="deterministic")).hexdigest()

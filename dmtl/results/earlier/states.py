@@ -43,7 +43,7 @@ _RENAMED = {
     "x": ("rows",),
     "z": ("rows",),
 }
-"""any further part -> its names today, by the piece; a piece that still has the former name keeps it"""
+"""any further part -> its names today, by the component; a component that still has the former name keeps it"""
 _OF_THE_PENALTY = ("*.curve", *(f"model.{name}" for name in ("mean.*", "most.*", "sampled", "held", "bound", "over")))
 """what is no longer true when intercepts become free: a step size, and the certificate of --stop gap"""
 

@@ -1,4 +1,4 @@
-"""How the terminal tables and the page write numbers and names of pieces."""
+"""How the terminal tables and the page write numbers and names of components."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def shorten(name: str, most: int = 28) -> str:
 
 
 def short(spec: str) -> str:
-    """Return the names of pieces joined by +, without their settings; of the user's own code that of the class."""
+    """Return the names of components joined by +, without their settings; of the user's own code that of the class."""
     parts = [part.split(":") for part in spec.split("+")]
     return "+".join(part[1] if "." in part[0] and part[1:] else part[0] for part in parts) or "-"
 

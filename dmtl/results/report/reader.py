@@ -127,7 +127,7 @@ class Run:
 
 
 def spec_text(spec: Mapping[str, Any] | None) -> str:
-    """Return a piece as it is written on the command line: ``name:key=value,...``."""
+    """Return a component as it is written on the command line: ``name:key=value,...``."""
     if not spec:
         return ""
     given = {key: value for key, value in spec.items() if key != "name"}

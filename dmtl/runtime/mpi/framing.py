@@ -32,7 +32,7 @@ class Frame:
 
     def seal(self, count: int, last: bool) -> None:
         """Write everything but the payload; ``count`` is at least 1."""
-        # At both ends, since a message may be cut or arrive in pieces.
+        # At both ends, since a message may be cut or arrive in chunks.
         self.buffer[_FRONT] = self.buffer[_BACK] = count
         self.buffer[_LAST] = last
         self.buffer[_CHECKSUM] = self._checksum()

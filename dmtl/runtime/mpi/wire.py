@@ -1,4 +1,4 @@
-"""Messages of any length between MPI neighbours, for a loop of the user's own, whose models travel in pieces.
+"""Messages of any length between MPI neighbours, for a loop of the user's own, whose models travel in chunks.
 
 Theory of operation
 -------------------

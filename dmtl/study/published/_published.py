@@ -83,9 +83,9 @@ def dataset(train: Rows, classes: int, held_out: Rows | None = None, test: Rows 
     return Dataset(x, targets[0], held_x, targets[1], test_x, targets[2], classes=classes)
 
 
-def extended(piece: str, **settings: object) -> str:
-    """Return the text of a piece, as on the command line, with further settings."""
-    return f"{piece}{',' if ':' in piece else ':'}{','.join(f'{name}={value}' for name, value in settings.items())}"
+def extended(spec: str, **settings: object) -> str:
+    """Return the text of a component, as on the command line, with further settings."""
+    return f"{spec}{',' if ':' in spec else ':'}{','.join(f'{name}={value}' for name, value in settings.items())}"
 
 
 def falling(first: float, last: float, rounds: int) -> str:

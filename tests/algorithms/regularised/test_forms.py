@@ -32,7 +32,7 @@ INFO = graph_info(nx.path_graph(3))
 
 
 @pytest.mark.parametrize(
-    ("piece", "settings", "penalty"),
+    ("component", "settings", "penalty"),
     [
         (ClusteredMTL, {"k": 2, "strength": 0.4, "eta": 0.5}, Clustered(2, 0.4, 0.5)),
         (JointSparse, {"strength": 1.5}, Rows(1.5)),
@@ -42,12 +42,12 @@ INFO = graph_info(nx.path_graph(3))
         (TraceNorm, {"strength": 1.5}, LowRank(1.5)),
     ],
 )
-def test_a_form_is_the_general_algorithm_for_the_penalty_of_the_method(piece, settings, penalty):
-    plain = piece(**settings).on_graph(INFO)
+def test_a_form_is_the_general_algorithm_for_the_penalty_of_the_method(component, settings, penalty):
+    plain = component(**settings).on_graph(INFO)
     assert isinstance(plain, Certified)
-    assert (plain.method if piece is Relationship else plain) == Replicated(penalty, INFO)
-    assert piece(**settings, form="lifted").on_graph(INFO) == make_lifted(penalty, "nids", INFO)
-    assert piece(**settings, form="lifted", engine="dadmm").on_graph(INFO) == make_lifted(penalty, "dadmm", INFO)
+    assert (plain.method if component is Relationship else plain) == Replicated(penalty, INFO)
+    assert component(**settings, form="lifted").on_graph(INFO) == make_lifted(penalty, "nids", INFO)
+    assert component(**settings, form="lifted", engine="dadmm").on_graph(INFO) == make_lifted(penalty, "dadmm", INFO)
 
 
 def test_methods_of_a_single_form_are_the_general_algorithm_too():
@@ -82,7 +82,7 @@ def test_every_rank_reports_the_covariance_of_its_task_with_its_neighbours(featu
 
 
 def test_a_penalty_may_be_a_setting_in_a_spec():
-    piece = make("algorithm", parse("nids:penalty=(l21:strength=0.2)", "--algorithm"))
-    assert piece == NIDS(Rows(0.2))
-    assert make("algorithm", describe("algorithm", piece)) == piece
+    component = make("algorithm", parse("nids:penalty=(l21:strength=0.2)", "--algorithm"))
+    assert component == NIDS(Rows(0.2))
+    assert make("algorithm", describe("algorithm", component)) == component
     assert "penalty" not in describe("algorithm", NIDS())

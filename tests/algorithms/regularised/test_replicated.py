@@ -29,8 +29,8 @@ def models(graph, method, tasks, first: int, every: int, steps: int) -> np.ndarr
 
 @pytest.mark.parametrize(("name", "shape"), [(name, ("star", "random")[at % 2]) for at, name in enumerate(of(Summed))])
 def test_every_iterate_is_that_of_the_central_method(name, shape):
-    piece, graph, tasks = find("penalty", name), GRAPHS[shape], quadratics(8)
-    penalty, info = piece(**piece.example), graph_info(graph)
+    component, graph, tasks = find("penalty", name), GRAPHS[shape], quadratics(8)
+    penalty, info = component(**component.example), graph_info(graph)
     for central, fast in ((CentralFISTA, True), (CentralISTA, False)):
         every = models(graph, make_replicated("smtl", penalty, info, fast), tasks, info.diameter, len(info.roots), 12)
         assert np.allclose(every, models(graph, central(penalty), tasks, 0, 1, 12), rtol=0, atol=1e-12)
@@ -38,8 +38,8 @@ def test_every_iterate_is_that_of_the_central_method(name, shape):
 
 @pytest.mark.parametrize("name", ["nuclear", "robust", "mtrl"])
 def test_few_tasks_with_many_features_send_columns_and_have_the_same_iterates(name):
-    piece, graph, tasks = find("penalty", name), GRAPHS["random"], quadratics(8, 150)
-    penalty, info = piece(**piece.example), graph_info(graph)
+    component, graph, tasks = find("penalty", name), GRAPHS["random"], quadratics(8, 150)
+    penalty, info = component(**component.example), graph_info(graph)
     method = make_replicated("smtl", penalty, info)
     assert method.message_shape(tasks[0]) == (1, 8 * penalty.copies * 150 + 1)
     every = models(graph, method, tasks, info.diameter, len(info.roots), 12)

@@ -1,4 +1,4 @@
-"""Pieces as one wrote them for the first release: no base classes, and abilities by the names of members."""
+"""Components as one wrote them for the first release: no base classes, and abilities by the names of members."""
 
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar, NamedTuple

@@ -12,7 +12,7 @@ body:
     id: use
     attributes:
       label: What is it for?
-      description: What can it do that the pieces in the reference cannot?
+      description: What can it do that the components in the reference cannot?
     validations:
       required: true
   - type: textarea

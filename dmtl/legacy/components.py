@@ -1,4 +1,4 @@
-"""Pieces whose optional members have the names of the first release: each becomes a subclass with the present ones."""
+"""Components with the member names of the first release: each becomes a subclass with the present names."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class _Former(NamedTuple):
     """name -> number of arguments; None: a value"""
     successors: Mapping[str, Any]
     base: Callable[[], type[Any]] | None = None
-    """returns the class from which such a piece now inherits"""
+    """returns the class from which such a component now inherits"""
 
 
 def _certified() -> type[Any]:
@@ -118,7 +118,7 @@ def adopted_class(kind: str, found: Any) -> Any:
 
 
 def adopted_object(kind: str, found: Any) -> Any:
-    """Return a piece without a base class as an object with the same attributes that has one."""
+    """Return a component without a base class as an object with the same attributes that has one."""
     if isinstance(found, _BASES[kind]):
         return found
     warn(f"{type(found).__name__} as an object without a base class", f"dmtl.core.types.{_BASES[kind].__name__}")

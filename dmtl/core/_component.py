@@ -1,4 +1,4 @@
-"""The root class of all components ("pieces"): methods, screens, attacks, tasks, data sources and so on.
+"""The root class of all components: methods, screens, attacks, tasks, data sources and so on.
 
 A component inherits from the base class of its kind, so its abilities are declared and never guessed from attribute
 names. Two rules let a subclass name its settings freely:
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from dmtl.core.errors import ConfigError
 
-__all__ = ["Piece", "default"]
+__all__ = ["Component", "default"]
 
 if TYPE_CHECKING:
     default = property
@@ -39,7 +39,7 @@ else:
             return self.get(instance)
 
 
-class Piece:
+class Component:
     """The root of all base classes. It refuses a subclass with a setting that would hide a method."""
 
     __slots__ = ()
