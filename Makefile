@@ -16,7 +16,7 @@
 PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
-QUICK_TESTS := tests/core tests/experiment tests/test_layers.py tests/runtime/test_stacks.py
+QUICK_TESTS := tests/core tests/experiment tests/test_layers.py tests/runtime/test_node_batches.py
 unexport PYTHONDONTWRITEBYTECODE # with it each rank of each test would compile all modules
 
 .PHONY: help setup quick test test-long test-slow test-all durations test-mpis check format docs dist release bench clean

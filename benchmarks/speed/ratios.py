@@ -5,7 +5,7 @@
     python benchmarks/speed/ratios.py --parts nodes screens
         some of: school, tune, nodes, command, growth, screens
     python benchmarks/speed/ratios.py --why network-lasso
-        whether a method runs in stacks, and if not, at which line it leaves them
+        whether a method runs in node batches, and if not, at which line it leaves them
 
 All times are processor times with one thread, which other load changes less than it does the clock. The two sides of a
 ratio take turns, and the least time of each counts.
@@ -210,20 +210,20 @@ def screens(options: argparse.Namespace) -> Iterator[Row]:
 
 
 def why(method: str, screen: str) -> None:
-    """Print how many rounds of a small network are stacked, and where members last stepped alone."""
+    """Print how many rounds of a small network are batched, and where members last stepped alone."""
     _, _, tasks, graph = problem(16)
-    made, make = list[Any](), simulated.stacks_of
+    made, make = list[Any](), simulated.form_batches
 
     def noted(members: Any) -> Any:
         made.extend(found := make(members))
         return found
 
-    with patch.object(simulated, "stacks_of", noted):
+    with patch.object(simulated, "form_batches", noted):
         dmtl.simulate(graph, tasks, method, screen=screen, rounds=200, stop="settled=0.01%", curves=False)
-    print(f"{sum(stack.rounds for stack in made)} rounds in stacks")
-    for stack in made:
-        if stack.failure:
-            traceback.print_exception(stack.failure, limit=-6, chain=False)
+    print(f"{sum(batch.rounds for batch in made)} batched rounds")
+    for batch in made:
+        if batch.failure:
+            traceback.print_exception(batch.failure, limit=-6, chain=False)
 
 
 PARTS = {part.__name__: part for part in (school, tune, nodes, command, growth, screens)}
@@ -236,7 +236,7 @@ def main() -> None:
     parser.add_argument("--school", type=Path, metavar="FILE", help="the npz file of the School data")
     parser.add_argument("--methods", nargs="+", default=METHODS, help="those that are fitted to School")
     parser.add_argument("--turns", type=int, default=3, help="of the parts within this process")
-    parser.add_argument("--why", metavar="METHOD", help="say where a method leaves its stack")
+    parser.add_argument("--why", metavar="METHOD", help="say where a method leaves its node batch")
     parser.add_argument("--screen", default="average", help="the screen for --why")
     options = parser.parse_args()
     if options.why:

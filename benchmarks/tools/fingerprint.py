@@ -125,10 +125,10 @@ def runs() -> Iterator[Settings]:
     yield from ({"byzantine": [{"count": 1, "poison": poison}]} for poison in names("poison"))
     yield from data_and_tasks()
     yield from links()
-    yield from stacks_and_planning()
+    yield from batches_and_planning()
 
 
-def stacks_and_planning() -> Iterator[Settings]:
+def batches_and_planning() -> Iterator[Settings]:
     """Yield runs with enough ranks to be batched, and runs for which the plan chooses strengths or the length."""
     attacked = {"screen": "median", "byzantine": [{"count": 1, "attack": "nan"}]}
     for algorithm in ("diffusion", "laplacian", "pdmm", "gradient-tracking", "joint-sparse", "empirical-bayes"):

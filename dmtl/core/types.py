@@ -9,7 +9,7 @@ Shapes use these letters everywhere: ``d`` parameters, ``k`` neighbours, ``f`` v
 
 from __future__ import annotations
 
-from dmtl.core._batched.stacked import each, either, number
+from dmtl.core._batched.values import each, either, number
 from dmtl.core.algorithm import Algorithm, Method, Mix, ModelState, Needs, Recovery, S
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 from dmtl.core.attack import Attack, ProtocolAttack

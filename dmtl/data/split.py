@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
-from dmtl.core._batched.stacked import Stacked
+from dmtl.core._batched.values import Batched
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, streams
 from dmtl.core.types import Mask, Vec
@@ -166,14 +166,14 @@ def _row_values(column: Vec | None, train: Rows, held: Rows, test: Rows) -> RowV
 
 
 def divided_together(pool: Pool, rows: Rows, part: Rows) -> Dataset:
-    """Return the ``Stacked`` data of n ranks whose ``rows`` (n, m) have equally many in each ``part`` (n, m).
+    """Return the ``Batched`` data of n ranks whose ``rows`` (n, m) have equally many in each ``part`` (n, m).
 
     They are dense, and lack names, truth, origin, weights and exposure.
     """
     learn = is_training(part)
     chosen = [rows[mask].reshape(len(rows), -1) for mask in (learn, part == HELD_OUT, part == TEST)]
-    arrays: list[Any] = [Stacked(table[own]) for own in chosen for table in (pool.x, pool.y)]
-    half: Any = Stacked((part[learn] == SECOND_HALF).reshape(len(rows), -1))
+    arrays: list[Any] = [Batched(table[own]) for own in chosen for table in (pool.x, pool.y)]
+    half: Any = Batched((part[learn] == SECOND_HALF).reshape(len(rows), -1))
     return replace(Dataset(*arrays), classes=pool.classes, half=half)
 
 

@@ -11,8 +11,8 @@ from __future__ import annotations
 import logging
 import os
 
-from dmtl.core._batched.stacked import StackError
-from dmtl.core._batched.stacked_task import FALLBACK_LISTENERS
+from dmtl.core._batched.task import FALLBACK_LISTENERS
+from dmtl.core._batched.values import BatchError
 from dmtl.core.errors import unknown
 
 __all__ = ["batching_enabled", "log_fallback"]
@@ -35,9 +35,9 @@ def batching_enabled() -> bool:
 
 
 def log_fallback(work: str, reason: Exception | str) -> None:
-    """Log that some work is not batched. An exception other than StackError is unexpected, so its traceback follows."""
+    """Log that some work is not batched. An exception other than BatchError is unexpected, so its traceback follows."""
     level = logging.WARNING if _read_mode() == "verbose" else logging.INFO
-    unexpected = reason if isinstance(reason, Exception) and not isinstance(reason, StackError) else None
+    unexpected = reason if isinstance(reason, Exception) and not isinstance(reason, BatchError) else None
     _logger.log(level, "dmtl: not batching %s: %s", work, repr(reason) if unexpected else reason, exc_info=unexpected)
 
 

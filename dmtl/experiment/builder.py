@@ -1,7 +1,7 @@
-"""Build the tasks of a process: in stacks where ranks have equally many rows, and once for all tuned ridges.
+"""Build the tasks of a process: in node batches where ranks have equally many rows, and once for all tuned ridges.
 
-A stack of tasks comes from the ordinary ``build``, called with ``Stacked`` rows. Its first task is also built alone,
-and if any bit differs, every task of the stack is built alone.
+A batch of tasks comes from the ordinary ``build``, called with ``Batched`` rows. Its first task is also built alone,
+and if any bit differs, every task of the batch is built alone.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core._batched.stacked import unstacked
+from dmtl.core._batched.values import from_batch
 from dmtl.core.task import TaskSettings
 from dmtl.experiment._batching import log_fallback
 from dmtl.experiment.ahead import BatchedCache
@@ -25,7 +25,7 @@ from dmtl.tasks.softmax import Softmax
 __all__ = ["Builder"]
 
 _LINEAR = (LeastSquares, Logistic, Softmax)
-"""The settings whose ``build`` accepts stacks and whose tasks have ``ridged``. A subclass might support neither."""
+"""The settings whose ``build`` accepts batches and whose tasks have ``ridged``. A subclass might support neither."""
 
 
 class Builder:
@@ -57,8 +57,8 @@ class Builder:
                 return settings.build(data.dataset(rank))
 
             def build_many(block: Sequence[int]) -> Iterator[tuple[int, Any]]:
-                for ranks, stacked_data in data.stacks(block):
-                    tasks = _split_stack(settings.build(stacked_data), len(ranks))
+                for ranks, batched_data in data.node_batches(block):
+                    tasks = _split_batch(settings.build(batched_data), len(ranks))
                     if _equal_bits(tasks[0], build_one(ranks[0])):
                         yield from zip(ranks, tasks, strict=True)
                     else:
@@ -76,9 +76,9 @@ def _without_ridge(settings: Any) -> Any:
     return replace(settings, l2=0.0)
 
 
-def _split_stack(task: Any, count: int) -> list[Any]:
-    """Split the task of a stack into the task of each rank."""
-    values = unstacked({field.name: getattr(task, field.name) for field in fields(task)}, count)
+def _split_batch(task: Any, count: int) -> list[Any]:
+    """Split the task of a batch into the task of each rank."""
+    values = from_batch({field.name: getattr(task, field.name) for field in fields(task)}, count)
     return [type(task)(**arguments) for arguments in values]
 
 

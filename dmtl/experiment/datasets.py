@@ -18,8 +18,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
-from dmtl.core._batched.stacked import each, number, unstacked
-from dmtl.core._batched.stacked_task import FEWEST
+from dmtl.core._batched.task import FEWEST
+from dmtl.core._batched.values import each, from_batch, number
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Mask, Mat, Vec
@@ -250,16 +250,16 @@ class Datasets:
         features = self.agree_on_dictionary() or self.features
         return in_precision(mapped(data, features) if features else data, self.config.dtype)
 
-    def stacks(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
-        """Yield groups of these ranks with their ``dataset`` as ``Stacked``, without names, truth and origin.
+    def node_batches(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
+        """Yield groups of these ranks with their ``dataset`` as ``Batched``, without names, truth and origin.
 
         A rank is in no group if its rows need special treatment, or if few other ranks have as many rows.
         """
         if not (self.config.features or self.features or self.config.start_from):
-            for group, data in self._raw_stacks([rank for rank in ranks if not self._poisons(rank)]):
+            for group, data in self._raw_node_batches([rank for rank in ranks if not self._poisons(rank)]):
                 yield group, in_precision(self._standardise(data, group[0]), self.config.dtype)
 
-    def _raw_stacks(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
+    def _raw_node_batches(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
         weighted = self.pool.weights is not None or self.pool.exposure is not None
         if self.shift or weighted or not self.is_complete or is_sparse(self.pool.x):
             return
@@ -450,8 +450,8 @@ class Datasets:
         """Return a function from a rank to the statistics of some ``columns`` of its ``data``."""
 
         def compute_many(block: Sequence[int]) -> Iterator[tuple[int, Statistics]]:
-            for ranks, together in self._raw_stacks(block):
-                yield from zip(ranks, unstacked(statistics(columns(together)), len(ranks)), strict=True)
+            for ranks, together in self._raw_node_batches(block):
+                yield from zip(ranks, from_batch(statistics(columns(together)), len(ranks)), strict=True)
 
         return BatchedCache(lambda rank: statistics(columns(data(rank))), compute_many, *self._blocks)
 
@@ -505,7 +505,7 @@ def _has_gaps(data: Dataset) -> bool:
 
 
 def _group_by_key(items: Iterable[int], keys: Iterable[Hashable]) -> list[list[int]]:
-    """Group the items by their keys, and return the groups that are large enough for a stack."""
+    """Group the items by their keys, and return the groups that are large enough for a node batch."""
     by_key: dict[Hashable, list[int]] = {}
     for item, key in zip(items, keys, strict=True):
         by_key.setdefault(key, []).append(item)

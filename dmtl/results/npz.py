@@ -1,6 +1,6 @@
 """The content of an npz file, written directly where its arrays are small.
 
-``np.savez`` takes 40 microseconds for each array, however short: more than all rounds of a node in a stack. The headers
+``np.savez`` takes 40 microseconds for each array, however short: more than all rounds of a batched node. The headers
 of an array are the same on all nodes except for the checksum, so they are made once.
 """
 

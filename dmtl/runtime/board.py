@@ -1,4 +1,4 @@
-"""The messages of all stacks of a process in one array, from which each stack gathers what its members receive."""
+"""The messages of all node batches of a process in one array, from which each gathers what its members receive."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.mailbox import silence
 from dmtl.core.types import Block, Outbox
-from dmtl.runtime.stacks import Stack
+from dmtl.runtime._node_batches import NodeBatch
 
 __all__ = ["Board"]
 
@@ -17,30 +17,30 @@ __all__ = ["Board"]
 class Board:
     """One row of silence, one for each member, and one for each of its links once a method tells targets apart."""
 
-    def __init__(self, stacks: Sequence[Stack]) -> None:
-        self._stacks = stacks
-        self._views = {node.view.rank: node.view for stack in stacks for node in stack.nodes}
+    def __init__(self, batches: Sequence[NodeBatch]) -> None:
+        self._batches = batches
+        self._views = {node.view.rank: node.view for batch in batches for node in batch.nodes}
         self._common = {rank: 1 + at for at, rank in enumerate(self._views)}
         """rank -> row of its message to all targets"""
         self._edges: dict[int, int] = {}
         """rank -> row of its message to the first target; empty as long as all targets get the same"""
-        block = stacks[0].block
+        block = batches[0].block
         self._rows = np.zeros((1 + len(self._views), *block.shape[2:]), block.dtype)
         self._rows[0] = silence(block.dtype)
-        self._sources = [self._sources_of(stack) for stack in stacks]
+        self._sources = [self._sources_of(batch) for batch in batches]
 
-    def post(self, stack: Stack, sent: Outbox | list[Outbox]) -> None:
-        """Copy in the messages of a stack: with a row for each member, or an outbox of each."""
+    def post(self, batch: NodeBatch, sent: Outbox | list[Outbox]) -> None:
+        """Copy in the messages of a batch: with a row for each member, or an outbox of each."""
         if isinstance(sent, Outbox):
-            self._post(stack.nodes[0].view.rank, len(stack.nodes), sent)
+            self._post(batch.nodes[0].view.rank, len(batch.nodes), sent)
             return
-        for node, outbox in zip(stack.nodes, sent, strict=True):
+        for node, outbox in zip(batch.nodes, sent, strict=True):
             self._post(node.view.rank, 1, outbox)
 
     def deliver(self) -> None:
-        """Fill the blocks of all stacks; what comes from a node in no stack is silence so far."""
-        for stack, sources in zip(self._stacks, self._sources, strict=True):
-            self._rows.take(sources, 0, stack.block, "clip")  # With "raise" numpy would copy twice.
+        """Fill the blocks of all batches; what comes from a node in no batch is silence so far."""
+        for batch, sources in zip(self._batches, self._sources, strict=True):
+            self._rows.take(sources, 0, batch.block, "clip")  # With "raise" numpy would copy twice.
 
     def get_messages(self, rank: int) -> Block:
         """Return (k_out, f, d) the last messages of a member, one for each target."""
@@ -68,11 +68,11 @@ class Board:
         targets = np.array([len(view.targets) for view in self._views.values()])
         self._edges = dict(zip(self._views, (len(self._rows) + targets.cumsum() - targets).tolist(), strict=True))
         self._rows = np.concatenate((self._rows, self._rows[1:].repeat(targets, axis=0)))
-        self._sources = [self._sources_of(stack) for stack in self._stacks]
+        self._sources = [self._sources_of(batch) for batch in self._batches]
 
-    def _sources_of(self, stack: Stack) -> NDArray[np.intp]:
+    def _sources_of(self, batch: NodeBatch) -> NDArray[np.intp]:
         """Return (n, 1 + k) the row of each member's own vectors, and those of the messages to it."""
-        ranks = [node.view.rank for node in stack.nodes]
+        ranks = [node.view.rank for node in batch.nodes]
         rows = [[self._row(source, rank) for source in self._views[rank].sources] for rank in ranks]
         return np.array([[self._common[rank], *own] for rank, own in zip(ranks, rows, strict=True)], np.intp)
 

@@ -13,12 +13,12 @@ from dmtl.algorithms.wrappers.regrouped import Regrouped, State, call_census
 from dmtl.core.node import Node
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.recovery import handling, regroup, rounds_needed, steps_left
+from dmtl.runtime._node_batches import round_of
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.local.forked import Forked
 from dmtl.runtime.run_files import RunFiles
-from dmtl.runtime.stacks import round_of
 
 if TYPE_CHECKING:
     from dmtl.runtime.connected import Connected

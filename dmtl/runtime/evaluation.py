@@ -8,7 +8,7 @@ from operator import is_
 from typing import TypeVar
 
 from dmtl.core.node import Node, NodeState
-from dmtl.runtime.stacks import of_all, round_of
+from dmtl.runtime._node_batches import of_all, round_of
 
 __all__ = ["Evaluation"]
 
@@ -35,7 +35,7 @@ class Evaluation:
             vars(self).update({name: vars(earlier)[name] for name in ("losses", "numbers") if name in vars(earlier)})
 
     def of_all(self, function: Callable[[Node, NodeState], T]) -> list[T]:
-        """Return a pure function of each node and its state; see ``stacks.of_all``."""
+        """Return a pure function of each node and its state; see ``_node_batches.of_all``."""
         return of_all(function, self.nodes, self.states)
 
     @cached_property

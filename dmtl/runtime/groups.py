@@ -32,8 +32,8 @@ from dmtl.data.collective import Collective
 from dmtl.experiment.plan import Plan
 from dmtl.network.weights import Links
 from dmtl.runtime._joint import JointNodes
+from dmtl.runtime._node_batches import round_of
 from dmtl.runtime.simulated import LocalRound, have_terminated
-from dmtl.runtime.stacks import round_of
 
 __all__ = ["Group", "GroupState", "Places", "places_of"]
 

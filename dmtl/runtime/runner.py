@@ -27,6 +27,7 @@ from dmtl.core.node import Node
 from dmtl.experiment.plan import Plan
 from dmtl.results._sites import Site, find_gaps, name_sites
 from dmtl.results.earlier.corrections import correction
+from dmtl.runtime._node_batches import round_of, start_nodes
 from dmtl.runtime._site_log import keep_at_site
 from dmtl.runtime.abilities import NO_FOLDER, VIRTUAL_CLOCK, Way, check
 from dmtl.runtime.backend import Backend, States, minimises
@@ -39,7 +40,6 @@ from dmtl.runtime.progress import ProgressBar
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.signals import next_checkpoint
 from dmtl.runtime.simulated import have_terminated
-from dmtl.runtime.stacks import round_of, start_nodes
 
 __all__ = ["Runner", "describe_target"]
 

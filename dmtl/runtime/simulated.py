@@ -19,8 +19,8 @@ from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Inbox, Mat
 from dmtl.runtime._joint import JointNodes
+from dmtl.runtime._node_batches import BatchStates, NodeBatch, States, form_batches
 from dmtl.runtime.board import Board
-from dmtl.runtime.stacks import Stack, StackStates, States, stacks_of
 
 __all__ = ["Border", "LocalRound", "RecordRank", "have_terminated", "run_nodes"]
 
@@ -43,7 +43,7 @@ def run_nodes(
     """Run all ranks from ``states`` (their starts if None) to the end of round ``rounds`` - 1, or to ``stop``.
 
     ``nodes[r]`` is rank r. A method that has terminated ends the loop. ``evaluate`` is called when ``record`` is,
-    after a round, with all states at once: those in stacks stay there.
+    after a round, with all states at once: those in batches stay there.
     """
     if states is None:
         states = [node.start() for node in nodes]
@@ -75,12 +75,12 @@ def run_nodes(
 
 def have_terminated(nodes: Iterable[Node], states: Iterable[NodeState]) -> bool:
     """Return whether the methods of all ranks have terminated."""
-    if isinstance(states, States) and states.stacked and (first := states.stacked[0]).together is not None:
+    if isinstance(states, States) and states.batched and (first := states.batched[0]).together is not None:
         try:
-            if not first.stack.node.algorithm.done(first.together.model):
+            if not first.batch.node.algorithm.done(first.together.model):
                 return False
         except Exception as error:  # The members may differ, so they are asked one by one below.
-            first.stack.log_fallback("the test for termination", error)
+            first.batch.log_fallback("the test for termination", error)
     return all(node.algorithm.done(state.model) for node, state in zip(nodes, states, strict=True))
 
 
@@ -110,7 +110,7 @@ class _LazyDict(dict[int, T]):
 
 
 class LocalRound:
-    """The mailboxes of the ranks of one process. Nodes of one kind step together; see ``stacks``."""
+    """The mailboxes of the ranks of one process. Nodes of one kind step together; see ``_node_batches``."""
 
     def __init__(
         self, nodes: Mapping[int, Node], states: Mapping[int, NodeState], border: Border | None = None
@@ -118,15 +118,15 @@ class LocalRound:
         self.nodes = nodes
         self._border = border
         self._indices = {rank: index for index, rank in enumerate(nodes)}
-        self.stacks = stacks_of(nodes.values())
-        self._board = Board(self.stacks) if self.stacks else None
-        members = {node.view.rank: (stack, index) for stack in self.stacks for index, node in enumerate(stack.nodes)}
+        self.batches = form_batches(nodes.values())
+        self._board = Board(self.batches) if self.batches else None
+        members = {node.view.rank: (batch, index) for batch in self.batches for index, node in enumerate(batch.nodes)}
         self._single = {rank: node.mailbox() for rank, node in nodes.items() if rank not in members}
-        """The mailboxes of the nodes that are in no stack."""
+        """The mailboxes of the nodes that are in no batch."""
 
         def mailbox(rank: int) -> Mailbox:
-            stack, index = members[rank]
-            return Mailbox(nodes[rank].view, *nodes[rank].message_format, block=stack.block[index])
+            batch, index = members[rank]
+            return Mailbox(nodes[rank].view, *nodes[rank].message_format, block=batch.block[index])
 
         self.mailboxes: dict[int, Mailbox] = _LazyDict(mailbox, keep=True)
         self.mailboxes.update(self._single)
@@ -140,10 +140,10 @@ class LocalRound:
         # Views, and made once, because that takes longer than to copy a short message.
         self._common = {rank: np.broadcast_to(box.sent, box.edges.shape) for rank, box in self._single.items()}
         self._ages = {rank: self._ages_of(rank) for rank in self.rushing}
-        stacked_sources = {source for rank in self._single for source in nodes[rank].view.sources if source in members}
-        self._links = {rank: self._links_of(rank) for rank in (*self._single, *stacked_sources)}
-        """For each source: the index of a message, its target and its buffer. Links within stacks are left out."""
-        self._early = [*self.others, *stacked_sources]
+        batched_sources = {source for rank in self._single for source in nodes[rank].view.sources if source in members}
+        self._links = {rank: self._links_of(rank) for rank in (*self._single, *batched_sources)}
+        """For each source: the index of a message, its target and its buffer. Links within batches are left out."""
+        self._early = [*self.others, *batched_sources]
 
     def _links_of(self, rank: int) -> list[tuple[int, int, Mat]]:
         known = self.nodes if rank in self._single else self._single
@@ -166,34 +166,34 @@ class LocalRound:
         """Return the states after one round, in the order of the nodes. It is fastest on its own last result."""
         before = states if isinstance(states, States) and states.indices is self._indices else self._group(states)
         single = dict(before.single)
-        stacked = list(before.stacked)
-        for index, stack in enumerate(self.stacks):
-            stacked[index], sent = stack.send(stacked[index])
-            self._board.post(stack, sent)  # type: ignore[union-attr]
+        batched = list(before.batched)
+        for index, batch in enumerate(self.batches):
+            batched[index], sent = batch.send(batched[index])
+            self._board.post(batch, sent)  # type: ignore[union-attr]
         messages = self._exchange(before.round, single)
         try:
             after = {rank: self.nodes[rank].step(state, messages[rank]) for rank, state in single.items()}
-            return States(self._indices, after, [part.stack.step(part) for part in stacked], before.round + 1)
+            return States(self._indices, after, [part.batch.step(part) for part in batched], before.round + 1)
         except DivergedError:
-            # The first rank that diverges is named, whichever stack it is in.
+            # The first rank that diverges is named, whichever batch it is in.
             for rank, state in zip(self.nodes, before, strict=True):
                 self.nodes[rank].step(single.get(rank, state), messages.get(rank) or self.mailboxes[rank].open())
             raise
 
     def _group(self, states: Sequence[NodeState]) -> States:
-        """Group the states of all nodes by their stacks."""
+        """Group the states of all nodes by their batches."""
         by_rank = dict(zip(self.nodes, states, strict=True))
-        initial = states.stacked if isinstance(states, States) and not states.round else ()
-        if [part.stack.nodes for part in initial] == [stack.nodes for stack in self.stacks]:
-            stacked = [*map(Stack.take_over, self.stacks, initial)]
+        initial = states.batched if isinstance(states, States) and not states.round else ()
+        if [part.batch.nodes for part in initial] == [batch.nodes for batch in self.batches]:
+            batched = [*map(NodeBatch.take_over, self.batches, initial)]
         else:
-            stacked = [
-                StackStates(stack, None, [by_rank[node.view.rank] for node in stack.nodes]) for stack in self.stacks
+            batched = [
+                BatchStates(batch, None, [by_rank[node.view.rank] for node in batch.nodes]) for batch in self.batches
             ]
-        return States(self._indices, {rank: by_rank[rank] for rank in self._single}, stacked, states[0].view.round)
+        return States(self._indices, {rank: by_rank[rank] for rank in self._single}, batched, states[0].view.round)
 
     def _exchange(self, round: int, states: dict[int, NodeState]) -> dict[int, Inbox]:
-        """Let the ranks in no stack send, rushing ones last; deliver all messages, and return those to these ranks."""
+        """Let the ranks in no batch send, rushing ones last; deliver all messages, and return those to these ranks."""
         for rank in self.others:
             self._send(rank, states, None)
         # Only now: until they have sent, ranks may read the messages of the last round, which are views of these rows.

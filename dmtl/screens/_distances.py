@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
 from dmtl.core.spent import output_buffer, take_row, writable

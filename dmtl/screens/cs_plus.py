@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
 from dmtl.screens._distances import budget_weight, clip_shares, clipped_average, distances, neighbour_weight

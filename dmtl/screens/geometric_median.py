@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
 from dmtl.core.spent import take_row

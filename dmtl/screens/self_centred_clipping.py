@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Bound, Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted

@@ -12,7 +12,7 @@ from typing import ClassVar, Self, cast
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core._observations import Observations
 from dmtl.core.errors import ConfigError
 from dmtl.core.likelihood import Expansion

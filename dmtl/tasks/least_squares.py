@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core._observations import Observations
 from dmtl.core.likelihood import Expansion, Likelihood
 from dmtl.core.task import Curved, Proximable, Smooth, Weighted

@@ -9,7 +9,7 @@ from typing import Any, ClassVar, Self, cast
 
 import numpy as np
 
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core._observations import Family, Observations
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.solved import Solved

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Self, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core._classifier import Classifier
 from dmtl.core._component import default
 from dmtl.core.errors import ConfigError

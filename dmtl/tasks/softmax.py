@@ -8,7 +8,7 @@ from typing import ClassVar
 
 import numpy as np
 
-from dmtl.core._batched.stacked import each
+from dmtl.core._batched.values import each
 from dmtl.core._observations import Observations
 from dmtl.core.task import Curved, Proximable, Weighted
 from dmtl.core.types import Mat, Vec

@@ -25,7 +25,7 @@ from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 from tests.support.commands import dmtl as cli
 from tests.support.networks import network
-from tests.support.stacks import compare, lattice, linear_tasks
+from tests.support.node_batches import compare, lattice, linear_tasks
 
 T, L2 = 5, 1e-3
 STRENGTHS = {"laplacian": 1.0, "mean-regularised": 1.0, "joint-sparse": 0.1, "trace-norm": 0.2, "relationship": 0.1}
@@ -294,10 +294,10 @@ def test_a_sweep_chooses_as_well_as_settled_trials_in_fewer_rounds(method):
 
 @pytest.mark.parametrize("classes", [0, 2])
 @pytest.mark.parametrize("method", [Laplacian(), MeanRegularised(), Relationship(), JointSparse(0.1)], ids=repr)
-def test_stacks_have_the_bits_of_single_nodes(method, classes):
+def test_batches_have_the_bits_of_single_nodes(method, classes):
     tasks = linear_tasks(8, Logistic() if classes else LeastSquares(), classes=classes)
-    (stack,) = compare(network(lattice(8), replace(method, solver="fast"), tasks), 12)
-    assert stack.rounds == 12 if isinstance(method, Laplacian) else stack.rounds > 0, stack.failure
+    (batch,) = compare(network(lattice(8), replace(method, solver="fast"), tasks), 12)
+    assert batch.rounds == 12 if isinstance(method, Laplacian) else batch.rounds > 0, batch.failure
 
 
 def test_a_tuned_run_goes_on_from_a_checkpoint_to_the_same_bits(tmp_path):

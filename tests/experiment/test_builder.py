@@ -64,7 +64,7 @@ def test_ranks_are_divided_together_as_each_is_alone(classes, fixed):
 
 @pytest.mark.parametrize("tuned", [False, True])
 @pytest.mark.parametrize("name", SETTINGS)
-def test_tasks_that_are_built_in_stacks_have_the_bits_of_single_ones(name, tuned, monkeypatch):
+def test_tasks_that_are_built_in_batches_have_the_bits_of_single_ones(name, tuned, monkeypatch):
     job, builder, single = job_of(SETTINGS[name]), Builder(tuned), []
     ridges = [replace(job.task, l2=l2) for l2 in (0.5, 1e-3)[: 1 + tuned]]
     with monkeypatch.context() as patch:
@@ -77,7 +77,7 @@ def test_tasks_that_are_built_in_stacks_have_the_bits_of_single_ones(name, tuned
     assert found == [bits(settings.build(alone.dataset(rank))) for settings in ridges for rank in range(RANKS)]
 
 
-def test_a_stack_of_tasks_with_other_bits_is_not_used(monkeypatch):
+def test_a_batch_of_tasks_with_other_bits_is_not_used(monkeypatch):
     job, exact = job_of(SETTINGS["more rows than features"]), least_squares.second_moment
     monkeypatch.setattr(least_squares, "second_moment", lambda x: exact(x) * (1 + 1e-15 * (type(x) is not np.ndarray)))
     assert bits(Builder(False).task(job._data, LeastSquares(), 5)) == bits(LeastSquares().build(job.dataset(5)))

@@ -79,7 +79,7 @@ def test_stored_runs_keep_numpy():
 
 def test_a_small_run_does_not_load_numba():
     code = (
-        "import sys, dmtl; from tests.support.stacks import linear_tasks; "
+        "import sys, dmtl; from tests.support.node_batches import linear_tasks; "
         "dmtl.simulate('complete', linear_tasks(5), 'diffusion', screen='cs-plus', rounds=2); "
         "sys.exit('numba' in sys.modules)"
     )

@@ -23,7 +23,7 @@ import numpy as np
 from dmtl.algorithms.bayes._numbers import exp, log, maximum
 from dmtl.algorithms.bayes._posterior import Spectrum
 from dmtl.algorithms.bayes._votes import Hyperparameters
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.types import Block, Mat, Vec
 
 __all__ = ["Frame", "add_information", "compute_squared_distances", "compute_trust", "dual_step", "primal_step"]

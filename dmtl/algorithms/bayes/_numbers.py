@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 
-from dmtl.core._batched.stacked import each
+from dmtl.core._batched.values import each
 
 __all__ = ["exp", "log", "maximum"]
 

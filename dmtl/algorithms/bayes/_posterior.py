@@ -11,7 +11,7 @@ import numpy as np
 
 from dmtl.algorithms.bayes._numbers import exp, log
 from dmtl.algorithms.bayes._votes import Hyperparameters
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec
 

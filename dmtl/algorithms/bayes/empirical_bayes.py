@@ -26,7 +26,7 @@ from dmtl.algorithms.bayes._votes import (
     clip_hyperparameters,
     validate_votes,
 )
-from dmtl.core._batched.stacked import each, number
+from dmtl.core._batched.values import each, number
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import NETWORK, Purpose, stream

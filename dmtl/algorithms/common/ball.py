@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from dmtl.core._batched.stacked import either, number
+from dmtl.core._batched.values import either, number
 from dmtl.core.types import Mat, Vec
 
 __all__ = ["into_ball", "into_balls"]

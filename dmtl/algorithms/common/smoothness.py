@@ -6,7 +6,7 @@ from typing import cast
 
 import numpy as np
 
-from dmtl.core._batched.stacked import each, number
+from dmtl.core._batched.values import each, number
 from dmtl.core.schedules import Schedule, rate
 from dmtl.core.task import Smooth
 from dmtl.core.types import Mask, Task, Vec

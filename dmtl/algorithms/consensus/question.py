@@ -9,7 +9,7 @@ from numpy.typing import DTypeLike
 
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.consensus.extrema import Largest
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.types import Inbox
 
 __all__ = ["VOTE", "Question", "Reach", "vote"]

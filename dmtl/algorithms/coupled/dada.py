@@ -10,7 +10,7 @@ import numpy as np
 
 from dmtl.algorithms.coupled._edge_weights import best_weights
 from dmtl.algorithms.coupled._last_messages import check_peers, confidence
-from dmtl.core._batched.stacked import each
+from dmtl.core._batched.values import each
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Recovery, Task, Vec, View

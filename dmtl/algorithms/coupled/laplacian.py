@@ -11,7 +11,7 @@ import numpy as np
 
 from dmtl.algorithms.common.solvers import Accelerable, Accelerated, Solver, check_solver
 from dmtl.algorithms.coupled._couplings import use_couplings
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.task import Proximable, Smooth

@@ -16,7 +16,7 @@ from dmtl.algorithms.one_model._capped_admm import CappedADMM
 from dmtl.algorithms.one_model._consensus_solver import ConsensusSolver
 from dmtl.algorithms.penalties.momentum import momentum
 from dmtl.algorithms.penalties.penalty import Penalty
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Needs, Task, Vec
 

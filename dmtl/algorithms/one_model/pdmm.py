@@ -9,7 +9,7 @@ import numpy as np
 
 from dmtl.algorithms.common.ball import into_balls
 from dmtl.algorithms.common.forces import Capped, radii
-from dmtl.core._batched.stacked import either
+from dmtl.core._batched.values import either
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Recovery, Task, Vec, View

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import numpy as np
 
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.random import Purpose, stream
 from dmtl.core.schedules import Schedule, rate
 from dmtl.core.task import Reweighting

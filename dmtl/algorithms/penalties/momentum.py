@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dmtl.core._batched.stacked import either
+from dmtl.core._batched.values import either
 
 __all__ = ["momentum"]
 

@@ -15,7 +15,7 @@ from dmtl.algorithms.penalties.duals import largest_singular_value
 from dmtl.algorithms.penalties.norms import gauge, soft
 from dmtl.algorithms.penalties.penalty import Gauge, Summed
 from dmtl.algorithms.penalties.symmetric import length, square, triangle
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.errors import ConfigError
 from dmtl.core.strengths import Scaled, Strength, amount, check_strength
 from dmtl.core.types import Mat, Vec

@@ -14,7 +14,7 @@ from dmtl.algorithms.penalties.intercepts import penalised
 from dmtl.algorithms.penalties.penalty import columns
 from dmtl.algorithms.regularised._pulled import has_hessian, minimise_pulled_loss
 from dmtl.algorithms.regularised._replicated import Replicated, State
-from dmtl.core._batched.stacked import each, number
+from dmtl.core._batched.values import each, number
 from dmtl.core.task import Proximable
 from dmtl.core.types import Mask, Task, Vec, View
 

@@ -10,7 +10,7 @@ from typing import cast
 
 import numpy as np
 
-from dmtl.core._batched.stacked import number
+from dmtl.core._batched.values import number
 from dmtl.core.task import Curved
 from dmtl.core.types import Mat, Task, Vec
 

@@ -32,7 +32,7 @@ from numpy.typing import NDArray
 from dmtl.algorithms.consensus.census import Census, capacity, reports
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.wrappers.wrapped import Wrapped
-from dmtl.core._batched.stacked import Stacked, StackError
+from dmtl.core._batched.values import Batched, BatchError
 from dmtl.core._inference import Inference
 from dmtl.core.errors import DmtlError
 from dmtl.core.mailbox import inbox_of, silence
@@ -136,7 +136,7 @@ class Regrouped(Wrapped[Any]):
             return tuple(np.full(self.shape, silence(state.x.dtype)))
         if not isinstance(state, State):
             return self.inner.send(state, view)
-        _refuse_stack(view)
+        _refuse_batch(view)
         if state.running is None:
             return tuple(state.census.message(self.shape, state.x.dtype))
         node, rows, own = self._locate(state.running, view)
@@ -159,7 +159,7 @@ class Regrouped(Wrapped[Any]):
         # Silence and a census both end in a NaN.
         if plain and not np.isnan(inbox.flat[1:, -1]).any():
             return self.inner.step(state, inbox, mix, task, view)
-        _refuse_stack(view)
+        _refuse_batch(view)
         if self.done(state):
             return state
         heard = inbox.age >= 0
@@ -213,7 +213,7 @@ class Regrouped(Wrapped[Any]):
         """Return the method's metrics; of a later attempt the numbers, because its arrays are for other neighbours."""
         if not isinstance(state, State):
             return self.inner.metrics(state, view)
-        _refuse_stack(view)
+        _refuse_batch(view)
         unjudged = {"trust": np.full(len(view.sources), np.nan), "distance": [], "rejected": int((~state.heard).sum())}
         if state.running is None:
             return unjudged
@@ -268,7 +268,7 @@ class Regrouped(Wrapped[Any]):
         return node, rows, node.view._replace(round=view.round - attempt.began, trust=attempt.trust)
 
 
-def _refuse_stack(view: View) -> None:
-    """Have the members of a stack step one by one: each has a graph of its own."""
-    if isinstance(cast(object, view.rank), Stacked):
-        raise StackError("ranks regroup")
+def _refuse_batch(view: View) -> None:
+    """Have the members of a node batch step one by one: each has a graph of its own."""
+    if isinstance(cast(object, view.rank), Batched):
+        raise BatchError("ranks regroup")

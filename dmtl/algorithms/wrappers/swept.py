@@ -20,7 +20,7 @@ from dmtl.algorithms.consensus.extrema import Largest
 from dmtl.algorithms.consensus.question import VOTE
 from dmtl.algorithms.wrappers.until import Until, held_out_loss
 from dmtl.algorithms.wrappers.voted import Voted, search_path
-from dmtl.core._batched.stacked import StackError, each
+from dmtl.core._batched.values import BatchError, each
 from dmtl.core.types import Block, Inbox, Mat, Mix, Task, Vec, View
 
 __all__ = ["State", "Swept"]
@@ -143,7 +143,7 @@ class Swept(Voted):
         else:
             try:
                 inner = algorithm.init(x, own, view)
-            except StackError:  # Few methods can start in a stack.
+            except BatchError:  # Few methods can start in a node batch.
                 inner = each(algorithm.init, x, own, view)
         if state.stage < len(state.losses):
             inner = inner._replace(question=_NEVER)

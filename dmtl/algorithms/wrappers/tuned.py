@@ -12,8 +12,8 @@ import numpy as np
 from dmtl.algorithms.consensus.question import Question, Reach
 from dmtl.algorithms.wrappers.until import held_out_loss, make_pause_message
 from dmtl.algorithms.wrappers.wrapped import Wrapped
-from dmtl.core._batched.stacked import SplitError
-from dmtl.core._batched.stacked_task import StackedTask
+from dmtl.core._batched.task import BatchedTask
+from dmtl.core._batched.values import SplitError
 from dmtl.core.types import Algorithm, Block, Inbox, Mix, Task, Vec, View
 
 __all__ = ["AS_GOOD", "Choice", "Path", "State", "Tuned"]
@@ -90,14 +90,14 @@ class Tuned(Wrapped[State]):
         return self._start_run(x0, 0, losses, view)
 
     def together(self, members: Sequence[Tuned]) -> Tuned:
-        """Return the method of a stack whose nodes have these methods, which differ in their tasks alone."""
+        """Return the method of a node batch whose nodes have these methods, which differ in their tasks alone."""
 
         @lru_cache(maxsize=2)  # Each entry has a copy of the rows.
         def of_all(indices: tuple[int, ...], last: bool) -> Choice:
             methods, tasks = zip(*[member.choice(indices, last) for member in members], strict=True)
             if methods.count(methods[0]) < len(methods):
                 raise SplitError([*map(id, methods)])
-            return Choice(methods[0], cast(Task, StackedTask(tasks)))
+            return Choice(methods[0], cast(Task, BatchedTask(tasks)))
 
         return replace(self, choice=lambda indices, last: of_all(tuple(map(int, indices)), bool(last)))
 

@@ -33,7 +33,7 @@ import numpy as np
 from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.consensus.question import Question, Reach, vote
 from dmtl.algorithms.wrappers.wrapped import Wrapped
-from dmtl.core._batched.stacked import each, number
+from dmtl.core._batched.values import each, number
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Smooth
 from dmtl.core.types import Algorithm, Block, Inbox, Mix, Task, Vec, View

@@ -14,11 +14,11 @@ from dmtl.core.types import Mat
 from dmtl.experiment.config import OPEN_END
 from dmtl.experiment.plan import Plan
 from dmtl.network.conditions import Conditions
+from dmtl.runtime._node_batches import round_of
 from dmtl.runtime.abilities import ONE_PROCESS, VIRTUAL_CLOCK, Way
 from dmtl.runtime.backend import Backend, Run, States, shape_mismatch
 from dmtl.runtime.local.simulated_async import simulate_async, synchronous_times
 from dmtl.runtime.simulated import run_nodes
-from dmtl.runtime.stacks import round_of
 
 __all__ = ["Local"]
 

@@ -1,4 +1,4 @@
-"""The tasks of a stack of nodes, presented as one task."""
+"""The tasks of a batch of nodes, presented as one task."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core._batched import stacked_functions  # noqa: F401  (registers the stacked forms of numpy's functions)
-from dmtl.core._batched.stacked import Alike, Indices, SplitError, joined, stacked, taken, unstacked
+from dmtl.core._batched import functions  # noqa: F401  (registers the to_batch forms of numpy's functions)
+from dmtl.core._batched.values import Alike, Indices, SplitError, from_batch, joined, taken, to_batch
 
-__all__ = ["FALLBACK_LISTENERS", "FEWEST", "StackedTask", "split_after"]
+__all__ = ["FALLBACK_LISTENERS", "FEWEST", "BatchedTask", "split_after"]
 
 FEWEST = 8
-"""The smallest number of nodes for which a stack is faster than single nodes."""
+"""The smallest number of nodes for which a batch is faster than single nodes."""
 _CACHED_SUBSETS = 8
-"""The number of subsets of a stack that are cached. Each holds its own copy of its tasks' rows."""
+"""The number of subsets of a batch that are cached. Each holds its own copy of its tasks' rows."""
 
 FALLBACK_LISTENERS: list[Callable[[str, Exception], None]] = []
 """Functions that are told which work could not be batched, and why. ``core/`` itself writes no log."""
@@ -31,7 +31,7 @@ def split_after(error: Exception, indices: Indices) -> tuple[list[Indices], Indi
     return groups, np.setdiff1d(indices, grouped, assume_unique=True)
 
 
-class StackedTask(Alike):
+class BatchedTask(Alike):
     """Tasks of one class. Each method finds out separately which of the tasks can compute it together.
 
     A gradient needs equally many rows, because padding with zeros would change its last bits. A proximal map by an
@@ -43,17 +43,17 @@ class StackedTask(Alike):
         self._divisions: dict[Any, tuple[list[Indices], Indices]] = {}
         """For each method, the groups of tasks that compute it together, and the tasks that compute it alone."""
         self._groups: dict[bytes, Alike] = {}
-        self._subsets: dict[bytes, StackedTask] = {}
+        self._subsets: dict[bytes, BatchedTask] = {}
 
     def _bind(self, function: Callable[..., Any]) -> Callable[..., Any]:
         return partial(self._call, function)
 
-    def _subset(self, indices: Indices) -> StackedTask:
+    def _subset(self, indices: Indices) -> BatchedTask:
         key = indices.tobytes()
         if key not in self._subsets:
             if len(self._subsets) >= _CACHED_SUBSETS:
                 del self._subsets[next(iter(self._subsets))]
-            self._subsets[key] = StackedTask([self._members[index] for index in indices.tolist()])
+            self._subsets[key] = BatchedTask([self._members[index] for index in indices.tolist()])
         return self._subsets[key]
 
     def _call(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -82,10 +82,10 @@ class StackedTask(Alike):
 
     def _call_singly(self, function: Callable[..., Any], args: Any, kwargs: Any, indices: Indices) -> Any:
         tasks = [self._members[index] for index in indices.tolist()]
-        columns = [unstacked(argument, len(tasks)) for argument in taken(args, indices)]
-        keywords = unstacked(taken(kwargs, indices), len(tasks))
+        columns = [from_batch(argument, len(tasks)) for argument in taken(args, indices)]
+        keywords = from_batch(taken(kwargs, indices), len(tasks))
         calls = zip(keywords, tasks, *columns, strict=True)
-        return stacked([function(*positional, **named) for named, *positional in calls])
+        return to_batch([function(*positional, **named) for named, *positional in calls])
 
     def _group(self, indices: Indices) -> Alike:
         key = indices.tobytes()

@@ -1,6 +1,6 @@
-"""The stacked forms of numpy's functions.
+"""The batched forms of numpy's functions.
 
-Each takes the number of nodes as its first argument. A function that is missing here, or whose stacked form returns
+Each takes the number of nodes as its first argument. A function that is missing here, or whose batched form returns
 NotImplemented, is called node by node.
 """
 
@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core._batched.stacked import FUNCTIONS, Stacked, aligned, compared
+from dmtl.core._batched.values import FUNCTIONS, Batched, aligned, compared
 
 __all__ = ["rows_of"]
 
@@ -23,7 +23,7 @@ _LINES = 12
 
 
 def _register(*functions: Any) -> Callable[[Any], Any]:
-    """Register a stacked form. If it serves several functions, it receives the function as an extra first argument."""
+    """Register a batched form. If it serves several functions, it receives the function as an extra first argument."""
 
     def register(form: Any) -> Any:
         for function in functions:
@@ -34,8 +34,8 @@ def _register(*functions: Any) -> Callable[[Any], Any]:
 
 
 def rows_of(value: Any, nodes: int) -> Any:
-    """Return an array with a row for each node, whether or not the value is stacked."""
-    if type(value) is Stacked:
+    """Return an array with a row for each node, whether or not the value is batched."""
+    if type(value) is Batched:
         return value.rows
     if type(value) in (list, tuple) and value:
         return np.stack([rows_of(part, nodes) for part in value], axis=1)
@@ -43,14 +43,14 @@ def rows_of(value: Any, nodes: int) -> Any:
 
 
 def _axes(axis: Any, ndim: int) -> Any:
-    """Translate axes of one node's array into axes of the stack. None stands for all of them."""
+    """Translate axes of one node's array into axes of the batch. None stands for all of them."""
     if axis is None:
         return tuple(range(1, ndim + 1))
     return tuple(_axes(part, ndim) for part in axis) if type(axis) is tuple else range(1, ndim + 1)[axis]
 
 
 def _are_arrays(*operands: Any) -> bool:
-    return all(type(value) in (Stacked, np.ndarray) and value.ndim for value in operands)
+    return all(type(value) in (Batched, np.ndarray) and value.ndim for value in operands)
 
 
 def _padded(rows: Any, ndim: int) -> Any:
@@ -65,15 +65,15 @@ def _product(function: Any, nodes: int, left: Any, right: Any) -> Any:
     first = left.ndim
     second = right.ndim
     ndim = max(first, second, 2)
-    is_stacked = (type(left) is Stacked, type(right) is Stacked)
-    if first == second == 2 and all(is_stacked) and left.rows.mT.__array_interface__ == right.rows.__array_interface__:
+    is_batched = (type(left) is Batched, type(right) is Batched)
+    if first == second == 2 and all(is_batched) and left.rows.mT.__array_interface__ == right.rows.__array_interface__:
         # BLAS has a routine of its own for a matrix times its transpose, which two random matrices would not test.
         return compared(lambda a: function(a, a.T), lambda a: a @ a.mT, (function, "symmetric"), left)
 
     def together(a: Any, b: Any) -> Any:
         a = a[..., None, :] if first == 1 else a
         b = b[..., None] if second == 1 else b
-        result = np.matmul(_padded(a, ndim) if is_stacked[0] else a, _padded(b, ndim) if is_stacked[1] else b)
+        result = np.matmul(_padded(a, ndim) if is_batched[0] else a, _padded(b, ndim) if is_batched[1] else b)
         result = result[..., 0, :] if first == 1 else result
         return result[..., 0] if second == 1 else result
 
@@ -83,17 +83,17 @@ def _product(function: Any, nodes: int, left: Any, right: Any) -> Any:
 @_register(np.vecdot)
 def _vecdot(nodes: int, left: Any, right: Any) -> Any:
     ndim = max(left.ndim, right.ndim)
-    is_stacked = (type(left) is Stacked, type(right) is Stacked)
+    is_batched = (type(left) is Batched, type(right) is Batched)
 
     def together(a: Any, b: Any) -> Any:
-        return np.vecdot(_padded(a, ndim) if is_stacked[0] else a, _padded(b, ndim) if is_stacked[1] else b)
+        return np.vecdot(_padded(a, ndim) if is_batched[0] else a, _padded(b, ndim) if is_batched[1] else b)
 
     return compared(np.vecdot, together, np.vecdot, left, right)
 
 
 @_register(np.vdot)
 def _vdot(nodes: int, left: Any, right: Any) -> Any:
-    if not (type(left) is type(right) is Stacked):
+    if not (type(left) is type(right) is Batched):
         return NotImplemented
     return compared(np.vdot, lambda *both: np.vecdot(*(a.reshape(len(a), -1) for a in both)), np.vdot, left, right)
 
@@ -106,10 +106,10 @@ def _outer(nodes: int, left: Any, right: Any) -> Any:
 @_register(np.ufunc.reduce)
 def _reduce(nodes: int, ufunc: np.ufunc, array: Any, axis: Any = 0, **settings: Any) -> Any:
     if ufunc is np.add and array.dtype == bool and axis == array.ndim - 1 and array.shape[-1] < 256 and not settings:
-        return Stacked(np.einsum("...i->...", array.rows.view(np.uint8)).astype(np.intp))  # four times as fast
+        return Batched(np.einsum("...i->...", array.rows.view(np.uint8)).astype(np.intp))  # four times as fast
     together = partial(ufunc.reduce, axis=_axes(axis, array.ndim), **settings)
     if ufunc in _EXACT or array.dtype.kind != "f":
-        return Stacked(together(array.rows))
+        return Batched(together(array.rows))
     return compared(partial(ufunc.reduce, axis=axis, **settings), together, (ufunc, axis, *settings.items()), array)
 
 
@@ -155,7 +155,7 @@ def _sort(nodes: int, array: Any, axis: int = -1, **settings: Any) -> Any:
                 np.minimum(lines[low], lines[high], out=lines[smaller])
                 np.maximum(lines[low], lines[high], out=lines[high])
             if not np.isnan(lines[0].max()):
-                return Stacked(lines[:count].swapaxes(0, 1))
+                return Batched(lines[:count].swapaxes(0, 1))
     return _along(np.sort, nodes, array, axis, **settings)
 
 
@@ -188,12 +188,12 @@ def _sorting_network(count: int) -> tuple[list[tuple[int, int, int]], int]:
 def _along(function: Any, nodes: int, array: Any, axis: Any = None, **settings: Any) -> Any:
     if axis is None and array.ndim > 1 and function not in (np.sort, np.argsort):
         return NotImplemented
-    return Stacked(function(array.rows, axis=_axes(-1 if axis is None else axis, array.ndim), **settings))
+    return Batched(function(array.rows, axis=_axes(-1 if axis is None else axis, array.ndim), **settings))
 
 
 @_register(np.count_nonzero)
 def _count_nonzero(nodes: int, array: Any, axis: Any = None) -> Any:
-    return Stacked(np.count_nonzero(array.rows, axis=_axes(axis, array.ndim)))
+    return Batched(np.count_nonzero(array.rows, axis=_axes(axis, array.ndim)))
 
 
 @_register(np.flatnonzero)
@@ -201,17 +201,17 @@ def _flatnonzero(nodes: int, array: Any) -> Any:
     rows = array.rows.reshape(nodes, array.size).astype(bool)
     if (rows == rows[0]).all():
         return np.flatnonzero(rows[0])
-    return Stacked(np.broadcast_to(np.arange(array.size), rows.shape))[Stacked(rows)]
+    return Batched(np.broadcast_to(np.arange(array.size), rows.shape))[Batched(rows)]
 
 
 @_register(np.tril, np.triu)
 def _triangle(function: Any, nodes: int, matrix: Any, k: int = 0) -> Any:
-    return Stacked(function(matrix.rows, k)) if matrix.ndim > 1 else NotImplemented
+    return Batched(function(matrix.rows, k)) if matrix.ndim > 1 else NotImplemented
 
 
 @_register(np.diagonal)
 def _diagonal(nodes: int, matrix: Any) -> Any:
-    return Stacked(np.diagonal(matrix.rows, 0, 1, 2)) if matrix.ndim == 2 else NotImplemented
+    return Batched(np.diagonal(matrix.rows, 0, 1, 2)) if matrix.ndim == 2 else NotImplemented
 
 
 @_register(np.diag)
@@ -233,12 +233,12 @@ def _where(nodes: int, condition: Any, *values: Any) -> Any:
     if not values:
         return NotImplemented
     ndim = max(getattr(value, "ndim", 0) for value in (condition, *values))
-    return Stacked(np.where(*aligned(condition, ndim=ndim), *aligned(*values, ndim=ndim)))
+    return Batched(np.where(*aligned(condition, ndim=ndim), *aligned(*values, ndim=ndim)))
 
 
 @_register(np.clip)
 def _clip(nodes: int, array: Any, least: Any, most: Any) -> Any:
-    return Stacked(np.clip(*aligned(array, least, most)))
+    return Batched(np.clip(*aligned(array, least, most)))
 
 
 @_register(np.concatenate, np.stack)
@@ -246,27 +246,27 @@ def _joined(function: Any, nodes: int, parts: Sequence[Any], axis: int = 0, **se
     rows = [rows_of(part, nodes) for part in parts]
     result = function(rows, axis=axis + (axis >= 0), **settings)
     # With a value that all nodes share, numpy may put the axis of the nodes last in memory.
-    return Stacked(np.ascontiguousarray(result)) if not any(part[0].flags.fnc for part in rows) else NotImplemented
+    return Batched(np.ascontiguousarray(result)) if not any(part[0].flags.fnc for part in rows) else NotImplemented
 
 
 @_register(np.vstack)
 def _vstack(nodes: int, parts: Sequence[Any]) -> Any:
-    return _joined(np.concatenate, nodes, [Stacked(_padded(rows_of(part, nodes), 2)) for part in parts])
+    return _joined(np.concatenate, nodes, [Batched(_padded(rows_of(part, nodes), 2)) for part in parts])
 
 
 @_register(np.append)
 def _append(nodes: int, array: Any, values: Any) -> Any:
-    return _joined(np.concatenate, nodes, [Stacked(rows_of(part, nodes)).ravel() for part in (array, values)])
+    return _joined(np.concatenate, nodes, [Batched(rows_of(part, nodes)).ravel() for part in (array, values)])
 
 
 @_register(np.repeat)
 def _repeat(nodes: int, array: Any, times: Any) -> Any:
-    return Stacked(np.repeat(array.ravel().rows, times, axis=1)) if type(times) is int else NotImplemented
+    return Batched(np.repeat(array.ravel().rows, times, axis=1)) if type(times) is int else NotImplemented
 
 
 @_register(np.zeros, np.ones, np.empty)
 def _fresh(function: Any, nodes: int, shape: Any, dtype: Any = None, **_: Any) -> Any:
-    return Stacked(function((nodes, *(shape if type(shape) is tuple else (shape,))), dtype))
+    return Batched(function((nodes, *(shape if type(shape) is tuple else (shape,))), dtype))
 
 
 @_register(np.full)
@@ -279,12 +279,12 @@ def _full(nodes: int, shape: Any, value: Any, dtype: Any = None, **_: Any) -> An
 @_register(np.array)
 def _array(nodes: int, values: Any, dtype: Any = None) -> Any:
     parts = list(values) if isinstance(values, tuple) else values
-    return Stacked(np.array(rows_of(parts, nodes), dtype, order="C"))
+    return Batched(np.array(rows_of(parts, nodes), dtype, order="C"))
 
 
 @_register(np.zeros_like, np.ones_like, np.empty_like)
 def _fresh_like(function: Any, nodes: int, array: Any, dtype: Any = None) -> Any:
-    return Stacked(function(array.rows, dtype))
+    return Batched(function(array.rows, dtype))
 
 
 @_register(np.full_like)
@@ -294,9 +294,9 @@ def _full_like(nodes: int, array: Any, value: Any, dtype: Any = None) -> Any:
 
 @_register(np.linalg.inv, np.linalg.eigh, np.linalg.eigvalsh, np.linalg.slogdet, np.linalg.cholesky, np.linalg.svd)
 def _of_matrices(function: Any, nodes: int, matrices: Any, **settings: Any) -> Any:
-    # numpy copies each matrix before LAPACK sees it, alone or in a stack.
+    # numpy copies each matrix before LAPACK sees it, alone or in a batch.
     result = function(matrices.rows, **settings)
-    return tuple.__new__(type(result), map(Stacked, result)) if isinstance(result, tuple) else Stacked(result)
+    return tuple.__new__(type(result), map(Batched, result)) if isinstance(result, tuple) else Batched(result)
 
 
 @_register(np.linalg.solve)
@@ -304,4 +304,4 @@ def _solve(nodes: int, matrices: Any, right: Any) -> Any:
     if right.ndim == 1:
         return _solve(nodes, matrices, right[:, None])[..., 0]
     ndim = max(matrices.ndim, right.ndim)
-    return Stacked(np.linalg.solve(*(_padded(rows_of(part, nodes), ndim) for part in (matrices, right))))
+    return Batched(np.linalg.solve(*(_padded(rows_of(part, nodes), ndim) for part in (matrices, right))))

@@ -1,4 +1,4 @@
-"""An operation on stacked values is that on each node's value, bit for bit, or it is refused."""
+"""An operation on batched values is that on each node's value, bit for bit, or it is refused."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ import math
 import numpy as np
 import pytest
 
-import dmtl.core._batched.stacked_functions  # noqa: F401
-from dmtl.core._batched.stacked import (
+import dmtl.core._batched.functions  # noqa: F401
+from dmtl.core._batched.values import (
+    Batched,
+    BatchError,
     SplitError,
-    Stacked,
-    StackError,
     compared,
     each,
     either,
+    from_batch,
     number,
-    stacked,
-    unstacked,
+    to_batch,
 )
 
 N = 5
@@ -92,7 +92,7 @@ def test_each_node_gets_what_it_would_alone(name, dtype):
         (rng.normal(size=(4, 11)).astype(dtype), rng.normal(size=11).astype(dtype), 0.7 * i + 0.1, i % 4)
         for i in range(N)
     ]
-    found = unstacked(EXPRESSIONS[name](*stacked(own)), N)
+    found = from_batch(EXPRESSIONS[name](*to_batch(own)), N)
     for arguments, values in zip(own, found, strict=True):
         for place, (value, expected) in enumerate(zip(values, EXPRESSIONS[name](*arguments), strict=True)):
             assert (type(value), np.shape(value)) == (type(expected), np.shape(expected)), place
@@ -101,12 +101,12 @@ def test_each_node_gets_what_it_would_alone(name, dtype):
 
 def test_nodes_that_take_other_branches_are_told_apart():
     with pytest.raises(SplitError) as error:
-        bool(stacked([1.0, -1.0, 2.0]) > 0)
+        bool(to_batch([1.0, -1.0, 2.0]) > 0)
     assert [group.tolist() for group in error.value.groups()] == [[0, 2], [1]]
     with pytest.raises(SplitError):
-        float(stacked([0.0, -0.0]))
+        float(to_batch([0.0, -0.0]))
     with pytest.raises(SplitError):
-        stacked([np.zeros(2), np.zeros(3)])
+        to_batch([np.zeros(2), np.zeros(3)])
 
 
 @pytest.mark.parametrize(
@@ -120,8 +120,8 @@ def test_nodes_that_take_other_branches_are_told_apart():
     ],
 )
 def test_values_of_several_nodes_never_pass_for_one(wrong):
-    with pytest.raises(StackError):
-        wrong(Stacked(np.arange(9.0).reshape(3, 3)))
+    with pytest.raises(BatchError):
+        wrong(Batched(np.arange(9.0).reshape(3, 3)))
 
 
 def test_a_sum_in_another_order_is_noticed_although_the_first_values_are_zeros():
@@ -131,14 +131,14 @@ def test_a_sum_in_another_order_is_noticed_although_the_first_values_are_zeros()
     def forwards(row):
         return row.cumsum()[-1]
 
-    compared(forwards, backwards, backwards, Stacked(np.zeros((40, 3))))
+    compared(forwards, backwards, backwards, Batched(np.zeros((40, 3))))
     rows = np.random.default_rng(1).normal(size=(40, 3))
     expected = [forwards(row) for row in rows]
     assert backwards(rows).tolist() != expected
-    assert compared(forwards, backwards, backwards, Stacked(rows)).rows.tolist() == expected
+    assert compared(forwards, backwards, backwards, Batched(rows)).rows.tolist() == expected
 
 
 @pytest.mark.parametrize("lines", range(2, 13))
 def test_exchanges_sort_every_column_of_zeros_and_ones(lines):
     columns = (np.arange(2**lines) >> np.arange(lines)[:, None] & 1).astype(float)  # and so they sort any
-    assert np.array_equal(np.sort(Stacked(np.array([columns] * 2)), axis=0).rows[1], np.sort(columns, axis=0))
+    assert np.array_equal(np.sort(Batched(np.array([columns] * 2)), axis=0).rows[1], np.sort(columns, axis=0))

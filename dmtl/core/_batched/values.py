@@ -1,18 +1,18 @@
 """Vectorisation over nodes: code written for one node computes for many at once, much as with ``jax.vmap``.
 
-A ``Stacked`` holds an array with one row for each node and hides that axis. Its ``shape`` is that of one node's value,
+A ``Batched`` holds an array with one row for each node and hides that axis. Its ``shape`` is that of one node's value,
 and every operation does to each row what numpy would do to that value alone. Methods, screens and tasks therefore need
-only one implementation. A Python number that differs between nodes is a ``Stacked`` too, and is weakly typed like a
+only one implementation. A Python number that differs between nodes is a ``Batched`` too, and is weakly typed like a
 Python number: it does not widen float32. A value that is the same on all nodes stays a plain object.
 
 If nodes would take different branches, or get arrays of different shapes, a ``SplitError`` says which of them agree. An
-operation without a stacked form is computed node by node, or raises a ``StackError``. The caller then repeats the work
-on smaller stacks or on single nodes, which is safe because components are pure.
+operation without a batched form is computed node by node, or raises a ``BatchError``. The caller then repeats the work
+on smaller batches or on single nodes, which is safe because components are pure.
 
-Products and sums equal those of a single node bit for bit only if numpy and BLAS add in the same order on a stack.
+Products and sums equal those of a single node bit for bit only if numpy and BLAS add in the same order on a batch.
 ``same_bits`` tests that once for each memory layout of the operands.
 
-To stay stacked, code writes ``number(x)`` for ``float(x)``, ``each(math.exp, x)`` for ``math.exp(x)`` and ``either``
+To stay batched, code writes ``number(x)`` for ``float(x)``, ``each(math.exp, x)`` for ``math.exp(x)`` and ``either``
 for a choice between numbers, and passes ``like=`` when it creates an array that it will write into. On a single node
 these behave like what they replace.
 """
@@ -36,19 +36,19 @@ from dmtl.core._batched.same_bits import alone, same_bits
 __all__ = [
     "FUNCTIONS",
     "Alike",
+    "BatchError",
+    "Batched",
     "Indices",
     "SplitError",
-    "StackError",
-    "Stacked",
     "aligned",
     "compared",
     "each",
     "either",
+    "from_batch",
     "joined",
     "number",
-    "stacked",
     "taken",
-    "unstacked",
+    "to_batch",
 ]
 
 SUCCESSOR = "dmtl.core.types"
@@ -58,10 +58,10 @@ T = TypeVar("T")
 Indices = NDArray[np.intp]
 
 LARGEST = 2**19
-"""If one node's array has more bytes, a stack saves no time and doubles the memory."""
+"""If one node's array has more bytes, a batch saves no time and doubles the memory."""
 
 FUNCTIONS: dict[Any, Callable[..., Any]] = {}
-"""The stacked forms of numpy's functions, from ``stacked_functions``. Each takes the number of nodes first."""
+"""The batched forms of numpy's functions, from ``functions.py``. Each takes the number of nodes first."""
 
 _PYTHON = (bool, int, float)
 _KINDS = {"b": False, "i": 0, "f": 0.0}
@@ -69,12 +69,12 @@ _DIVIDING = (np.true_divide, np.floor_divide, np.remainder)
 _LOGICAL = (np.bitwise_and, np.bitwise_or, np.bitwise_xor)
 
 
-class StackError(Exception):
-    """The nodes of a stack cannot do an operation together."""
+class BatchError(Exception):
+    """The nodes of a batch cannot do an operation together."""
 
 
-class SplitError(StackError):
-    """The nodes of a stack differ, but those with equal ``keys`` can do the operation together."""
+class SplitError(BatchError):
+    """The nodes of a batch differ, but those with equal ``keys`` can do the operation together."""
 
     def __init__(self, keys: Sequence[Any]) -> None:
         super().__init__("the nodes take different branches, or their values differ in shape")
@@ -90,48 +90,48 @@ class SplitError(StackError):
 
 def number(value: Any) -> float:
     """Return ``float(value)`` for each node."""
-    if type(value) is not Stacked:
+    if type(value) is not Batched:
         return float(value)
-    return Stacked(value.rows.reshape(len(value.rows)).astype(np.float64, copy=False), True)  # type: ignore[return-value]
+    return Batched(value.rows.reshape(len(value.rows)).astype(np.float64, copy=False), True)  # type: ignore[return-value]
 
 
 def each(function: Callable[..., T], *arguments: Any) -> T:
-    """Return ``function(*arguments)``, node by node where an argument is stacked; the function must be pure."""
+    """Return ``function(*arguments)``, node by node where an argument is batched; the function must be pure."""
     nodes = _count_nodes(arguments)
     if not nodes:
         return function(*arguments)
-    result: T = stacked([function(*node_arguments) for node_arguments in unstacked(arguments, nodes)])
+    result: T = to_batch([function(*node_arguments) for node_arguments in from_batch(arguments, nodes)])
     return result
 
 
 def either(condition: Any, first: float, second: float) -> float:
     """Return the number ``first if condition else second`` for each node."""
-    if type(condition) is not Stacked:
+    if type(condition) is not Batched:
         return first if condition else second
     result: Any = np.where(condition, first, second)
     result.weak = first.__class__ in _PYTHON and second.__class__ in _PYTHON
     return result  # type: ignore[no-any-return]
 
 
-def _binary(ufunc: np.ufunc, reflected: bool = False) -> Callable[[Stacked, Any], Any]:
+def _binary(ufunc: np.ufunc, reflected: bool = False) -> Callable[[Batched, Any], Any]:
     """Create the method for a binary operator."""
 
-    def method(self: Stacked, other: Any) -> Any:
+    def method(self: Batched, other: Any) -> Any:
         kind = type(other)
-        if self.weak and (kind in _PYTHON or (kind is Stacked and other.weak)):
+        if self.weak and (kind in _PYTHON or (kind is Batched and other.weak)):
             return _as_python(ufunc, *((other, self) if reflected else (self, other)))
         mine = self.rows
         theirs = other
-        if kind is Stacked and not (self.weak or other.weak) and other.rows.ndim == mine.ndim:
+        if kind is Batched and not (self.weak or other.weak) and other.rows.ndim == mine.ndim:
             theirs = other.rows
         elif kind not in _PYTHON:
             mine, theirs = aligned(self, other)
-        return Stacked(ufunc(theirs, mine) if reflected else ufunc(mine, theirs))
+        return Batched(ufunc(theirs, mine) if reflected else ufunc(mine, theirs))
 
     return method
 
 
-def _in_place(ufunc: np.ufunc) -> Callable[[Stacked, Any], Any]:
+def _in_place(ufunc: np.ufunc) -> Callable[[Batched, Any], Any]:
     """Create the method for an augmented assignment, which modifies an array but replaces a number."""
     plain = _binary(ufunc)
     return lambda self, other: ufunc(self, other, out=self) if self.rows.ndim > 1 else plain(self, other)
@@ -142,7 +142,7 @@ def _method(function: Any) -> Callable[..., Any]:
     return lambda self, *more, **settings: self.__array_function__(function, (), (self, *more), settings)
 
 
-class Stacked:
+class Batched:
     """An array or a number for each node.
 
     ``rows`` has the nodes as its first axis. ``weak`` says that the values are Python numbers, and not numpy's.
@@ -169,7 +169,7 @@ class Stacked:
     dtype = property(lambda self: self.rows.dtype)
     itemsize = property(lambda self: self.rows.itemsize)
     flags = property(lambda self: self.rows.flags)
-    T = property(lambda self: Stacked(self.rows.transpose(0, *range(self.rows.ndim - 1, 0, -1))))
+    T = property(lambda self: Batched(self.rows.transpose(0, *range(self.rows.ndim - 1, 0, -1))))
     mT = property(lambda self: self.swapaxes(-1, -2))
 
     __add__, __radd__, __iadd__ = _binary(np.add), _binary(np.add, True), _in_place(np.add)
@@ -188,20 +188,20 @@ class Stacked:
     argmax, argmin, argsort = map(_method, (np.argmax, np.argmin, np.argsort))
     dot, clip, repeat, diagonal = map(_method, (np.dot, np.clip, np.repeat, np.diagonal))
 
-    def __neg__(self) -> Stacked:
-        return Stacked(-self.rows, self.weak)
+    def __neg__(self) -> Batched:
+        return Batched(-self.rows, self.weak)
 
-    def __abs__(self) -> Stacked:
-        return Stacked(abs(self.rows), self.weak)
+    def __abs__(self) -> Batched:
+        return Batched(abs(self.rows), self.weak)
 
     def __invert__(self) -> Any:
-        return each(operator.invert, self) if self.weak else Stacked(~self.rows)
+        return each(operator.invert, self) if self.weak else Batched(~self.rows)
 
     def __pow__(self, exponent: Any) -> Any:
         # Scalars and arrays use different implementations of the power, whose last bits differ.
         if self.rows.ndim == 1 or type(exponent) not in _PYTHON:
             return each(operator.pow, self, exponent)
-        return Stacked(self.rows**exponent)
+        return Batched(self.rows**exponent)
 
     def __rpow__(self, base: Any) -> Any:
         return each(operator.pow, base, self)
@@ -237,18 +237,18 @@ class Stacked:
     def __len__(self) -> int:
         return len(self.rows[0])
 
-    def __iter__(self) -> Iterator[Stacked]:
-        return map(Stacked, self.rows.swapaxes(0, 1))
+    def __iter__(self) -> Iterator[Batched]:
+        return map(Batched, self.rows.swapaxes(0, 1))
 
     def __array__(self, *_: Any, **__: Any) -> Any:
-        raise StackError("a plain array cannot hold the values of several nodes")
+        raise BatchError("a plain array cannot hold the values of several nodes")
 
     def __repr__(self) -> str:
-        return f"Stacked({self.rows!r}, weak=True)" if self.weak else f"Stacked({self.rows!r})"
+        return f"Batched({self.rows!r}, weak=True)" if self.weak else f"Batched({self.rows!r})"
 
     def __str__(self) -> str:
         # Code that builds a message or a label from a value must run on single nodes.
-        raise StackError("a string cannot hold the values of several nodes")
+        raise BatchError("a string cannot hold the values of several nodes")
 
     def __format__(self, spec: str) -> str:
         return str(self)
@@ -256,13 +256,13 @@ class Stacked:
     def __getitem__(self, index: Any) -> Any:
         index = index if type(index) is tuple else (index,)
         if all(map(_is_basic, index)):
-            return Stacked(self.rows[(slice(None), *index)])
+            return Batched(self.rows[(slice(None), *index)])
         if self._selects_all(index):
             return self.copy()
         full_index = _extend_index(index, len(self.rows))
-        result = each(operator.getitem, self, index) if full_index is None else Stacked(self.rows[full_index].copy())
+        result = each(operator.getitem, self, index) if full_index is None else Batched(self.rows[full_index].copy())
         # On a single node an integer index gives a view. Here it gives a copy, so a write would be lost.
-        if type(result) is Stacked and not any(getattr(part, "ndim", 0) or type(part) is list for part in index):
+        if type(result) is Batched and not any(getattr(part, "ndim", 0) or type(part) is list for part in index):
             result.rows.flags.writeable = False
         return result
 
@@ -270,19 +270,19 @@ class Stacked:
         index = index if type(index) is tuple else (index,)
         index = (...,) if self._selects_all(index) else index
         if all(map(_is_basic, index)):
-            target = Stacked(self.rows[(slice(None), *index)])
+            target = Batched(self.rows[(slice(None), *index)])
             target.rows[...] = aligned(target, value)[1]
-        elif type(value) in _PYTHON and len(index) == 1 and type(index[0]) is Stacked and index[0].dtype == bool:
+        elif type(value) in _PYTHON and len(index) == 1 and type(index[0]) is Batched and index[0].dtype == bool:
             self.rows[index[0].rows] = value
         elif (full_index := _extend_index(index, len(self.rows))) is not None:
-            self.rows[full_index] = aligned(Stacked(self.rows[full_index]), value)[1]
+            self.rows[full_index] = aligned(Batched(self.rows[full_index]), value)[1]
         else:
-            for row, (node_index, part) in zip(self.rows, unstacked((index, value), len(self.rows)), strict=True):
+            for row, (node_index, part) in zip(self.rows, from_batch((index, value), len(self.rows)), strict=True):
                 row[node_index] = part
 
     def _selects_all(self, index: tuple[Any, ...]) -> bool:
         """Return whether an index is a mask that is true everywhere, as that of valid messages usually is."""
-        mask = index[0].rows if len(index) == 1 and type(index[0]) is Stacked else None
+        mask = index[0].rows if len(index) == 1 and type(index[0]) is Batched else None
         return mask is not None and mask.dtype == bool and mask.shape == self.rows.shape[:2] and bool(mask.all())
 
     def __array_ufunc__(self, ufunc: np.ufunc, method: str, *inputs: Any, **settings: Any) -> Any:
@@ -292,61 +292,61 @@ class Stacked:
             return FUNCTIONS[np.ufunc.reduce](nodes, ufunc, *inputs, **settings)
         if method != "__call__" or ufunc.signature or ufunc.nout > 1 or ufunc is np.power or "where" in settings:
             if out is not None or method == "at":
-                raise StackError(f"{ufunc.__name__} writes into its argument")
-            stacked_form = FUNCTIONS.get(ufunc) if method == "__call__" and not settings else None
+                raise BatchError(f"{ufunc.__name__} writes into its argument")
+            batched_form = FUNCTIONS.get(ufunc) if method == "__call__" and not settings else None
             return (
-                stacked_form(nodes, *inputs)
-                if stacked_form
+                batched_form(nodes, *inputs)
+                if batched_form
                 else _call_by_node(getattr(ufunc, method), inputs, settings)
             )
         if out is None:
-            return Stacked(ufunc(*aligned(*inputs), **settings))
-        if type(out[0]) is not Stacked:
-            raise StackError("a plain array cannot hold the values of several nodes")
+            return Batched(ufunc(*aligned(*inputs), **settings))
+        if type(out[0]) is not Batched:
+            raise BatchError("a plain array cannot hold the values of several nodes")
         ufunc(*aligned(*inputs, ndim=out[0].ndim), out=out[0].rows, **settings)
         return out[0]
 
     def __array_function__(self, function: Any, _: Any, arguments: Any, settings: Any) -> Any:
         if settings.get("out") is not None:
-            raise StackError(f"{function.__name__} writes into its argument")
-        stacked_form = FUNCTIONS.get(function)
-        result = stacked_form(len(self.rows), *arguments, **settings) if stacked_form else NotImplemented
+            raise BatchError(f"{function.__name__} writes into its argument")
+        batched_form = FUNCTIONS.get(function)
+        result = batched_form(len(self.rows), *arguments, **settings) if batched_form else NotImplemented
         return _call_by_node(function, arguments, settings) if result is NotImplemented else result
 
-    def astype(self, dtype: Any, copy: bool = True) -> Stacked:
+    def astype(self, dtype: Any, copy: bool = True) -> Batched:
         """Return the values in another type."""
-        return Stacked(self.rows.astype(dtype, copy=copy))
+        return Batched(self.rows.astype(dtype, copy=copy))
 
-    def copy(self) -> Stacked:
+    def copy(self) -> Batched:
         """Return a copy."""
-        return Stacked(self.rows.copy())
+        return Batched(self.rows.copy())
 
-    def view(self) -> Stacked:
+    def view(self) -> Batched:
         """Return the same memory, with flags of its own."""
-        return Stacked(self.rows.view())
+        return Batched(self.rows.view())
 
-    def reshape(self, *shape: Any) -> Stacked:
+    def reshape(self, *shape: Any) -> Batched:
         """Return the values in another shape."""
-        return Stacked(self.rows.reshape(len(self.rows), *(shape[0] if type(shape[0]) is tuple else shape)))
+        return Batched(self.rows.reshape(len(self.rows), *(shape[0] if type(shape[0]) is tuple else shape)))
 
-    def ravel(self) -> Stacked:
+    def ravel(self) -> Batched:
         """Return the values as a contiguous vector."""
         rows = self.rows.reshape(len(self.rows), self.size)
-        return Stacked(rows if rows.strides[1] == rows.itemsize else rows.copy())
+        return Batched(rows if rows.strides[1] == rows.itemsize else rows.copy())
 
-    def swapaxes(self, first: int, second: int) -> Stacked:
+    def swapaxes(self, first: int, second: int) -> Batched:
         """Return the values with two axes exchanged."""
-        return Stacked(self.rows.swapaxes(first + (first >= 0), second + (second >= 0)))
+        return Batched(self.rows.swapaxes(first + (first >= 0), second + (second >= 0)))
 
     def tolist(self) -> Any:
         """Return Python numbers, in lists."""
         if self.rows.ndim > 1:
             return [part.tolist() for part in self]
-        return _stack_numbers(self.rows.astype(type(_KINDS[self.rows.dtype.kind])))
+        return _batch_numbers(self.rows.astype(type(_KINDS[self.rows.dtype.kind])))
 
 
 class Alike:
-    """Objects of one class, one for each node, presented as one object. Attributes are stacked on first use."""
+    """Objects of one class, one for each node, presented as one object. Attributes are batched on first use."""
 
     def __init__(self, members: Sequence[Any]) -> None:
         self._members = members
@@ -363,7 +363,7 @@ class Alike:
         first = getattr(self._members[0], name)
         if type(first) is MethodType and first.__self__ is self._members[0] and type(first.__func__) is FunctionType:
             return self._bind(first.__func__)
-        value = self.__dict__[name] = stacked([getattr(member, name) for member in self._members])
+        value = self.__dict__[name] = to_batch([getattr(member, name) for member in self._members])
         return value
 
     def _bind(self, function: Callable[..., Any]) -> Callable[..., Any]:
@@ -376,7 +376,7 @@ class Alike:
 
 
 def aligned(*operands: Any, ndim: int = 0) -> list[Any]:
-    """Return the operands of an element-wise function as arrays that broadcast. Stacked ones keep their node axis.
+    """Return the operands of an element-wise function as arrays that broadcast. Batched ones keep their node axis.
 
     Python numbers get the type to which numpy would promote them in this operation.
     """
@@ -387,11 +387,11 @@ def aligned(*operands: Any, ndim: int = 0) -> list[Any]:
             value = values[position] = (
                 FUNCTIONS[np.array](nodes, value) if (nodes := _count_nodes(value)) else np.array(value)
             )
-        if not (value is None or type(value) in _PYTHON or (type(value) is Stacked and value.weak)):
+        if not (value is None or type(value) in _PYTHON or (type(value) is Batched and value.weak)):
             ndim = max(ndim, value.ndim)
             dtypes.append(value.dtype)
     for position, value in enumerate(values):
-        if type(value) is Stacked:
+        if type(value) is Batched:
             rows = value.rows
             if value.weak and dtypes:
                 rows = rows.astype(np.result_type(*dtypes, _KINDS[rows.dtype.kind]), copy=False)
@@ -400,32 +400,32 @@ def aligned(*operands: Any, ndim: int = 0) -> list[Any]:
 
 
 def compared(single: Callable[..., Any], together: Callable[..., Any], key: Any, *operands: Any) -> Any:
-    """Apply ``together`` to the stacked arrays if it has the bits of ``single``, or else ``single`` to each node.
+    """Apply ``together`` to the batched arrays if it has the bits of ``single``, or else ``single`` to each node.
 
     ``key`` identifies this pair of functions in the cache of such comparisons.
     """
-    is_stacked = tuple(type(value) is Stacked for value in operands)
-    arrays = [value.rows if has_rows else value for value, has_rows in zip(operands, is_stacked, strict=True)]
-    if same_bits(single, together, key, arrays, is_stacked):
-        return Stacked(together(*arrays))
-    return stacked([single(*alone(arrays, is_stacked, node)) for node in range(_count_nodes(operands))])
+    is_batched = tuple(type(value) is Batched for value in operands)
+    arrays = [value.rows if has_rows else value for value, has_rows in zip(operands, is_batched, strict=True)]
+    if same_bits(single, together, key, arrays, is_batched):
+        return Batched(together(*arrays))
+    return to_batch([single(*alone(arrays, is_batched, node)) for node in range(_count_nodes(operands))])
 
 
-def _as_python(ufunc: np.ufunc, left: Any, right: Any) -> Stacked:
+def _as_python(ufunc: np.ufunc, left: Any, right: Any) -> Batched:
     """Apply an operator with the semantics of Python numbers."""
-    left, right = (value.rows if type(value) is Stacked else np.array(value) for value in (left, right))
+    left, right = (value.rows if type(value) is Batched else np.array(value) for value in (left, right))
     if ufunc in _DIVIDING and not right.all():
         raise ZeroDivisionError
     if left.dtype == right.dtype == bool and ufunc not in _LOGICAL:
         left = left.astype(int)
-    return Stacked(ufunc(left, right), True)
+    return Batched(ufunc(left, right), True)
 
 
 def _call_by_node(function: Callable[..., Any], arguments: Any, settings: Any) -> Any:
     """Call a function of numpy for each node."""
     result = each(lambda given, named: function(*given, **named), arguments, settings)
     if result is None:
-        raise StackError(f"{function.__name__} writes into its argument")
+        raise BatchError(f"{function.__name__} writes into its argument")
     return result
 
 
@@ -444,29 +444,29 @@ def _extend_index(index: tuple[Any, ...], nodes: int) -> tuple[Any, ...] | None:
         return None
     parts = []
     for part in index[:count]:
-        array: Any = part if type(part) is Stacked else np.asarray(part)
+        array: Any = part if type(part) is Batched else np.asarray(part)
         if array.dtype != bool:
-            parts.append(Stacked(array.rows) if type(array) is Stacked else array)
+            parts.append(Batched(array.rows) if type(array) is Batched else array)
         elif array.ndim != 1:
             return None
-        elif type(array) is Stacked:
+        elif type(array) is Batched:
             counts = array.rows.sum(axis=1)
             if (counts != counts[0]).any():
                 raise SplitError(counts.tolist())
-            parts.append(Stacked(array.rows.nonzero()[1].reshape(nodes, counts[0])))
+            parts.append(Batched(array.rows.nonzero()[1].reshape(nodes, counts[0])))
         else:
             parts.append(array.nonzero()[0])
-    return (*aligned(Stacked(np.arange(nodes)), *parts), *index[count:])
+    return (*aligned(Batched(np.arange(nodes)), *parts), *index[count:])
 
 
-def _stack_numbers(rows: Any) -> Any:
-    """Stack one Python number for each node. If all are equal, return that plain number."""
-    return rows[0].item() if rows.tobytes() == rows[:1].tobytes() * len(rows) else Stacked(rows, True)
+def _batch_numbers(rows: Any) -> Any:
+    """Batch one Python number for each node. If all are equal, return that plain number."""
+    return rows[0].item() if rows.tobytes() == rows[:1].tobytes() * len(rows) else Batched(rows, True)
 
 
 def _count_nodes(tree: Any) -> int:
-    """Return the number of nodes of the stacked values in nested tuples, lists and dicts; 0 if there are none."""
-    if type(tree) is Stacked:
+    """Return the number of nodes of the batched values in nested tuples, lists and dicts; 0 if there are none."""
+    if type(tree) is Batched:
         return len(tree.rows)
     if issubclass(type(tree), Alike):
         return len(tree._members)
@@ -494,8 +494,8 @@ def _require_equal(keys: list[Any]) -> None:
         raise SplitError(keys)
 
 
-def stacked(values: Sequence[Any]) -> Any:
-    """Stack one value for each node: an array, a number, or nested tuples, lists, dicts and dataclasses of them.
+def to_batch(values: Sequence[Any]) -> Any:
+    """Batch one value for each node: an array, a number, or nested tuples, lists, dicts and dataclasses of them.
 
     Raises SplitError if the values differ in structure, shape or type.
     """
@@ -504,19 +504,19 @@ def stacked(values: Sequence[Any]) -> Any:
         return first
     _require_equal(list(map(type, values)))
     if type(first) in _PYTHON:
-        return _stack_numbers(np.array(values, type(first)))
+        return _batch_numbers(np.array(values, type(first)))
     if isinstance(first, np.generic):
-        return Stacked(np.array(values))
+        return Batched(np.array(values))
     if type(first) is np.ndarray:
         if first.nbytes > LARGEST:
-            raise StackError("arrays are too large to gain from a stack")
+            raise BatchError("arrays are too large to gain from a batch")
         # BLAS adds in another order on a matrix that is stored by columns.
         _require_equal([(value.shape, value.dtype, value.flags.fnc) for value in values])
-        return Stacked(np.array([value.T for value in values])).T if first.flags.fnc else Stacked(np.array(values))
+        return Batched(np.array([value.T for value in values])).T if first.flags.fnc else Batched(np.array(values))
     if _children(first) is not None:
         _require_equal(list(map(tuple if type(first) is dict else len, values)))
         rows = map(dict.values, values) if type(first) is dict else values
-        return _rebuild(first, [stacked(column) for column in zip(*rows, strict=True)])
+        return _rebuild(first, [to_batch(column) for column in zip(*rows, strict=True)])
     if is_dataclass(first):
         return Alike(values)
     _require_equal(
@@ -525,9 +525,9 @@ def stacked(values: Sequence[Any]) -> Any:
     return first
 
 
-def unstacked(tree: Any, nodes: int, listed: bool = False) -> list[Any]:
-    """Return each node's value. Arrays may share memory with the stack; with ``listed`` they become lists."""
-    if type(tree) is Stacked:
+def from_batch(tree: Any, nodes: int, listed: bool = False) -> list[Any]:
+    """Return each node's value. Arrays may share memory with the batch; with ``listed`` they become lists."""
+    if type(tree) is Batched:
         rows = tree.rows
         if tree.weak or listed:
             return list(rows.tolist())
@@ -537,7 +537,7 @@ def unstacked(tree: Any, nodes: int, listed: bool = False) -> list[Any]:
         return list(tree._members)
     if not _count_nodes(tree):
         return [tree] * nodes
-    parts = zip(*[unstacked(part, nodes, listed) for part in _children(tree)], strict=True)
+    parts = zip(*[from_batch(part, nodes, listed) for part in _children(tree)], strict=True)
     if type(tree) is dict:
         return list(map(dict, map(zip, repeat(tuple(tree)), parts)))
     return list(map(list if type(tree) is list else partial(tuple.__new__, type(tree)), parts))
@@ -545,8 +545,8 @@ def unstacked(tree: Any, nodes: int, listed: bool = False) -> list[Any]:
 
 def taken(tree: Any, indices: Indices) -> Any:
     """Select the values of the nodes at these indices."""
-    if type(tree) is Stacked:
-        return Stacked(tree.rows[indices], tree.weak)
+    if type(tree) is Batched:
+        return Batched(tree.rows[indices], tree.weak)
     if issubclass(type(tree), Alike):
         return tree._subset(indices)
     parts = _children(tree)
@@ -554,28 +554,28 @@ def taken(tree: Any, indices: Indices) -> Any:
 
 
 def joined(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
-    """Join the values of several groups of nodes, given by their indices. Raises StackError if they do not match."""
+    """Join the values of several groups of nodes, given by their indices. Raises BatchError if they do not match."""
     first = trees[0]
     if len(trees) == 1 or all(tree is first for tree in trees):
         return first
     if any(tree.__class__ is not first.__class__ for tree in trees):
-        raise StackError("nodes have values of different types")
+        raise BatchError("nodes have values of different types")
     if _children(first) is not None:
         if len({tuple(tree) if type(tree) is dict else len(tree) for tree in trees}) > 1:
-            raise StackError("nodes have different numbers of values")
+            raise BatchError("nodes have different numbers of values")
         return _rebuild(first, [joined(column, groups) for column in zip(*map(_children, trees), strict=True)])
     if not isinstance(first, (np.ndarray, np.generic, *_PYTHON)):
         if isinstance(first, str) and len(set(trees)) == 1:
             return first
-        raise StackError(f"objects of the type {first.__class__.__name__} cannot be joined")
-    arrays = [tree.rows if type(tree) is Stacked else np.asarray(tree)[None] for tree in trees]
+        raise BatchError(f"objects of the type {first.__class__.__name__} cannot be joined")
+    arrays = [tree.rows if type(tree) is Batched else np.asarray(tree)[None] for tree in trees]
     if len({(rows.shape[1:], rows.dtype, rows[0].flags.fnc) for rows in arrays}) > 1:
-        raise StackError("nodes have arrays of different shapes")
+        raise BatchError("nodes have arrays of different shapes")
     nodes = sum(map(len, groups))
     shape = arrays[0].shape[1:]
     by_columns = arrays[0][0].flags.fnc
-    result = Stacked(np.empty((nodes, *(shape[::-1] if by_columns else shape)), arrays[0].dtype))
+    result = Batched(np.empty((nodes, *(shape[::-1] if by_columns else shape)), arrays[0].dtype))
     result = result.T if by_columns else result
     for rows, indices in zip(arrays, groups, strict=True):
         result.rows[indices] = rows
-    return _stack_numbers(result.rows) if first.__class__ in _PYTHON else result
+    return _batch_numbers(result.rows) if first.__class__ in _PYTHON else result

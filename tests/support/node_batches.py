@@ -1,4 +1,4 @@
-"""The same network in stacks and on single nodes, for tests."""
+"""The same network in node batches and on single nodes, for tests."""
 
 from __future__ import annotations
 
@@ -43,16 +43,16 @@ def bits(state) -> dict:
 
 @np.errstate(over="ignore", invalid="ignore")
 def compare(nodes, rounds: int) -> list:
-    """Assert equal states after each round, in stacks and on single nodes; return the stacks."""
+    """Assert equal states after each round, in batches and on single nodes; return the batches."""
     by_rank, together = dict(enumerate(nodes)), [node.start() for node in nodes]
     alone = [node.start() for node in nodes]
-    stacked = simulated.LocalRound(by_rank, dict(enumerate(together)))
-    with patch.object(simulated, "stacks_of", lambda nodes: []):
+    batched = simulated.LocalRound(by_rank, dict(enumerate(together)))
+    with patch.object(simulated, "form_batches", lambda nodes: []):
         single = simulated.LocalRound(by_rank, dict(enumerate(alone)))
     for round in range(rounds):
-        together, alone = stacked.play(together), single.play(alone)
+        together, alone = batched.play(together), single.play(alone)
         if round < 2 or round % 5 == 4 or round == rounds - 1:
             assert list(map(bits, together)) == list(map(bits, alone)), f"round {round}"
-    for stack in stacked.stacks:
-        assert "other bits" not in str(stack.failure)
-    return stacked.stacks
+    for batch in batched.batches:
+        assert "other bits" not in str(batch.failure)
+    return batched.batches

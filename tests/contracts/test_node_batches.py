@@ -1,4 +1,4 @@
-"""Every registered method, screen and linear task has the same bits in a stack as on single nodes."""
+"""Every registered method, screen and linear task has the same bits in a node batch as on single nodes."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from dmtl.experiment.specs import make
 from dmtl.tasks import Hinge, LeastSquares, Logistic, Softmax
 from tests.contracts.test_algorithm import ALGORITHMS, made
 from tests.support.networks import network
-from tests.support.stacks import compare, lattice, linear_tasks
+from tests.support.node_batches import compare, lattice, linear_tasks
 
-STACKED = (
+BATCHED = (
     *(
         "empirical-bayes",
         "collaborative",
@@ -28,7 +28,7 @@ STACKED = (
     *("network-lasso", "nids", "pdmm", "pg-extra", "dada"),
 )
 """methods that take no round on single nodes"""
-STACKED_SCREENS = (
+BATCHED_SCREENS = (
     *("average", "centred-clipping", "cge", "cs-he", "cs-plus", "geometric-median", "gts", "huber", "krum", "median"),
     *("multi-krum", "nna", "rtc", "self-centred-clipping", "trimmed-mean"),
 )
@@ -47,27 +47,27 @@ def in_float32(nodes):
 
 @pytest.mark.parametrize("spec", [spec for spec in ALGORITHMS if not isinstance(made(spec), CentralMethod)])
 def test_a_method_has_the_bits_of_single_nodes(spec):
-    stacks = compare(network(lattice(N), made(spec), TASKS), 10)
+    batches = compare(network(lattice(N), made(spec), TASKS), 10)
     if spec == "mixed-model":  # its state holds records, and its ranks share one fit instead
-        assert not stacks
+        assert not batches
         return
-    (stack,) = stacks
-    assert stack.rounds == 10 or spec not in STACKED, stack.failure
+    (batch,) = batches
+    assert batch.rounds == 10 or spec not in BATCHED, batch.failure
 
 
 @pytest.mark.parametrize("name", names("screen"))
 def test_a_screen_has_the_bits_of_single_nodes(name):
-    (stack,) = compare(network(lattice(N), made("diffusion"), TASKS, screen_of(name)), 3)
-    assert stack.rounds == 3 or name not in STACKED_SCREENS, stack.failure
+    (batch,) = compare(network(lattice(N), made("diffusion"), TASKS, screen_of(name)), 3)
+    assert batch.rounds == 3 or name not in BATCHED_SCREENS, batch.failure
 
 
 @pytest.mark.parametrize(
-    ("spec", "screen"), [*((spec, "average") for spec in STACKED), *(("laplacian", name) for name in STACKED_SCREENS)]
+    ("spec", "screen"), [*((spec, "average") for spec in BATCHED), *(("laplacian", name) for name in BATCHED_SCREENS)]
 )
 def test_numbers_of_each_node_do_not_widen_float32(spec, screen):
     tasks = linear_tasks(N, dtype=np.float32)
-    (stack,) = compare(in_float32(network(lattice(N), made(spec), tasks, screen_of(screen))), 6)
-    assert stack.rounds == 6, stack.failure
+    (batch,) = compare(in_float32(network(lattice(N), made(spec), tasks, screen_of(screen))), 6)
+    assert batch.rounds == 6, batch.failure
 
 
 @pytest.mark.parametrize("spec", ["laplacian", "pdmm", "empirical-bayes"])
@@ -76,13 +76,13 @@ def test_numbers_of_each_node_do_not_widen_float32(spec, screen):
     [(LeastSquares(), 0), (LeastSquares(l2="auto"), 0), (Logistic(), 2), (Softmax(), 3)],
     ids=str,
 )
-def test_tasks_of_unequal_rows_share_a_stack(spec, settings, classes):
+def test_tasks_of_unequal_rows_share_a_batch(spec, settings, classes):
     # Eight have equally many rows, and one has fewer than parameters.
     tasks = linear_tasks(11, settings, lambda rank: {2: 4, 5: 13, 6: 20}.get(rank, 9), classes)
-    (stack,) = compare(network(lattice(11), made(spec), tasks), 6)
-    assert stack.rounds == 6, stack.failure
+    (batch,) = compare(network(lattice(11), made(spec), tasks), 6)
+    assert batch.rounds == 6, batch.failure
 
 
-def test_a_task_without_a_constant_steps_in_a_stack():
-    (stack,) = compare(network(lattice(N), made("diffusion:step_size=0.1"), linear_tasks(N, Hinge(), classes=2)), 4)
-    assert stack.rounds == 4, stack.failure
+def test_a_task_without_a_constant_steps_in_a_batch():
+    (batch,) = compare(network(lattice(N), made("diffusion:step_size=0.1"), linear_tasks(N, Hinge(), classes=2)), 4)
+    assert batch.rounds == 4, batch.failure

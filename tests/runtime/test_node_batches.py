@@ -1,4 +1,4 @@
-"""Stacks together with single nodes, and the ways in which they fall back."""
+"""Node batches together with single nodes, and the ways in which they fall back."""
 
 from __future__ import annotations
 
@@ -15,46 +15,47 @@ from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.algorithms.one_model.pdmm import PDMM
 from dmtl.cli import start
-from dmtl.core._batched.stacked import Stacked, StackError
+from dmtl.core._batched.values import Batched, BatchError
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.experiment.config import load, to_toml
 from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import make, parse
 from dmtl.results.files import list_ranks, read_events
-from dmtl.runtime import simulated, stacks
+from dmtl.runtime import _node_batches as node_batches
+from dmtl.runtime import simulated
 from dmtl.screens import Median
 from tests.support.commands import dmtl as command
 from tests.support.networks import network, quadratics
+from tests.support.node_batches import bits, compare, lattice, linear_tasks
 from tests.support.runs import check_equal
-from tests.support.stacks import bits, compare, lattice, linear_tasks
 
 TASKS = linear_tasks(30)
 
 
 def single_nodes():
-    return patch.object(simulated, "stacks_of", lambda nodes: [])
+    return patch.object(simulated, "form_batches", lambda nodes: [])
 
 
 @pytest.mark.parametrize("attack", ["sign-flip", "nan", "silent", "alie", "two-faced"])
 @pytest.mark.parametrize(("method", "screen"), [(Diffusion(0.1), None), (Diffusion(0.1), Median()), (PDMM(), None)])
-def test_a_stack_goes_on_with_byzantine_ranks(attack, method, screen):
+def test_a_batch_goes_on_with_byzantine_ranks(attack, method, screen):
     byzantine = dict.fromkeys((3, 4, 17), make("attack", parse(attack, "attack")))
-    (stack,) = compare(network(lattice(30), method, TASKS, screen, byzantine), 5)
-    assert (len(stack.nodes), stack.rounds) == (27, 5), stack.failure
+    (batch,) = compare(network(lattice(30), method, TASKS, screen, byzantine), 5)
+    assert (len(batch.nodes), batch.rounds) == (27, 5), batch.failure
 
 
 @pytest.mark.parametrize("method", [Laplacian(step_size=0.1), PDMM()])
-def test_stacks_of_other_degrees_and_single_nodes_hear_each_other(method):
+def test_batches_of_other_degrees_and_single_nodes_hear_each_other(method):
     graph = nx.cycle_graph(30)
     graph.add_edges_from([(rank, rank + 10) for rank in range(0, 10, 2)] + [(0, 25)])
     found = compare(network(graph, method, TASKS), 5)
-    assert sorted((len(stack.nodes), stack.rounds) for stack in found) == [(10, 5), (19, 5)]
+    assert sorted((len(batch.nodes), batch.rounds) for batch in found) == [(10, 5), (19, 5)]
 
 
-def test_a_long_stack_is_cut(monkeypatch):
-    monkeypatch.setattr(stacks, "_MAX_STACK_BYTES", 0)
-    monkeypatch.setattr(stacks, "_MIN_CUT_LENGTH", 10)
-    assert [stack.rounds for stack in compare(network(lattice(30), Diffusion(0.1), TASKS), 3)] == [3, 3, 3]
+def test_a_long_batch_is_cut(monkeypatch):
+    monkeypatch.setattr(node_batches, "_MAX_BATCH_BYTES", 0)
+    monkeypatch.setattr(node_batches, "_MIN_CUT_LENGTH", 10)
+    assert [batch.rounds for batch in compare(network(lattice(30), Diffusion(0.1), TASKS), 3)] == [3, 3, 3]
 
 
 @pytest.mark.parametrize("method", ["laplacian", "diffusion", "trace-norm"])
@@ -70,11 +71,11 @@ def test_a_whole_run_with_edge_weights_and_its_own_end_is_that_of_single_nodes(m
 
 def test_the_first_rank_that_diverges_is_named():
     nodes = network(lattice(12), Diffusion(1e100), linear_tasks(12, rows=lambda rank: 20 - rank))
-    with pytest.raises(DivergedError) as stacked:
+    with pytest.raises(DivergedError) as batched:
         simulated.run_nodes(nodes, 9)
     with single_nodes(), pytest.raises(DivergedError) as alone:
         simulated.run_nodes(nodes, 9)
-    assert str(stacked.value) == str(alone.value)
+    assert str(batched.value) == str(alone.value)
 
 
 @dataclass(frozen=True)
@@ -84,20 +85,20 @@ class Own(Diffusion):
 
 @dataclass(frozen=True)
 class Wrong(Diffusion):
-    """A method that computes something else on a stack."""
+    """A method that computes something else on a batch."""
 
     stackable = True
 
     def step(self, state, inbox, mix, task, view):
-        return self.adapt(mix() * (1 + 1e-15 * (type(state.psi) is Stacked)), state, task, view, 1)
+        return self.adapt(mix() * (1 + 1e-15 * (type(state.psi) is Batched)), state, task, view, 1)
 
 
-def test_components_of_a_user_are_stacked_only_if_they_say_so():
-    assert not stacks.stacks_of(network(lattice(10), Own(0.1), TASKS[:10]))
-    assert not stacks.stacks_of(network(lattice(10), Diffusion(0.1), quadratics(10)))
+def test_components_of_a_user_are_batched_only_if_they_say_so():
+    assert not node_batches.form_batches(network(lattice(10), Own(0.1), TASKS[:10]))
+    assert not node_batches.form_batches(network(lattice(10), Diffusion(0.1), quadratics(10)))
 
 
-def test_a_stack_with_other_bits_is_given_up_before_they_count():
+def test_a_batch_with_other_bits_is_given_up_before_they_count():
     nodes = network(lattice(10), Wrong(0.1), TASKS[:10])
     states = [node.start() for node in nodes]
     local = simulated.LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
@@ -105,7 +106,7 @@ def test_a_stack_with_other_bits_is_given_up_before_they_count():
         states = local.play(states)
     with single_nodes():
         expected = simulated.run_nodes(nodes, 6)
-    assert "other bits" in str(local.stacks[0].failure)
+    assert "other bits" in str(local.batches[0].failure)
     assert [state.x.tobytes() for state in states] == [state.x.tobytes() for state in expected]
 
 
@@ -117,7 +118,7 @@ def test_a_stack_with_other_bits_is_given_up_before_they_count():
     ],
     ids=["a message for each neighbour", "rushing attackers"],
 )
-def test_stacks_in_several_processes_write_the_files_of_single_nodes(settings, tmp_path):
+def test_batches_in_several_processes_write_the_files_of_single_nodes(settings, tmp_path):
     def events(folder):
         found = [event for log in list_ranks(folder).values() for event in read_events(log)[0]]
         return [{**event, "seconds": 0, "time": 0} for event in found if event["event"] == "round"]
@@ -126,15 +127,15 @@ def test_stacks_in_several_processes_write_the_files_of_single_nodes(settings, t
     (tmp_path / "run.toml").write_text(to_toml(load(given)))
     run = ("run", "-q", "--config", str(tmp_path / "run.toml"), "--out")
     with patch.object(start, "processes_for", lambda _: 2):
-        assert command(*run, str(tmp_path / "stacks")).code == 0
+        assert command(*run, str(tmp_path / "batches")).code == 0
     with single_nodes():
         assert command(*run, str(tmp_path / "single")).code == 0
-    check_equal(tmp_path / "stacks", tmp_path / "single", 22)
-    assert events(tmp_path / "stacks") == events(tmp_path / "single")
+    check_equal(tmp_path / "batches", tmp_path / "single", 22)
+    assert events(tmp_path / "batches") == events(tmp_path / "single")
 
 
 @pytest.mark.parametrize(
-    ("settings", "stacked"),
+    ("settings", "batched"),
     [
         ({"algorithm": "laplacian"}, 1.0),
         ({"algorithm": "joint-sparse", "data": "synthetic:features=4,rows=16,classes=2"}, 0.8),  # Newton steps branch
@@ -144,21 +145,21 @@ def test_stacks_in_several_processes_write_the_files_of_single_nodes(settings, t
     ],
     ids=str,
 )
-def test_settings_are_tried_in_stacks_with_the_bits_of_single_nodes(settings, stacked):
+def test_settings_are_tried_in_batches_with_the_bits_of_single_nodes(settings, batched):
     job = plan(load({"data": "synthetic:features=4,rows=16", "ranks": 9, "tune": "auto", **settings}))
-    (stack,) = compare([job.node(rank) for rank in range(9)], 250)
-    assert stack.rounds >= max(250 * stacked, 1), stack.failure
+    (batch,) = compare([job.node(rank) for rank in range(9)], 250)
+    assert batch.rounds >= max(250 * batched, 1), batch.failure
 
 
 def test_the_switch_turns_all_batching_off_and_changes_no_bit(monkeypatch):
     def train():
         job = plan(load({"data": "synthetic:features=4,rows=16", "ranks": 70, "algorithm": "laplacian", "rounds": 4}))
         nodes = job.nodes(range(70))
-        return [state.x.tobytes() for state in simulated.run_nodes(nodes, 4, states=stacks.start_nodes(nodes))]
+        return [state.x.tobytes() for state in simulated.run_nodes(nodes, 4, states=node_batches.start_nodes(nodes))]
 
     created = []
-    initialise = Stacked.__init__
-    monkeypatch.setattr(Stacked, "__init__", lambda self, *rest: created.append(1) or initialise(self, *rest))
+    initialise = Batched.__init__
+    monkeypatch.setattr(Batched, "__init__", lambda self, *rest: created.append(1) or initialise(self, *rest))
     monkeypatch.setenv("DMTL_BATCHING", "off")
     unbatched = train()
     assert not created
@@ -172,26 +173,26 @@ def test_the_switch_turns_all_batching_off_and_changes_no_bit(monkeypatch):
 
 @dataclass(frozen=True)
 class Failing(Diffusion):
-    """A method with a bug that shows on stacks only, or everywhere."""
+    """A method with a bug that shows on batches only, or everywhere."""
 
     everywhere: bool = False
     stackable = True
 
     def step(self, state, inbox, mix, task, view):
-        if self.everywhere or type(view.rank) is Stacked:
+        if self.everywhere or type(view.rank) is Batched:
             raise KeyError("a bug")
         return super().step(state, inbox, mix, task, view)
 
 
 @pytest.mark.parametrize(("mode", "level"), [("on", logging.INFO), ("verbose", logging.WARNING)])
-def test_an_exception_on_a_stack_is_logged_once_with_its_traceback(mode, level, caplog, monkeypatch):
+def test_an_exception_on_a_batch_is_logged_once_with_its_traceback(mode, level, caplog, monkeypatch):
     monkeypatch.setenv("DMTL_BATCHING", mode)
     with caplog.at_level(logging.INFO, "dmtl.batching"):
-        (stack,) = compare(network(lattice(10), Failing(0.1), TASKS[:10]), 8)
+        (batch,) = compare(network(lattice(10), Failing(0.1), TASKS[:10]), 8)
     (record,) = caplog.records
     assert (record.levelno, record.message) == (level, "dmtl: not batching a round of 10 nodes: KeyError('a bug')")
     assert 'raise KeyError("a bug")' in caplog.text
-    assert repr(stack) == "<Stack of 10 nodes, 0 rounds together, last failure KeyError('a bug')>"
+    assert repr(batch) == "<NodeBatch of 10 nodes, 0 rounds together, last failure KeyError('a bug')>"
 
 
 def test_an_exception_that_single_nodes_raise_too_reaches_the_caller():
@@ -199,7 +200,7 @@ def test_an_exception_that_single_nodes_raise_too_reaches_the_caller():
         simulated.run_nodes(network(lattice(10), Failing(0.1, everywhere=True), TASKS[:10]), 2)
 
 
-def test_the_log_says_why_nodes_are_in_no_stack_and_why_tasks_compute_alone(caplog):
+def test_the_log_says_why_nodes_are_in_no_batch_and_why_tasks_compute_alone(caplog):
     tasks = linear_tasks(12, rows=lambda rank: 3 if rank == 5 else 9)
     with caplog.at_level(logging.INFO, "dmtl.batching"):
         simulated.run_nodes(
@@ -209,21 +210,21 @@ def test_the_log_says_why_nodes_are_in_no_stack_and_why_tasks_compute_alone(capl
     assert ".grad of 11 tasks at once: the nodes take different branches" in caplog.text
 
 
-def test_stacked_values_have_a_repr_but_never_become_part_of_a_string():
-    values = Stacked(np.array([1.0, 2.0]))
-    assert repr(values) == "Stacked(array([1., 2.]))"
-    with pytest.raises(StackError):
+def test_batched_values_have_a_repr_but_never_become_part_of_a_string():
+    values = Batched(np.array([1.0, 2.0]))
+    assert repr(values) == "Batched(array([1., 2.]))"
+    with pytest.raises(BatchError):
         f"{values:.1f}"
-    (stack,) = stacks.stacks_of(network(lattice(10), Diffusion(0.1), TASKS[:10]))
-    assert repr(stack.node.task) == f"<StackedTask of 10 {type(TASKS[0]).__name__}>"
+    (batch,) = node_batches.form_batches(network(lattice(10), Diffusion(0.1), TASKS[:10]))
+    assert repr(batch.node.task) == f"<BatchedTask of 10 {type(TASKS[0]).__name__}>"
 
 
-def test_the_start_is_evaluated_in_stacks_which_the_rounds_take_over():
+def test_the_start_is_evaluated_in_batches_which_the_rounds_take_over():
     nodes = network(lattice(70), Diffusion(0.1), linear_tasks(70))
-    states, alone = stacks.start_nodes(nodes), [node.start() for node in nodes]
+    states, alone = node_batches.start_nodes(nodes), [node.start() for node in nodes]
     assert [*map(bits, states)] == [*map(bits, alone)]
-    losses = stacks.of_all(lambda node, state: node.task.loss(state.model.psi), nodes, states)
+    losses = node_batches.of_all(lambda node, state: node.task.loss(state.model.psi), nodes, states)
     assert losses == [node.task.loss(state.model.psi) for node, state in zip(nodes, alone, strict=True)]
     rounds = simulated.LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
     assert [*map(bits, rounds.play(states))] == [*map(bits, simulated.run_nodes(nodes, 1, states=alone))]
-    assert rounds.stacks[0].node is states.stacked[0].stack.node
+    assert rounds.batches[0].node is states.batched[0].batch.node
