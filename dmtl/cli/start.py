@@ -23,7 +23,7 @@ from dmtl.results._summary import FitSummary
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.links.arrivals import SEAT
+from dmtl.runtime.links.arrivals import RANK_ASSIGNMENT
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.local.forked import Forked, processes_for
 from dmtl.runtime.memory import keep_pages
@@ -108,11 +108,12 @@ def start(settings: Settings, quiet: bool = False, resume: str = "") -> int:
     raw, settings = _read_once(settings)
     default_method = "algorithm" not in raw
     backend: Connected
-    if SEAT in os.environ:
+    if RANK_ASSIGNMENT in os.environ:
         from dmtl.runtime.tcp.backend import Launched
         from dmtl.runtime.tcp.meeting import RankAssignment
 
-        backend = Launched(msgspec.json.decode(os.environ.pop(SEAT), type=RankAssignment))  # Children must not see it.
+        assignment = os.environ.pop(RANK_ASSIGNMENT)  # Children must not see it.
+        backend = Launched(msgspec.json.decode(assignment, type=RankAssignment))
     else:
         transport = raw.get("transport")
         if not (is_rank(transport) or transport in ("sync", "async")):

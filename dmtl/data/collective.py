@@ -56,7 +56,7 @@ class Collective(ABC):
             self._known[topic] = self.exchange(topic, msgspec.msgpack.encode(fact()))
         return _decoded(topic, self._known[topic], kind)
 
-    def told(self, topic: str, what: str, fact: Callable[[], T], silent: T, kind: type[T]) -> T:
+    def broadcast(self, topic: str, what: str, fact: Callable[[], T], silent: T, kind: type[T]) -> T:
         """Return what two processes have worked out for all, so that no other loads the libraries for it.
 
         The others answer ``silent``. Raises ConfigError if the two have different things, which ``what`` names: a
@@ -156,7 +156,7 @@ class Recalled(Collective):
             )
         return answers
 
-    def told(self, topic: str, what: str, fact: Callable[[], T], silent: T, kind: type[T]) -> T:
+    def broadcast(self, topic: str, what: str, fact: Callable[[], T], silent: T, kind: type[T]) -> T:
         """Work it out here."""
         return fact()
 

@@ -76,11 +76,11 @@ def plan_fold(
     plan: Plan,
     fold: int,
     own_tasks: Mapping[int, OwnTask],
-    seat: Collective | None,
+    collective: Collective | None,
     reports: bool = False,
     withholding: Collection[int] = (),
 ) -> Plan:
-    """Return the plan of a finished run for other rows, on the new ``seat`` of its process.
+    """Return the plan of a finished run for other rows, on the new ``collective`` of its process.
 
     With ``reports`` its ranks end with effects and flags. The ranks in ``withholding`` send no summary.
     """
@@ -95,10 +95,9 @@ def plan_fold(
         plan.config, rounds=rounds, eval_every=rounds, checkpoint_every=0, trace=False, timeline=False
     )
     algorithm = Gossip(session.for_fold(fold, own_tasks, schedule, reports))
-    own = OwnRanks(seat, plan.process) if seat else None
-    return vary(
-        plan, config=config, algorithm=algorithm, seat=seat, setup=partial(_seal, own=own, withholding=withholding)
-    )
+    own = OwnRanks(collective, plan.process) if collective else None
+    setup = partial(_seal, own=own, withholding=withholding)
+    return vary(plan, config=config, algorithm=algorithm, seat=collective, setup=setup)
 
 
 def may_share(plan: Plan, rank: int, design: Design) -> bool:

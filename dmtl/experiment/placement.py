@@ -19,26 +19,28 @@ FEW = 0.02
 """If a smaller fraction of links crosses processes, reordering would save less time than importing scipy costs."""
 
 
-def placed(config: Config, rows: Sequence[int], links: Callable[[], Links], seat: Collective) -> NDArray[np.int64]:
+def placed(
+    config: Config, rows: Sequence[int], links: Callable[[], Links], collective: Collective
+) -> NDArray[np.int64]:
     """Return the process of each rank, given how many ``rows`` each has. The call is collective.
 
     Process 0 stands in for ranks that may join at any time. Only two processes compute the assignment and share it, so
     that the others need not import scipy.
     """
     ranks = len(rows)
-    if ranks < seat.size:
-        raise CompatibilityError(f"there are {ranks} ranks and {seat.size} processes. Start at most {ranks}.")
+    if ranks < collective.size:
+        raise CompatibilityError(f"there are {ranks} ranks and {collective.size} processes. Start at most {ranks}.")
     later = {rank for rank, round in parse_joins(config.join, ranks).items() if round is None}
-    if not config.place and later >= set(range(seat.size, ranks)):
-        return np.arange(ranks) * (np.arange(ranks) < seat.size)
+    if not config.place and later >= set(range(collective.size, ranks)):
+        return np.arange(ranks) * (np.arange(ranks) < collective.size)
 
     def divide() -> list[int]:
-        assignment: list[int] = by_rows(rows, graph, seat.size).tolist()
+        assignment: list[int] = by_rows(rows, graph, collective.size).tolist()
         return assignment
 
     graph = links()  # All processes build it, so that all raise its errors.
-    process = seat.told(f"places of {ranks} ranks", "places", divide, [], list[int])
-    if len(process) != ranks or set(process) != set(range(seat.size)):
+    process = collective.broadcast(f"places of {ranks} ranks", "places", divide, [], list[int])
+    if len(process) != ranks or set(process) != set(range(collective.size)):
         raise ConfigError("process 0 gives ranks no places. Start all processes with the same command.")
     return np.array(process, np.int64)
 

@@ -30,7 +30,7 @@ from dmtl.experiment.config import Config
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
 from dmtl.experiment.stages.data import NATURAL, given_rows, read_rows, with_scales
 from dmtl.experiment.stages.method import learning
-from dmtl.experiment.stages.network import Byzantine, fixed_size, graph_of, network_on, told_links
+from dmtl.experiment.stages.network import Byzantine, broadcast_links, fixed_size, graph_of, network_on
 from dmtl.network.conditions import ANY_TIME
 from dmtl.network.generators.common import GraphGenerator
 from dmtl.network.generators.given import GivenGraph
@@ -103,7 +103,7 @@ def plan(config: Config, ranks: int = 0, seat: Collective | None = None, tasks: 
 def plan_for_runner(
     config: Config,
     ranks: int = 0,
-    seat: Collective | None = None,
+    collective: Collective | None = None,
     tasks: Sequence[Any] | None = None,
     choose_topology: Callable[[int], Spec] | None = None,
 ) -> Plan:
@@ -112,28 +112,30 @@ def plan_for_runner(
     ``choose_topology`` returns the topology for a number of ranks, in place of that of the configuration. It serves
     a caller that learns the number only from the rows.
     """
-    return _plan_ranks(config, ranks, seat, tasks, _Caller(True, choose_topology))
+    return _plan_ranks(config, ranks, collective, tasks, _Caller(True, choose_topology))
 
 
 def _plan_ranks(
-    config: Config, ranks: int, seat: Collective | None, tasks: Sequence[Any] | None, caller: _Caller
+    config: Config, ranks: int, collective: Collective | None, tasks: Sequence[Any] | None, caller: _Caller
 ) -> Plan:
     """Return the plan for the number of ranks that the arguments, the processes or the data call for."""
     if tasks is not None:
-        if seat or not len(tasks) or (ranks or config.ranks) not in (0, len(tasks)):
+        if collective or not len(tasks) or (ranks or config.ranks) not in (0, len(tasks)):
             raise ConfigError(f"there are {len(tasks)} tasks. Give one for each rank, all in one process.")
         return _make_plan(config, len(tasks), None, [as_task(task) for task in tasks], caller)
-    if ranks or not seat or config.ranks > seat.size:
-        return _make_plan(config, ranks or config.ranks, seat, [], caller)
+    if ranks or not collective or config.ranks > collective.size:
+        return _make_plan(config, ranks or config.ranks, collective, [], caller)
     try:
-        return _make_plan(config, config.ranks or seat.size + config.join.count(ANY_TIME), seat, [], caller)
+        return _make_plan(config, config.ranks or collective.size + config.join.count(ANY_TIME), collective, [], caller)
     except MoreTasksError as error:  # All processes raise it, before any has read the rows of a task.
-        return _make_plan(config, error.tasks, seat, [], caller)
+        return _make_plan(config, error.tasks, collective, [], caller)
 
 
-def _make_plan(config: Config, ranks: int, seat: Collective | None, tasks: Sequence[Task], caller: _Caller) -> Plan:
+def _make_plan(
+    config: Config, ranks: int, collective: Collective | None, tasks: Sequence[Task], caller: _Caller
+) -> Plan:
     """Run the three stages, then add what needs the tasks themselves: warnings and the number of rounds."""
-    run = _run_stages(config, ranks, seat, tasks, caller)
+    run = _run_stages(config, ranks, collective, tasks, caller)
     name = config.algorithm["name"]
     rank_tasks = tasks_of(run)
     bound_warnings = void_bounds(run.method, run.topology, run.byzantine, name, rank_tasks.get, rank_tasks.allgather)
@@ -155,7 +157,9 @@ def _make_plan(config: Config, ranks: int, seat: Collective | None, tasks: Seque
     return vary(run, config=final_config, warnings=warnings, last_third=last_third)
 
 
-def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequence[Task], caller: _Caller) -> Plan:
+def _run_stages(
+    config: Config, ranks: int, collective: Collective | None, tasks: Sequence[Task], caller: _Caller
+) -> Plan:
     """Read the data, build the network and choose the method."""
     given_generator = make("topology", config.topology)
     method = make("algorithm", config.algorithm)
@@ -169,9 +173,9 @@ def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequ
         return make("topology", topology), msgspec.structs.replace(config, topology=topology)
 
     shared_graph = None
-    if seat:
+    if collective:
         generator, graph_config = choose_generator(ranks)
-        shared_graph = told_links(generator, ranks, graph_config, seat)
+        shared_graph = broadcast_links(generator, ranks, graph_config, collective)
 
     @cache
     def make_graph(size: int) -> Graph:
@@ -181,8 +185,8 @@ def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequ
             return graph
         return graph_of(generator, size, graph_config) if shared_graph is None else shared_graph
 
-    has_named_nodes = bool(given_generator.graph_file) or isinstance(given_generator, GivenGraph)
-    data = given_rows(config, tasks) if tasks else read_rows(config, method, ranks, make_graph, has_named_nodes, seat)
+    has_names = bool(given_generator.graph_file) or isinstance(given_generator, GivenGraph)
+    data = given_rows(config, tasks) if tasks else read_rows(config, method, ranks, make_graph, has_names, collective)
     network = network_on(make_graph(len(data.rows)), *choose_generator(len(data.rows)))
     features = optional("features", config.features)
     has_dictionary = isinstance(features, AutoFeatures)
@@ -215,7 +219,7 @@ def _run_stages(config: Config, ranks: int, seat: Collective | None, tasks: Sequ
             features=features.drawn(data.pool.x.shape[1], config.seed) if features and not has_dictionary else None,
             shift=shift,
             compressor=network.compressor,
-            seat=seat,
+            seat=collective,
             apart=data.apart,
             own=data.own,
         )

@@ -36,6 +36,7 @@ RENAMED: Mapping[str, Mapping[str, str]] = {
     "core.types:Mix": {"instead": "use", "refuse": "reject"},
     "core.types:Mixed": {"why": "status"},
     "core.types:Outbox": {"own": "common"},
+    "data.collective:Collective": {"told": "broadcast"},
     "experiment.plan:Plan": {"lies": "byzantine"},
     "network.guarantees:HonestGraph": {"known": "placed", "liars": "byzantine", "steady": "static"},
 }

@@ -243,11 +243,11 @@ def _normalise(raw: Mapping[str, Any]) -> dict[str, Any]:
 
 def _make_process_backend(settings: dict[str, Any], loop: Loop) -> PeerBackend:
     """Return the network of the ranks that a launcher has started."""
-    from dmtl.runtime.links.arrivals import SEAT
+    from dmtl.runtime.links.arrivals import RANK_ASSIGNMENT
     from dmtl.runtime.mpi.launchers import is_child
     from dmtl.runtime.mpi.world import is_rank
 
-    if SEAT in os.environ:
+    if RANK_ASSIGNMENT in os.environ:
         raise CompatibilityError("a loop of your own needs MPI. Start it with mpirun in place of 'dmtl launch'.")
     if not is_rank(settings.get("transport")):
         if is_child():

@@ -36,7 +36,7 @@ def plan_apart(size=4, **settings):
     """Return the plan or the error of each rank, planned in a thread of its own, and all bytes that they exchanged."""
     barrier, facts, sent = Barrier(size), [b""] * size, []
 
-    class Seat(Collective):
+    class ThreadCollective(Collective):
         def exchange(self, topic, fact):
             facts[self.rank] = fact
             sent.append(fact)
@@ -47,7 +47,7 @@ def plan_apart(size=4, **settings):
 
     def work(rank):
         try:
-            job = plan(load({"data": DATA, "topology": "complete", **settings}), seat=Seat(rank, size))
+            job = plan(load({"data": DATA, "topology": "complete", **settings}), seat=ThreadCollective(rank, size))
             job.agree()
             job.node(rank)
         except Exception as error:

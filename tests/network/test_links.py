@@ -36,8 +36,8 @@ def test_the_links_of_a_rule_are_those_of_its_graph_and_connected(name):
         assert nx.utils.graphs_equal(light.graph, full.graph)
 
 
-class Told(Collective):
-    """The seat of a rank that is told what two others have answered."""
+class Answered(Collective):
+    """The collective of a rank that is told what two others have answered."""
 
     def __init__(self, rank: int, answers: dict[str, bytes]) -> None:
         super().__init__(rank, 12)
@@ -52,9 +52,9 @@ class Told(Collective):
 def test_only_two_ranks_load_networkx_and_all_have_the_bits_of_a_run_without_it(topology, monkeypatch):
     config = load({"data": "synthetic:rows=4,features=2", "topology": topology, "algorithm": "laplacian"})
     alone, answers = plan(config, 12), dict[str, bytes]()
-    first = plan(config, 12, Told(0, answers))
+    first = plan(config, 12, Answered(0, answers))
     monkeypatch.setitem(sys.modules, "networkx", None)  # any import of it fails
-    other = plan(config, 12, Told(5, answers))
+    other = plan(config, 12, Answered(5, answers))
     nodes = [each.node(5) for each in (alone, first, other)]
     assert first.data_identity == other.data_identity == alone.data_identity
     for node in nodes[1:]:
@@ -80,7 +80,7 @@ def test_a_graph_that_cannot_be_is_refused_on_each_rank_with_the_same_words():
     texts = set()
     for rank in (0, 1, 2):
         with pytest.raises(ConfigError, match="not connected") as error:
-            plan(config, 12, Told(rank, answers))
+            plan(config, 12, Answered(rank, answers))
         texts.add(str(error.value))
     assert len(texts) == 1
 
@@ -89,23 +89,23 @@ def test_links_that_no_graph_can_have_are_refused():
     config = load({"data": "synthetic", "topology": "small-world"})
     answer = msgspec.msgpack.encode((False, np.array([0, 12], np.int32).tobytes()))
     with pytest.raises(ConfigError, match="rank 0 says nothing intelligible"):
-        plan(config, 12, Told(1, {"graph of 12 ranks": answer}))
+        plan(config, 12, Answered(1, {"graph of 12 ranks": answer}))
 
 
 def test_a_rank_that_invents_a_graph_is_found_out():
     config, answers = load({"data": "synthetic", "topology": "small-world"}), dict[str, bytes]()
-    plan(config, 12, Told(0, answers))
+    plan(config, 12, Answered(0, answers))
     invented = msgspec.msgpack.encode((False, np.array([[0, 1], [1, 2]], np.int32).tobytes()))
     with pytest.raises(ConfigError, match="ranks 0 and 6 have different graphs"):
-        plan(config, 12, Told(1, {**answers, "6": invented}))
+        plan(config, 12, Answered(1, {**answers, "6": invented}))
 
 
 def test_one_process_places_the_ranks_for_all(monkeypatch):
     config, answers = load({"data": "synthetic:rows=4", "topology": "small-world:p=0.5"}), dict[str, bytes]()
     expected = plan(config, 40).divided(12)
-    first = plan(config, 40, Told(0, answers)).process
+    first = plan(config, 40, Answered(0, answers)).process
     monkeypatch.setitem(sys.modules, "scipy.sparse", None)  # any import of it fails
     np.testing.assert_array_equal(expected, first)
-    np.testing.assert_array_equal(expected, plan(config, 40, Told(3, answers)).process)
+    np.testing.assert_array_equal(expected, plan(config, 40, Answered(3, answers)).process)
     with pytest.raises(ConfigError, match="process 0 gives ranks no places"):
-        plan(config, 40, Told(3, {**answers, "places of 40 ranks": msgspec.msgpack.encode([4] * 40)}))
+        plan(config, 40, Answered(3, {**answers, "places of 40 ranks": msgspec.msgpack.encode([4] * 40)}))

@@ -76,8 +76,8 @@ class Census(NamedTuple):
 
     def updated(self, heard: Sequence[Report]) -> Census:
         """Return the census with the links that neighbours report for the same change."""
-        told = [report.silent for report in heard if report.changed == self.changed]
-        new = np.setdiff1d(np.concatenate((self.silent, *told)), self.silent)
+        reported = [report.silent for report in heard if report.changed == self.changed]
+        new = np.setdiff1d(np.concatenate((self.silent, *reported)), self.silent)
         return self._replace(silent=np.union1d(self.silent, new), unsent=np.union1d(self.unsent, new))
 
     def end(self, diameter: int, most: int) -> int:

@@ -46,7 +46,7 @@ def has_biased_effects(plan: Plan) -> bool:
     return has_effects and bool(np.isnan(entries(plan.pool.x)).any())
 
 
-def plan_complete_rows(plan: Plan, seat: Collective | None) -> Plan:
+def plan_complete_rows(plan: Plan, collective: Collective | None) -> Plan:
     """Return the plan of a finished run for its complete rows; a rank with too few of them sends nothing."""
     assert isinstance(plan.algorithm, Gossip)
     session = plan.algorithm.session
@@ -70,7 +70,7 @@ def plan_complete_rows(plan: Plan, seat: Collective | None) -> Plan:
     own_tasks = {**session.own_tasks}
     if tasks:
         own_tasks.update(zip(tasks, make_own_tasks([*tasks.values()], session.design), strict=True))
-    return plan_fold(plan, _RUN, own_tasks, seat, reports=True, withholding=withholding)
+    return plan_fold(plan, _RUN, own_tasks, collective, reports=True, withholding=withholding)
 
 
 def choose_left_out(has_gap: Mask, counts: Mask, needed: int, rng: np.random.Generator) -> Mask:

@@ -74,7 +74,7 @@ class Request:
         source = Frame(**table).holding(self.data)
         return load({**settings, "data": Given({"name": "frame", **table}, source)})
 
-    def plan(self, settings: Mapping[str, Any], seat: Collective | None) -> Plan:
+    def plan(self, settings: Mapping[str, Any], collective: Collective | None) -> Plan:
         """Read the table, and return the plan of the run on all rows. All processes of a job call it together."""
         config = self.configure(settings)
 
@@ -88,7 +88,7 @@ class Request:
                 return config.topology
             return {"name": "random-regular", "d": _NEIGHBOURS} if tasks > _NEIGHBOURS + 1 else {"name": "complete"}
 
-        plan = plan_for_runner(config, 0, seat, choose_topology=choose_topology)
+        plan = plan_for_runner(config, 0, collective, choose_topology=choose_topology)
         if plan.pool.undivided:
             raise ConfigError(plan.pool.undivided)
         return plan

@@ -141,8 +141,8 @@ class Fitter:
             self.backend.together(save)
         return Fitted(plan, outcome, models, record)
 
-    def _plan_fit(self, seat: Collective | None) -> Plan:
-        plan = self._request.plan(self._settings, seat)
+    def _plan_fit(self, collective: Collective | None) -> Plan:
+        plan = self._request.plan(self._settings, collective)
         warnings = (*plan.warnings, *_warn_of_row_numbers(plan.pool), *_warn_of_names(plan.pool))
         if self._obstacle(plan) and has_biased_effects(plan):
             warnings += ("this job makes no run on the complete rows, so filled gaps can bias its effects.",)
@@ -156,7 +156,7 @@ class Fitter:
         if not isinstance(self.backend, MpiBackend):
             return make_plan(None)
         return self.backend.plan_together(
-            lambda: self._request.configure(self._settings), lambda _, __, seat: make_plan(seat)
+            lambda: self._request.configure(self._settings), lambda _, __, collective: make_plan(collective)
         )
 
     def _obstacle(self, plan: Plan) -> str:
@@ -232,7 +232,7 @@ class Fitter:
             trace=False,
             timeline=False,
         )
-        plan = self._plan(lambda seat: plan_for_runner(config, 0, seat))
+        plan = self._plan(lambda collective: plan_for_runner(config, 0, collective))
         states = self._run_quietly(plan)
         predictions = {
             node.view.rank: _predict(node, state) for node, state in zip(self.backend.nodes, states, strict=True)

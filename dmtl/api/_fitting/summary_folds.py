@@ -56,7 +56,7 @@ class SummaryFolds:
         else:
             self._datasets = list(zip(map(plan.dataset, self._ranks), labels, strict=True))
 
-    def plan(self, fold: int, seat: Collective | None) -> Plan:
+    def plan(self, fold: int, collective: Collective | None) -> Plan:
         """Return the plan of a fold, and fit the pooled model of its training rows."""
         design = self._session.design
         if self._sums:
@@ -72,8 +72,8 @@ class SummaryFolds:
                 for data, task in zip(datasets, tasks, strict=True)
             ]
         self._own_tasks = dict(zip(self._ranks, own_tasks, strict=True))
-        self._pooled = self._fit_pooled(self._own_tasks, seat)
-        return plan_fold(self._plan, fold, self._own_tasks, seat)
+        self._pooled = self._fit_pooled(self._own_tasks, collective)
+        return plan_fold(self._plan, fold, self._own_tasks, collective)
 
     def predict(self, states: Sequence[NodeState]) -> dict[int, HeldOut]:
         """Return the predictions for the rows of the last fold, of each rank that has some."""
@@ -86,16 +86,16 @@ class SummaryFolds:
                 held_out[rank] = HeldOut(rows.targets, rows.weights, rows.predict(state.x), alone, pooled)
         return held_out
 
-    def _fit_pooled(self, own_tasks: Mapping[int, OwnTask], seat: Collective | None) -> Vec | None:
+    def _fit_pooled(self, own_tasks: Mapping[int, OwnTask], collective: Collective | None) -> Vec | None:
         """Return one model for all tasks that may share a summary; None if they have different scales."""
         if "own" in (self._plan.config.standardise, self._plan.config.targets):
             return None
         steps = count()
 
         def add_up(own: Vec) -> Vec:
-            if seat is None:
+            if collective is None:
                 return own
-            answers = seat.ask(f"sums for the pooled model, step {next(steps)}", own.tobytes, bytes)
+            answers = collective.ask(f"sums for the pooled model, step {next(steps)}", own.tobytes, bytes)
             vectors: list[Vec] = [np.frombuffer(answer) for answer in answers if len(answer) == own.nbytes]
             total: Vec = np.sum([vector for vector in vectors if np.isfinite(vector).all()] or [0 * own], axis=0)
             return total

@@ -85,13 +85,18 @@ def given_rows(config: Config, tasks: Sequence[Task]) -> Rows:
 
 
 def read_rows(
-    config: Config, method: Method, ranks: int, graph: Callable[[int], Graph], named: bool, seat: Collective | None
+    config: Config,
+    method: Method,
+    ranks: int,
+    graph: Callable[[int], Graph],
+    named: bool,
+    collective: Collective | None,
 ) -> Rows:
     """Read the rows of this process, assign them to ranks, and choose the loss.
 
     With ``ranks`` 0 there is a rank for each task, or 8 ranks if the rows are divided in another way. ``graph`` makes
-    the graph for a number of ranks. With ``named``, any names of its nodes must be those of the tasks. ``seat`` is the
-    communicator of a job with several processes.
+    the graph for a number of ranks. With ``named``, any names of its nodes must be those of the tasks. ``collective``
+    connects the processes of a job.
     """
     data: Data = make("data", config.data)
     earlier = EarlierRun(config.start_from) if config.start_from and config.preprocessing == "robust" else None
@@ -105,11 +110,11 @@ def read_rows(
         check_count(len(labels), ranks)
         return [labels[number] for number in order_tasks(labels)]
 
-    def assign_ranks(seat: Collective, rows: Sequence[int]) -> OwnRanks:
-        return OwnRanks(seat, placed(config, rows, lambda: links_of(graph(ranks)), seat))
+    def assign_ranks(collective: Collective, rows: Sequence[int]) -> OwnRanks:
+        return OwnRanks(collective, placed(config, rows, lambda: links_of(graph(ranks)), collective))
 
     # The numbers of rows are unknown until they are read, so all ranks count as equally large.
-    own = assign_ranks(seat, [1] * ranks) if seat and _can_read_separately(data, config) else None
+    own = assign_ranks(collective, [1] * ranks) if collective and _can_read_separately(data, config) else None
     apart = bool(own and (own.one_each or type(data).load_ranks is not Data.load_ranks))
     if own and apart:
         pool = source.load_ranks(own, arrange)
@@ -123,7 +128,7 @@ def read_rows(
         )
         ranks = len(rows)
         longest = max(map(len, rows))
-        own = own or (assign_ranks(seat, [*map(len, rows)]) if seat else None)
+        own = own or (assign_ranks(collective, [*map(len, rows)]) if collective else None)
     pool = earlier.order_features(pool) if earlier else pool
     task = make("task", config.task or {"name": _default_loss(pool)})
     check_support(describe("task", task)["name"], task, pool, bool(config.stream))

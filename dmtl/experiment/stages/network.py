@@ -25,7 +25,7 @@ from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology, as_networkx
 from dmtl.network.weights import Graph, Links, as_text, linked, links_of, suited
 
-__all__ = ["Byzantine", "Network", "fixed_size", "graph_of", "network_of", "network_on", "told_links"]
+__all__ = ["Byzantine", "Network", "broadcast_links", "fixed_size", "graph_of", "network_of", "network_on"]
 
 HEAVY = 1e4
 """An edge weight above this is unlikely to be meant as the strength of a coupling."""
@@ -109,7 +109,7 @@ def graph_of(generator: GraphGenerator, ranks: int, config: Config) -> Graph:
     return graph
 
 
-def told_links(generator: GraphGenerator, ranks: int, config: Config, seat: Collective) -> Links | None:
+def broadcast_links(generator: GraphGenerator, ranks: int, config: Config, collective: Collective) -> Links | None:
     """Let two processes generate the graph and share its links, so that the others need not import networkx.
 
     The call is collective. It returns None if every process has to generate the graph itself: because a simple rule
@@ -129,7 +129,8 @@ def told_links(generator: GraphGenerator, ranks: int, config: Config, seat: Coll
         is_lossless = not has_attributes and as_text(edges) == as_text(graph)
         return edges.directed, edges.pairs.astype(np.int32).tobytes() if is_lossless else b""
 
-    directed, content = seat.told(f"graph of {ranks} ranks", "graphs", encode_links, (False, b""), tuple[bool, bytes])
+    topic = f"graph of {ranks} ranks"
+    directed, content = collective.broadcast(topic, "graphs", encode_links, (False, b""), tuple[bool, bytes])
     pairs = np.frombuffer(content[: len(content) // 8 * 8], np.int32).reshape(-1, 2).astype(np.int64)
     if len(pairs) and not 0 <= pairs.min() <= pairs.max() < ranks:
         raise ConfigError("rank 0 says nothing intelligible about the graph. Start all ranks with the same command.")

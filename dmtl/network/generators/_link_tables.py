@@ -46,12 +46,12 @@ def from_text(place: str, text: str, directed: bool | None) -> Any:
         NODES.check(place, size := int(next(lines).split()[0]))
         return _market(size, text[: text.find("\n")].lower(), [line.split() for line in lines], directed)
     head = [*islice(lines, 100)]
-    told = re.fullmatch(r'"?sep=(.)"?[,;\t]*', head[0]) if head else None
-    head = [*map(_without_attributes, head[bool(told) :])]
+    declared = re.fullmatch(r'"?sep=(.)"?[,;\t]*', head[0]) if head else None
+    head = [*map(_without_attributes, head[bool(declared) :])]
     lines = chain(head, map(_without_attributes, lines))
     sample = [re.sub(r'"[^"]*"|\s#.*', "", line) for line in head]
     marks = (mark for mark in "\t;,|" if 2 * sum(mark in line for line in sample) > len(sample))
-    separator = told[1] if told else next(marks, " ")
+    separator = declared[1] if declared else next(marks, " ")
     if separator == " " or any(re.match(r"\s*\d+ +\d+(\s|,|$)", line) for line in sample):  # several at once
         lines = (line if '"' in line else re.sub(r"[,;\t]", " ", line.partition("#")[0]) for line in lines)
         separator = " "

@@ -45,9 +45,9 @@ from dmtl.core.errors import TransportError
 from dmtl.runtime.links.contacts import AddressBook, Contact
 from dmtl.runtime.links.link import Keyed
 
-__all__ = ["RETURNING", "SEAT", "Arrival", "Arrivals", "EarlierReleaseError", "Reached", "reach"]
+__all__ = ["RANK_ASSIGNMENT", "RETURNING", "Arrival", "Arrivals", "EarlierReleaseError", "Reached", "reach"]
 
-SEAT = "DMTL_SEAT"
+RANK_ASSIGNMENT = "DMTL_SEAT"
 """Environment variable that tells a rank its place in a network without MPI."""
 MOST = 64
 """Connections that may be open without having said hello."""

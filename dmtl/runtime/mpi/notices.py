@@ -100,7 +100,7 @@ class Notices:
         self.flooding: set[int] = set()
         """ranks that have sent more than ``MOST`` messages"""
         self._received = Counter[int]()
-        self._told: dict[int, Notice] = {}
+        self._last_sent: dict[int, Notice] = {}
         self._questions: dict[int, float] = {}
         """rank -> when to answer it"""
         self._last: dict[int, MPI.Request] = {}
@@ -130,7 +130,7 @@ class Notices:
                 self._count(rank, self._discard_strays(rank)[0])
         if self._questions:
             now = monotonic()
-            known = self._told if self.mine.status else {}
+            known = self._last_sent if self.mine.status else {}
             due = [rank for rank, when in self._questions.items() if self.mine.status or when <= now]
             for rank in due:
                 del self._questions[rank]
@@ -152,7 +152,7 @@ class Notices:
         since = asked = monotonic()
         alive = dict.fromkeys(ranks, since)
         settled_since: dict[int, float] = {}
-        self._tell([rank for rank in alive if self._told.get(rank) != self.mine])
+        self._tell([rank for rank in alive if self._last_sent.get(rank) != self.mine])
         while True:
             now = monotonic()
             alive.update(dict.fromkeys(self.read() & alive.keys(), now))
@@ -201,7 +201,7 @@ class Notices:
         self._open = [request for request in self._open if not has_ended(request)]
         for rank in ranks:
             with suppress(MPI.Exception):  # That rank is dead.
-                self._told[rank] = self.mine
+                self._last_sent[rank] = self.mine
                 self._last[rank] = self._comm.Issend(self.mine.encode(), rank)
                 self._open.append(self._last[rank])
 

@@ -24,7 +24,7 @@ from typing import IO
 import msgspec
 
 from dmtl.core.errors import ConfigError
-from dmtl.runtime.links.arrivals import SEAT
+from dmtl.runtime.links.arrivals import RANK_ASSIGNMENT
 
 __all__ = ["ALIVE", "BEGIN", "KEYS", "PULSE", "SITE", "STOP", "Answers", "Orders", "Question", "Report", "main"]
 
@@ -106,7 +106,7 @@ def main() -> None:
         assignment = {"rank": rank, "size": orders.size, "place": local_rank, "relay": theirs.fileno(), "port": port}
         process = subprocess.Popen(
             [sys.executable, "-m", "dmtl", "run", *orders.arguments],
-            env={**os.environ, SEAT: msgspec.json.encode(assignment).decode()},
+            env={**os.environ, RANK_ASSIGNMENT: msgspec.json.encode(assignment).decode()},
             pass_fds=[theirs.fileno()],
             stdin=subprocess.DEVNULL,
             stderr=subprocess.PIPE,

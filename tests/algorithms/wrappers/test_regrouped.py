@@ -82,9 +82,9 @@ def test_an_attempt_of_all_ranks_resumes_bit_for_bit(tmp_path, round):
 def test_a_census_from_the_future_and_links_that_do_not_exist_are_ignored():
     said = [Census.begun(7, 7, [3]), Census.begun(8, 8, [3]), Census.begun(7, 7, [2, 12])]
     block = np.array([np.zeros((1, 4)), *(census.message((1, 4), np.dtype(float)) for census in said)])
-    marked, told = reports(inbox_of(block, np.zeros(3, np.int64)), 7, 12)
+    marked, received = reports(inbox_of(block, np.zeros(3, np.int64)), 7, 12)
     assert marked.all()
-    assert [(report.changed, report.silent.tolist()) for report in told] == [(7, [3]), (7, [2])]
+    assert [(report.changed, report.silent.tolist()) for report in received] == [(7, [3]), (7, [2])]
 
 
 @pytest.mark.parametrize(
