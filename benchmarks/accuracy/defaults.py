@@ -6,9 +6,9 @@
 FOLDER has the schools, land mines and watches, see real_tasks.py; without it these sets are left out. Eight tasks each
 on a ring, and nothing else is given. 'small' has tasks of ten rows and ten features. A cell has the mean test error of
 the tasks: RMSE, relative to the deviation of the test targets, or the share of wrong classes. * marks a run whose ranks
-had not settled, 0 one with a model of zeros, - one that the method refuses, and 'slow' one that took too long. 'excess'
-is by how much a convex method ends above the minimum of its objective, relative to that, on the worst of the sets with
-at most 30 parameters; the minimum is that of central solvers that share no code with the methods.
+had not converged, 0 one with a model of zeros, - one that the method refuses, and 'slow' one that took too long.
+'excess' is by how much a convex method ends above the minimum of its objective, relative to that, on the worst of the
+sets with at most 30 parameters; the minimum is that of central solvers that share no code with the methods.
 """
 
 from __future__ import annotations
@@ -145,10 +145,10 @@ def measure(seconds: int, tune: bool, job: tuple[str, Mapping[str, Any]]) -> Cel
         metrics = node.algorithm.evaluate(state.model, node.task)
         errors.append(metrics.get("test_error", metrics.get("test_rmse", np.nan)))
     error = float(np.nanmean(errors))
-    settled = all(node.algorithm.done(state.model) for node, state in zip(nodes, states, strict=True))
+    converged = all(node.algorithm.done(state.model) for node, state in zip(nodes, states, strict=True))
     features = nodes[0].task.dim - nodes[0].task.intercepts
     zero = any(not state.x[:features].any() for state in states)
-    return Cell(f"{error:.3f}{'*' * (not settled)}{' 0' * zero}", error, above)
+    return Cell(f"{error:.3f}{'*' * (not converged)}{' 0' * zero}", error, above)
 
 
 def _expired(*_: object) -> None:

@@ -35,7 +35,7 @@ from benchmarks.tools.exactness import Builder
 
 GRAPHS = {"ring": ("ring", 20), "torus": ("torus:4x4", 16), "small-world": ("small-world:k=4,p=0.3,seed=1", 32)}
 TOLERANCES = (1e-3, 1e-6)
-SETTLED = 100
+CONVERGED_ROUNDS = 100
 """rounds within the last tolerance after which a run ends: three steps of the replicated form on the small world"""
 
 
@@ -51,13 +51,13 @@ class Gaps:
     """The relative gap to the minimum, round by round."""
 
     def __init__(self, minimum: float) -> None:
-        self.minimum, self.gaps, self.settled = minimum, [], 0
+        self.minimum, self.gaps, self.converged_for = minimum, [], 0
 
     def add(self, objective: float) -> bool:
         """Add a round and return whether the run can end."""
         self.gaps.append((objective - self.minimum) / abs(self.minimum))
-        self.settled = self.settled + 1 if self.gaps[-1] <= TOLERANCES[-1] else 0
-        return self.settled > SETTLED
+        self.converged_for = self.converged_for + 1 if self.gaps[-1] <= TOLERANCES[-1] else 0
+        return self.converged_for > CONVERGED_ROUNDS
 
     def cells(self, numbers: int) -> list[str]:
         """Return the rounds after which each tolerance is kept, and kB per edge and direction; "-" if it is not."""

@@ -97,7 +97,7 @@ def school(options: argparse.Namespace) -> Iterator[Row]:
             fit = partial(estimator.fit, x, y, tasks=task)
             central, ours = in_turns(options.turns, lambda: MixedLM(y, independent, task).fit(), fit)
         limit = any(issubclass(warning.category, ConvergenceWarning) for warning in said)
-        rounds = f"{estimator.n_iter_} rounds" + ", not settled" * limit
+        rounds = f"{estimator.n_iter_} rounds" + ", not converged" * limit
         yield f"School, `{method}` ({rounds}), over `MixedLM`", f"{ours:.2f} s", f"{central:.2f} s", ours / central
 
 

@@ -29,7 +29,7 @@ from dmtl.experiment.settings import gathered, overridden
 from dmtl.experiment.specs import Given, make, make_screen
 from dmtl.experiment.stages.data import NATURAL
 from dmtl.experiment.stages.method import describe_unfinished
-from dmtl.experiment.termination import describe_unsettled
+from dmtl.experiment.termination import describe_unconverged
 from dmtl.results.model_file import model_of
 from dmtl.results.new_rows import frame_rows, respell_tasks, rows_by_task
 from dmtl.results.trained import Trained, choice_of, linear_form
@@ -156,8 +156,8 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         is_default = self.algorithm is _DEFAULT_ALGORITHM and "algorithm" not in gathered(self.settings or {})
         if is_default and plan.several_tasks:
             warn([_DEFAULT_WARNING])
-        unconverged = outcome.unsettled or _describe_unconverged(plan, outcome)
-        outcome._replace(unsettled=unconverged).warn(ConvergenceWarning)
+        unconverged = outcome.unconverged or _describe_too_few_rounds(plan, outcome)
+        outcome._replace(unconverged=unconverged).warn(ConvergenceWarning)
 
     def _is_rank(self) -> bool:
         return is_rank(gathered(self.settings or {}).get("transport"))
@@ -542,7 +542,7 @@ def _run(plan: Plan, backend: Backend | None = None) -> tuple[Runner, Outcome]:
     return runner, runner.run()
 
 
-def _describe_unconverged(plan: Plan, outcome: Outcome) -> str:
+def _describe_too_few_rounds(plan: Plan, outcome: Outcome) -> str:
     """Return a warning if the rounds that the user has given were too few, and otherwise an empty string."""
     config = plan.config
     if plan.method.planned_rounds:
@@ -551,4 +551,4 @@ def _describe_unconverged(plan: Plan, outcome: Outcome) -> str:
         return ""  # The run has judged that itself, or its losses are not comparable.
     before_last_third = int(np.searchsorted(outcome.history["round"], 2 * config.rounds // 3, side="right")) - 1
     losses = zip(plan.held, outcome.history["loss"][[0, before_last_third, -1]].T.tolist(), strict=True)
-    return describe_unsettled(config.rounds, [curve for rank, curve in losses if rank not in plan.byzantine])
+    return describe_unconverged(config.rounds, [curve for rank, curve in losses if rank not in plan.byzantine])

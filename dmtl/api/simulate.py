@@ -192,7 +192,8 @@ def simulate(
     states = [_wrap_state(node, state) for node, state in zip(nodes, states, strict=True)] if states else None
     plan = _continue_plan(plan, states[0].view.round if states else 0, curves)
     outcome = Runner(plan, Local(nodes), [Warner()], states=states, history=curves).run()
-    final_warnings = [outcome.unsettled] if outcome.unsettled and outcome.unsettled not in outcome.warnings else []
+    is_new = outcome.unconverged and outcome.unconverged not in outcome.warnings
+    final_warnings = [outcome.unconverged] if is_new else []
     warn(final_warnings)
     return Result(
         models=np.array([state.x for state in outcome.states]),

@@ -82,7 +82,7 @@ def common_scale(ranks: Sequence[Statistics], robust: bool = True) -> Scale | No
     if robust and partly_constant.any():
         ratios = varying[:, ~partly_constant] / variance[~partly_constant]
         varying[((ratios > _OTHER_UNITS) | (ratios < 1 / _OTHER_UNITS)).any(axis=1)] = np.nan
-        variance[partly_constant] = _settle(varying[:, partly_constant], variance[partly_constant])
+        variance[partly_constant] = _choose_variances(varying[:, partly_constant], variance[partly_constant])
     return Scale(mean, np.sqrt(variance))
 
 
@@ -101,7 +101,7 @@ def _variances_around(ranks: Sequence[Statistics], mean: Vec) -> Mat:
     return variances
 
 
-def _settle(votes: Mat, median: Vec) -> Vec:
+def _choose_variances(votes: Mat, median: Vec) -> Vec:
     """Return the variances (p,) that ``votes`` (n, p) support: the ``median`` of all ranks unless that is far off."""
     lower, upper = _middles(votes)
     upper_is_nearer = (upper / _DISPUTED > lower) & (np.abs(np.log(upper)) < np.abs(np.log(lower)))

@@ -37,7 +37,7 @@ __all__ = [
     "TRIAL_BESIDE",
     "TRIAL_ROUNDS",
     "agreed_rounds",
-    "describe_unsettled",
+    "describe_unconverged",
     "needed",
     "parse_stop",
     "unreliable",
@@ -127,7 +127,7 @@ def needed(task: Task, config: Config) -> int:
     return steps_alone(task, x, parse_stop(TRIAL).limit, MOST)
 
 
-def describe_unsettled(rounds: int, losses: Sequence[Sequence[float]]) -> str:
+def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]]) -> str:
     """Return a warning if a run whose length the user did not choose has not converged, or an empty string.
 
     ``losses`` has each honest rank's loss at the start, before the last third and at the end. Each rank counts with its
@@ -138,7 +138,7 @@ def describe_unsettled(rounds: int, losses: Sequence[Sequence[float]]) -> str:
         return ""
     or_more = " or more" if change >= VOTE else ""
     return (
-        f"the models have not settled after {rounds} rounds: the training losses still changed by "
+        f"the models have not converged after {rounds} rounds: the training losses still changed by "
         f"{1 - exp(-change):.0%}{or_more} in the last third. Give more, as --rounds {3 * rounds}."
     )
 

@@ -18,6 +18,7 @@ __all__ = ["FORMER_NAMES", "FormerNamesLoader"]
 FORMER_NAMES = {
     "algorithms": {"PIECES": "COMPONENTS"},
     "algorithms.common.solvers": {"Brisk": "Accelerated"},
+    "algorithms.mixtures.mixture": {"settled": "fit_shares"},
     "algorithms.penalties": {"PIECES": "COMPONENTS"},
     "algorithms.regularised.forms": {"formed": "make_form"},
     "algorithms.wrappers.personal": {"taken": "select_parameters"},
@@ -38,6 +39,7 @@ FORMER_NAMES = {
     "experiment.settings": {"PIECES": "SPEC_KEYS", "piece": "to_spec"},
     "experiment.specs": {"PIECES": "NESTED_KINDS"},
     "experiment.stages.network": {"told_links": "broadcast_links"},
+    "experiment.termination": {"describe_unsettled": "describe_unconverged"},
     "experiment.user_code": {"piece": "import_component", "as_piece": "as_component"},
     "formats.settings": {"with_pieces": "map_specs"},
     "network": {"PIECES": "COMPONENTS"},

@@ -39,6 +39,7 @@ RENAMED: Mapping[str, Mapping[str, str]] = {
     "data.collective:Collective": {"told": "broadcast"},
     "experiment.plan:Plan": {"lies": "byzantine"},
     "network.guarantees:HonestGraph": {"known": "placed", "liars": "byzantine", "steady": "static"},
+    "runtime.observers:Outcome": {"unsettled": "unconverged"},
 }
 """class, by its present path -> former member -> successor"""
 

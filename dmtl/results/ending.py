@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
-from dmtl.experiment.termination import describe_unsettled
+from dmtl.experiment.termination import describe_unconverged
 from dmtl.formats.host_files import last_run, members
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._sites import has_ended, site_warnings
@@ -51,14 +51,14 @@ class Ending(NamedTuple):
     """their mean test error"""
     risen: str = ""
     """a warning if their training loss has risen much"""
-    unsettled: str = ""
+    unconverged: str = ""
     """a warning if it has still changed in the last third"""
     sites: tuple[str, ...] = ()
     """warnings on sites that were cut off, or could not write their models"""
 
     def lines(self, folder: Path | None) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each with whether it is a warning."""
-        warnings = [(text, True) for text in (self.risen or self.unsettled, *self.sites)]
+        warnings = [(text, True) for text in (self.risen or self.unconverged, *self.sites)]
         lines = [(self.error, False), *warnings, (folder and describe_folder(folder), False)]
         return [(text, warning) for text, warning in lines if text]
 
@@ -99,9 +99,9 @@ def judge_losses(
     """
     if risen := describe_rise(config, _align_losses(first, last)):
         return Ending(risen=risen)
-    return Ending(
-        unsettled=describe_unsettled(config["rounds"], _align_losses(first, before, last)) if should_converge else ""
-    )
+    if not should_converge:
+        return Ending()
+    return Ending(unconverged=describe_unconverged(config["rounds"], _align_losses(first, before, last)))
 
 
 def _find_unfinished(folder: Path, ranks: int) -> set[int]:

@@ -106,7 +106,7 @@ class Outcome(NamedTuple):
     round: int
     ending: str = ""
     """how near the run came to its goal; empty if it has none"""
-    unsettled: str = ""
+    unconverged: str = ""
     """the ``ending`` or the warning that says that more rounds would give other models; empty if there is none"""
     signal: int = 0
     folder: Path | None = None
@@ -125,7 +125,7 @@ class Outcome(NamedTuple):
             return TransportError.exit_code
         return 128 + self.signal if self.stopped else 0
 
-    def warn(self, unsettled: type[Warning] = RunWarning) -> None:
-        """Issue all warnings; ``unsettled`` is the category for models that have not converged."""
-        warn(text for text in self.warnings if text != self.unsettled)
-        warn(filter(None, [self.unsettled]), unsettled)
+    def warn(self, unconverged: type[Warning] = RunWarning) -> None:
+        """Issue all warnings; ``unconverged`` is the category for models that have not converged."""
+        warn(text for text in self.warnings if text != self.unconverged)
+        warn(filter(None, [self.unconverged]), unconverged)

@@ -334,7 +334,7 @@ class Runner:
             ending = Ending()
         for text, warning in ending.lines(None):
             self.tell(text, warning)
-        return outcome._replace(warnings=tuple(self.warnings), unsettled=outcome.unsettled or ending.unsettled)
+        return outcome._replace(warnings=tuple(self.warnings), unconverged=outcome.unconverged or ending.unconverged)
 
     def claim(self) -> None:
         """Take the run folder, if there is one."""

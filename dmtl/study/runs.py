@@ -116,7 +116,7 @@ def run_once(key: str, raw: Mapping[str, Any]) -> Done:
         rank, rounds = state.view.rank, state.view.round
         facts = {"rank": rank, "task": job.label(rank), "byzantine": rank in job.byzantine, "rounds": rounds}
         rows.append(json_value({**facts, **metrics, "bytes": node.bytes_sent(rounds), "seconds": seconds}))
-    return Done(key, rows, warnings=[*dict.fromkeys(filter(None, [*outcome.warnings, outcome.unsettled]))])
+    return Done(key, rows, warnings=[*dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged]))])
 
 
 def run_on_mpi(key: str, raw: Mapping[str, Any]) -> Done:

@@ -280,7 +280,7 @@ def tuned(method: str, sweep: bool) -> tuple[list, list]:
 
 
 @pytest.mark.parametrize("method", ["laplacian", "mean-regularised", "relationship"])
-def test_a_sweep_chooses_as_well_as_settled_trials_in_fewer_rounds(method):
+def test_a_sweep_chooses_as_well_as_converged_trials_in_fewer_rounds(method):
     (nodes, ours), (_, theirs) = tuned(method, True), tuned(method, False)
     errors = [
         np.mean([node.task.evaluate(state.x)["test_rmse"] for node, state in zip(nodes, states, strict=True)])

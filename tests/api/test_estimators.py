@@ -20,7 +20,7 @@ pipeline = pytest.importorskip("sklearn.pipeline", reason=WHY)
 preprocessing = pytest.importorskip("sklearn.preprocessing", reason=WHY)
 exceptions = pytest.importorskip("sklearn.exceptions", reason=WHY)
 checks = pytest.importorskip("sklearn.utils.estimator_checks", reason=WHY)
-UNSETTLED = pytest.mark.filterwarnings("ignore::sklearn.exceptions.ConvergenceWarning")
+UNCONVERGED = pytest.mark.filterwarnings("ignore::sklearn.exceptions.ConvergenceWarning")
 """for classes that a plane separates, whose weights grow for long"""
 
 
@@ -41,7 +41,7 @@ def schools(classes=0):
     return x[order], y[order], tasks[order]
 
 
-@UNSETTLED
+@UNCONVERGED
 @pytest.mark.parametrize("kind", [0, 2])
 def test_tasks_learn_from_each_other_and_each_has_its_own_model(kind):
     x, y, tasks = schools(kind)
@@ -75,7 +75,7 @@ def test_tasks_reach_the_estimator_through_pipelines_and_searches():
     assert search.best_params_["multitaskregressor__algorithm"].endswith("=1")
 
 
-@UNSETTLED
+@UNCONVERGED
 @pytest.mark.parametrize("kind", [0, 2])
 def test_a_fit_has_the_bits_of_a_run_on_the_same_rows_without_files_or_handlers(kind, tmp_path, monkeypatch):
     x, y, tasks = schools(kind)
@@ -98,7 +98,7 @@ def test_a_fit_has_the_bits_of_a_run_on_the_same_rows_without_files_or_handlers(
     assert history[history["task"] == "school 2"]["loss"].tolist() == model.history_["loss"][:, 2].tolist()
 
 
-@UNSETTLED
+@UNCONVERGED
 def test_coefficients_give_the_predictions():
     x, y, tasks = schools()
     x, row = 100 * x + 7, np.searchsorted(np.unique(tasks), tasks)
@@ -113,7 +113,7 @@ def test_coefficients_give_the_predictions():
 @pytest.mark.parametrize(
     ("method", "rounds", "settings", "message"),
     [
-        ("laplacian", 1, {}, "not settled after 1 round"),
+        ("laplacian", 1, {}, "not converged after 1 round"),
         ("diffusion:0.001", 30, {"stop": "settled=0.1%"}, "did not terminate within 30"),
         ("empirical-bayes", 3, {}, "ends after 3"),
     ],

@@ -64,7 +64,7 @@ def start(tmp_path, monkeypatch):
 
     def launch(*names: str) -> int:
         get = Inbox.get
-        settled = set()  # hosts that have gone, or wait for the one that hangs before round 0
+        finished = set()  # hosts that have gone, or wait for the one that hangs before round 0
         is_start = any(name.endswith("before") for name in names)
 
         def with_virtual_clock(inbox: Inbox):
@@ -74,8 +74,8 @@ def start(tmp_path, monkeypatch):
                 line, report = item
                 lines.add(line)
                 if report is None or (is_start and report.question and report.question.topic == "begin"):
-                    settled.add(line)
-            hangs = len(settled) == len(names) - 1 and Path("hangs").exists()
+                    finished.add(line)
+            hangs = len(finished) == len(names) - 1 and Path("hangs").exists()
             is_heard = any(line.host.name.startswith("rank") for line in lines) or "rank" not in "".join(names)
             inbox.clock = before + (hangs and is_heard)
             for line in lines:

@@ -160,7 +160,7 @@ def estimator(settings: dict[str, Any], folder: Path, out: Path, own: str = "abc
         return Happened(code)
     losses = dict(zip(map("abc".index, made.tasks_), made.history_["loss"][-1], strict=True))
     # An estimator alone also judges a number of rounds that the user has given, as scikit-learn's do.
-    return Happened(0, losses, {}, made.n_iter_, tuple(text for text in warned if "have not settled" not in text))
+    return Happened(0, losses, {}, made.n_iter_, tuple(text for text in warned if "have not converged" not in text))
 
 
 def loop(settings: dict[str, Any], out: Path) -> Any:

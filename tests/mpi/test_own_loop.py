@@ -195,7 +195,7 @@ def test_an_estimator_learns_from_the_rows_that_each_rank_passes(mpirun):
 
     tasks = np.repeat([f"site {rank}" for rank in range(3)], 20)
     whole = dmtl.MultiTaskRegressor("laplacian", topology="complete").fit(x.reshape(-1, 2), y.ravel(), tasks)
-    with pytest.warns(UserWarning, match="not settled"):
+    with pytest.warns(UserWarning, match="not converged"):
         kinds = dmtl.MultiTaskClassifier("laplacian", topology="complete", rounds=5).fit(
             x.reshape(-1, 2), labels.ravel(), tasks
         )

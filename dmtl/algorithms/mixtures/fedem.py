@@ -9,7 +9,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.mixtures._division import Division
-from dmtl.algorithms.mixtures.mixture import check_mixture, responsibilities, settled, starts, trained, turn
+from dmtl.algorithms.mixtures.mixture import check_mixture, fit_shares, responsibilities, starts, trained, turn
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, step_size
 from dmtl.core.task import Weighted
@@ -156,7 +156,7 @@ class FedEM(Algorithm[State]):
         """Make an E and an M step; a rank that does not train fits its shares."""
         losses = cast(Weighted, task).row_losses(thetas)
         if self.learners and view.rank >= self.learners:
-            pi = settled(losses).astype(thetas.dtype)
+            pi = fit_shares(losses).astype(thetas.dtype)
             return State(pi @ thetas, thetas, thetas, pi)
         q = responsibilities(losses, pi)
         pi = q.mean(axis=1).astype(thetas.dtype)

@@ -16,7 +16,7 @@ from dmtl.core.schedules import Schedule, check_schedule
 from dmtl.core.task import Weighted
 from dmtl.core.types import Mat, Task, Vec, View
 
-__all__ = ["check_mixture", "responsibilities", "settled", "starts", "trained", "turn"]
+__all__ = ["check_mixture", "fit_shares", "responsibilities", "starts", "trained", "turn"]
 
 _CLOSE = 1e-7
 """largest change of converged shares"""
@@ -61,7 +61,7 @@ def responsibilities(losses: Mat, shares: Vec) -> Mat:
     return powers
 
 
-def settled(losses: Mat) -> Vec:
+def fit_shares(losses: Mat) -> Vec:
     """Return the maximum-likelihood shares (k,) for rows with these ``losses`` (k, m), by E steps from equal shares."""
     likely = np.exp(losses.min(axis=0) - losses)
     shares = np.full(len(losses), 1 / len(losses))

@@ -206,7 +206,7 @@ class Until(Wrapped[State]):
         limit = self._limit
         answer = state.answer
         if not isfinite(answer):
-            return "too few to tell whether models have settled"
+            return "too few to tell whether models have converged"
         if self._by_predictions:
             if answer <= limit:
                 return f"no rank's predictions changed by more than {limit:.2g} of their error in the last third"

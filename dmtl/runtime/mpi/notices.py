@@ -151,16 +151,16 @@ class Notices:
         """
         since = asked = monotonic()
         alive = dict.fromkeys(ranks, since)
-        settled_since: dict[int, float] = {}
+        agreed_since: dict[int, float] = {}
         self._tell([rank for rank in alive if self._last_sent.get(rank) != self.mine])
         while True:
             now = monotonic()
             alive.update(dict.fromkeys(self.read() & alive.keys(), now))
             dead = failed_ranks(self._comm) if fault_tolerant() else ()
             agreeing = [rank for rank in alive if rank in self.heard and has_agreed(rank)]
-            settled_since = {rank: settled_since.get(rank, now) for rank in agreeing}
+            agreed_since = {rank: agreed_since.get(rank, now) for rank in agreeing}
             # That it has taken the notice may remain unknown, if it has left since.
-            over = {rank for rank, when in settled_since.items() if self._is_taken(rank) or now - when > GRACE}
+            over = {rank for rank, when in agreed_since.items() if self._is_taken(rank) or now - when > GRACE}
             waiting = [rank for rank in alive if rank not in over and rank not in dead]
             if not waiting or now - since > longest:
                 return set(waiting)

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 from scipy.special import ndtr
 
-from dmtl.algorithms.mixtures.mixture import settled
+from dmtl.algorithms.mixtures.mixture import fit_shares
 from dmtl.data.mixture import Mixture
 from dmtl.study.published._published import Figure, Published
 from dmtl.study.published._simulated import simulated
@@ -66,7 +66,7 @@ def _bound(tasks: int, seed: int) -> Any:
     for task in range(tasks):
         train, test = (np.flatnonzero((pool.task == task) & (pool.test == tested)) for tested in (False, True))
         likely = np.where(pool.y[train, None], ones[train], 1 - ones[train])
-        shares = settled(-np.log(np.maximum(likely.T, 1e-12)))
+        shares = fit_shares(-np.log(np.maximum(likely.T, 1e-12)))
         found.append(100 * np.mean((ones[test] @ shares > 0.5) == pool.y[test]))
     return np.array(found)
 

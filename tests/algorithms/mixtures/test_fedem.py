@@ -11,7 +11,7 @@ from scipy.optimize import linear_sum_assignment
 
 from dmtl.algorithms.mixtures.fedem import FedEM
 from dmtl.algorithms.mixtures.fedem import State as Mixture
-from dmtl.algorithms.mixtures.mixture import responsibilities, settled
+from dmtl.algorithms.mixtures.mixture import fit_shares, responsibilities
 from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Needs
@@ -207,9 +207,9 @@ def test_the_rows_of_a_rank_that_does_not_train_change_no_component():
     assert np.array_equal(*found)
 
 
-def test_settled_shares_have_the_largest_likelihood():
+def test_fitted_shares_have_the_largest_likelihood():
     losses = np.random.default_rng(0).exponential(2.0, (3, 50))
-    best = settled(losses)
+    best = fit_shares(losses)
     likelihood = np.log(best @ np.exp(-losses)).mean()
     for other in np.random.default_rng(1).dirichlet(np.ones(3), 200):
         near = 0.99 * best + 0.01 * other

@@ -76,7 +76,7 @@ def test_all_ranks_reach_other_goals_in_the_same_round(goal):
 
 
 @pytest.mark.parametrize("algorithm", ["mgda", "upgrad"])
-def test_models_that_wait_for_a_step_have_not_settled(algorithm):
+def test_models_that_wait_for_a_step_have_not_converged(algorithm):
     """A step of 'mgda' takes up to 21 rounds here, so its losses stay the same for longer than a question waits."""
     _, states = run(algorithm=algorithm, stop="settled=0.1%")
     assert len({(state.model.round, state.model.inner.steps) for state in states}) == 1

@@ -16,7 +16,7 @@ from dmtl.core.types import Attack
 from dmtl.experiment.config import load
 from dmtl.experiment.nodes import common_smoothness
 from dmtl.experiment.plan import plan
-from dmtl.experiment.termination import FIXED, describe_unsettled
+from dmtl.experiment.termination import FIXED, describe_unconverged
 from dmtl.runtime.simulated import run_nodes
 
 RANKS, WILD = 6, 2
@@ -137,9 +137,9 @@ def test_beside_byzantine_ranks_a_run_is_as_long_as_the_honest_ranks_need(tmp_pa
         assert node.task.loss(state.x) < 1.01 * node.task.loss(node.task.prox(state.x, 1e-12))
 
 
-def test_a_rank_with_large_losses_hides_no_other_that_has_not_settled():
-    assert not describe_unsettled(300, [(2.0, 1.0, 0.99), (2.0, 1e-9, 1e-12)])
-    assert "not settled after 300 rounds" in describe_unsettled(300, [(2.0, 1.0, 0.9)] * 3 + [(1e9, 1e9, 1e9)])
+def test_a_rank_with_large_losses_hides_no_other_that_has_not_converged():
+    assert not describe_unconverged(300, [(2.0, 1.0, 0.99), (2.0, 1e-9, 1e-12)])
+    assert "not converged after 300 rounds" in describe_unconverged(300, [(2.0, 1.0, 0.9)] * 3 + [(1e9, 1e9, 1e9)])
 
 
 def test_a_sweep_polls_once_for_each_grid_and_each_value_beyond():

@@ -1,4 +1,4 @@
-"""A run whose length the user did not choose says if it has not settled."""
+"""A run whose length the user did not choose says if it has not converged."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ RUN = ("run", "--data", "synthetic:rows=30,features=3", "--ranks", "4", "--byzan
 def test_the_command_warns(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     slow = ("--algorithm", "laplacian:strength=0,step_size=0.001")
-    assert "warning: the models have not settled after 300 rounds" in dmtl(*RUN, *slow, "--out", "slow").stderr
-    assert "not settled" not in dmtl(*RUN, *slow, "--rounds", "30", "--out", "chosen").stderr
-    assert "not settled" not in dmtl(*RUN, "--algorithm", "laplacian", "--out", "fast").stderr
+    assert "warning: the models have not converged after 300 rounds" in dmtl(*RUN, *slow, "--out", "slow").stderr
+    assert "not converged" not in dmtl(*RUN, *slow, "--rounds", "30", "--out", "chosen").stderr
+    assert "not converged" not in dmtl(*RUN, "--algorithm", "laplacian", "--out", "fast").stderr
 
 
 def test_simulate_takes_the_rounds_that_are_needed_or_warns():
@@ -30,4 +30,4 @@ def test_simulate_takes_the_rounds_that_are_needed_or_warns():
     assert abs(long.models[0, 1] - 20) < 0.1
     assert not long.warnings
     (warning,) = simulate(graph, tasks, "diffusion", link="drop=0.1").warnings
-    assert "not settled after 300 rounds" in warning
+    assert "not converged after 300 rounds" in warning
