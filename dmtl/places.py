@@ -30,22 +30,22 @@ def checked(check: Callable[[str], None]) -> Iterator[None]:
         _CHECKS.remove(check)
 
 
-def named(place: str, what: str) -> Any:
-    """Return the object at a place; ``what`` it is for opens the error message if it is not there.
+def named(import_path: str, what: str) -> Any:
+    """Return the object at a path; ``what`` it is for opens the error message if it is not there.
 
     All code of the user is run from here, after the checks of ``checked``.
     """
-    module, _, name = place.rpartition(":")
+    module, _, name = import_path.rpartition(":")
     if not module or not name.isidentifier():
-        raise ConfigError(f"{what} is {place!r}. Write FILE.py:NAME or package.module:NAME.")
+        raise ConfigError(f"{what} is {import_path!r}. Write FILE.py:NAME or package.module:NAME.")
     for check in _CHECKS:
-        check(place)
+        check(import_path)
     restore()
-    found = _file(str(Path(module).resolve()), module) if module.endswith(".py") else _module(module)
-    if not hasattr(found, name):
-        defined = [key for key, value in vars(found).items() if getattr(value, "__module__", "") == found.__name__]
+    loaded = _file(str(Path(module).resolve()), module) if module.endswith(".py") else _module(module)
+    if not hasattr(loaded, name):
+        defined = [key for key, value in vars(loaded).items() if getattr(value, "__module__", "") == loaded.__name__]
         raise unknown(f"name in {module}, of {what}:", name, defined)
-    return getattr(found, name)
+    return getattr(loaded, name)
 
 
 @cache
@@ -82,8 +82,8 @@ def _search(folder: str) -> None:
 
 def _line(error: Exception, path: str) -> str:
     """Return the last line of the file that an error went through, for a message."""
-    found, trace = 0, error.__traceback__
+    line, trace = 0, error.__traceback__
     while trace is not None:
-        found = trace.tb_lineno if trace.tb_frame.f_code.co_filename == path else found
+        line = trace.tb_lineno if trace.tb_frame.f_code.co_filename == path else line
         trace = trace.tb_next
-    return f", in line {found}" if found else ""
+    return f", in line {line}" if line else ""

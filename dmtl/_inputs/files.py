@@ -68,11 +68,11 @@ class Limit(NamedTuple):
         except (ValueError, OverflowError):
             raise ConfigError(f"{self.variable} is {text!r}. Give a number, such as {self.default}.") from None
 
-    def check(self, place: object, count: int) -> None:
-        """Raise ConfigError if the file at ``place`` has a larger ``count``."""
+    def check(self, source: object, count: int) -> None:
+        """Raise ConfigError if the file at ``source`` has a larger ``count``."""
         if count > self.most:
             raise ConfigError(
-                f"{str(place)!r} is beyond the limit of {self.most:,} {self.what}: it has {count:,} or more. "
+                f"{str(source)!r} is beyond the limit of {self.most:,} {self.what}: it has {count:,} or more. "
                 f"Raise the limit with the environment variable {self.variable}."
             )
 
@@ -91,10 +91,10 @@ SMALL = 10**6
 """bytes that a smaller file counts as, when it is unpacked"""
 
 
-def check_unpacked(place: object, packed: int, unpacked: int) -> None:
+def check_unpacked(source: object, packed: int, unpacked: int) -> None:
     """Raise ConfigError if so many ``packed`` bytes of a file stand for too many ``unpacked`` ones."""
-    UNPACKED.check(place, -(-unpacked // max(packed, SMALL)))
-    BYTES.check(place, unpacked)
+    UNPACKED.check(source, -(-unpacked // max(packed, SMALL)))
+    BYTES.check(source, unpacked)
 
 
 def open_regular(path: str | Path, most: int = LARGEST) -> IO[bytes]:
@@ -164,10 +164,10 @@ def decoded(content: bytes) -> str:
     return content.decode(encoding_of(content)).replace("\r\n", "\n").replace("\r", "\n")
 
 
-def check_nesting(place: object, text: str) -> None:
+def check_nesting(source: object, text: str) -> None:
     """Raise ConfigError if the brackets of JSON, TOML or GML are nested too deeply for a recursive parser."""
     depth, most = 0, NESTING.most
     for bracket in _NO_BRACKET.sub("", text):
         depth += 1 if bracket in "[{" else -1
         if depth > most:
-            NESTING.check(place, depth)
+            NESTING.check(source, depth)

@@ -35,7 +35,7 @@ def align(rows: Sequence[Sequence[str]], left: int | None = None) -> list[str]:
 
 def visible(text: str) -> str:
     """Return text with its control characters spelt out, as in a string of Python."""
-    return _CONTROL.sub(lambda found: ascii(found[0])[1:-1], text)
+    return _CONTROL.sub(lambda match: ascii(match[0])[1:-1], text)
 
 
 def tidy(text: str) -> str:

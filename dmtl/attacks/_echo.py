@@ -33,12 +33,12 @@ class Victim(NamedTuple):
 def victims(outbox: Block, inbox: Inbox, view: View) -> Iterator[Victim]:
     """Yield the honest targets whose message was received; none where a message has no vector."""
     honest = honest_messages(inbox, view)
-    for row, place in honest_targets(inbox, view) if outbox.size else ():
-        yield Victim(row, honest[place], np.concatenate([np.delete(honest, place, axis=0), outbox[row : row + 1]]))
+    for row, index in honest_targets(inbox, view) if outbox.size else ():
+        yield Victim(row, honest[index], np.concatenate([np.delete(honest, index, axis=0), outbox[row : row + 1]]))
 
 
 def resized(vector: Vec, onto: Vec) -> Vec:
     """Return a copy of ``onto`` that begins with ``vector``: a message may have more numbers than a model, or fewer."""
-    size, found = min(len(vector), len(onto)), onto.copy()
-    found[:size] = vector[:size]
-    return found
+    size, message = min(len(vector), len(onto)), onto.copy()
+    message[:size] = vector[:size]
+    return message

@@ -46,8 +46,8 @@ def refit(task: Task, start: Vec) -> Vec:
 
 def misfits(task: Task, models: Mat) -> Vec:
     """Return the mean loss (k,) of ``models`` (k, d) on the training rows, without the ridge where the task can."""
-    found: Vec = task.row_losses(models).mean(axis=1) if isinstance(task, Weighted) else task.losses(models)
-    return found
+    mean_losses: Vec = task.row_losses(models).mean(axis=1) if isinstance(task, Weighted) else task.losses(models)
+    return mean_losses
 
 
 def harmful_direction(task: Task, at: Vec, view: View) -> Vec:

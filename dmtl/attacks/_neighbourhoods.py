@@ -68,7 +68,7 @@ class Observation(NamedTuple):
         byzantine = np.array([source in colluders for source in sources], dtype=np.bool_)
         spare = self._substitutes(rank, sources)
         unknown = [source for source in sources if source not in colluders and source not in self.messages]
-        known = self.messages | {source: spare[place % len(spare)] for place, source in enumerate(unknown)}
+        known = self.messages | {source: spare[index % len(spare)] for index, source in enumerate(unknown)}
         vectors = [known.get(source, self.messages[rank])[row] for source in (rank, *sources)]
         return Neighbourhood(rank, np.array(vectors), weights, byzantine)
 

@@ -34,13 +34,13 @@ def honest_messages(inbox: Inbox, view: View) -> NDArray[np.float64]:
 
 def honest_ranks(inbox: Inbox, view: View) -> tuple[int, ...]:
     """Return the senders of ``honest_messages``, in the same order."""
-    return tuple(view.sources[place] for place in honest_rows(inbox, view).nonzero()[0])
+    return tuple(view.sources[index] for index in honest_rows(inbox, view).nonzero()[0])
 
 
 def honest_targets(inbox: Inbox, view: View) -> list[tuple[int, int]]:
     """Return the honest targets whose message was received, as (row of the outbox, row of ``honest_messages``)."""
-    places = {rank: place for place, rank in enumerate(honest_ranks(inbox, view))}
-    return [(row, places[target]) for row, target in enumerate(view.targets) if target in places]
+    index_of = {rank: index for index, rank in enumerate(honest_ranks(inbox, view))}
+    return [(row, index_of[target]) for row, target in enumerate(view.targets) if target in index_of]
 
 
 def count_colluders(view: View) -> int:

@@ -29,7 +29,7 @@ class WeightedDifferences(Rushing):
         malicious, honest, ranks = outbox.copy(), honest_messages(inbox, view), honest_ranks(inbox, view)
         # Relative to the mean, so that no digits are lost where the honest ranks nearly agree.
         deviations = honest - honest.mean(axis=0) if len(honest) else honest
-        for row, place in honest_targets(inbox, view):
+        for row, index in honest_targets(inbox, view):
             a = self.coefficients(view.targets[row], ranks)
-            malicious[row] = honest[place] + np.tensordot(a, deviations, 1) - a.sum() * deviations[place]
+            malicious[row] = honest[index] + np.tensordot(a, deviations, 1) - a.sum() * deviations[index]
         return malicious, ()

@@ -35,7 +35,7 @@ class Dissensus(Rushing):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         malicious, honest = outbox.copy(), inbox.messages[honest_rows(inbox, view)]
-        for row, place in honest_targets(inbox, view):
-            x = honest[place]
+        for row, index in honest_targets(inbox, view):
+            x = honest[index]
             malicious[row] = x - self.eps / count_colluders(view) * (honest - x).sum(axis=0)
         return malicious, ()

@@ -44,8 +44,8 @@ class Drag(Rushing):
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
         start, honest = outbox.copy(), honest_messages(inbox, view)
-        for row, place in honest_targets(inbox, view):
-            start[row] = honest[place]
+        for row, index in honest_targets(inbox, view):
+            start[row] = honest[index]
         malicious: Block = start + self.r * (self.target - start)
         colluders = np.isin(view.targets, view.colluders)
         malicious[colluders] = outbox[colluders]

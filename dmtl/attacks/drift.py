@@ -52,15 +52,15 @@ class Drift(Omniscient):
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
         malicious, observed = outbox.copy(), Observation.of(outbox, inbox, view, known)
         common = common_direction(view, outbox.shape[2])
-        for place, target in enumerate(view.targets):
+        for index, target in enumerate(view.targets):
             u = common
             for row in range(outbox.shape[1]):
                 near = observed.around(target, row)
                 if near is None:
                     break
                 if row == 0 and isinstance(memory, TargetVectors):
-                    u = _away(near.rows[0], memory.rows[place], common)
-                malicious[place, row] = near.rows[0] + self.reach * near.nearest * u
+                    u = _away(near.rows[0], memory.rows[index], common)
+                malicious[index, row] = near.rows[0] + self.reach * near.nearest * u
         return malicious
 
 

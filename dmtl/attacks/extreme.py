@@ -38,9 +38,9 @@ class Extreme(Attack):
         malicious = np.empty_like(outbox)
         size = malicious[:1].size
         numbers = self._numbers(malicious.dtype.itemsize, size)
-        for place in range(len(malicious)):
-            first = view.round + place
-            malicious[place] = numbers[(first + np.arange(size)) % len(numbers)].reshape(malicious.shape[1:])
+        for index in range(len(malicious)):
+            first = view.round + index
+            malicious[index] = numbers[(first + np.arange(size)) % len(numbers)].reshape(malicious.shape[1:])
         return malicious, ()
 
     def _numbers(self, itemsize: int, size: int) -> NDArray[np.float64]:

@@ -53,10 +53,10 @@ class FangKrum(Rushing):
         malicious, honest = outbox.copy(), honest_messages(inbox, view)
         b = count_colluders(view) if self.b is None else self.b
         targets = honest_targets(inbox, view)
-        rows, places = [row for row, _ in targets], [place for _, place in targets]
+        rows, indices = [row for row, _ in targets], [index for _, index in targets]
         for vector in range(outbox.shape[1] if targets else 0):
             vectors = Deviations.of(honest[:, vector])
-            units = -np.sign(vectors.each[places])
+            units = -np.sign(vectors.each[indices])
             units /= np.maximum(np.linalg.norm(units, axis=1, keepdims=True), 1.0)
             g = _Selection(vectors, b).farthest(units @ vectors.each.T)
             malicious[rows, vector] = vectors.mean - g[:, None] * units
@@ -95,13 +95,13 @@ class _Selection:
         far = near = np.full(len(along), self.bound)
         if self.b > self.counted:  # the copies are at distance 0 from each other and fill the whole score
             return near
-        found = self.selects(near, along)
+        is_selected = self.selects(near, along)
         for _ in range(_STEPS):
-            if found.all():
+            if is_selected.all():
                 break
-            far, near = np.where(found, far, near), np.where(found, near, near * _STEP)
-            found |= self.selects(near, along)
-        near, far = near * found, far * found
+            far, near = np.where(is_selected, far, near), np.where(is_selected, near, near * _STEP)
+            is_selected |= self.selects(near, along)
+        near, far = near * is_selected, far * is_selected
         for _ in range(_HALVINGS):
             middle = (near + far) / 2
             selected = self.selects(middle, along)

@@ -47,8 +47,8 @@ class FangTrim(Rushing):
         share = view.rng(Purpose.ATTACK).random(outbox.shape[1:])
         mean = honest.mean(axis=0)
         above, below = self._beyond(honest.max(axis=0), share), -self._beyond(-honest.min(axis=0), share)
-        for row, place in honest_targets(inbox, view):
-            move = mean - honest[place]
+        for row, index in honest_targets(inbox, view):
+            move = mean - honest[index]
             malicious[row] = np.where(move < 0, above, np.where(move > 0, below, mean))
         return malicious, ()
 

@@ -82,17 +82,17 @@ class LineSearch(Omniscient):
 
     def attack(self, outbox: Block, inbox: Inbox, memory: Any, view: View, known: Knowledge | None) -> Block:
         malicious, observed = outbox.copy(), Observation.of(outbox, inbox, view, known)
-        for place, target in enumerate(view.targets):
+        for index, target in enumerate(view.targets):
             for row in range(outbox.shape[1]):
                 near = observed.around(target, row)
                 if near is None:
                     break
-                optimum = memory.rows[place] if isinstance(memory, TargetVectors) and row == 0 else None
+                optimum = memory.rows[index] if isinstance(memory, TargetVectors) and row == 0 else None
                 along = line(self.direction, near, optimum)
                 if known is None or known.screen.needs_byzantine:  # an oracle rejects every malicious message
-                    malicious[place, row] = _at(along, along.usual[0])
+                    malicious[index, row] = _at(along, along.usual[0])
                 else:
-                    malicious[place, row] = self._search(deviation(near, view, known, inbox.cap), along)
+                    malicious[index, row] = self._search(deviation(near, view, known, inbox.cap), along)
         return malicious
 
     def _search(self, effect: Callable[[Vec], float], along: Line) -> Vec:
@@ -151,14 +151,14 @@ def strongest(effect: Callable[[float], float], grid: Vec, usual: tuple[float, .
     The candidates are the ``usual`` strengths, the ``grid``, and a golden section between the grid's best neighbours.
     """
     known: dict[float, float] = {c: effect(c) for c in (*usual, *grid.tolist(), *(-grid).tolist())}
-    place = max(range(len(grid)), key=lambda p: max(known[float(grid[p])], known[-float(grid[p])]))
-    sign = 1.0 if known[float(grid[place])] >= known[-float(grid[place])] else -1.0
+    index = max(range(len(grid)), key=lambda p: max(known[float(grid[p])], known[-float(grid[p])]))
+    sign = 1.0 if known[float(grid[index])] >= known[-float(grid[index])] else -1.0
 
     def tried(log: float) -> float:
         c = sign * float(np.exp(log))
         return known.setdefault(c, effect(c))
 
-    low, high = np.log(grid[[max(place - 1, 0), min(place + 1, len(grid) - 1)]]).tolist()
+    low, high = np.log(grid[[max(index - 1, 0), min(index + 1, len(grid) - 1)]]).tolist()
     left, right = high - _SHARE * (high - low), low + _SHARE * (high - low)
     at_left, at_right = tried(left), tried(right)
     for _ in range(GOLDEN):

@@ -58,11 +58,11 @@ class LossHugging(Omniscient):
             malicious[...] = moved
             return malicious
         size = min(outbox.shape[2], memory.rows.shape[1])  # a message may have more numbers than the model, or less
-        for place, target in enumerate(view.targets):
+        for index, target in enumerate(view.targets):
             if target not in view.colluders:
-                malicious[place, :1, :size] = memory.rows[place, :size]
+                malicious[index, :1, :size] = memory.rows[index, :size]
                 if self.whole:
-                    malicious[place, 1:] = moved[place, 1:]
+                    malicious[index, 1:] = moved[index, 1:]
         return malicious
 
     def _model(self, task: Task, view: View) -> Vec:

@@ -33,9 +33,9 @@ class TargetVectors(NamedTuple):
     def of(cls, view: View, known: Knowledge, compute: Callable[[Task], Vec]) -> TargetVectors:
         """Call ``compute`` on the task of every honest target."""
         dtype = view.weights.dtype
-        found = {rank: compute(known.task(rank)) for rank in view.targets if rank not in known.byzantine}
-        none = np.zeros(len(next(iter(found.values()), ())), dtype)
-        rows = np.array([found.get(rank, none) for rank in view.targets], dtype)
+        by_rank = {rank: compute(known.task(rank)) for rank in view.targets if rank not in known.byzantine}
+        none = np.zeros(len(next(iter(by_rank.values()), ())), dtype)
+        rows = np.array([by_rank.get(rank, none) for rank in view.targets], dtype)
         return cls(rows.reshape(len(view.targets), len(none)))
 
 

@@ -90,5 +90,5 @@ def _inner(attack: Any) -> list[tuple[str, Attack]]:
     """Return (name, value) of the settings that are attacks."""
     if not is_dataclass(attack):
         return []
-    found = [(field.name, getattr(attack, field.name)) for field in fields(attack)]
-    return [(name, part) for name, part in found if isinstance(part, Attack)]
+    settings = [(field.name, getattr(attack, field.name)) for field in fields(attack)]
+    return [(name, part) for name, part in settings if isinstance(part, Attack)]

@@ -46,8 +46,8 @@ class Sybil(Rushing):
         malicious, honest, d = outbox.copy(), inbox.messages[honest_rows(inbox, view)], outbox.shape[2]
         noise = self.sigma / max(d, 1) ** 0.5 * view.rng(Purpose.ATTACK).standard_normal(d)
         direction = common_direction(view, d) + noise
-        for row, place in honest_targets(inbox, view):
+        for row, index in honest_targets(inbox, view):
             if self.victim in (None, view.targets[row]):
-                x = honest[place]
+                x = honest[index]
                 malicious[row] = x + self.scale * np.linalg.norm(x, axis=-1, keepdims=True) * direction
         return malicious, ()

@@ -54,14 +54,14 @@ def print_leaderboard(
         board.write(errors, Path(table))
     heads = board.settings if as_markdown else [name.split(", ")[-1].removesuffix(" graph") for name in board.settings]
     lines = [["", board.kind, "place", *heads]]
-    for number, (row, place, scores) in enumerate(board.standings(errors), 1):
+    for number, (row, mean_place, scores) in enumerate(board.standings(errors), 1):
         if as_markdown:
             cells = [f"{_format_cell(score.worst, 3)} {score.attack.partition(':')[0]}" for score in scores.values()]
-            lines.append([str(number), f"`{row}`", _format_cell(place, 1), *cells])
+            lines.append([str(number), f"`{row}`", _format_cell(mean_place, 1), *cells])
         else:
             cells = [_format_number(score.worst.mean, 3) for score in scores.values()]
             lines.append(
-                [f"{number} >" if row in rows and not table else str(number), row, f"{place.mean:.1f}", *cells]
+                [f"{number} >" if row in rows and not table else str(number), row, f"{mean_place.mean:.1f}", *cells]
             )
     print(markdown(lines) if as_markdown else aligned(lines, 2))
     about = f"{board.about()} 'place' is the mean over the settings, of {plural(seeds, 'seed')}."

@@ -78,18 +78,18 @@ def _placed(made: list[_Made], rows: int, wanted: list[int]) -> Program:
         if value in last:
             for operand in made[value - rows][1:]:
                 last.setdefault(operand, value)
-    place, free, scratch = {value: value for value in range(rows)}, list[int](), 0
+    slot, free, scratch = {value: value for value in range(rows)}, list[int](), 0
     steps = []
     for value in range(rows, rows + len(made)):
         if value not in last:
             continue
         operation, a, b = made[value - rows]
-        free += [place[operand] for operand in (a, b) if operand >= rows and last[operand] == value]
+        free += [slot[operand] for operand in (a, b) if operand >= rows and last[operand] == value]
         if not free:
             free, scratch = [rows + scratch], scratch + 1
-        place[value] = free.pop()
-        steps.append((operation, place[a], place[b], place[value]))
-    return Program(tuple(steps), tuple(place[value] for value in wanted), scratch)
+        slot[value] = free.pop()
+        steps.append((operation, slot[a], slot[b], slot[value]))
+    return Program(tuple(steps), tuple(slot[value] for value in wanted), scratch)
 
 
 def _pairwise(lines: list[int]) -> list[tuple[int, int]]:

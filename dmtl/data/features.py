@@ -147,7 +147,7 @@ class Polynomial(FeatureMap):
 def _products(chosen: NDArray[np.int64], weights: Vec, constant: float, x: Mat) -> Mat:
     wide = x.astype(np.float64, copy=False)
     factors = np.column_stack([wide, np.full(len(x), constant)])  # the last is used only if it is not 0
-    found: Mat = factors[:, chosen[:, 0]] * weights
-    for place in chosen.T[1:]:
-        found *= factors[:, place]
-    return found
+    monomials: Mat = factors[:, chosen[:, 0]] * weights
+    for columns in chosen.T[1:]:
+        monomials *= factors[:, columns]
+    return monomials

@@ -54,8 +54,8 @@ class Localisation(Data):
 
     def load(self, ranks: int, seed: int) -> Pool:
         check_size("localisation", ranks, self.rows + self.test, 4)
-        places, targets, noisy = self.places(ranks, seed), self.targets(ranks, seed), self._noisy(ranks, seed)
-        drawn = [self._measured(k, places[k], targets[k], bool(noisy[k]), seed) for k in range(ranks)]
+        positions, targets, noisy = self.places(ranks, seed), self.targets(ranks, seed), self._noisy(ranks, seed)
+        drawn = [self._measured(k, positions[k], targets[k], bool(noisy[k]), seed) for k in range(ranks)]
         each = self.rows + self.test
         return Pool(
             x=np.concatenate([x for x, _ in drawn]),
@@ -71,8 +71,8 @@ class Localisation(Data):
 
     def targets(self, ranks: int, seed: int) -> Mat:
         """Return (ranks, 2) the position of each rank's target."""
-        found = np.array(CORNERS) + stream(seed, Purpose.DATA).uniform(0.0, 1.0, (len(CORNERS), 2))
-        targets: Mat = found[np.arange(ranks) * len(CORNERS) // ranks]
+        corners = np.array(CORNERS) + stream(seed, Purpose.DATA).uniform(0.0, 1.0, (len(CORNERS), 2))
+        targets: Mat = corners[np.arange(ranks) * len(CORNERS) // ranks]
         return targets
 
     def _noisy(self, ranks: int, seed: int) -> Mask:

@@ -30,9 +30,9 @@ def installed_file(source: str, package: str, name: str, path: str) -> Path:
     spec = find_spec(name)
     if spec is None or not spec.submodule_search_locations:
         raise missing(source, package)
-    place = Path(spec.submodule_search_locations[0], path)
-    if not place.is_file():
+    file_path = Path(spec.submodule_search_locations[0], path)
+    if not file_path.is_file():
         raise ConfigError(
             f"data {source!r}: the installed {package} has no file {path!r}. Install another version of it."
         )
-    return place
+    return file_path

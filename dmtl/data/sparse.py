@@ -59,8 +59,8 @@ def stacked(parts: Sequence[Any]) -> Any:
 
 def entries(x: Any) -> NDArray[Any]:
     """Return all numbers of ``x`` (m, p) that may differ from 0."""
-    found: NDArray[Any] = x.data if is_sparse(x) else x
-    return found
+    numbers: NDArray[Any] = x.data if is_sparse(x) else x
+    return numbers
 
 
 def arrays(x: Any) -> tuple[NDArray[Any], ...]:
@@ -78,8 +78,8 @@ def dense(x: Any, reason: str) -> Mat:
             f"the data are a sparse table of {rows:,} rows and {columns:,} features, too many for an array, which "
             f"{reason} needs. Leave features out, or choose something else."
         )
-    found: Mat = x.toarray()
-    return found
+    array: Mat = x.toarray()
+    return array
 
 
 def with_ones(x: Any, dtype: np.dtype[Any]) -> Mat:
@@ -88,8 +88,8 @@ def with_ones(x: Any, dtype: np.dtype[Any]) -> Mat:
     if is_sparse(x):
         from scipy import sparse
 
-        found: Mat = sparse.hstack([x, sparse.csr_array(ones)], format="csr", dtype=dtype)
-        return found
+        extended: Mat = sparse.hstack([x, sparse.csr_array(ones)], format="csr", dtype=dtype)
+        return extended
     return np.concatenate([x, ones], axis=1, dtype=dtype)
 
 
@@ -97,8 +97,8 @@ def gram(x: Any, weights: Vec) -> Mat:
     """Return X'diag(weights)X (p, p), an array, in double precision whatever that of ``x``."""
     wide = x.astype(np.float64, copy=False)
     product: Any = (wide.T * weights) @ wide
-    found: Mat = product.toarray() if is_sparse(product) else product
-    return found
+    matrix: Mat = product.toarray() if is_sparse(product) else product
+    return matrix
 
 
 def row_norms(x: Any, order: int) -> Vec:
@@ -107,8 +107,8 @@ def row_norms(x: Any, order: int) -> Vec:
         from scipy.sparse.linalg import norm
 
         return np.asarray(norm(x, order, axis=1))
-    found: Vec = np.linalg.norm(x, order, axis=1)
-    return found
+    norms: Vec = np.linalg.norm(x, order, axis=1)
+    return norms
 
 
 def known_means(x: Any) -> tuple[Vec, NDArray[np.int64]]:
@@ -136,8 +136,8 @@ def with_entries(x: Any, entries: Vec) -> Mat:
     """Return sparse rows with other numbers in the same places."""
     from scipy import sparse
 
-    found: Mat = sparse.csr_array((entries, x.indices, x.indptr), shape=x.shape)
-    return found
+    rows: Mat = sparse.csr_array((entries, x.indices, x.indptr), shape=x.shape)
+    return rows
 
 
 def moments(x: Any) -> tuple[Vec, Vec]:
@@ -155,6 +155,6 @@ def moments(x: Any) -> tuple[Vec, Vec]:
 def scaled(x: Any, mean: Vec, deviation: Vec) -> Mat:
     """Return (x - mean) / deviation; sparse rows stay so if the mean is 0."""
     if not is_sparse(x) or mean.any():
-        found: Mat = ((dense(x, "another run's scale") if is_sparse(x) else x) - mean) / deviation
-        return found
+        standardised: Mat = ((dense(x, "another run's scale") if is_sparse(x) else x) - mean) / deviation
+        return standardised
     return with_entries(x, x.data / deviation[x.indices])

@@ -222,9 +222,9 @@ def _parts(
     tested = np.maximum(1, np.minimum(_whole(fractions[0], count), spare)) * drawn
     tested = np.maximum(0, np.minimum(tested, count - 1))
     held = np.maximum(0, np.minimum(_whole(fractions[1], count - tested), spare - tested))
-    place = _places(count)
-    part[order[place < (tested + held).repeat(count)]] = HELD_OUT
-    part[order[place < tested.repeat(count)]] = TEST
+    position = _places(count)
+    part[order[position < (tested + held).repeat(count)]] = HELD_OUT
+    part[order[position < tested.repeat(count)]] = TEST
     learn = np.flatnonzero(part == FIRST_HALF)
     turn, _ = _turns(code[learn], _shuffled(count - tested - held, rngs))
     # The odd groups of the classes go to the two halves in turn.

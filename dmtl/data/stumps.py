@@ -52,5 +52,5 @@ class Stumps(FeatureMap):
 def _sides(thresholds: Vec, x: Mat) -> Mat:
     sides = np.where(x[:, :, None] >= thresholds, 1.0, -1.0)
     count = x.shape[1] * len(thresholds)
-    found: Mat = sides.reshape(len(x), count) / np.sqrt(count)
-    return found
+    features: Mat = sides.reshape(len(x), count) / np.sqrt(count)
+    return features

@@ -132,8 +132,8 @@ class Synthetic(Data):
         return np.asarray(w)
 
 
-def _modes(place: float, count: int) -> Vec:
-    """Return the ``count`` lowest Fourier modes (count,) at ``place`` in [0, 1) of a ring, of mean square 1."""
+def _modes(position: float, count: int) -> Vec:
+    """Return the ``count`` lowest Fourier modes (count,) at ``position`` in [0, 1) of a ring, of mean square 1."""
     m = np.arange(count)
-    angle = 2 * np.pi * place * ((m + 1) // 2)
+    angle = 2 * np.pi * position * ((m + 1) // 2)
     return np.where(m == 0, 1.0, np.sqrt(2) * np.where(m % 2 == 1, np.cos(angle), np.sin(angle)))

@@ -122,8 +122,8 @@ def read_models(folder: Path, rank: int | None = None) -> dict[str, Model]:
     """
     root = folder.expanduser()
     names = ((re.fullmatch(r"rank-(\d{4,9})\.safetensors", name), at) for name, at in members(root).items())
-    places = {int(name[1]): at for name, at in names if name and rank in (None, int(name[1]))}
-    models = {number: read_model(at) for number, at in sorted(places.items())}
+    files = {int(name[1]): at for name, at in names if name and rank in (None, int(name[1]))}
+    models = {number: read_model(at) for number, at in sorted(files.items())}
     if not models:
         from pkgutil import resolve_name
 
@@ -153,7 +153,7 @@ def completed_model(model: Model, number: int) -> Model:
     return model._replace(facts=msgspec.structs.replace(model.facts, task=specs["task"], mapping=specs["features"]))
 
 
-def unpacked_model(content: bytes, place: object) -> Model:
+def unpacked_model(content: bytes, source: object) -> Model:
     """Return the model in the content of a file; raise ResultsError if it is damaged or something else."""
     from safetensors.numpy import load
 
@@ -161,7 +161,7 @@ def unpacked_model(content: bytes, place: object) -> Model:
         length = int.from_bytes(content[:8], "little")
         # The library returns the metadata for files only, and would open a pipe.
         metadata = msgspec.json.decode(content[8 : 8 + length])["__metadata__"]
-        number = checked(int(metadata.get("dmtl.format", 2)), place)
+        number = checked(int(metadata.get("dmtl.format", 2)), source)
         facts = msgspec.json.decode(metadata["dmtl"], type=Facts)
         tasks = msgspec.json.decode(metadata.get("dmtl.tasks", "[]"), type=list[str])
         return completed_model(_model(facts, load(content), tasks), number)
@@ -169,7 +169,7 @@ def unpacked_model(content: bytes, place: object) -> Model:
         raise
     except Exception as error:  # a damaged file may raise nearly anything
         why = " ".join(str(error).split()) or type(error).__name__
-        raise ResultsError(f"{place} holds no model of dmtl, or a damaged one: {why}.") from error
+        raise ResultsError(f"{source} holds no model of dmtl, or a damaged one: {why}.") from error
 
 
 def _model(facts: Facts, arrays: Mapping[str, Any], tasks: Sequence[str]) -> Model:

@@ -154,9 +154,9 @@ class HostFiles:
         """
         archives = dict[Path, int]()
         for path in self.folder.glob(f"{host()}*.{self.run}.*.tar"):
-            found = _NAME.fullmatch(path.name)
-            if found and found["round"] and re.fullmatch(r"(-rank-\d+)?", found["host"].removeprefix(host())):
-                archives[path] = int(found["round"][1:])
+            match = _NAME.fullmatch(path.name)
+            if match and match["round"] and re.fullmatch(r"(-rank-\d+)?", match["host"].removeprefix(host())):
+                archives[path] = int(match["round"][1:])
         unwanted = set(wanted(sorted(set(archives.values()))))
         for old in sorted((path for path in archives if archives[path] in unwanted), key=archives.__getitem__):
             later = [path for path, round in archives.items() if round > archives[old]]
@@ -249,29 +249,29 @@ def _made_head(name: str, size: int, when: int) -> bytes:
 
 def last_run(folder: Path) -> int:
     """Return the number of the latest run with files in a folder; 0 if there is none."""
-    return max((int(found["run"]) for found, _ in _files(folder)), default=0)
+    return max((int(match["run"]) for match, _ in _files(folder)), default=0)
 
 
 def event_files(folder: Path) -> list[Path]:
     """Return the files with events of the latest run."""
-    return [path for found, path in _latest(folder) if found["kind"] == "jsonl"]
+    return [path for match, path in _latest(folder) if match["kind"] == "jsonl"]
 
 
 def members(folder: Path) -> dict[str, Place]:
     """Return all members of the latest run by name, and the files of single ranks; the newest of a name counts."""
-    found = {path.name: Place(path) for path in folder.glob("rank-*") if path.suffix in (".npz", ".safetensors")}
+    by_name = {path.name: Place(path) for path in folder.glob("rank-*") if path.suffix in (".npz", ".safetensors")}
     for match, path in _latest(folder):
         if match["kind"] == "tar":
             new = _members(path).items()
-            found |= {name: at for name, at in new if name not in found or at.written >= found[name].written}
-    return found
+            by_name |= {name: at for name, at in new if name not in by_name or at.written >= by_name[name].written}
+    return by_name
 
 
 def remove_old(folder: Path, run: int) -> None:
     """Delete the files of the runs before ``run``, and those of single ranks; 0: none."""
     if not run:
         return
-    old = [path for found, path in _files(folder) if int(found["run"]) < run]
+    old = [path for match, path in _files(folder) if int(match["run"]) < run]
     for path in (*old, *folder.glob("rank-*"), *folder.glob(".rank-*")):
         path.unlink(missing_ok=True)
 
@@ -282,13 +282,13 @@ def _files(folder: Path) -> list[tuple[re.Match[str], Path]]:
         paths = sorted(folder.iterdir())
     except OSError as error:
         raise ResultsError(f"{folder}: {error.strerror or error}. Give the folder of a run.") from None
-    return [(found, path) for path in paths if (found := _NAME.fullmatch(path.name))]
+    return [(match, path) for path in paths if (match := _NAME.fullmatch(path.name))]
 
 
 def _latest(folder: Path) -> list[tuple[re.Match[str], Path]]:
     files = _files(folder)
-    last = max((int(found["run"]) for found, _ in files), default=0)
-    return [(found, path) for found, path in files if int(found["run"]) == last]
+    last = max((int(match["run"]) for match, _ in files), default=0)
+    return [(match, path) for match, path in files if int(match["run"]) == last]
 
 
 def _members(path: Path) -> Mapping[str, Place]:
@@ -303,9 +303,9 @@ def _members(path: Path) -> Mapping[str, Place]:
 @lru_cache(maxsize=16)
 def _archive(path: Path, size: int, changed: int) -> Mapping[str, Place]:
     """Return the complete members of an archive, which may hold anything; ``size`` and ``changed`` are its state."""
-    found: dict[str, Place] = {}
+    by_name: dict[str, Place] = {}
     if size < _BLOCK:
-        return found
+        return by_name
     try:
         with open_regular(path, LARGEST) as file, mmap(file.fileno(), 0, access=ACCESS_READ) as content:
             at = 0 if _header(content, 0) else _next_header(content, 0)
@@ -317,10 +317,10 @@ def _archive(path: Path, size: int, changed: int) -> Mapping[str, Place]:
                 at = end if _header(content, end) else _next_header(content, start)
                 # A member that was cut off reaches into the next one, or beyond the end.
                 if header.isreg() and end <= (at if at >= 0 else len(content)):
-                    found[header.name] = Place(path, start, header.size, int(header.mtime))
+                    by_name[header.name] = Place(path, start, header.size, int(header.mtime))
     except (OSError, ValueError):
         pass
-    return found
+    return by_name
 
 
 def _next_header(content: mmap, start: int) -> int:
@@ -338,7 +338,7 @@ def _header(content: mmap, at: int) -> tarfile.TarInfo | None:
     if not 0 <= at <= len(content) - _BLOCK or content[at + _MAGIC_AT : at + _MAGIC_AT + 5] != _MAGIC:
         return None
     try:
-        found = tarfile.TarInfo.frombuf(content[at : at + _BLOCK], "utf-8", "replace")
+        header = tarfile.TarInfo.frombuf(content[at : at + _BLOCK], "utf-8", "replace")
     except tarfile.HeaderError:
         return None
-    return found if found.size >= 0 else None
+    return header if header.size >= 0 else None

@@ -62,11 +62,11 @@ def numbered(raw: Mapping[str, Any], where: object = "the configuration") -> dic
 
 def completed(raw: Mapping[str, Any], number: int) -> dict[str, Any]:
     """Return settings of that format with all that it did not have."""
-    found = map_specs(raw, _of_format_1) if number == 1 else dict(raw)
+    settings = map_specs(raw, _of_format_1) if number == 1 else dict(raw)
     for later in range(number + 1, FORMAT + 1):
         added = SETTINGS.get(later, {})
-        found = map_specs({**added.get("config", {}), **found}, partial(_completed, added))
-    return found
+        settings = map_specs({**added.get("config", {}), **settings}, partial(_completed, added))
+    return settings
 
 
 def resumed(stored: Mapping[str, Any], before: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any] | None:
@@ -94,11 +94,11 @@ def _completed(added: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str
 
 def without_additions(plain: Mapping[str, Any]) -> dict[str, Any]:
     """Return today's settings without the added ones that have their earlier values."""
-    found = dict(plain)
+    settings = dict(plain)
     for later in range(DIGESTS + 1, FORMAT + 1):
         added = SETTINGS.get(later, {})
-        found = map_specs(_without(added.get("config", {}), found), partial(_component_without, added))
-    return found
+        settings = map_specs(_without(added.get("config", {}), settings), partial(_component_without, added))
+    return settings
 
 
 def _component_without(added: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]) -> dict[str, Any]:
@@ -113,13 +113,13 @@ def _without(earlier: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, 
 
 def map_specs(raw: Mapping[str, Any], change: Change) -> dict[str, Any]:
     """Return settings in which each component that is a table is changed, also those inside other components."""
-    found = {key: _change(_KINDS[key], value, change) if key in _KINDS else value for key, value in raw.items()}
+    settings = {key: _change(_KINDS[key], value, change) if key in _KINDS else value for key, value in raw.items()}
     if isinstance(chain := raw.get("screen"), list | tuple):
         kinds = ["pre-screen"] * (len(chain) - 1) + ["screen"]
-        found["screen"] = [_change(kind, spec, change) for kind, spec in zip(kinds, chain, strict=False)]
+        settings["screen"] = [_change(kind, spec, change) for kind, spec in zip(kinds, chain, strict=False)]
     if isinstance(groups := raw.get("byzantine"), list | tuple):
-        found["byzantine"] = [map_specs(group, change) if isinstance(group, Mapping) else group for group in groups]
-    return found
+        settings["byzantine"] = [map_specs(group, change) if isinstance(group, Mapping) else group for group in groups]
+    return settings
 
 
 def _change(kind: str, spec: Any, change: Change) -> Any:

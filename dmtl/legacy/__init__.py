@@ -36,14 +36,14 @@ def warn(former: str, successor: str) -> None:
     frame = sys._getframe()
     while frame.f_back and str(frame.f_globals.get("__name__")).partition(".")[0] in _INSIDE:
         frame = frame.f_back
-    place = frame.f_globals
+    namespace = frame.f_globals
     warnings.warn_explicit(
         f"{former} is deprecated. Use {successor}.",
         FormerInterfaceWarning,
         frame.f_code.co_filename,
         frame.f_lineno,
-        str(place.get("__name__")),
-        place.setdefault("__warningregistry__", {}),
+        str(namespace.get("__name__")),
+        namespace.setdefault("__warningregistry__", {}),
     )
 
 

@@ -109,26 +109,26 @@ _FORMER: Mapping[str, tuple[_Former, ...]] = {
 _BASES: Mapping[str, Any] = {"algorithm": Algorithm, "attack": Attack, "compressor": Compressor}
 
 
-def adopted_class(kind: str, found: Any) -> Any:
+def adopted_class(kind: str, given_class: Any) -> Any:
     """Return a subclass with the successors of a class's former members; the class itself if it has none."""
-    adapter, warnings = _adapter(kind, found)
+    adapter, warnings = _adapter(kind, given_class)
     for former, successor in warnings:
         warn(former, successor)
     return adapter
 
 
-def adopted_object(kind: str, found: Any) -> Any:
+def adopted_object(kind: str, component: Any) -> Any:
     """Return a component without a base class as an object with the same attributes that has one."""
-    if isinstance(found, _BASES[kind]):
-        return found
-    warn(f"{type(found).__name__} as an object without a base class", f"dmtl.core.types.{_BASES[kind].__name__}")
-    cls = _based(adopted_class(kind, type(found)), _BASES[kind])
+    if isinstance(component, _BASES[kind]):
+        return component
+    warn(f"{type(component).__name__} as an object without a base class", f"dmtl.core.types.{_BASES[kind].__name__}")
+    cls = _based(adopted_class(kind, type(component)), _BASES[kind])
     twin: Any = object.__new__(cls)
-    for name, member in inspect.getmembers_static(type(found), inspect.ismemberdescriptor):
-        if hasattr(found, name):
-            member.__set__(twin, getattr(found, name))
-    if hasattr(found, "__dict__"):
-        object.__setattr__(twin, "__dict__", vars(found))
+    for name, member in inspect.getmembers_static(type(component), inspect.ismemberdescriptor):
+        if hasattr(component, name):
+            member.__set__(twin, getattr(component, name))
+    if hasattr(component, "__dict__"):
+        object.__setattr__(twin, "__dict__", vars(component))
     return twin
 
 
@@ -138,25 +138,25 @@ def _based(cls: type[Any], base: type[Any]) -> type[Any]:
 
 
 @cache
-def _adapter(kind: str, found: type[Any]) -> tuple[type[Any], list[tuple[str, str]]]:
+def _adapter(kind: str, given_class: type[Any]) -> tuple[type[Any], list[tuple[str, str]]]:
     """Return the adapted class and what to warn of; cached, since dataclasses of two classes are never equal."""
     members: dict[str, Any] = {}
     bases, warnings = [], []
     for former in _FORMER.get(kind, ()):
-        offered = all(_defines(found, name, count) for name, count in former.members.items())
-        if offered and not any(_own(found, name) for name in former.successors):
+        offered = all(_defines(given_class, name, count) for name, count in former.members.items())
+        if offered and not any(_own(given_class, name) for name in former.successors):
             members |= former.successors
             bases += [former.base()] if former.base else []
             inherited = f", in a subclass of {bases[-1].__name__}" if former.base else ""
             first, *_ = former.members
-            warnings.append((f"{found.__name__}.{first}", " and ".join(former.successors) + inherited))
-    if kind == "attack" and _defines(found, "informed", 1) and not issubclass(found, _omniscient()):
-        members["informed"] = lambda self, known: adopted_object(kind, found.informed(self, known))
+            warnings.append((f"{given_class.__name__}.{first}", " and ".join(former.successors) + inherited))
+    if kind == "attack" and _defines(given_class, "informed", 1) and not issubclass(given_class, _omniscient()):
+        members["informed"] = lambda self, known: adopted_object(kind, given_class.informed(self, known))
         bases.append(_omniscient())
-        warnings.append((f"{found.__name__}.informed without a base class", "a subclass of Omniscient"))
-    if kind == "task" and not issubclass(found, TaskSettings):
-        members["build"] = _adopting(inspect.getattr_static(found, "build"))
-    return _subclass(found, bases, members) if members else found, warnings
+        warnings.append((f"{given_class.__name__}.informed without a base class", "a subclass of Omniscient"))
+    if kind == "task" and not issubclass(given_class, TaskSettings):
+        members["build"] = _adopting(inspect.getattr_static(given_class, "build"))
+    return _subclass(given_class, bases, members) if members else given_class, warnings
 
 
 def _adopting(build: Any) -> Callable[..., Any]:

@@ -48,11 +48,11 @@ _restored: set[str] = set()
 
 def restore() -> None:
     """Give the loaded classes their former members."""
-    for place in RENAMED.keys() - _restored:
-        path, _, name = place.partition(":")
+    for import_path in RENAMED.keys() - _restored:
+        path, _, name = import_path.partition(":")
         if cls := getattr(sys.modules.get(f"dmtl.{path}"), name, None):
-            _restored.add(place)
-            for former, successor in RENAMED[place].items():
+            _restored.add(import_path)
+            for former, successor in RENAMED[import_path].items():
                 setattr(cls, former, alias(f"{name}.{former}", f"{name}.{successor}", attrgetter(successor)))
             if name in _MORE:
                 _MORE[name](cls)

@@ -31,9 +31,9 @@ def model_files(folder: Path, rank: int | None = None) -> Mapping[int, bytes]:
     stored = read_config(folder)
     if not stored or format_of(stored) != 1 or stored.get("shift"):
         return {}
-    places = members(folder)
-    ranks = range(min(stored.get("ranks", 0), 10 * len(places))) if rank is None else (rank,)
-    ended = {one: places[name] for one in ranks if (name := f"rank-{one:04d}.npz") in places}
+    files = members(folder)
+    ranks = range(min(stored.get("ranks", 0), 10 * len(files))) if rank is None else (rank,)
+    ended = {one: files[name] for one in ranks if (name := f"rank-{one:04d}.npz") in files}
     if not ended:
         return {}
     needs = f"{folder} has format 1, whose models need the data of the run for the scale of their features"

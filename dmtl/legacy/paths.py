@@ -257,8 +257,8 @@ class _Finder:
         module = import_module(f"dmtl.{present(former)}")
         if former != "runtime.estimators" and "._" not in former:  # pickles name these, and no user can change that
             warn(f"the module dmtl.{former}", getattr(module, "SUCCESSOR", module.__name__))
-        for name, place in NAMES.get(former, {}).items():
-            home, _, attribute = place.partition(":")
+        for name, import_path in NAMES.get(former, {}).items():
+            home, _, attribute = import_path.partition(":")
             vars(module).setdefault(name, getattr(import_module(f"dmtl.{present(home)}"), attribute))
         restore()
         sys.modules[placeholder.__name__] = module

@@ -43,24 +43,24 @@ ABILITIES: Mapping[str, Mapping[str, Any]] = {
 """ability -> member -> its type, or the number of its arguments; those without a class in ``core.task`` are Task's"""
 
 
-def adopted_task(found: Any) -> Any:
+def adopted_task(task: Any) -> Any:
     """Return a plain task as one that declares its abilities; anything else as it is."""
-    if isinstance(found, Task) or not all(hasattr(found, name) for name in ("dim", "loss", "grad", "evaluate")):
-        return found
+    if isinstance(task, Task) or not all(hasattr(task, name) for name in ("dim", "loss", "grad", "evaluate")):
+        return task
     abilities = tuple(
         ability
         for ability, members in ABILITIES.items()
-        if all(_has_form(getattr(found, name, None), form) for name, form in members.items())
+        if all(_has_form(getattr(task, name, None), form) for name, form in members.items())
     )
     if not abilities:
-        return found
+        return task
     adapter = _adapter(abilities)
     bases = [base.__name__ for base in adapter.__bases__[1:]] or ["Task"]
     warn(
-        f"offering {', '.join(_members(abilities))} without a base class, as {type(found).__name__} does,",
+        f"offering {', '.join(_members(abilities))} without a base class, as {type(task).__name__} does,",
         f"{' and '.join(bases)} of dmtl.core.task",
     )
-    return adapter(found)
+    return adapter(task)
 
 
 def _has_form(member: Any, form: Any) -> bool:

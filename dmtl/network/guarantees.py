@@ -127,14 +127,14 @@ class HonestGraph:
             return Finding("impossible", f"needs {least} neighbours, and some honest rank has {worst}")
         if reason := self.hopeless():
             return Finding("impossible", reason)
-        found: Finding | None = screen.agreement(self)
-        if found and found.word == "guaranteed":
-            return found if self.static else Finding("possible", f"{found.why}, if all these links worked at once")
-        if not (found and found.word == "impossible") and self.central is not None:
+        finding: Finding | None = screen.agreement(self)
+        if finding and finding.word == "guaranteed":
+            return finding if self.static else Finding("possible", f"{finding.why}, if all these links worked at once")
+        if not (finding and finding.word == "impossible") and self.central is not None:
             worse = screen.agreement(self.central)
             if worse and worse.word == "impossible":
                 return Finding(worse.word, f"{worse.why}, if the {self.b} ranks with the most receivers are Byzantine")
-        return found
+        return finding
 
     def hopeless(self) -> str:
         """Return why no rule at all can guarantee consensus; empty if there is no such reason.

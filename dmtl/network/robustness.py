@@ -123,8 +123,8 @@ def _directed_connectivity(links: Links) -> int:
         for other in range(len(links)):
             for one, two in ((rank, other), (other, rank)):
                 if one != two and not graph.has_edge(one, two):
-                    found = local_node_connectivity(graph, one, two, auxiliary=ways, residual=residual, cutoff=fewest)
-                    fewest = min(fewest, int(found))
+                    paths = local_node_connectivity(graph, one, two, auxiliary=ways, residual=residual, cutoff=fewest)
+                    fewest = min(fewest, int(paths))
         rank += 1
     return fewest
 

@@ -83,8 +83,8 @@ class Topology:
             return {"directed": given.directed, "multigraph": False, "graph": {}, "nodes": nodes, "edges": edges}
         from networkx import node_link_data
 
-        found: dict[str, Any] = node_link_data(given, edges="edges")
-        return found
+        content: dict[str, Any] = node_link_data(given, edges="edges")
+        return content
 
     @property
     def text(self) -> str:
@@ -202,11 +202,11 @@ def _mixing(graph: Graph, matrix: Matrix) -> Mixing:
     worst = float(np.abs(matrix.sum(axis=1) - 1.0).max())
     if not worst < 1e-9:
         raise ConfigError(f"a row of the weights misses 1 by {worst:.3g}. Divide each row by its sum.")
-    found = Mixing(links, matrix[links.target, links.source], matrix.diagonal().copy())
-    if len(stray := np.argwhere(matrix != found.dense())):
+    mixing = Mixing(links, matrix[links.target, links.source], matrix.diagonal().copy())
+    if len(stray := np.argwhere(matrix != mixing.dense())):
         i, j = stray[0].tolist()
         raise ConfigError(f"rank {i} gives weight to rank {j}, but there is no link {j} -> {i}. Add it or put 0.")
-    return found
+    return mixing
 
 
 def _neighbours(links: Links, rank: int) -> tuple[int, ...]:

@@ -112,8 +112,8 @@ class Mixing(NamedTuple):
     def row(self, rank: int) -> Vec:
         """Return (1 + k,) the weights that a rank gives, to itself first and then to its sources."""
         start, end = self.links.start[rank : rank + 2]
-        found: Vec = np.concatenate((self.own[rank : rank + 1], self.values[start:end]))
-        return found
+        weights: Vec = np.concatenate((self.own[rank : rank + 1], self.values[start:end]))
+        return weights
 
     def given(self, rank: int, others: Sequence[int]) -> Vec:
         """Return (m,) the weights that a rank gives to m ``others``; 0 where it has no link."""

@@ -19,15 +19,15 @@ def without_outliers(
     the same distance lose equal shares of themselves, together one row.
     """
     share = np.ones(len(weights))
-    places = float(f)
-    while places > 0:
+    remaining = float(f)
+    while remaining > 0:
         p = weights * share / (weights @ share)
         far = np.where(share > 0, distances @ p - p @ distances @ p / 2, -np.inf)[first:]
         farthest = first + np.flatnonzero(far >= far.max() - SLACK * abs(far.max()))
         there = share[farthest].sum()
-        gone = min(places, 1.0, there)
+        gone = min(remaining, 1.0, there)
         share[farthest] *= 1 - gone / there
-        places = places - gone if gone < places - SLACK else 0.0
+        remaining = remaining - gone if gone < remaining - SLACK else 0.0
     return share
 
 

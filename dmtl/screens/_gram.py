@@ -81,27 +81,27 @@ def squares(rows: Mat) -> NDArray[np.float64]:
     probe = rows[:, :_PROBE]
     costly = probe.shape != rows.shape and not compiled.adds(rows, pairs=True)  # a compiled loop centres for nothing
     plain = costly and not _squares_of(gram(probe, plain=True))[1].any()
-    found, faint = _squares_of(gram(rows, plain=plain))
+    squared, faint = _squares_of(gram(rows, plain=plain))
     while faint.any():
         centre = int(np.argmax(np.count_nonzero(faint, axis=1)))
         which = np.concatenate(([centre], np.flatnonzero(faint[centre])))
         block = np.ix_(which, which)
         again, still = _squares_of(gram(rows, which))
-        found[block] = np.where(faint[block], again, found[block])
+        squared[block] = np.where(faint[block], again, squared[block])
         still[0] = still[:, 0] = False  # a distance from the centre itself loses nothing
         faint[block] &= still
-    return found
+    return squared
 
 
 def _squares_of(product: NDArray[np.float64]) -> tuple[NDArray[np.float64], NDArray[np.bool_]]:
     """Return the squared distances (n, n) for inner products, and which of them have lost too many digits."""
     norms = np.diagonal(product)
     longest = norms[:, None] + norms
-    found = np.maximum(longest - 2 * product, 0.0)
-    np.fill_diagonal(found, 0.0)
-    faint = found < _FAINT * longest
+    squared = np.maximum(longest - 2 * product, 0.0)
+    np.fill_diagonal(squared, 0.0)
+    faint = squared < _FAINT * longest
     np.fill_diagonal(faint, False)
-    return found, faint
+    return squared, faint
 
 
 def smallest(scores: NDArray[np.float64], count: int) -> NDArray[np.float64]:
@@ -109,8 +109,8 @@ def smallest(scores: NDArray[np.float64], count: int) -> NDArray[np.float64]:
     limit = np.sort(scores, axis=-1)[..., count - 1 : count]
     inside = scores < limit * (1 - SLACK)
     at = ~inside & (scores <= limit * (1 + SLACK))
-    places = count - inside.sum(axis=-1, keepdims=True)
-    shares: NDArray[np.float64] = inside + at * (places / at.sum(axis=-1, keepdims=True))
+    remaining = count - inside.sum(axis=-1, keepdims=True)
+    shares: NDArray[np.float64] = inside + at * (remaining / at.sum(axis=-1, keepdims=True))
     return shares
 
 

@@ -21,15 +21,15 @@ Judge = Callable[[Mat], Mat]
 
 def losses(rows: Mat, task: Task, view: View, held_out: bool) -> NDArray[np.float64]:
     """Return the mean losses (m,) of ``rows`` (m, d) on held-out rows, or on this round's training rows; never NaN."""
-    found: NDArray[np.float64]
+    mean_losses: NDArray[np.float64]
     with np.errstate(all="ignore"):  # a malicious model may overflow
         if held_out:
             each = task.held_out_losses(rows)
-            found = each.mean(axis=1, dtype=np.float64) if each.size else np.full(len(rows), np.inf)
+            mean_losses = each.mean(axis=1, dtype=np.float64) if each.size else np.full(len(rows), np.inf)
         else:
-            found = np.array([task.loss(row, view.batch()) for row in rows], np.float64)
-    found[np.isnan(found)] = np.inf
-    return found
+            mean_losses = np.array([task.loss(row, view.batch()) for row in rows], np.float64)
+    mean_losses[np.isnan(mean_losses)] = np.inf
+    return mean_losses
 
 
 def gains(
@@ -40,7 +40,7 @@ def gains(
     The step is clipped at ``radius`` and changes only the parameters in ``block``. Also returns the mean loss at the
     centre.
     """
-    together, found = max(1, _BLOCK // len(centre)), []
+    together, blocks = max(1, _BLOCK // len(centre)), []
     for start in range(0, max(1, len(which)), together):
         some = which[start : start + together]
         models = np.repeat(centre[None], 1 + len(some), axis=0)
@@ -48,8 +48,8 @@ def gains(
         half = clip_shares(distances(models), radius) / 2
         models[1:] = centre + half[:, None].astype(centre.dtype) * (models[1:] - centre)
         loss = judge(models)
-        found.append(loss[0] - loss[1:])
-    return np.concatenate(found), float(loss[0].mean()) if loss.size else 0.0
+        blocks.append(loss[0] - loss[1:])
+    return np.concatenate(blocks), float(loss[0].mean()) if loss.size else 0.0
 
 
 def lower_mean(gain: Mat, errors: float) -> NDArray[np.float64]:

@@ -58,10 +58,10 @@ def _by_network(
     plan = program(len(rows), first, ranks, summed)
     scratch = np.empty((plan.scratch, tile_width(rows)), rows.dtype, like=rows)
     for tile in cuts:
-        places = [*rows[:, tile], *scratch[:, : tile.stop - tile.start]]
+        buffers = [*rows[:, tile], *scratch[:, : tile.stop - tile.start]]
         for operation, left, right, result in plan.steps:
-            operation(places[left], places[right], out=places[result])
-        yield tile, [places[place] for place in plan.results]
+            operation(buffers[left], buffers[right], out=buffers[result])
+        yield tile, [buffers[slot] for slot in plan.results]
 
 
 def _by_sort(
@@ -69,13 +69,13 @@ def _by_sort(
 ) -> Iterator[tuple[slice, list[Vec]]]:
     for tile in cuts:
         lines = np.sort(rows[first:, tile], axis=0)
-        found: list[Vec] = [lines[rank] for rank in ranks]
+        statistics: list[Vec] = [lines[rank] for rank in ranks]
         if summed:
             total: Vec = np.add.reduce(lines[summed.start : summed.stop], axis=0)
             for row in rows[:first, tile]:
                 total += row
-            found.append(total)
-        yield tile, found
+            statistics.append(total)
+        yield tile, statistics
 
 
 def middle_mean(rows: Mat, low: int, high: int, trimmed: bool) -> Mixed:
@@ -86,9 +86,9 @@ def middle_mean(rows: Mat, low: int, high: int, trimmed: bool) -> Mixed:
     """
     first, summed = (1, range(low, high + 1)) if trimmed else (0, range(0))
     if compiled.fits(rows) and len(rows) - first >= 2:
-        found = compiled.ordered(rows, program(len(rows), first, (low, high), summed), 1 + len(summed))
-        if found is not None:
-            return Mixed(*found, (), codes(found[1], Status.EXTREME))
+        compiled_result = compiled.ordered(rows, program(len(rows), first, (low, high), summed), 1 + len(summed))
+        if compiled_result is not None:
+            return Mixed(*compiled_result, (), codes(compiled_result[1], Status.EXTREME))
     value, tally = np.empty(rows.shape[1], rows.dtype, like=rows), Tally(rows)
     for tile, (lowest, highest, *total) in ordered_tiles(rows, (low, high), summed, first):
         if trimmed:
@@ -101,11 +101,11 @@ def middle_mean(rows: Mat, low: int, high: int, trimmed: bool) -> Mixed:
 
 def ordered(rows: Mat, low: int, high: int) -> list[Vec]:
     """Return the order statistics low .. high - 1 of each column of ``rows`` (m, d), as new vectors (d,)."""
-    found = np.empty((high - low, rows.shape[1]), rows.dtype, like=rows)
+    statistics = np.empty((high - low, rows.shape[1]), rows.dtype, like=rows)
     for tile, lines in ordered_tiles(rows, tuple(range(low, high))):
-        for line, values in zip(found, lines, strict=True):
+        for line, values in zip(statistics, lines, strict=True):
             line[tile] = values
-    return list(found)
+    return list(statistics)
 
 
 class Tally:

@@ -106,11 +106,11 @@ def squared_lengths(rows: Mat, centre: Vec) -> NDArray[np.float64]:
 def products(rows: Mat) -> NDArray[np.float64]:
     """Return (m, m) the inner products of the differences from the first row, in float64."""
     m = len(rows)
-    total, found = np.zeros(m * (m - 1) // 2), np.zeros((m, m))
+    total, matrix = np.zeros(m * (m - 1) // 2), np.zeros((m, m))
     _products(m)(total, *map(_read_only, rows))
     lower = np.tril_indices(m - 1)
-    found[1:, 1:][lower] = found[1:, 1:].T[lower] = total
-    return found
+    matrix[1:, 1:][lower] = matrix[1:, 1:].T[lower] = total
+    return matrix
 
 
 def _read_only(row: Vec) -> Vec:
@@ -170,5 +170,5 @@ def _loop(
     ]
     names: dict[str, Any] = {"int32": np.int32, "float32": np.float32, "float64": np.float64}
     exec("\n".join(lines), names)
-    found: Callable[..., None] = _numba().njit(fastmath=set(liberties), error_model="numpy", nogil=True)(names["loop"])
-    return found
+    loop: Callable[..., None] = _numba().njit(fastmath=set(liberties), error_model="numpy", nogil=True)(names["loop"])
+    return loop

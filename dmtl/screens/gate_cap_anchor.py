@@ -204,15 +204,15 @@ class GateCapAnchor(Screen):
 
     def _gains(self, rows: Mat, near: Mask, radius: float, memory: Memory, task: Task, block: slice) -> Row | None:
         """Return the gains (k,) for the record, -1 for far vectors; None where the rows of this turn cannot judge."""
-        turn, found = _turn(memory), np.full(len(near), -1.0)
+        turn, relative = _turn(memory), np.full(len(near), -1.0)
         centre = memory.halves[turn - 1] if turn else memory.anchor
         judge = _on_half(task, 2 - turn) if turn else task.held_out_losses
         gain, level = gains(centre, rows, 1 + np.flatnonzero(near), radius, block, judge)
         if not (0 < level < np.inf and radius > 0 and gain.shape[1] > 1):
             return None
-        found[near] = np.clip(lower_mean(gain, self.margin) / level, -1.0, 1.0)
-        found[np.isnan(found)] = -1.0
-        return found
+        relative[near] = np.clip(lower_mean(gain, self.margin) / level, -1.0, 1.0)
+        relative[np.isnan(relative)] = -1.0
+        return relative
 
     def _pulls(
         self, rows: Mat, near: Mask, radius: float, memory: Memory, here: NDArray[np.int64], task: Task, block: slice

@@ -88,8 +88,8 @@ class Piped(Screen):
         for part in self.pre:
             if part.left(rows - 1) < rows - 1:
                 return None
-            if found := part.bound(rows - 1, byzantine):
-                near = Bound(spread * found.factor, found.length)
+            if part_bound := part.bound(rows - 1, byzantine):
+                near = Bound(spread * part_bound.factor, part_bound.length)
             elif near:
                 near = Bound(*(part.spread(rows) * number for number in near))
             spread *= part.spread(rows)

@@ -200,15 +200,15 @@ def _draw_places(table: Table, width: float) -> Figure:
     groups = [
         (first, last)
         for first in range(len(means))
-        for last in [max(place for place in range(len(means)) if means[place] - means[first] < ranking.critical)]
+        for last in [max(index for index in range(len(means)) if means[index] - means[first] < ranking.critical)]
         if last > first and (first == 0 or means[last] - means[first - 1] >= ranking.critical)
     ]
     figure = new_figure(width, 0.6 + 0.2 * len(names) + 0.08 * len(groups))
     axes = figure.add_subplot()
-    for place, (name, mean) in enumerate(zip(names, means, strict=True)):
-        axes.plot([mean, mean], [0, place + 1], color="0.7", linewidth=0.8, zorder=1)
-        axes.plot(mean, place + 1, "o", color="black", markersize=3)
-        axes.annotate(f" {literal(name)} {mean:.2f}", (mean, place + 1), va="center", fontsize=7)
+    for index, (name, mean) in enumerate(zip(names, means, strict=True)):
+        axes.plot([mean, mean], [0, index + 1], color="0.7", linewidth=0.8, zorder=1)
+        axes.plot(mean, index + 1, "o", color="black", markersize=3)
+        axes.annotate(f" {literal(name)} {mean:.2f}", (mean, index + 1), va="center", fontsize=7)
     for above, (first, last) in enumerate(groups):
         axes.plot([means[first], means[last]], [-0.5 - 0.5 * above] * 2, color="black", linewidth=2.5)
     axes.set(xlabel=f"mean place by {literal(table.layout.metric)}", yticks=[], xlim=(0.8, len(names) + 1.5))

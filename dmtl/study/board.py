@@ -126,9 +126,9 @@ class Board(ABC):
         return sorted(made, key=lambda each: (each.place.mean, each.screen))
 
     def _score(self, errors: Errors, row: str, setting: str) -> Score:
-        found = {key[2]: self.figures(errors, key) for key in errors if key[:2] == (row, setting) and key[2] != NONE}
-        if not found:
+        scores = {key[2]: self.figures(errors, key) for key in errors if key[:2] == (row, setting) and key[2] != NONE}
+        if not scores:
             raise ConfigError(f"{row!r} has no results for {setting!r}.")
-        means = {attack: float(np.mean(each)) for attack, each in found.items()}
+        means = {attack: float(np.mean(each)) for attack, each in scores.items()}
         attack = (min if self.larger_is_better else max)(means, key=means.__getitem__)
-        return Score(interval(found[attack]), attack, float(np.mean([*means.values()])))
+        return Score(interval(scores[attack]), attack, float(np.mean([*means.values()])))

@@ -65,19 +65,19 @@ def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[s
 
     A comma ends a value, unless what follows is a further setting of the same component. ``option`` is named in errors.
     """
-    found: dict[str, list[str]] = {}
+    by_key: dict[str, list[str]] = {}
     for text in texts:
         key, equals, values = text.partition("=")
         if not (equals and values):
             raise ConfigError(f"{option} {text!r} has no values. Write {option} algorithm=local,laplacian.")
-        parts = found.setdefault(_named(key.strip()), [])
+        parts = by_key.setdefault(_named(key.strip()), [])
         for part in values.split(","):
             head, assigned, _ = part.partition("=")
             if parts and assigned and ":" not in head:
                 parts[-1] += f",{part}"
             else:
                 parts.append(part.strip())
-    return found
+    return by_key
 
 
 def combinations(study: Study) -> Iterator[dict[str, Any]]:

@@ -25,7 +25,7 @@ def write_page(results: Sequence[Result], over: Mapping[str, Sequence[str]], pat
     from scipy.stats import t
 
     names = sorted(measured(results), key=lambda name: (METRICS.index(name) if name in METRICS else 9, name))
-    found = [
+    entries = [
         {
             "seed": result.seed,
             "over": result.settings,
@@ -34,7 +34,7 @@ def write_page(results: Sequence[Result], over: Mapping[str, Sequence[str]], pat
         for result in results
     ]
     quantiles = t.ppf((1 + LEVEL) / 2, np.arange(1, MOST_SEEDS)).tolist()
-    data = json.dumps(json_value({"over": over, "runs": found, "metrics": names, "quantiles": quantiles}))
+    data = json.dumps(json_value({"over": over, "runs": entries, "metrics": names, "quantiles": quantiles}))
     # A value such as </script> must not end the data.
     text = TEMPLATE.read_text(encoding="utf-8").replace("DATA", data.replace("<", "\\u003c"), 1)
     with writing(path.parent):

@@ -61,12 +61,12 @@ def related(name: str, seed: int, folder: str = "") -> list[Dataset]:
     source, rng = SETS[name], np.random.default_rng([seed, list(SETS).index(name)])
     x, y, task = _drawn(name, rng) if name in ("subspace", "groups") else rows_of(name, folder)
     numbers, counts = np.unique(task, return_counts=True)
-    found = []
+    datasets = []
     for number in rng.permutation(numbers[counts >= source.least])[:TASKS]:
         rows = rng.permutation(np.flatnonzero(task == number))
         train, test = rows[: source.rows], rows[source.rows : source.rows + TESTED]
-        found.append(Dataset(x[train], y[train], x[:0], y[:0], x[test], y[test], source.classes))
-    return on_common_scale(found)
+        datasets.append(Dataset(x[train], y[train], x[:0], y[:0], x[test], y[test], source.classes))
+    return on_common_scale(datasets)
 
 
 def on_common_scale(tasks: list[Dataset]) -> list[Dataset]:

@@ -74,22 +74,22 @@ def key_of(raw: Mapping[str, Any]) -> str:
     from dmtl.experiment.user_code import files
 
     config = load(raw)
-    found = hashlib.sha256(digest(config).encode())
+    hasher = hashlib.sha256(digest(config).encode())
     named = [spec.get("path") for spec in (config.data, config.topology, config.time_varying or {})]
     for path in [*filter(None, named), *files(msgspec.to_builtins(config))]:
-        found.update(_content(str(Path(path).expanduser())))
-    return found.hexdigest()
+        hasher.update(_content(str(Path(path).expanduser())))
+    return hasher.hexdigest()
 
 
 @cache
 def _content(path: str) -> bytes:
     """Return a digest of a file, or of all files in a folder."""
-    place, found = Path(path), hashlib.sha256()
-    for file in sorted(place.rglob("*")) if place.is_dir() else [place]:
+    file_path, hasher = Path(path), hashlib.sha256()
+    for file in sorted(file_path.rglob("*")) if file_path.is_dir() else [file_path]:
         if file.is_file():
             with file.open("rb") as opened:
-                found.update(hashlib.file_digest(opened, "sha256").digest())
-    return found.digest()
+                hasher.update(hashlib.file_digest(opened, "sha256").digest())
+    return hasher.digest()
 
 
 def run_once(key: str, raw: Mapping[str, Any]) -> Done:
@@ -127,8 +127,8 @@ def run_on_mpi(key: str, raw: Mapping[str, Any]) -> Done:
     from dmtl.runtime.mpi.local_job import command, environment
 
     config = load(raw)
-    with TemporaryDirectory(prefix="dmtl-") as place:
-        settings, out = Path(place, "settings.toml"), Path(place, "run")
+    with TemporaryDirectory(prefix="dmtl-") as folder:
+        settings, out = Path(folder, "settings.toml"), Path(folder, "run")
         settings.write_text(to_toml(config), encoding="utf-8")
         arguments = ["-m", "dmtl", "run", "--config", str(settings), "--trust-code", "--out", str(out)]
         job = command(config.ranks or plan(config).topology.size, arguments)
@@ -162,8 +162,8 @@ def _after(lines: Sequence[str], start: str) -> list[str]:
 def estimate(todo: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:
     """Return the seconds that all runs will take, and the bytes of each worker, from a few of them."""
     few = dict(list(todo.items())[:: max(1, len(todo) // (3 * jobs))])
-    found = [done.rows[0] for done in _computed(few, jobs, partial(_measured, run))]
-    return sum(each["seconds"] for each in found) / len(found) * len(todo) / jobs, max(each["peak"] for each in found)
+    costs = [done.rows[0] for done in _computed(few, jobs, partial(_measured, run))]
+    return sum(each["seconds"] for each in costs) / len(costs) * len(todo) / jobs, max(each["peak"] for each in costs)
 
 
 def _measured(run: Run, key: str, raw: Mapping[str, Any]) -> Done:
@@ -177,15 +177,15 @@ def _measured(run: Run, key: str, raw: Mapping[str, Any]) -> Done:
 
 def known(folder: Path) -> dict[str, Done]:
     """Return the runs that a folder has, from all jobs of an array; a line that was cut off does not count."""
-    found = {}
+    by_key = {}
     for file in sorted(folder.glob("runs*.jsonl")):
         for line in file.read_text(encoding="utf-8").splitlines():
             try:
                 done = Done(**json.loads(line))
             except (ValueError, TypeError):
                 continue
-            found[done.key] = done
-    return found
+            by_key[done.key] = done
+    return by_key
 
 
 def compute(

@@ -184,13 +184,13 @@ def places(table: Table) -> Places:
         raise ConfigError(f"{', '.join(missing[0])!r} has no results on {missing[1]!r}, so places cannot be compared.")
     sign = find_sign(table.layout.metric)
     means = np.array([[sign * table.cells[row, column].mean for column in table.columns] for row in table.rows])
-    found = rankdata(means, axis=0).mean(axis=1)
+    mean_places = rankdata(means, axis=0).mean(axis=1)
     count, sets = means.shape
     critical = float(
         studentized_range.ppf(LEVEL, count, np.inf) / np.sqrt(2) * np.sqrt(count * (count + 1) / (6 * sets))
     )
-    order = np.argsort(found, kind="stable")
-    return Places({", ".join(table.rows[row]): float(found[row]) for row in order}, critical)
+    order = np.argsort(mean_places, kind="stable")
+    return Places({", ".join(table.rows[row]): float(mean_places[row]) for row in order}, critical)
 
 
 def measured(results: Iterable[Result]) -> set[str]:

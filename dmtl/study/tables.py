@@ -126,9 +126,9 @@ def _markdown(table: Table) -> str:
 
 
 def _latex(table: Table) -> str:
-    def cell(found: Cell) -> str:
-        text = re.sub(r"e([+-]\d+)", lambda match: rf" \cdot 10^{{{int(match[1])}}}", _plain(found, r"\pm"))
-        return rf"$\mathbf{{{text}}}$" if found.best else f"${text}$"
+    def cell(entry: Cell) -> str:
+        text = re.sub(r"e([+-]\d+)", lambda match: rf" \cdot 10^{{{int(match[1])}}}", _plain(entry, r"\pm"))
+        return rf"$\mathbf{{{text}}}$" if entry.best else f"${text}$"
 
     head, *rows = _lines(table, cell, texts.latex)
     columns = "l" * len(table.layout.rows) + "r" * len(table.columns)

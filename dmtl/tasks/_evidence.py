@@ -99,8 +99,8 @@ class _Features(NamedTuple):
         if x.shape[1] <= x.shape[0]:
             return gram(x, weights) - weights.sum() * np.outer(centre, centre)
         along = x @ centre
-        found: Mat = gram(x.T, np.ones(x.shape[1])) - along - along[:, None] + centre @ centre
-        return found * np.outer(root, root)
+        centred: Mat = gram(x.T, np.ones(x.shape[1])) - along - along[:, None] + centre @ centre
+        return centred * np.outer(root, root)
 
     def transposed(self, r: Vec) -> Vec:
         """Return Z'r (p,), Z the centred rows."""

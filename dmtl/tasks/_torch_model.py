@@ -36,13 +36,13 @@ def threads(count: int) -> None:
     _torch().set_num_threads(count)
 
 
-def device_of(name: str, place: int = 0) -> str:
-    """Return 'cpu', 'cuda:0' .. for the ``place``-th rank of a machine; raise ConfigError if there is no such GPU."""
+def device_of(name: str, local_rank: int = 0) -> str:
+    """Return 'cpu', 'cuda:0' .. for a rank by its number on its machine; raise ConfigError if that GPU is missing."""
     cuda = _torch().cuda
     count = cuda.device_count() if cuda.is_available() else 0
     if name == "cpu" or (name == "auto" and not count):
         return "cpu"
-    wanted = place % max(count, 1) if name in ("auto", "cuda") else int(name.removeprefix("cuda:"))
+    wanted = local_rank % max(count, 1) if name in ("auto", "cuda") else int(name.removeprefix("cuda:"))
     if wanted >= count:
         raise ConfigError(f"'torch' has device={name}, and the number of GPUs that PyTorch sees is {count}. Use cpu.")
     return f"cuda:{wanted}"
@@ -156,19 +156,19 @@ class TorchModel:
         depth = 1
         while len({tuple(name[:depth]) for name in names}) == 1 and all(len(name) > depth + 1 for name in names):
             depth += 1
-        found: dict[str, Layer] = {}
+        by_name: dict[str, Layer] = {}
         at = 0
         for name, each in zip(names, self.trainable.values(), strict=True):
             key = ".".join(name[:depth])
-            before = found.get(key)
+            before = by_name.get(key)
             first, at = before.where.start if before else at, at + each.numel()
-            found[key] = Layer(slice(first, at), (at - first,) if before else tuple(each.shape))
-        return found
+            by_name[key] = Layer(slice(first, at), (at - first,) if before else tuple(each.shape))
+        return by_name
 
     def start(self, seed: int) -> Vec:
         """Return the module's own initial parameters, (d,)."""
-        found: Vec = np.concatenate([each.detach().numpy().ravel() for each in _trainable(self._new(seed)).values()])
-        return found
+        model: Vec = np.concatenate([each.detach().numpy().ravel() for each in _trainable(self._new(seed)).values()])
+        return model
 
     def rows(self, x: Mat, y: Vec, whole: bool) -> tuple[Tensor, Tensor]:
         """Return rows and targets on the device, in single precision; ``whole``: targets as whole numbers."""
@@ -253,11 +253,11 @@ class TorchModel:
 
     def blended(self, models: Mat, shares: Vec, x: Tensor, classes: bool) -> Tensor:
         """Return the mean output of ``models`` (m, d), with ``shares``; for classes the log of mean probabilities."""
-        found: Any = 0.0
+        blend: Any = 0.0
         for w, share in zip(models, shares, strict=True):
             outputs = self.outputs(w, x)
-            found = found + float(share) * (outputs.softmax(1) if classes and outputs.ndim == 2 else outputs)
-        return found.clamp(min=_torch().finfo(_torch().float32).tiny).log() if classes and found.ndim == 2 else found
+            blend = blend + float(share) * (outputs.softmax(1) if classes and outputs.ndim == 2 else outputs)
+        return blend.clamp(min=_torch().finfo(_torch().float32).tiny).log() if classes and blend.ndim == 2 else blend
 
     def value(self, loss: Criterion, w: Vec, x: Tensor, y: Tensor, seed: int) -> float:
         """Return the loss of some rows at ``w``, with dropout drawn from ``seed``."""
@@ -278,8 +278,8 @@ class TorchModel:
         torch = _torch()
         self._load(w)
         self._training(seed is not None)
-        found = self.flat * l2
-        for each, part in zip(self.trainable.values(), self._views(found), strict=True):
+        total = self.flat * l2
+        for each, part in zip(self.trainable.values(), self._views(total), strict=True):
             each.grad = part
         with self._drawing(seed), self._exact(), self._mixed():
             outputs = self._forward(x)
@@ -290,7 +290,7 @@ class TorchModel:
             value.backward()
         for each in self.trainable.values():
             each.grad = None
-        gradient: Vec = found.cpu().numpy()
+        gradient: Vec = total.cpu().numpy()
         return gradient.astype(w.dtype, copy=False)
 
     def _forward(self, x: Tensor) -> Tensor:

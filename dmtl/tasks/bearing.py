@@ -81,8 +81,8 @@ class BearingTask(RowTask, Smooth):
         part = draw(self.parts.train, self.settings.batch, rng)
         u, x = part.x[:, :2], part.x[:, 2:]
         errors = (part.y + np.vecdot(x, u))[:, None] - u @ models.T
-        found: Vec = np.square(errors).sum(axis=0) / len(errors)
-        return found
+        mean_losses: Vec = np.square(errors).sum(axis=0) / len(errors)
+        return mean_losses
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return ``w`` minus the mean of the measured points, (2,)."""

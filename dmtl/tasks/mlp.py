@@ -96,13 +96,13 @@ class MLPTask(NetworkTask):
     @cached_property
     def layers(self) -> Mapping[str, Layer]:
         """Each layer's weights with its biases as the last row."""
-        found, at = {}, 0
+        by_name, at = {}, 0
         for number, shape in enumerate(zip(self.widths, self.widths[1:], strict=False), 1):
             end = at + (shape[0] + 1) * shape[1]
             name = "head" if number == len(self.widths) - 1 else f"hidden{number}"
-            found[name] = Layer(slice(at, end), (shape[0] + 1, shape[1]))
+            by_name[name] = Layer(slice(at, end), (shape[0] + 1, shape[1]))
             at = end
-        return found
+        return by_name
 
     @property
     def dim(self) -> int:
@@ -147,17 +147,17 @@ class MLPTask(NetworkTask):
         back = (probabilities(scores) if self.classes else scores) - part.y
         # A factor of the data's own type, or single precision would become double.
         back *= (1 / len(back) if weights is None else weights[:, None] / len(back)) * np.ones((), back.dtype)
-        found, matrices = w * self.settings.l2, self._matrices(w)
-        places = [layer.where for layer in self.layers.values()]
+        gradient, matrices = w * self.settings.l2, self._matrices(w)
+        slices = [layer.where for layer in self.layers.values()]
         for number in reversed(range(len(matrices))):
-            h, place = inputs[number], places[number]
-            end = place.stop - back.shape[1]
-            found[place.start : end] += (h.T @ back).ravel()
-            found[end : place.stop] += back.sum(axis=0)
+            h, where = inputs[number], slices[number]
+            end = where.stop - back.shape[1]
+            gradient[where.start : end] += (h.T @ back).ravel()
+            gradient[end : where.stop] += back.sum(axis=0)
             if number:
                 slope = h > 0 if self.settings.activation == "relu" else 1 - h * h
                 back = (back @ matrices[number][:-1].T) * slope
-        return found
+        return gradient
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
         scores = self._forward(part.x, w).scores
@@ -167,8 +167,8 @@ class MLPTask(NetworkTask):
         return cross_entropies(scores, part.y)
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
-        found = self._mean_prediction(part, w[None], np.ones(1))
-        return found if self.classes else found[:, 0]
+        predicted = self._mean_prediction(part, w[None], np.ones(1))
+        return predicted if self.classes else predicted[:, 0]
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         return self._blended(part, w[None], np.ones(1))

@@ -187,8 +187,8 @@ class RowTask(Windowed):
 
     def predictions(self, w: Vec) -> Mat:
         """Return what ``w`` (d,) predicts for the test rows: numbers (t,), or the share of each class (t, classes)."""
-        found, level, unit = self._predicted(self.parts.test, w), self.parts.level, self.parts.unit
-        return found if (level, unit) == (0, 1) else level + unit * found.astype(np.float64)
+        predicted, level, unit = self._predicted(self.parts.test, w), self.parts.level, self.parts.unit
+        return predicted if (level, unit) == (0, 1) else level + unit * predicted.astype(np.float64)
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
         """Return the predictions for some rows."""
@@ -253,12 +253,12 @@ class RidgeTask(RowTask, Halving):
 
     def half_grads(self, pair: Mat, rng: np.random.Generator | None = None) -> Mat:
         """Return the gradients (2, d) on half 0 at ``pair[0]`` and on half 1 at ``pair[1]``; 0 without halves."""
-        found = np.zeros_like(pair)
+        gradients = np.zeros_like(pair)
         for which, w in enumerate(pair):
             rows = self._half(which)
             if len(rows.y):
-                found[which] = self._gradient(draw(rows, self.settings.batch, rng), w, rng)
-        return found
+                gradients[which] = self._gradient(draw(rows, self.settings.batch, rng), w, rng)
+        return gradients
 
     def half_losses(self, models: Mat, which: int) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on each row of half 0 or 1."""
@@ -426,16 +426,16 @@ def _weighted_rows(weights: Vec, rows: NDArray[np.int64] | slice) -> tuple[NDArr
     given = weights[rows]
     if given.all():
         return rows, given
-    found = np.arange(len(weights))[rows][given != 0]
-    return found, weights[found] * weights.dtype.type(len(found) / len(given))
+    kept = np.arange(len(weights))[rows][given != 0]
+    return kept, weights[kept] * weights.dtype.type(len(kept) / len(given))
 
 
 def weighted_sum(shares: Vec, predictions: Sequence[Mat]) -> Mat:
     """Return the sum of ``predictions`` times ``shares`` (m,), added in the order of the models."""
-    found: Mat = np.zeros_like(predictions[0])
+    total: Mat = np.zeros_like(predictions[0])
     for share, prediction in zip(shares, predictions, strict=True):
-        found += share.astype(found.dtype) * prediction
-    return found
+        total += share.astype(total.dtype) * prediction
+    return total
 
 
 def report(parts: Parts, train_loss: float, measure: Callable[[Part], Mapping[str, float]]) -> dict[str, float]:

@@ -105,8 +105,8 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
     def curvature_on(self, w: Vec, basis: Mat) -> Mat:
         """Return B'HB (r, r); the Hessian itself, which may need gigabytes, is never formed."""
         product = self._product(w)
-        found: Mat = basis.T @ np.stack([product(column) for column in basis.T], axis=1)
-        return found + self._ridge_on(basis)
+        projected: Mat = basis.T @ np.stack([product(column) for column in basis.T], axis=1)
+        return projected + self._ridge_on(basis)
 
     def prox(self, v: Vec, rho: float) -> Vec:
         """Return argmin_w f(w) + rho/2 |w - v|^2, (d,), by Newton steps from ``v``; rho > 0."""

@@ -166,8 +166,8 @@ class TorchTask(NetworkTask):
         """Return loss, and error or squared error; means over the training rows."""
         part = self.parts.train
         outputs = self.network.outputs(w, part.x)
-        found = self._of_outputs(part, outputs)
-        return self._mean(outputs, part), found.get("error", (found.get("rmse", 0.0) * self.parts.unit) ** 2)
+        metrics = self._of_outputs(part, outputs)
+        return self._mean(outputs, part), metrics.get("error", (metrics.get("rmse", 0.0) * self.parts.unit) ** 2)
 
     def blend(self, models: Mat, shares: Vec) -> dict[str, float]:
         """Return the metrics of the mean of the predictions by ``models`` (m, d), with ``shares`` (m,).
@@ -200,8 +200,8 @@ class TorchTask(NetworkTask):
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
         outputs = self.network.outputs(w, part.x)
-        found: Mat = (outputs.softmax(1) if self.classes else outputs).cpu().numpy()
-        return found
+        predicted: Mat = (outputs.softmax(1) if self.classes else outputs).cpu().numpy()
+        return predicted
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
         return self._of_outputs(part, self.network.outputs(w, part.x))
@@ -209,13 +209,13 @@ class TorchTask(NetworkTask):
     def _of_outputs(self, part: Part, outputs: Any) -> dict[str, float]:
         """Return the metrics of the module's outputs on some rows."""
         y: Any = part.y
-        found = {}
+        metrics = {}
         if self.classes and outputs.ndim == 2:
-            found["error"] = int((outputs.argmax(1) != y).sum()) / len(y)
+            metrics["error"] = int((outputs.argmax(1) != y).sum()) / len(y)
         if not self.classes and outputs.shape == y.shape:
             square, variance = float(((outputs - y) ** 2).mean()), float(y.var(correction=0))
-            found |= {"rmse": square**0.5, **({"r2": 1 - square / variance} if variance > 0 else {})}
-        return found if self.criterion.name == "mse" else {**found, "loss": self._mean(outputs, part)}
+            metrics |= {"rmse": square**0.5, **({"r2": 1 - square / variance} if variance > 0 else {})}
+        return metrics if self.criterion.name == "mse" else {**metrics, "loss": self._mean(outputs, part)}
 
 
 def _seed(rng: np.random.Generator) -> int:

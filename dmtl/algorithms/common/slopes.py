@@ -43,12 +43,12 @@ def descent(task: Task) -> Vec:
     return -g[: task.dim - task.intercepts] / max(curvature, np.finfo(np.float64).eps)
 
 
-def stacked(found: Sequence[Vec]) -> Mat:
+def stacked(task_slopes: Sequence[Vec]) -> Mat:
     """Return the slopes of all tasks, (d - k, n); raise a ConfigError if they differ in length or are not finite."""
-    for rank, each in enumerate(found):
-        if len(each) != len(found[0]):
+    for rank, each in enumerate(task_slopes):
+        if len(each) != len(task_slopes[0]):
             raise CompatibilityError(
-                f"rank {rank} has {len(each)} parameters with a penalty and rank 0 has {len(found[0])}. "
+                f"rank {rank} has {len(each)} parameters with a penalty and rank 0 has {len(task_slopes[0])}. "
                 f"Give all ranks data with the same columns and classes."
             )
         if not np.isfinite(each).all():
@@ -56,7 +56,7 @@ def stacked(found: Sequence[Vec]) -> Mat:
                 f"a strength is relative to the gradients of all tasks, and that of rank {rank} is not finite. "
                 f"Give a number, or data of usual size."
             )
-    return np.stack(found, axis=1)
+    return np.stack(task_slopes, axis=1)
 
 
 def slopes(tasks: Iterable[Task]) -> Mat:
@@ -74,10 +74,10 @@ def in_numbers(method: P, of_all: Callable[[Callable[[Task], Vec]], Sequence[Vec
         return method
 
     def columns(function: Callable[[Task], Vec]) -> Mat:
-        found = stacked(of_all(function))
-        lengths = np.hypot.reduce(found.astype(np.float64), axis=0, initial=0.0)  # no square can overflow
+        columns = stacked(of_all(function))
+        lengths = np.hypot.reduce(columns.astype(np.float64), axis=0, initial=0.0)  # no square can overflow
         most = largest_typical(lengths.tolist())
-        return found * np.where(lengths > most, most / lengths, 1).astype(found.dtype) if robust else found
+        return columns * np.where(lengths > most, most / lengths, 1).astype(columns.dtype) if robust else columns
 
     with np.errstate(all="ignore"):
         return absolute(method, columns(slope), lambda: columns(descent))

@@ -24,8 +24,8 @@ def local_constant(schedule: Schedule | None, task: Task, x0: Vec, unit: float =
 
 def largest(constant: float, received: Vec, valid: Mask) -> float:
     """Return the maximum of ``constant`` and the neighbours' (k,): that of all ranks after ``diameter`` rounds."""
-    found: float = each(max, constant, number(received[valid].max(initial=0.0)))
-    return found
+    maximum: float = each(max, constant, number(received[valid].max(initial=0.0)))
+    return maximum
 
 
 def step(schedule: Schedule | None, round: int, constant: float) -> float:

@@ -101,8 +101,8 @@ def _leja(values: Vec) -> tuple[float, ...]:
     far = np.zeros(len(rest))
     """logarithm of the product of the distances to all in ``order``"""
     while len(rest):
-        place = int(np.argmax(np.round(far if order else rest, _DIGITS)))
-        order.append(float(rest[place]))
-        rest, far = np.delete(rest, place), np.delete(far, place)
+        index = int(np.argmax(np.round(far if order else rest, _DIGITS)))
+        order.append(float(rest[index]))
+        rest, far = np.delete(rest, index), np.delete(far, index)
         far += np.log(np.abs(rest - order[-1]))
     return tuple(order)

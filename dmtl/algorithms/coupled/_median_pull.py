@@ -285,8 +285,8 @@ def _compute_median(rows: Mat) -> Vec:
     if count > _MOST_ROWS:
         return np.asarray(np.median(rows, axis=0))
     network = program(count, 0, ((count - 1) // 2, count // 2), range(0))
-    places = [*rows, *np.empty((network.scratch, rows.shape[1]), rows.dtype)]
+    buffers = [*rows, *np.empty((network.scratch, rows.shape[1]), rows.dtype)]
     for operation, left, right, result in network.steps:
-        operation(places[left], places[right], out=places[result])
+        operation(buffers[left], buffers[right], out=buffers[result])
     low, high = network.results
-    return np.asarray((places[low] + places[high]) / 2)
+    return np.asarray((buffers[low] + buffers[high]) / 2)

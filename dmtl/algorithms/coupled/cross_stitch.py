@@ -89,13 +89,13 @@ class CrossStitch(Algorithm[State]):
         """Mix, take a gradient step, and update the weights by the same gradient."""
         trust = np.append(1.0, np.where(inbox.valid, mix.trust(), 0))
         used = np.flatnonzero(trust)
-        u, places = inbox.rows[0][used], _places(task)
+        u, slices = inbox.rows[0][used], _places(task)
         weights = softmax(state.logits[:, used]) * trust[used]
         weights /= weights.sum(axis=1, keepdims=True)
-        x = np.concatenate([share @ u[:, place] for share, place in zip(weights, places, strict=True)])
+        x = np.concatenate([share @ u[:, layer] for share, layer in zip(weights, slices, strict=True)])
         x = x.astype(state.x.dtype)
         g, mu, logits = task.grad(x, view.batch(1)), self._mu(task, view, 1), state.logits.copy()
-        slopes = np.array([(u[:, place] - x[place]) @ g[place] for place in places], np.float64, like=x)
+        slopes = np.array([(u[:, layer] - x[layer]) @ g[layer] for layer in slices], np.float64, like=x)
         logits[:, used] -= self.rate * mu * weights * slopes
         return State(x, x - mu * g, logits)
 

@@ -96,8 +96,8 @@ class ManyTaskHierarchy(Algorithm[State]):
 
     def _earlier(self, view: View) -> Mask:
         """Return which neighbours precede this rank, (k,)."""
-        place = _place(str(self.order), view.rank)
-        return np.array([_place(str(self.order), source) < place for source in view.sources], np.bool_)
+        position = _place(str(self.order), view.rank)
+        return np.array([_place(str(self.order), source) < position for source in view.sources], np.bool_)
 
 
 def _equal_weights(received: Mask, x: Vec) -> Vec:

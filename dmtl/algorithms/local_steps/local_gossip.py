@@ -113,10 +113,10 @@ class Nesterov(Outer[Velocity]):
             drift = self.corrected * (memory.drift + inner.end - mean[0]) if self.corrected else memory.drift
             return x, Velocity(v, squares, x if len(memory.common) else memory.common, drift)
         here = self._part(inner)
-        found = [vector[: here.stop - here.start] for vector in mean]
-        moved, v = self._moved(before[here], memory.v[here], found[0])
+        means = [vector[: here.stop - here.start] for vector in mean]
+        moved, v = self._moved(before[here], memory.v[here], means[0])
         if self.adapts:
-            squares = _replaced(inner.squares, here, np.maximum(found[1], LEAST * inner.squares[here]))
+            squares = _replaced(inner.squares, here, np.maximum(means[1], LEAST * inner.squares[here]))
         after = Velocity(_replaced(memory.v, here, v), squares, _replaced(before, here, moved), memory.drift)
         return _replaced(inner.end, here, moved), after
 
@@ -140,15 +140,15 @@ class Nesterov(Outer[Velocity]):
 
     def _part(self, inner: Inner) -> slice:
         """Return the parameters whose turn it is."""
-        place, dim = inner.round % self.parts, len(inner.end)
-        return slice(place * dim // self.parts, (place + 1) * dim // self.parts)
+        part, dim = inner.round % self.parts, len(inner.end)
+        return slice(part * dim // self.parts, (part + 1) * dim // self.parts)
 
 
 def _replaced(vector: Vec, here: slice, part: Vec) -> Vec:
     """Return a copy of the vector with another part."""
-    found = vector.copy()
-    found[here] = part
-    return found
+    result = vector.copy()
+    result[here] = part
+    return result
 
 
 @dataclass(frozen=True, slots=True)

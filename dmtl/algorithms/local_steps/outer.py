@@ -222,12 +222,12 @@ class InnerOuter(Algorithm[State]):
         decay = 0.0 if steps.rule == "adam" else steps.weight_decay
 
         def gradient(w: Vec, rng: np.random.Generator | None) -> Vec:
-            found = task.grad(w, rng)
+            grad = task.grad(w, rng)
             if correction is not None:
-                found = found + correction
+                grad = grad + correction
             if outer.tracks:
-                np.add(total, found, out=total)
-            return found + decay * w if decay else found
+                np.add(total, grad, out=total)
+            return grad + decay * w if decay else grad
 
         mu = step_size(steps.step_size, view.round + ahead, task, decay)
 

@@ -86,8 +86,8 @@ def descent(
     """Return ``w`` (d,) after ``steps`` of v+ = momentum v + gradient, w+ = w - mu v, with v = 0 at the start."""
     v = w
     for step in range(steps):
-        found = gradient(w, rng)
-        v = momentum * v + found if momentum and step else found
+        grad = gradient(w, rng)
+        v = momentum * v + grad if momentum and step else grad
         w = w - mu * v
     return w
 
@@ -119,10 +119,10 @@ def adam(
     """
     mean, square, count = known
     for _ in range(steps):
-        found = gradient(w, rng)
+        grad = gradient(w, rng)
         count += 1
-        mean = BETAS[0] * mean + (1 - BETAS[0]) * found
-        square = BETAS[1] * square + (1 - BETAS[1]) * found * found
+        mean = BETAS[0] * mean + (1 - BETAS[0]) * grad
+        square = BETAS[1] * square + (1 - BETAS[1]) * grad * grad
         size = np.sqrt(square / (1 - BETAS[1] ** count)) + epsilon
         w = (1 - mu * decay) * w - mu / (1 - BETAS[0] ** count) * mean / size
     return w, Moments(mean, square, count)
@@ -138,10 +138,10 @@ def steady_adam(
     """
     mean, square, count = known
     for _ in range(steps):
-        found = gradient(w, rng)
+        grad = gradient(w, rng)
         count += 1
-        mean = BETAS[0] * mean + (1 - BETAS[0]) * found
-        square = np.maximum(square, found * found)
+        mean = BETAS[0] * mean + (1 - BETAS[0]) * grad
+        square = np.maximum(square, grad * grad)
         size = np.sqrt(square)
         w = w - length / (1 - BETAS[0] ** count) * size.max() * mean / np.maximum(size, np.finfo(size.dtype).tiny)
     return w, Moments(mean, square, count)

@@ -15,8 +15,8 @@ def cosines(rows: Mat) -> Mat:
     for order in (np.inf, 2):  # by the largest entry first, so that no square overflows or underflows
         sizes = np.linalg.norm(unit, order, axis=1, keepdims=True)
         unit = unit / np.where(sizes > 0, sizes, 1.0)
-    found: Mat = unit @ unit.T
-    return found
+    similarities: Mat = unit @ unit.T
+    return similarities
 
 
 def bipartition(similarity: Mat, complete: bool = True) -> Mask:

@@ -41,14 +41,14 @@ def starts(x0: Vec, components: int, spread: float, task: Task, view: View) -> M
     The first is ``x0``. The others are starts of the task from different random streams; if the task starts at zero
     they are ``x0`` plus N(0, spread^2 / d).
     """
-    found = [x0]
+    models = [x0]
     for component in range(1, components):
         rng = stream(view.seed, Purpose.START, NETWORK, component)
         drawn = task.start(rng).astype(x0.dtype)
         if not drawn.any():
             drawn = x0 + (spread / math.sqrt(len(x0)) * rng.standard_normal(len(x0))).astype(x0.dtype)
-        found.append(drawn)
-    return np.array(found)
+        models.append(drawn)
+    return np.array(models)
 
 
 def responsibilities(losses: Mat, shares: Vec) -> Mat:

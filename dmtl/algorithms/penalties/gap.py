@@ -40,9 +40,9 @@ def term(penalty: Penalty, w: Vec, slope: Vec, grad: Vec, mu: float, intercepts:
     w, slope, grad = w[rows], slope[rows], grad[:d]
     if penalty.copies == 1:
         return _square(slope + grad) / (2 * mu) + bare
-    place, norm = cast(Split, penalty).private
-    private, shared = parts_of(w, 2)[place], parts_of(w, 2)[1 - place]
-    s = parts_of(slope, 2)[1 - place]
+    private_part, norm = cast(Split, penalty).private
+    private, shared = parts_of(w, 2)[private_part], parts_of(w, 2)[1 - private_part]
+    s = parts_of(slope, 2)[1 - private_part]
     theta = s / s.dtype.type(max(1.0, norm.dual(s[:, None])))
     crossed = float(shared @ s) + norm.value(private[:, None]) - float((shared + private) @ theta)
     return crossed + _square(theta + grad) / (2 * mu) + bare

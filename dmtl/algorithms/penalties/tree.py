@@ -118,11 +118,11 @@ class Rooted(Summed, Placed):
 def parse_groups(text: str) -> list[list[list[int]]]:
     """Return levels of groups of ranks; raise ConfigError for other text, or groups that cross."""
     levels = [[_ranks(group, text) for group in level.split("|")] for level in text.split("/")] if text else []
-    for place, level in enumerate(levels):
+    for index, level in enumerate(levels):
         ranks = [rank for group in level for rank in group]
         if len(ranks) != len(set(ranks)):
             raise ConfigError(f"groups {text!r} has a rank twice on a level. Put each in one group.")
-        for wider in levels[:place]:
+        for wider in levels[:index]:
             for group in level:
                 if any(set(group) & set(other) and not set(group) <= set(other) for other in wider):
                     raise ConfigError(f"groups {text!r} cross: a group lies within one of each level before. Split it.")

@@ -93,8 +93,8 @@ def _affine(gram: Mat) -> Vec:
     bordered = gram / scale + 1.0
     ones = np.ones(len(gram))
     try:
-        found: Vec = np.linalg.solve(bordered, ones)
+        solution: Vec = np.linalg.solve(bordered, ones)
     except np.linalg.LinAlgError:  # the vectors are affinely dependent
-        found = np.linalg.lstsq(bordered, ones)[0]
-    weights: Vec = found / found.sum()
+        solution = np.linalg.lstsq(bordered, ones)[0]
+    weights: Vec = solution / solution.sum()
     return weights

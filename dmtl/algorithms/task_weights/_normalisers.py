@@ -77,8 +77,8 @@ def units(losses: Vec, squares: Vec) -> Vec:
     would be so short that nobody learns. So a task whose gradient is far longer than most has a larger unit.
     """
     typical = float(np.median(squares))
-    found = losses * np.maximum(1.0, squares / (STEEPEST * typical)) if typical > 0 else losses
-    scaled: Vec = found * np.mean(1 / found)
+    raw_units = losses * np.maximum(1.0, squares / (STEEPEST * typical)) if typical > 0 else losses
+    scaled: Vec = raw_units * np.mean(1 / raw_units)
     return scaled
 
 

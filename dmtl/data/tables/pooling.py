@@ -172,16 +172,16 @@ def _check_task_names(tables: Sequence[Table], names: Sequence[str], how: Readin
     return notes
 
 
-def _choose_rows(y: Vec, tasks: Text, least: int, place: str, notes: list[str]) -> Mask:
+def _choose_rows(y: Vec, tasks: Text, least: int, source: str, notes: list[str]) -> Mask:
     """Return which rows have a target and a task with ``least`` such rows; add to ``notes`` what is left out."""
     kept: Mask = ~np.isnan(y)
     if not kept.any():
-        raise TableError(f"{place} has no rows with a target.")
+        raise TableError(f"{source} has no rows with a target.")
     if least <= 1:
         return kept
     counts = np.bincount(tasks.codes[kept], minlength=len(tasks.values))
     if counts.max() < least:
-        raise TableError(f"{place}: no task has {least} rows. Lower least.")
+        raise TableError(f"{source}: no task has {least} rows. Lower least.")
     if small := counts[(counts > 0) & (counts < least)].tolist():
         notes.append(
             f"{len(small)} of {np.count_nonzero(counts)} tasks have fewer than {least} rows and are left out, with "

@@ -397,9 +397,9 @@ def shown(cell: str) -> str:
     return repr(cell if len(cell) <= 60 else f"{cell[:57]}...")
 
 
-def unreadable(place: str, error: BaseException, way: str) -> ConfigError:
+def unreadable(source: str, error: BaseException, way: str) -> ConfigError:
     """Return the error for a file that a library has refused; a broken one can make it raise nearly anything."""
     if isinstance(error, ConfigError):
         return error
     why = visible(" ".join(str(error).split())[:300]).rstrip(".") or type(error).__name__
-    return ConfigError(f"{place} cannot be read: {why}. {way}")
+    return ConfigError(f"{source} cannot be read: {why}. {way}")

@@ -83,8 +83,8 @@ class Quantise(Compressor):
         codes = _unpacked(raw[:, :cut], self.bits, d).astype(dtype)
         with np.errstate(over="ignore", invalid="ignore"):  # m of a malicious message may be anything
             levels = 2 * codes - 1 if self.bits == 1 else (codes - self._levels) / self._levels
-            found: Mat = levels * self._spread(scale, d)
-        return found
+            vectors: Mat = levels * self._spread(scale, d)
+        return vectors
 
     def _starts(self, d: int) -> NDArray[np.int64]:
         """Return the place of each bucket."""

@@ -55,9 +55,9 @@ class RandomK(Compressor):
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
         """Return (f, d) the coordinates sent, 0 elsewhere."""
-        found = np.zeros((len(raw), d), dtype)
-        found[:, self._coordinates(d, rng)] = decode(raw, self.values, dtype)
-        return found
+        vectors = np.zeros((len(raw), d), dtype)
+        vectors[:, self._coordinates(d, rng)] = decode(raw, self.values, dtype)
+        return vectors
 
     def _coordinates(self, d: int, rng: np.random.Generator | None) -> NDArray[np.intp]:
         assert rng is not None  # the channel passes one where ``draws`` is set

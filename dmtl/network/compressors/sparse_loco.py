@@ -81,10 +81,10 @@ class SparseLoCo(Compressor):
         with np.errstate(invalid="ignore"):  # a malicious NaN may be a signalling one
             sizes = from_bytes(raw[:, cut:], _SIZE).astype(dtype)
             values = np.where(large, sizes[:, 1:], sizes[:, :1]) * np.where(positive, 1, -1).astype(dtype)
-        found = np.zeros((len(raw) * chunks, length), dtype)
-        indices = _from_bits(bits[:, :start].reshape(len(found), -1), k, length)
-        np.put_along_axis(found, indices, values.reshape(-1, k), axis=1)
-        return found.reshape(len(raw), -1)[:, :d]
+        vectors = np.zeros((len(raw) * chunks, length), dtype)
+        indices = _from_bits(bits[:, :start].reshape(len(vectors), -1), k, length)
+        np.put_along_axis(vectors, indices, values.reshape(-1, k), axis=1)
+        return vectors.reshape(len(raw), -1)[:, :d]
 
 
 def _chunks(d: int) -> tuple[int, int]:

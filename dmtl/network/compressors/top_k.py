@@ -73,10 +73,10 @@ class TopK(Compressor):
         """Return (f, d) the coordinates sent, 0 elsewhere."""
         k = number_kept(self.share, d)
         cut = _index_bytes(k, d)
-        found, values = np.zeros((len(raw), d), dtype), decode(raw[:, cut:], self.values, dtype)
+        vectors, values = np.zeros((len(raw), d), dtype), decode(raw[:, cut:], self.values, dtype)
         for row, indices in enumerate(_decode_indices(raw[:, :cut], k, d)):
-            found[row, indices] = values[row, : len(indices)]
-        return found
+            vectors[row, indices] = values[row, : len(indices)]
+        return vectors
 
 
 def _index(d: int) -> type[np.unsignedinteger]:

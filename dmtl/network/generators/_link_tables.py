@@ -38,12 +38,12 @@ _WHOLE = re.compile(r"\d{1,15}(\.0+)?|\d(\.\d+)?[eE]\+0\d")
 _WEIGHT = re.compile(r"""[{ ]['"]weight['"]: *(?:[\w.]+\()?([^,)}]+)""")
 
 
-def from_text(place: str, text: str, directed: bool | None) -> Any:
+def from_text(source: str, text: str, directed: bool | None) -> Any:
     """Return the graph in a text; raise ValueError with the line that is not understood."""
     # Lines are made one by one, so that a file with too many nodes is refused early.
-    lines: Iterator[str] = (found[0] for found in _LINE.finditer(text))
+    lines: Iterator[str] = (match[0] for match in _LINE.finditer(text))
     if text.startswith("%%MatrixMarket"):
-        NODES.check(place, size := int(next(lines).split()[0]))
+        NODES.check(source, size := int(next(lines).split()[0]))
         return _market(size, text[: text.find("\n")].lower(), [line.split() for line in lines], directed)
     head = [*islice(lines, 100)]
     declared = re.fullmatch(r'"?sep=(.)"?[,;\t]*', head[0]) if head else None
@@ -66,21 +66,21 @@ def from_text(place: str, text: str, directed: bool | None) -> Any:
             )
         nodes.update(row[indexed:2])  # the second column has nodes, with or without an index
         if not len(rows) % 2**14 and len(nodes) > NODES.most + 9:
-            NODES.check(place, len(nodes))
-    CELL.check(place, max((len(cell) for row in rows for cell in row), default=0))
-    return from_rows(place, rows, directed, separator)
+            NODES.check(source, len(nodes))
+    CELL.check(source, max((len(cell) for row in rows for cell in row), default=0))
+    return from_rows(source, rows, directed, separator)
 
 
 def _without_attributes(line: str) -> str:
     """Return a line that ends in a dictionary, as networkx writes it, with the weight in its place."""
-    found = _ATTRIBUTES.search(line.rstrip()) if line.rstrip().endswith("}") else None
-    if not found:
+    match = _ATTRIBUTES.search(line.rstrip()) if line.rstrip().endswith("}") else None
+    if not match:
         return line
-    weight = _WEIGHT.search(found[0])
-    return line[: found.start()] + (f"{found[0][0]}{weight[1]}" if weight else "")
+    weight = _WEIGHT.search(match[0])
+    return line[: match.start()] + (f"{match[0][0]}{weight[1]}" if weight else "")
 
 
-def from_rows(place: str, rows: Rows, directed: bool | None, separator: str = "") -> Any:
+def from_rows(source: str, rows: Rows, directed: bool | None, separator: str = "") -> Any:
     """Return the graph in the cells of a table."""
     rows = [row for row in rows if any(cell not in ("", "-") for cell in row)]  # dashes stand in rows of units
     used = sorted({column for row in rows for column, cell in enumerate(row) if cell})
@@ -88,7 +88,7 @@ def from_rows(place: str, rows: Rows, directed: bool | None, separator: str = ""
     while len(rows) > 1 and sum(map(bool, rows[0])) == 1 and kind_of("".join(rows[0])) == Kind.TEXT:
         rows.pop(0)  # a title
     count = int(rows.pop(0)[0]) if len(rows) > 1 and rows[0][0].isdecimal() and not any(rows[0][1:]) else 0
-    NODES.check(place, count)
+    NODES.check(source, count)
     if matrix := _matrix(rows, separator):
         return _from_matrix(*matrix, directed)
     graph = nx.DiGraph() if directed else nx.Graph()
@@ -101,7 +101,7 @@ def from_rows(place: str, rows: Rows, directed: bool | None, separator: str = ""
     if len({frozenset(link[:2]) for link in links if link[0] != link[1]}) < len(links):
         _check_no_matrix(rows)
     ends = dict.fromkeys(node for link in links for node in link[:2])
-    NODES.check(place, len(ends))
+    NODES.check(source, len(ends))
     _check_spellings(ends)
     if count:
         first = int(str(count) in ends and "0" not in ends)
@@ -129,8 +129,8 @@ def _numbers(cells: Sequence[str], separator: str) -> list[str]:
     for cell, kind in kinds.items():
         if kind == Kind.EITHER and len(marks) != 1 and (marks or "," in cell or separator == ";"):
             raise ValueError(f"{cell!r} may be {plain(cell, kind, '.')} or {plain(cell, kind, ',')}: add a decimal")
-    found = {cell: plain(cell, kind, "".join(marks)) if kind in NUMBERS else cell for cell, kind in kinds.items()}
-    return [found[cell] for cell in cells]
+    plain_cells = {cell: plain(cell, kind, "".join(marks)) if kind in NUMBERS else cell for cell, kind in kinds.items()}
+    return [plain_cells[cell] for cell in cells]
 
 
 def _square(rows: Rows, separator: str) -> Mat | None:
@@ -165,7 +165,7 @@ def _matrix(rows: Rows, separator: str) -> tuple[list[str], Mat] | None:
     inner = _square([row[1:] for row in rows[1:]], separator)
     corner = not (head[0] and head[-1] and kind_of(head[0]) in NUMBERS)  # else 0 1 2 / 1 0 5 / 2 5 0 would have names
     if inner is not None and corner and sorted(above) == sorted({*side}) and len(side) == len(above):
-        column = {name: place for place, name in enumerate(above)}
+        column = {name: index for index, name in enumerate(above)}
         return side, inner[:, [column[name] for name in side]]
     beside = [row[0] for row in rows]
     for names, body in (([], rows), (head, rows[1:]), (beside, [row[1:] for row in rows])):
@@ -243,7 +243,7 @@ def _links(rows: Rows, separator: str) -> list[tuple[str, str, str]]:
     source, target, weight = (0, 1, 2) if top is None else _columns(rows[top], body)
     if top is not None and "weight" in (_word(rows[top][source]), _word(rows[top][target])):
         raise ValueError("it has weights and one column of nodes, and a link needs two")
-    found = list[tuple[str, str, str]]()
+    links = list[tuple[str, str, str]]()
     for number, row in enumerate(body):
         u, v, w = (row[column] if 0 <= column < len(row) else "" for column in (source, target, weight))
         total = number == len(body) - 1 and not v and folded(u) in ("total", "sum")
@@ -252,26 +252,26 @@ def _links(rows: Rows, separator: str) -> list[tuple[str, str, str]]:
         if not (u and v) or (top is None and any(row[3:])):
             line = " ".join(filter(None, row))
             raise ValueError(f"line {line[:200]!r} is not two nodes and optionally a weight; a header may name more")
-        found.append((u, v, w))
-    ends = {node for link in found for node in link[:2]}
+        links.append((u, v, w))
+    ends = {node for link in links for node in link[:2]}
     # numpy and spreadsheets write the node 1 as 1.0 or 1E+00
     if all(_WHOLE.fullmatch(node) and float(node).is_integer() for node in ends):
         same = {node: node if node.isascii() and node.isdigit() else str(int(float(node))) for node in ends}
-        found = [(same[u], same[v], w) for u, v, w in found]
-    weights = _numbers([w for _, _, w in found], separator)
-    return [(u, v, w) for (u, v, _), w in zip(found, weights, strict=True)]
+        links = [(same[u], same[v], w) for u, v, w in links]
+    weights = _numbers([w for _, _, w in links], separator)
+    return [(u, v, w) for (u, v, _), w in zip(links, weights, strict=True)]
 
 
 def _header(rows: Rows) -> int | None:
     """Return which row names the columns; None if the first one is a link."""
     if len(rows) < 2 or len(rows[0]) < 2:
         return None
-    for place, row in enumerate(rows[:20]):
+    for index, row in enumerate(rows[:20]):
         words = {*map(_word, row)}
-        later = {cell for other in rows[place + 1 :] if other != row for cell in other[:3]}
+        later = {cell for other in rows[index + 1 :] if other != row for cell in other[:3]}
         if words & SOURCES and words & TARGETS and not later & {*row[:2]} - {""}:
-            return place
-    top = next((place for place, row in enumerate(rows[:20]) if all(row[1:2]) and (row[0] or all(row[1:]))), 0)
+            return index
+    top = next((index for index, row in enumerate(rows[:20]) if all(row[1:2]) and (row[0] or all(row[1:]))), 0)
     first, below = rows[top], rows[top + 1 :]
     others = {cell for row in below for cell in row[:2]}
     if not below or any(
@@ -306,13 +306,13 @@ def _columns(header: Sequence[str], body: Rows) -> tuple[int, int, int]:
     source, target = find(SOURCES), find(TARGETS)
     if source is None or target is None or source == target:
         # The two ends are the neighbouring columns that have most values in common, or names with one stem.
-        def fit(place: int) -> tuple[bool, bool]:
-            one, other = ({row[column] for row in body} for column in free[place : place + 2])
-            stem = len(words[free[place]]) > 1 and words[free[place]][:-1] == words[free[place + 1]][:-1]
+        def fit(index: int) -> tuple[bool, bool]:
+            one, other = ({row[column] for row in body} for column in free[index : index + 2])
+            stem = len(words[free[index]]) > 1 and words[free[index]][:-1] == words[free[index + 1]][:-1]
             return stem, bool(one & other)
 
-        place = max(range(len(free) - 1), key=fit)
-        source, target = free[place : place + 2]
+        index = max(range(len(free) - 1), key=fit)
+        source, target = free[index : index + 2]
     rest = [column for column in free if column not in (source, target)]
     if weight < 0 and len(rest) == 1 and rest[0] > target and not _UNUSED.fullmatch(words[rest[0]]):
         kinds = {kind_of(row[rest[0]]) for row in body} - {*GAPS}

@@ -18,11 +18,11 @@ _GML_USED = frozenset((*USED, "graph", "node", "edge", "id", "target", "directed
 _GML_TOKEN = re.compile(r'"[^"]*"|#[^\n]*|[][]|[^\s"\][]+')
 
 
-def from_gml(place: str, text: str, directed: bool | None) -> Any:
+def from_gml(source: str, text: str, directed: bool | None) -> Any:
     """Read GML, in which links may repeat."""
-    NODES.check(place, len(re.findall(r"node\s*\[", text)))
-    check_nesting(place, text)
-    tokens, kept = (found[0] for found in _GML_TOKEN.finditer(text) if found[0][0] != "#"), list[str]()
+    NODES.check(source, len(re.findall(r"node\s*\[", text)))
+    check_nesting(source, text)
+    tokens, kept = (match[0] for match in _GML_TOKEN.finditer(text) if match[0][0] != "#"), list[str]()
     for key in tokens:
         value = "" if key == "]" else next(tokens, "")
         if key == "]" or key in _GML_USED:
@@ -34,9 +34,9 @@ def from_gml(place: str, text: str, directed: bool | None) -> Any:
     return nx.parse_gml([line.encode("ascii", "xmlcharrefreplace").decode() for line in kept], label=None)
 
 
-def _tree(place: str, text: str) -> Any:
+def _tree(source: str, text: str) -> Any:
     """Return the root of an XML text."""
-    NODES.check(place, len(re.findall(r"<(?:\w+:)?node[\s>]", text)))
+    NODES.check(source, len(re.findall(r"<(?:\w+:)?node[\s>]", text)))
     parser: Any = ElementTree.XMLPullParser(("start", "end"))
     depth, most, root, ends = 0, NESTING.most, None, set[str]()
     text = text.lstrip()
@@ -45,10 +45,10 @@ def _tree(place: str, text: str) -> Any:
         for event, element in parser.read_events():
             root, depth = element if root is None else root, depth + (1 if event == "start" else -1)
             if depth > most:
-                NESTING.check(place, depth)
+                NESTING.check(source, depth)
             if event == "start" and "target" in element.attrib:  # a link may name nodes that are not declared
                 ends.update((element.get("source"), element.get("target")))
-        NODES.check(place, len(ends))
+        NODES.check(source, len(ends))
     parser.close()
     return root
 
@@ -57,9 +57,9 @@ def _tag(element: Any) -> str:
     return str(element.tag).rpartition("}")[2]
 
 
-def from_graphml(place: str, text: str, directed: bool | None) -> Any:
+def from_graphml(source: str, text: str, directed: bool | None) -> Any:
     """Read GraphML; the labels of yEd are among its graphics."""
-    root = _tree(place, text)
+    root = _tree(source, text)
     keys = [one for one in root if _tag(one) == "key"]
     kept = {key.get("id") for key in keys if key.get("attr.name") in USED or key.get("yfiles.type") == "nodegraphics"}
     for key in keys:
@@ -76,9 +76,9 @@ def from_graphml(place: str, text: str, directed: bool | None) -> Any:
     return nx.parse_graphml(ElementTree.tostring(root, "unicode"))
 
 
-def from_gexf(place: str, text: str, directed: bool | None) -> Any:
+def from_gexf(source: str, text: str, directed: bool | None) -> Any:
     """Read GEXF, without its times and its looks."""
-    root = _tree(place, text)
+    root = _tree(source, text)
     kept = {one.get("id") for one in root.iter() if _tag(one) == "attribute" and one.get("title") in USED}
     named = {"attribute": "id", "attvalue": "for"}
     for parent in root.iter():

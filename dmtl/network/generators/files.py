@@ -82,17 +82,17 @@ def bundled_sources() -> dict[str, str]:
 
 
 def _locate(path: str) -> pathlib.Path:
-    place = pathlib.Path(path).expanduser()
-    if _suffix(place) in READERS and place.is_file():
-        return place
-    if not place.suffix and place.name == path and not place.is_file():
+    file = pathlib.Path(path).expanduser()
+    if _suffix(file) in READERS and file.is_file():
+        return file
+    if not file.suffix and file.name == path and not file.is_file():
         files = bundled()
         if path not in files:
             raise unknown("bundled graph", path, files)
         return files[path]
     allowed = ", ".join(READERS)
-    if _suffix(place) not in READERS:
-        raise ConfigError(f"'file:{path}' has the suffix '{place.suffix}'. Allowed: {allowed}. Rename or convert it.")
+    if _suffix(file) not in READERS:
+        raise ConfigError(f"'file:{path}' has the suffix '{file.suffix}'. Allowed: {allowed}. Rename or convert it.")
     raise ConfigError(f"'file:{path}' does not exist or is no file. Give the path of a file ending in {allowed}.")
 
 
@@ -182,27 +182,27 @@ def _with_source(graph: Any, text: str) -> Any:
     return graph
 
 
-def _adjacency_list(place: str, text: str, directed: bool | None) -> Any:
+def _adjacency_list(source: str, text: str, directed: bool | None) -> Any:
     lines, nodes, most = _lines(text), set[str](), NODES.most
     for line in lines:
         nodes.update(line.split(maxsplit=most + 1))
         if len(nodes) > most:
-            NODES.check(place, len(nodes))
+            NODES.check(source, len(nodes))
     return nx.parse_adjlist(lines)
 
 
-def _json(place: str, text: str, directed: bool | None) -> Any:
+def _json(source: str, text: str, directed: bool | None) -> Any:
     """Read the nodes and links of networkx, or rows: a matrix or a list of links."""
     import msgspec  # here, because few graphs are in JSON
 
-    check_nesting(place, text)
+    check_nesting(source, text)
     data = msgspec.json.decode(text)
     if isinstance(data, list):
         rows = msgspec.convert(data, list[list[str | int | float]])
-        return from_rows(place, [[tidy(str(cell)) for cell in row] for row in rows], directed)
+        return from_rows(source, [[tidy(str(cell)) for cell in row] for row in rows], directed)
     if not (isinstance(data, dict) and "nodes" in data and data.keys() & {"edges", "links"}):
         raise ValueError('it has neither "nodes" and "links" nor a list of rows')
-    NODES.check(place, len(data["nodes"]))
+    NODES.check(source, len(data["nodes"]))
     links = [
         {key: link[key] for key in ("source", "target", "weight") if key in link}
         for link in data["edges" if "edges" in data else "links"]
@@ -210,9 +210,9 @@ def _json(place: str, text: str, directed: bool | None) -> Any:
     return nx.node_link_graph(data | {"edges": links}, edges="edges")
 
 
-def _pajek(place: str, text: str, directed: bool | None) -> Any:
+def _pajek(source: str, text: str, directed: bool | None) -> Any:
     declared = re.search(r"(?im)^\*vertices +(\d{1,18})", text)
-    NODES.check(place, int(declared[1]) if declared else 0)
+    NODES.check(source, int(declared[1]) if declared else 0)
     return nx.parse_pajek(text)
 
 

@@ -58,9 +58,9 @@ class Near(GraphGenerator):
         from scipy.spatial import KDTree  # here, because the data that use ``place`` need none of it
 
         n = size("near", ranks)
-        places = np.array([place(rank, self.side, seed) for rank in range(n)])
-        tree = KDTree(places)
-        near = (tree.query_ball_point(where, self.radius, return_sorted=True) for where in places)
+        positions = np.array([place(rank, self.side, seed) for rank in range(n)])
+        tree = KDTree(positions)
+        near = (tree.query_ball_point(where, self.radius, return_sorted=True) for where in positions)
         chosen = (self._sources(rank, np.array(ranks), seed) for rank, ranks in enumerate(near))
         links = ((int(source), rank) for rank, sources in enumerate(chosen) for source in sources)
         graph = from_edges(n, links, directed=self.most > 0)

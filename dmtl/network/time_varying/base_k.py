@@ -80,7 +80,7 @@ def _keys(links: Numbers, ranks: int) -> Numbers:
 @lru_cache(maxsize=4)
 def sequence(n: int, k: int) -> tuple[Round, ...]:
     """Return the rounds after which ``n`` ranks with at most ``k`` neighbours each have the exact average."""
-    found, q = _in_blocks(n, k), n
+    shortest, q = _in_blocks(n, k), n
     for factor in range(2, min(k + 1, n) + 1):
         while q % factor == 0:
             q //= factor
@@ -92,8 +92,8 @@ def sequence(n: int, k: int) -> tuple[Round, ...]:
         ]
         across = groups.reshape(*_factors(p, k + 1), q)
         other = side_by_side + [_average(across, axis) for axis in range(across.ndim - 1)]
-        found = min(other, found, key=len)
-    return tuple(found)
+        shortest = min(other, shortest, key=len)
+    return tuple(shortest)
 
 
 def _in_blocks(n: int, k: int) -> list[Round]:
@@ -148,5 +148,5 @@ def _factors(n: int, most: int) -> tuple[int, ...]:
     """Return the fewest factors up to ``most`` whose product is ``n``; none if there are no such factors."""
     if n <= most:
         return (n,)
-    found = [(f, *rest) for f in range(most, 1, -1) if n % f == 0 and (rest := _factors(n // f, most))]
-    return min(found, key=len, default=())
+    candidates = [(f, *rest) for f in range(most, 1, -1) if n % f == 0 and (rest := _factors(n // f, most))]
+    return min(candidates, key=len, default=())

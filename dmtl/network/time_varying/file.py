@@ -86,9 +86,9 @@ class File(TimeVarying):
         if len(stray):
             line, link = self.schedule.line[stray], self.schedule.link[stray]
             bad = [f"{number} ({u}-{v})" for number, (u, v) in zip(line.tolist(), link.tolist(), strict=True)]
-            place = "rounds" if self.path.endswith(".json") else "lines"
+            unit = "rounds" if self.path.endswith(".json") else "lines"
             raise ConfigError(
-                f"'file:{self.path}' names links that the base graph lacks, in {place} {_some(bad)}. "
+                f"'file:{self.path}' names links that the base graph lacks, in {unit} {_some(bad)}. "
                 f"Add them to the topology or remove them from the file."
             )
 
@@ -104,16 +104,16 @@ Parsed = dict[int, tuple[int, list[tuple[int, int]]]]
 
 
 def _text(text: str, path: str) -> Parsed:
-    found: Parsed = {}
+    by_round: Parsed = {}
     bad = []
     for number, round, links in _lines(text):
-        if links is None or round in found:
+        if links is None or round in by_round:
             bad.append(f"{number} ({'not understood' if links is None else f'round {round} again'})")
         else:
-            found[round] = number, links
+            by_round[round] = number, links
     if bad:
         raise ConfigError(f"'file:{path}' has bad lines: {_some(bad)}. A line is ROUND: u-v u-v ..., each round once.")
-    return found
+    return by_round
 
 
 def _lines(text: str) -> Iterator[tuple[int, int, list[tuple[int, int]] | None]]:
@@ -142,5 +142,5 @@ def _json(text: str, path: str) -> Parsed:
     return {round: (round, links) for round, links in enumerate(rounds)}
 
 
-def _some(places: list[str], most: int = 8) -> str:
-    return ", ".join(places[:most]) + (f" and {len(places) - most} more" if len(places) > most else "")
+def _some(locations: list[str], most: int = 8) -> str:
+    return ", ".join(locations[:most]) + (f" and {len(locations) - most} more" if len(locations) > most else "")

@@ -33,5 +33,5 @@ def find(name: str) -> Published:
     """Return a study by its name; raise ConfigError if there is none."""
     if name not in STUDIES:
         raise unknown("study", name, STUDIES)
-    found: Published = import_module(f"{__name__}.{STUDIES[name]}").STUDY
-    return found
+    study: Published = import_module(f"{__name__}.{STUDIES[name]}").STUDY
+    return study

@@ -61,10 +61,10 @@ class Kind(NamedTuple):
         rows = np.column_stack([x.reshape(len(x), -1), y, test]).astype(np.uint8)
         digests = [hashlib.sha256(row).digest() for row in rows]
         order = sorted(range(len(digests)), key=digests.__getitem__)
-        found = hashlib.sha256(b"".join(digests[row] for row in order)).hexdigest()
-        if found != self.digest and (self.digest or np.bincount(y).tolist() != [7000] * 10):
+        digest = hashlib.sha256(b"".join(digests[row] for row in order)).hexdigest()
+        if digest != self.digest and (self.digest or np.bincount(y).tolist() != [7000] * 10):
             raise ConfigError(
-                f"{given} has other images or labels than {self.name}: {len(rows)} rows, digest {found[:12]}."
+                f"{given} has other images or labels than {self.name}: {len(rows)} rows, digest {digest[:12]}."
             )
         np.savez(out, x=rows[order, :-2], y=rows[order, -2], test=rows[order, -1].astype(np.bool_))
 

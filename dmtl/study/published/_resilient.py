@@ -33,8 +33,8 @@ def rules(**paper: float) -> dict[str, dict[str, Any]]:
 
 def accuracies(job: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Vec:
     """Return the test accuracy (n,) in percent of the combined model, as the paper does; NaN for Byzantine ranks."""
-    found = np.full(len(nodes), np.nan)
+    percent = np.full(len(nodes), np.nan)
     for rank, (node, state) in enumerate(zip(nodes, states, strict=True)):
         if rank not in job.byzantine:
-            found[rank] = 100 * (1 - node.task.evaluate(state.model.w)["test_error"])
-    return found
+            percent[rank] = 100 * (1 - node.task.evaluate(state.model.w)["test_error"])
+    return percent

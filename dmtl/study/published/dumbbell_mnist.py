@@ -78,13 +78,13 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
 
 
 def _figures() -> list[Figure]:
-    found = []
+    figures = []
     for rule, (screen, *accuracies) in ACCURACIES.items():
         for (metric, column), accuracy in zip(COLUMNS.items(), accuracies, strict=True):
             split, number = ("iid", "all") if metric == "iid" else ("labels", metric)
             settings = {"rule": screen, "split": split}
-            found.append(Figure("", f"{rule} ({screen})", column, f"{accuracy:.1f}", settings, number))
-    return found
+            figures.append(Figure("", f"{rule} ({screen})", column, f"{accuracy:.1f}", settings, number))
+    return figures
 
 
 STUDY = Published(

@@ -48,14 +48,14 @@ def owners(y: NDArray[np.int64], ranks: int, alpha: float) -> NDArray[np.int64]:
     Unlike the partition 'dirichlet', it gives no further class to a rank that has its equal share of all images.
     """
     rng = np.random.RandomState(1)
-    found, sizes = np.empty(len(y), np.int64), np.zeros(ranks, np.int64)
+    owner, sizes = np.empty(len(y), np.int64), np.zeros(ranks, np.int64)
     for label in np.unique(y):
         images = rng.permutation(np.flatnonzero(y == label))
         shares = np.where(sizes < len(y) / ranks, rng.dirichlet(np.full(ranks, alpha)), 0)
         cuts = np.floor(np.cumsum(shares / shares.sum())[:-1] * len(images))
-        found[images] = np.searchsorted(cuts, np.arange(len(images)), side="right")
-        sizes += np.bincount(found[images], minlength=ranks)
-    return found
+        owner[images] = np.searchsorted(cuts, np.arange(len(images)), side="right")
+        sizes += np.bincount(owner[images], minlength=ranks)
+    return owner
 
 
 def _tasks(path: Path, held_out: float) -> list[TorchTask]:
@@ -64,13 +64,13 @@ def _tasks(path: Path, held_out: float) -> list[TorchTask]:
     x, y = np.concatenate([data.x, data.test_x]), np.concatenate([data.y, data.test_y])
     network = Torch(f"{__package__}._networks:four_layers", batch=BATCH)
     # The test images are the same for all seeds, so that none of them has helped to choose a setting.
-    rng, owner, found = np.random.default_rng(0), owners(y, RANKS, ALPHA), []
+    rng, owner, tasks = np.random.default_rng(0), owners(y, RANKS, ALPHA), []
     for rank in range(RANKS):
         rows = rng.permutation(np.flatnonzero(owner == rank))
         cuts = (np.array([TEST, TEST + held_out]) * len(rows)).astype(int)
         test, held, own = ((x[part], y[part]) for part in np.split(rows, cuts))
-        found.append(network.build(dataset(own, 10, held, test)))
-    return found
+        tasks.append(network.build(dataset(own, 10, held, test)))
+    return tasks
 
 
 def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:

@@ -62,13 +62,13 @@ def _bound(tasks: int, seed: int) -> Any:
     pool, known = source.load(tasks, seed), source.recipe(tasks, seed)
     assert pool.test is not None
     ones = ndtr(pool.x @ known.components.T / source.noise)
-    found = []
+    accuracies = []
     for task in range(tasks):
         train, test = (np.flatnonzero((pool.task == task) & (pool.test == tested)) for tested in (False, True))
         likely = np.where(pool.y[train, None], ones[train], 1 - ones[train])
         shares = fit_shares(-np.log(np.maximum(likely.T, 1e-12)))
-        found.append(100 * np.mean((ones[test] @ shares > 0.5) == pool.y[test]))
-    return np.array(found)
+        accuracies.append(100 * np.mean((ones[test] @ shares > 0.5) == pool.y[test]))
+    return np.array(accuracies)
 
 
 def _numbers(accuracies: Any) -> Mapping[str, float]:

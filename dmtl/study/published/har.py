@@ -43,8 +43,8 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
         "ranks": PEOPLE,
         "seed": seed,
     }
-    found = resilient.accuracies(*simulated(settings, SHARES))
-    return {"mean": float(np.nanmean(found)), "lowest": float(np.nanmin(found))}
+    accuracies = resilient.accuracies(*simulated(settings, SHARES))
+    return {"mean": float(np.nanmean(accuracies)), "lowest": float(np.nanmin(accuracies))}
 
 
 STUDY = Published(

@@ -79,8 +79,8 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
     held = [(x[:cut], y[:cut]) for (x, y), cut in zip(train, cuts, strict=True)]
     rest = [(x[cut:], y[cut:]) for (x, y), cut in zip(train, cuts, strict=True)]
     method = max(given["candidates"], key=lambda each: _accuracies(rest, held, each, rounds).mean())
-    found = _accuracies(train, test, method, rounds)
-    return {"mean": float(found.mean()), "lowest": float(found.min())}
+    accuracies = _accuracies(train, test, method, rounds)
+    return {"mean": float(accuracies.mean()), "lowest": float(accuracies.min())}
 
 
 STUDY = Published(

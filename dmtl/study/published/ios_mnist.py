@@ -264,11 +264,11 @@ def _nodes(given: Mapping[str, Any], place: Place, honest: Sequence[Task], seed:
 def _alone(tasks: Sequence[Task], seed: int, rounds: int) -> list[Vec]:
     """Return the models of ranks without neighbours."""
     topology = Topology(nx.empty_graph(1), np.eye(1))
-    found = []
+    models = []
     for rank, task in enumerate(tasks):
         node = Node(topology.view(0, seed + rank, True), task, METHOD, Average(), dtype=np.float32)
-        found.append(run_nodes([node], rounds)[0].x)
-    return found
+        models.append(run_nodes([node], rounds)[0].x)
+    return models
 
 
 def _figures() -> list[Figure]:

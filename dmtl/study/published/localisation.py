@@ -54,12 +54,12 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
     kept = models[:, honest]
     x = job.pool.x.reshape(RANKS, -1, 4)[honest].swapaxes(0, 1)
     d = job.pool.y.reshape(RANKS, -1)[honest].T
-    u, places = x[..., :2], x[..., 2:]
+    u, positions = x[..., :2], x[..., 2:]
 
     def loss(ahead: int) -> float:
         """Return the loss of the last models on the row of their round, or ``ahead`` rows later."""
         rows = slice(ROUNDS - LAST + ahead, ROUNDS + ahead)
-        return float(((d[rows] + np.vecdot(places[rows] - kept[ROUNDS - LAST + 1 :], u[rows])) ** 2).mean())
+        return float(((d[rows] + np.vecdot(positions[rows] - kept[ROUNDS - LAST + 1 :], u[rows])) ** 2).mean())
 
     targets = Localisation().targets(RANKS, seed)[honest]
     distance = float(np.square(kept[-1] - targets).sum(axis=1).mean())

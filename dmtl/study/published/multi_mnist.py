@@ -65,8 +65,8 @@ def settings(
 def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
     """Return the accuracy on each digit; on a tenth of the training images if they are to choose settings."""
     share = 0.1 if given.get("held_out") else 0.0
-    found = settings(path, 2, given["method"], given["step_size"], seed, QUICK_EPOCHS if quick else EPOCHS, share)
-    _, nodes, states = simulated(found)
+    options = settings(path, 2, given["method"], given["step_size"], seed, QUICK_EPOCHS if quick else EPOCHS, share)
+    _, nodes, states = simulated(options)
     every = [node.task.evaluate(state.x) for node, state in zip(nodes, states, strict=True)]
     accuracies = {side: 100 * (1 - each["test_error"]) for side, each in zip(SIDES, every, strict=True)}
     held_out = [100 * (1 - each["held_out_error"]) for each in every if "held_out_error" in each]

@@ -62,11 +62,11 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
     """Return the accuracy of the ranks' models on the images of all digits."""
     tasks, judge = _tasks(path, given["batch"])
     rounds = QUICK_ROUNDS if quick else ROUNDS
-    found = simulate(
+    all_models = simulate(
         given["graph"], tasks, given["method"], rounds=rounds, curves=False, seed=seed, dtype="float32"
     ).models
     models: Mat
-    models, ranks = np.unique(found, axis=0, return_counts=True)  # all are the same on a complete graph
+    models, ranks = np.unique(all_models, axis=0, return_counts=True)  # all are the same on a complete graph
     errors = [judge.evaluate(model) for model in models]
     return {
         name: 100 * (1 - float(np.average([each[f"{name}_error"] for each in errors], weights=ranks)))

@@ -117,8 +117,8 @@ def rows() -> Mat:
     symbols = np.frombuffer(text, np.uint8).astype(np.int64) - 31
     symbols = np.where((symbols > 0) & (symbols < SYMBOLS), symbols, 0).astype(np.float32)
     starts = np.arange(0, len(symbols) - LENGTH, LENGTH)
-    found: Mat = symbols[starts[:, None] + np.arange(LENGTH + 1)]
-    return found
+    windows: Mat = symbols[starts[:, None] + np.arange(LENGTH + 1)]
+    return windows
 
 
 @dataclass(frozen=True, eq=False)
@@ -137,8 +137,8 @@ def _pretrained(seed: int, steps: int) -> Vec:
     """Return the model (d,) after synchronous steps."""
     rule = extended(ALONE, steps=1, step_size=FIRST_STEP)
     tasks = _tasks(pooled=True)[0]
-    found: Vec = simulate("complete", tasks, rule, rounds=steps, seed=seed, dtype="float32", curves=False).models[0]
-    return found
+    model: Vec = simulate("complete", tasks, rule, rounds=steps, seed=seed, dtype="float32", curves=False).models[0]
+    return model
 
 
 @cache
@@ -150,8 +150,8 @@ def _tasks(pooled: bool, without: tuple[int, ...] = (), all_pages: bool = False)
     """
     x = rows()
     block = np.arange(len(x)) // BLOCK
-    place = np.random.default_rng(0).permutation(block[-1] + 1)[block]
-    held, test, own = x[place < 8], x[(place >= 8) & (place < 20)], x[place >= 20]
+    order = np.random.default_rng(0).permutation(block[-1] + 1)[block]
+    held, test, own = x[order < 8], x[(order >= 8) & (order < 20)], x[order >= 20]
     shares = [
         own if all_pages else share for rank, share in enumerate(np.array_split(own, RANKS)) if rank not in without
     ]
@@ -205,8 +205,8 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
         neighbours = {"ring": 2, "complete": RANKS - 1, "none": 0}[graph]
         sent = rounds * neighbours * run.message_bytes
         models = np.delete(run.models, list(byzantine), axis=0)
-    found = [judge.evaluate(model) for model in models]
-    test, held_out = (float(np.exp(np.mean([each[f"{part}_loss"] for each in found]))) for part in ("test", "held_out"))
+    scores = [judge.evaluate(model) for model in models]
+    test, held_out = (float(np.exp(np.mean([row[f"{part}_loss"] for row in scores]))) for part in ("test", "held_out"))
     return {"perplexity": test, "megabytes": sent / 1e6, "held_out": -held_out}
 
 

@@ -59,12 +59,12 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
         "ranks": RANKS,
         "seed": seed,
     }
-    found = resilient.accuracies(*simulated(settings, SHARES))
-    plain, inverted = found[: RANKS // 2], found[RANKS // 2 :]
+    accuracies = resilient.accuracies(*simulated(settings, SHARES))
+    plain, inverted = accuracies[: RANKS // 2], accuracies[RANKS // 2 :]
     return {
         "plain": float(np.nanmean(plain)),
         "inverted": float(np.nanmean(inverted)),
-        "lowest": float(np.nanmin(found)),
+        "lowest": float(np.nanmin(accuracies)),
     }
 
 
