@@ -101,7 +101,8 @@ def as_component(kind: str, cls: Any, path: str) -> Any:
 
 
 def _refer_to(base: type[Any]) -> str:
-    return f"{base.__module__}.{base.__name__} says what each method does."
+    public_module = base.__module__.partition("._")[0]
+    return f"{public_module}.{base.__name__} says what each method does."
 
 
 @cache
