@@ -31,6 +31,7 @@ __all__ = [
     "FoldRows",
     "HeldOut",
     "assign_folds",
+    "list_test_weights",
     "list_training_folds",
     "predict_alone",
     "predict_pooled",
@@ -114,6 +115,11 @@ def list_training_folds(plan: Plan, folds: NDArray[np.int64], rank: int) -> NDAr
 def true_targets(data: Dataset) -> Vec:
     """Return the targets of the test rows in the units of the user."""
     return data.level + data.unit * data.test_y.astype(np.float64)
+
+
+def list_test_weights(data: Dataset) -> Vec:
+    """Return the weights of the test rows."""
+    return data.weights.test.astype(np.float64) if data.weights else np.ones(len(data.test_y))
 
 
 def predict_alone(plan: Plan, data: Dataset) -> Mat | None:

@@ -26,6 +26,7 @@ from dmtl.api._fitting.held_out import (
     FoldRows,
     HeldOut,
     assign_folds,
+    list_test_weights,
     predict_alone,
     predict_pooled,
     true_targets,
@@ -107,38 +108,27 @@ class Fitter:
         if outcome.stopped:
             return Fitted(plan, outcome, {}, FitRecord())
         nodes = self.backend.nodes
-        models = dict[str, Model]()
-        tasks = dict[str, TaskRecord]()
-        for node, state in zip(nodes, outcome.states, strict=True):
-            if model := model_of(plan, node, state):
-                models[model.facts.label] = model
-                calibration = _calibrate(plan, node, state)
-                tasks[model.facts.label] = TaskRecord(digest_model(model), calibration=calibration)
-        record = FitRecord(
-            notes=tuple(store(note if note.endswith(".") else note + ".") for note in (*plan.pool.notes, *plan.notes)),
-            tasks=tasks,
-        )
+        models, record = _describe_models(plan, nodes, outcome.states)
 
-        def save() -> None:
+        def save(latest: FitRecord) -> FitRecord:
             if outcome.folder:
-                write_fit_record(outcome.folder, plan.held[0], record)
+                write_fit_record(outcome.folder, plan.held[0], latest)
+            return latest
 
-        obstacle = self._obstacle(plan)
-        if self._request.folds and obstacle:
-            record = replace(record, notes=(*record.notes, f"There is no cross-validated error: {obstacle}."))
+        has_gaps = has_biased_effects(plan)
+        if obstacle := self._obstacle(plan):
+            if self._request.folds:
+                record = _add_note(record, f"There is no cross-validated error: {obstacle}.")
+            if has_gaps:
+                record = _add_note(record, f"{_FILLED} There are none from complete rows, because {obstacle}.")
+            return Fitted(plan, outcome, models, save(record))
         # Until the effects of the complete rows are stored, the folder says that it lacks them.
-        unqualified = record
-        if has_gaps := has_biased_effects(plan):
-            reason = f", because {obstacle}" if obstacle else ""
-            record = replace(record, notes=(*record.notes, f"{_FILLED} There are none from complete rows{reason}."))
-        save()
-        if not obstacle and any(answer for (answer,) in self.backend.gather([int(has_gaps)])):
-            record = self._estimate_effects(plan, unqualified, models)
-            save()
-        if self._request.folds and not obstacle:
+        save(_add_note(record, f"{_FILLED} There are none from complete rows.") if has_gaps else record)
+        if any(answer for (answer,) in self.backend.gather([int(has_gaps)])):
+            record = save(self._estimate_effects(plan, record, models))
+        if self._request.folds:
             record = self._validate(plan, nodes, record)
-        if not obstacle:
-            self.backend.together(save)
+        self.backend.together(partial(save, record))
         return Fitted(plan, outcome, models, record)
 
     def _plan_fit(self, collective: Collective | None) -> Plan:
@@ -179,13 +169,13 @@ class Fitter:
         except DmtlError as error:
             if self._on_mpi and not isinstance(error, AgreedError):
                 raise
-            return replace(record, notes=(*record.notes, f"{_FILLED} The run on complete rows has failed. {error}"))
+            return _add_note(record, f"{_FILLED} The run on complete rows has failed. {error}")
         described = (
             model_of(complete_plan, node, state) for node, state in zip(self.backend.nodes, states, strict=True)
         )
         complete = {model.facts.label: model for model in described if model}
         note = f"{_FILLED} Too few rows are complete; leave out the columns with the most gaps."
-        return with_effects(record, models, complete) or replace(record, notes=(*record.notes, note))
+        return with_effects(record, models, complete) or _add_note(record, note)
 
     def _validate(self, plan: Plan, nodes: Sequence[Node], record: FitRecord) -> FitRecord:
         """Return the record with the cross-validated errors of this process's tasks, or with a note why it has none."""
@@ -205,14 +195,15 @@ class Fitter:
             if self._on_mpi and not isinstance(error, AgreedError):  # the others may be anywhere in that run
                 raise
             note = f"There is no cross-validated error, because a fold has failed. {error}".strip()
-            return replace(record, notes=(*record.notes, note))
+            return _add_note(record, note)
         tasks = dict(record.tasks)
         for rank, own in held_out.items():
             tasks[plan.label(rank)] = with_scores(tasks[plan.label(rank)], own, _has_counts(plan))
-        notes = record.notes
         if not held_out:
-            notes = (*notes, "There is no cross-validated error: no task here has enough rows to hold some out.")
-        return replace(record, folds=count, tasks=tasks, notes=notes)
+            record = _add_note(
+                record, "There is no cross-validated error: no task here has enough rows to hold some out."
+            )
+        return replace(record, folds=count, tasks=tasks)
 
     def _run_summary_fold(self, folds: SummaryFolds, fold: int) -> dict[int, HeldOut]:
         """Return the predictions for the rows of a fold, of each rank of this process that has some."""
@@ -246,7 +237,7 @@ class Fitter:
         held_out = dict[int, HeldOut]()
         for rank, data in datasets.items():
             if len(data.test_y):
-                weights = data.weights.test.astype(np.float64) if data.weights else np.ones(len(data.test_y))
+                weights = list_test_weights(data)
                 alone = predict_alone(plan, data)
                 held_out[rank] = HeldOut(true_targets(data), weights, predictions[rank], alone, pooled.get(rank))
         return held_out
@@ -256,6 +247,24 @@ class Fitter:
         if outcome.stopped:
             raise TransportError("a further run of the fit has lost a rank. The fitted models are complete.")
         return outcome.states
+
+
+def _describe_models(
+    plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]
+) -> tuple[dict[str, Model], FitRecord]:
+    """Return the models of this process by their tasks, and a record with their calibration and the plan's notes."""
+    models = {}
+    tasks = {}
+    for node, state in zip(nodes, states, strict=True):
+        if model := model_of(plan, node, state):
+            models[model.facts.label] = model
+            tasks[model.facts.label] = TaskRecord(digest_model(model), calibration=_calibrate(plan, node, state))
+    notes = (store(note if note.endswith(".") else note + ".") for note in (*plan.pool.notes, *plan.notes))
+    return models, FitRecord(notes=tuple(notes), tasks=tasks)
+
+
+def _add_note(record: FitRecord, note: str) -> FitRecord:
+    return replace(record, notes=(*record.notes, note))
 
 
 def _describe_large_weights(plan: Plan) -> list[str]:

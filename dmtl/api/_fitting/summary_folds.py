@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from dmtl._mixed.own_task import OwnTask, make_own_tasks, make_tasks_from_sums, summarise_numbers
 from dmtl._mixed.pooled import fit_pooled
 from dmtl.algorithms._mixed.gossip import Gossip
-from dmtl.api._fitting.held_out import HeldOut, list_training_folds, true_targets
+from dmtl.api._fitting.held_out import HeldOut, list_test_weights, list_training_folds, true_targets
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mask, Mat, Vec
@@ -68,7 +68,7 @@ class SummaryFolds:
             tasks: list[Any] = [self._plan.task.build(data) for data in datasets]
             own_tasks = make_own_tasks(tasks, design)
             self._test_rows = [
-                _TestRows(true_targets(data), _list_test_weights(data), task.predictions)
+                _TestRows(true_targets(data), list_test_weights(data), task.predictions)
                 for data, task in zip(datasets, tasks, strict=True)
             ]
         self._own_tasks = dict(zip(self._ranks, own_tasks, strict=True))
@@ -160,7 +160,3 @@ def hold_out(data: Dataset, is_test: Mask) -> Dataset:
         exposure=divide(data.exposure),
         groups=None if data.groups is None else np.resize(data.groups, len(is_test))[~is_test],
     )
-
-
-def _list_test_weights(data: Dataset) -> Vec:
-    return data.weights.test.astype(np.float64) if data.weights else np.ones(len(data.test_y))
