@@ -19,8 +19,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core._batched.values import number
+from dmtl.core._donation import select_rows
 from dmtl.core.mailbox import CAP, inbox_of, restrict, weighted_sum
-from dmtl.core.spent import select_rows
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Mixed, Screen, Task, Vec, View
 
 __all__ = ["Damped", "Mixer", "Rule"]

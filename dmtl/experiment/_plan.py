@@ -26,10 +26,10 @@ from dmtl.core.types import Algorithm, Compressor, Mat, Method, Screen, Vec
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.pool import Dataset, Pool, Shift
 from dmtl.data.scale import Scale
+from dmtl.experiment._caches import once
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
 from dmtl.experiment._rank_tasks import RankTasks, TaskCache
 from dmtl.experiment._tuning_grid import Indices, TuningGrid
-from dmtl.experiment.ahead import once
 from dmtl.experiment.builder import Builder
 from dmtl.experiment.config import Config
 from dmtl.experiment.datasets import Datasets

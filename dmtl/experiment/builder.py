@@ -16,7 +16,7 @@ import numpy as np
 from dmtl.core._batched.values import from_batch
 from dmtl.core.task import TaskSettings
 from dmtl.experiment._batching import log_fallback
-from dmtl.experiment.ahead import BatchedCache
+from dmtl.experiment._caches import BatchedCache
 from dmtl.experiment.datasets import Datasets
 from dmtl.tasks.least_squares import LeastSquares
 from dmtl.tasks.logistic import Logistic

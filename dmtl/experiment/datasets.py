@@ -47,9 +47,9 @@ from dmtl.data.split import (
     with_training_rows,
 )
 from dmtl.data.tables._notes import list_names
+from dmtl.experiment._caches import BatchedCache, once
 from dmtl.experiment._data_warnings import column_name, warn_of_gaps, warn_of_scales
 from dmtl.experiment._earlier_run import EarlierRun
-from dmtl.experiment.ahead import BatchedCache, once
 from dmtl.experiment.config import Config
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.stages.data import NATURAL

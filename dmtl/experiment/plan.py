@@ -220,7 +220,7 @@ def _run_stages(
             shift=shift,
             compressor=network.compressor,
             seat=collective,
-            apart=data.apart,
+            apart=data.local_rows_only,
             own=data.own,
         )
 

@@ -32,7 +32,7 @@ from dmtl.results.new_rows import file_spec
 
 __all__ = ["adapt_to_rows", "write_adapted"]
 
-_MOST_FREEDOM = 1e3
+_MAX_DOF = 1e3
 """Degrees of freedom with which a new task is as sure of the common residual variance as it can be."""
 
 
@@ -77,19 +77,19 @@ def _adapt(prior: Model, population: Population, name: str, data: Dataset) -> Mo
     design = Design(rows.family, features, task.dim // features - (rows.family == "categorical"), bool(task.intercepts))
     design = design._replace(dispersion="estimated" if population.dispersion or rows.dispersion else "none")
     expansion = to_classes(design)
-    noise_freedom = min(population.noise_freedom, _MOST_FREEDOM)
+    noise_dof = min(population.noise_freedom, _MAX_DOF)
     population_prior = Prior(
         mean=population.mean @ expansion,
         between=expansion.T @ population.between @ expansion,
         uncertainty=expansion.T @ population.mean_covariance @ expansion,
         width_shares=WIDTH_COUNTS / WIDTH_COUNTS.sum(),
         noise=population.noise,
-        noise_freedom=noise_freedom,
+        noise_freedom=noise_dof,
         dispersion=population.dispersion,
     )
     (posterior,) = fit_own_tasks(make_own_tasks([task], design), [population_prior], arrived_share=1.0)
     noise = posterior.noise * (1 + population.dispersion)
-    own = OwnPosterior(expansion @ posterior.covariance @ expansion.T, noise, noise_freedom + len(rows.y) - 1)
+    own = OwnPosterior(expansion @ posterior.covariance @ expansion.T, noise, noise_dof + len(rows.y) - 1)
     facts = msgspec.structs.replace(prior.facts, label=name)
     return prior._replace(facts=facts, models=(expansion @ posterior.model)[None], own=own)
 

@@ -11,7 +11,7 @@ from dmtl.experiment.saved_models import Model
 
 __all__ = ["best_informed", "population_model", "typical_model"]
 
-_MOST_FREEDOM = 1e6
+_MAX_DOF = 1e6
 """Stands for infinitely many degrees of freedom, where all tasks have the same residual variance."""
 
 
@@ -29,12 +29,12 @@ def population_model(model: Model, population: Population) -> Model:
     """
     # Satterthwaite's degrees of freedom at a typical row, where only the intercept varies.
     between = float(population.between[-1, -1])
-    between_freedom = max(int(np.count_nonzero(population.rows)) - 1, 1)
-    noise_freedom = min(population.noise_freedom, _MOST_FREEDOM)
-    spread = between**2 / between_freedom + population.noise**2 / noise_freedom
-    freedom = (between + population.noise) ** 2 / spread if spread > 0 else between_freedom
+    between_dof = max(int(np.count_nonzero(population.rows)) - 1, 1)
+    noise_dof = min(population.noise_freedom, _MAX_DOF)
+    spread = between**2 / between_dof + population.noise**2 / noise_dof
+    dof = (between + population.noise) ** 2 / spread if spread > 0 else between_dof
     noise = population.noise * (1 + population.dispersion)
-    own = OwnPosterior(population.mean_covariance + population.between, noise, freedom)
+    own = OwnPosterior(population.mean_covariance + population.between, noise, dof)
     filling = None if model.filling is None else model.mean
     return model._replace(models=population.mean[None], shares=np.ones(1), filling=filling, own=own)
 

@@ -10,9 +10,9 @@ from __future__ import annotations
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._donation import output_buffer, take_row
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
-from dmtl.core.spent import output_buffer, take_row
 from dmtl.core.types import Mat, Mixed, Vec
 from dmtl.screens import compiled
 from dmtl.screens._distances import TILE

@@ -145,6 +145,6 @@ class Tally:
         return kept
 
     def mixed(self, value: Vec, status: Status) -> Mixed:
-        """Return the screen's answer ``value``; the trust is the share of columns in which a value was kept."""
+        """Return the screen's output ``value``; the trust is the share of columns in which a value was kept."""
         trust: NDArray[np.float64] = self._counts / self._columns
         return Mixed(value, trust, (), codes(trust, status))

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
+from dmtl.core._donation import output_buffer
 from dmtl.core.mailbox import weighted_sum
-from dmtl.core.spent import output_buffer
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
 from dmtl.screens._distances import neighbour_weight
 

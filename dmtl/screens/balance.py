@@ -26,7 +26,7 @@ class Balance(Screen):
     |x_j - x| <= gamma exp(-kappa t / T) |x|, t being the round. Without an accepted neighbour, value = x.
     It assumes nothing about the number of Byzantine neighbours: |value - x| <= (1 - alpha) gamma |x| for all messages.
     The distance is relative to that of the local vector from 0: near 0 every neighbour is rejected, a shift of the
-    origin changes the answer, and whether neighbours with another task are accepted depends on the size of their
+    origin changes the output, and whether neighbours with another task are accepted depends on the size of their
     models. A Byzantine neighbour within the limit is accepted in full, in every round.
     Differences from the paper: the mean takes the mixing weights, and with equal ones is the paper's; without T the
     limit does not shrink; there is no fall-back on the nearest neighbour, which may be Byzantine.

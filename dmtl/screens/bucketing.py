@@ -7,9 +7,9 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._donation import multiply_rows
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
-from dmtl.core.spent import multiply_rows
 from dmtl.core.types import Mat, PreScreen, Task, Vec, View
 
 __all__ = ["Bucketing"]

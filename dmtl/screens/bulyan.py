@@ -9,8 +9,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._donation import output_buffer
 from dmtl.core.message_status import Status
-from dmtl.core.spent import output_buffer
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
 from dmtl.screens._distances import tiles

@@ -8,10 +8,10 @@ from typing import NamedTuple
 
 import numpy as np
 
+from dmtl.core._donation import overwritable
 from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
-from dmtl.core.spent import overwritable
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
 from dmtl.screens._distances import clip_shares, lengths, tiles
 from dmtl.screens._status import codes
@@ -20,7 +20,7 @@ __all__ = ["CentredClipping"]
 
 
 class Last(NamedTuple):
-    """The last answer."""
+    """The last output."""
 
     value: Vec
     """(d,)"""
@@ -30,10 +30,10 @@ class Last(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CentredClipping(Screen):
-    """Centred clipping: clip all vectors, the local one too, into a ball around the last answer.
+    """Centred clipping: clip all vectors, the local one too, into a ball around the last output.
 
     value = v_L,  v_l = v_{l-1} + sum_j w_j clip(x_j - v_{l-1}, tau),  the sum over the local vector, j = 0, as well;
-    v_0 is this rank's answer of the round before, and x in the first round.  clip(z, tau) = z min(1, tau / |z|).
+    v_0 is this rank's output of the round before, and x in the first round.  clip(z, tau) = z min(1, tau / |z|).
     It assumes nothing about the number of Byzantine neighbours: |value - v_0| <= L tau for all messages.
     It was made for a server, whose vectors are gradients or momenta of one model. On a graph the centre lags: it comes
     at most L tau nearer to the local model in a round, so a model that moves faster is left behind, and the influence
@@ -63,7 +63,7 @@ class CentredClipping(Screen):
         return neighbours if self.tau < np.inf else 0
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
-        """Return L tau, from the last answer; in the first round that is the local vector."""
+        """Return L tau, from the last output; in the first round that is the local vector."""
         return Bound(0.0, self.iterations * self.tau) if self.tau < np.inf else None
 
     def init(self, task: Task, view: View) -> Last:
@@ -82,7 +82,7 @@ class CentredClipping(Screen):
                 if overwritable(rows) is None:
                     centre = weighted_sum(used.astype(rows.dtype), rows)[0] + rest * centre
                     continue
-                for tile in tiles(len(centre)):  # the last state is spent too
+                for tile in tiles(len(centre)):  # the last state is donated too
                     memory.value[tile] = used.astype(rows.dtype) @ rows[:, tile] + rest * centre[tile]
                 centre = memory.value
         return Mixed(centre, share[1:], Last(centre, True), codes(share[1:], Status.FAR))

@@ -59,7 +59,7 @@ def _quantile(distance: NDArray[np.float64], weights: Vec, b: int) -> float:
     order = np.argsort(-distance, kind="stable")
     beyond = np.cumsum(weights[order], dtype=np.float64)
     twice = 2 * budget_weight(weights, b)
-    # sums that differ from 2B by rounding count as equal, or the answer would depend on the last bit of a weight
+    # sums that differ from 2B by rounding count as equal, or the output would depend on the last bit of a weight
     if not len(beyond) or beyond[-1] <= twice * (1 + 1e-9):
         return 0.0
     return number(distance[order][np.argmax(beyond >= twice * (1 - 1e-9))])

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from dmtl.core._donation import writable
 from dmtl.core.errors import ConfigError
-from dmtl.core.spent import writable
 from dmtl.core.types import Bound, Mat, PreScreen, Task, Vec, View
 from dmtl.screens._distances import distances
 

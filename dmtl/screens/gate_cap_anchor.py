@@ -143,7 +143,7 @@ class GateCapAnchor(Screen):
 
     @property
     def anchored(self) -> bool:
-        """Whether R is finite: then the ball holds the answer near the local baseline."""
+        """Whether R is finite: then the ball holds the output near the local baseline."""
         return self.radius is None or self.radius < np.inf
 
     def capacity(self, neighbours: int) -> int:
@@ -151,7 +151,7 @@ class GateCapAnchor(Screen):
         return neighbours if self.anchored else 0
 
     def bound(self, weights: Vec, byzantine: int, d: int) -> Bound | None:
-        """Return R / 2 for a given R, from the answer without messages; in the first round that is the local vector."""
+        """Return R / 2 for a given R, from the output without messages; in the first round that is the local vector."""
         return Bound(0.0, self.radius / 2) if self.radius is not None and self.anchored else None
 
     def init(self, task: Task, view: View) -> Memory:

@@ -9,9 +9,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core._batched.values import number
+from dmtl.core._donation import take_row
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
-from dmtl.core.spent import take_row
 from dmtl.core.types import Bound, Mat, Mixed, Screen, Task, Vec, View
 from dmtl.screens._gram import combined, gram
 from dmtl.screens._status import codes
@@ -78,8 +78,8 @@ def _weiszfeld(product: NDArray[np.float64], nu: float, steps: int) -> NDArray[n
     one = np.eye(len(product))
     factors: NDArray[np.float64] = one[0]
     for _ in range(steps):
-        apart = factors - one  # row i is z - x_i; |z|^2 - 2 z x_i + |x_i|^2 would lose digits next to a row
-        lengths = np.sqrt(np.maximum(np.vecdot(apart @ product, apart), 0.0))
+        offsets = factors - one  # row i is z - x_i; |z|^2 - 2 z x_i + |x_i|^2 would lose digits next to a row
+        lengths = np.sqrt(np.maximum(np.vecdot(offsets @ product, offsets), 0.0))
         factors = 1 / np.maximum(nu, lengths)
         factors /= factors.sum()
     return factors

@@ -8,10 +8,10 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._donation import output_buffer
 from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
-from dmtl.core.spent import output_buffer
 from dmtl.core.types import Mask, Mat, Mixed, Screen, Task, Vec, View
 from dmtl.screens._judging import losses, places
 from dmtl.screens._status import codes

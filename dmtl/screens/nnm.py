@@ -7,8 +7,8 @@ from types import MappingProxyType
 
 import numpy as np
 
+from dmtl.core._donation import multiply_rows
 from dmtl.core.errors import ConfigError
-from dmtl.core.spent import multiply_rows
 from dmtl.core.types import Mat, PreScreen, Task, Vec, View
 from dmtl.screens._gram import smallest, squares
 

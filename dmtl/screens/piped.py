@@ -9,8 +9,8 @@ from typing import Any
 
 import numpy as np
 
+from dmtl.core._donation import overwritable
 from dmtl.core.message_status import Status
-from dmtl.core.spent import overwritable
 from dmtl.core.types import Bound, Mask, Mat, Mixed, PreScreen, Screen, Task, Vec, View
 from dmtl.screens._distances import tiles
 
@@ -123,7 +123,7 @@ class Piped(Screen):
         return mixed._replace(trust=np.where(gone, 0.0, mixed.trust[origin]), status=status)
 
     def _in_place(self, rows: Mat, weights: Vec, task: Task, view: View) -> Mixed:
-        """Apply a screen that works coordinate by coordinate to spent rows, with the answer in the first of them."""
+        """Apply a screen that works coordinate by coordinate to donated rows, with the output in the first of them."""
         d, trust = rows.shape[1], np.zeros(len(rows) - 1)
         for first in range(0, d, _CHUNK_LENGTH):
             chunk = np.ascontiguousarray(rows[:, first : first + _CHUNK_LENGTH])

@@ -13,7 +13,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, stream, streams
 from dmtl.data.pool import Pool
 from dmtl.data.split import division, divisions
-from dmtl.experiment.ahead import BatchedCache
+from dmtl.experiment._caches import BatchedCache
 from dmtl.experiment.builder import Builder
 from dmtl.experiment.config import load
 from dmtl.experiment.datasets import Datasets

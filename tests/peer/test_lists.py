@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 import dmtl
+from dmtl.core._donation import donated
 from dmtl.core.errors import ConfigError
-from dmtl.core.spent import donated
 from dmtl.experiment.specs import make_screen, parse_chain
 from dmtl.network.topology import Topology
 from dmtl.results.files import list_ranks, read_events

@@ -12,7 +12,7 @@ from dmtl.core.types import Mat, Task, Vec
 
 __all__ = ["recentred"]
 
-_APART = 1e-3
+_DISTANCE = 1e-3
 """distance of the gradients whose difference approximates a Hessian"""
 
 
@@ -40,8 +40,8 @@ class _Intercepts(Curved):
 
     def curvature(self, w: Vec) -> Mat:
         # By differences, because the Hessian of all parameters may be too large for the memory.
-        ahead, back = ([self.grad(w + step) for step in sign * _APART * np.eye(len(w))] for sign in (1, -1))
-        hessian: Mat = (np.array(ahead) - np.array(back)) / (2 * _APART)
+        forward, backward = ([self.grad(w + step) for step in sign * _DISTANCE * np.eye(len(w))] for sign in (1, -1))
+        hessian: Mat = (np.array(forward) - np.array(backward)) / (2 * _DISTANCE)
         return (hessian + hessian.T) / 2
 
 
@@ -50,5 +50,5 @@ def recentred(task: Task, w: Vec) -> Vec:
     k = task.intercepts
     if not (k and np.isfinite(task.grad(w)).all()):
         return w
-    apart = _Intercepts(task, w[:-k].astype(np.float64))
-    return apart.whole(refit(apart, np.eye(k), w[-k:])).astype(w.dtype)
+    intercepts = _Intercepts(task, w[:-k].astype(np.float64))
+    return intercepts.whole(refit(intercepts, np.eye(k), w[-k:])).astype(w.dtype)

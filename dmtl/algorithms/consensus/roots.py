@@ -77,8 +77,8 @@ def _chebyshev(middle: float, half: float, count: int) -> tuple[float, ...]:
     """
     if count <= _ORDERED:
         return _leja(middle + half * np.cos(np.pi * (np.arange(count) + 0.5) / count))
-    apart = half * np.sqrt(1 - np.array(_chebyshev(0.5, 0.5, ceil(count / 2))))
-    return tuple(np.column_stack((middle + apart, middle - apart)).ravel().tolist())
+    distances = half * np.sqrt(1 - np.array(_chebyshev(0.5, 0.5, ceil(count / 2))))
+    return tuple(np.column_stack((middle + distances, middle - distances)).ravel().tolist())
 
 
 def _distinct(values: Vec) -> Vec:

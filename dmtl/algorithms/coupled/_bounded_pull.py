@@ -164,8 +164,8 @@ def _losses(model: Vec, task: Task) -> Vec:
 def _is_worse(losses: Vec, others: Vec) -> bool:
     """Return whether ``losses`` (rows,) are clearly above ``others``."""
     rise = losses - others
-    doubt = ERRORS * rise.std(ddof=1) / np.sqrt(len(rise)) if len(rise) >= _ROWS else CLEAR * abs(others.mean())
-    return bool(rise.mean() > min(doubt, abs(others.mean())))
+    margin = ERRORS * rise.std(ddof=1) / np.sqrt(len(rise)) if len(rise) >= _ROWS else CLEAR * abs(others.mean())
+    return bool(rise.mean() > min(margin, abs(others.mean())))
 
 
 def drop_harmful(psi: Vec, rows: Mat, trust: Vec, task: Task) -> Vec:

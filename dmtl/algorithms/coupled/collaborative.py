@@ -86,7 +86,7 @@ class Collaborative(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with all anchors at ``x0``, and solve the local problem."""
-        return self._solved(x0, np.tile(x0, (len(view.sources), 2, 1)), task, view)
+        return self._solve_local(x0, np.tile(x0, (len(view.sources), 2, 1)), task, view)
 
     def send(self, state: State, view: View) -> Block:
         """Send each neighbour the reflections of the local model and of the copy of its model."""
@@ -107,9 +107,9 @@ class Collaborative(Algorithm[State]):
         anchors = state.anchors.copy()
         # Reversed: the sender's model comes first in its message, and second in the local anchors.
         anchors[used] += self.theta * (reflections[used, ::-1] - anchors[used])
-        return self._solved(state.x, anchors, task, view)
+        return self._solve_local(state.x, anchors, task, view)
 
-    def _solved(self, x: Vec, anchors: Block, task: Task, view: View) -> State:
+    def _solve_local(self, x: Vec, anchors: Block, task: Task, view: View) -> State:
         """Solve for the model, with the copies eliminated, and then for the copies."""
         prox = cast(Proximable, task).prox
         if not view.couplings.any():

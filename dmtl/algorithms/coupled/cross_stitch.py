@@ -105,8 +105,8 @@ class CrossStitch(Algorithm[State]):
         mean = weights.mean(axis=0)
         return {"weights": weights, "trust": mean[1:] / mean.max()}
 
-    def _mu(self, task: Task, view: View, ahead: int) -> float:
-        return step_size(self.step_size, view.round + ahead, task)
+    def _mu(self, task: Task, view: View, round_offset: int) -> float:
+        return step_size(self.step_size, view.round + round_offset, task)
 
 
 def _places(task: Task) -> list[slice]:

@@ -104,14 +104,14 @@ class LaplacianDiffusion(Algorithm[State]):
         x = state.psi - self._rate(task, view, 0) * self.strength * total
         return self._adapted(x, task, view, 1)
 
-    def _adapted(self, x: Vec, task: Task, view: View, ahead: int) -> State:
-        psi = x - self._rate(task, view, ahead) * task.grad(x, view.batch(ahead))
+    def _adapted(self, x: Vec, task: Task, view: View, round_offset: int) -> State:
+        psi = x - self._rate(task, view, round_offset) * task.grad(x, view.batch(round_offset))
         return State(x, psi, psi, np.zeros_like(x), 0)
 
-    def _rate(self, task: Task, view: View, ahead: int) -> float:
+    def _rate(self, task: Task, view: View, round_offset: int) -> float:
         top = 2.0 * largest(view)
         bound = sum(value * top**power for power, value in enumerate(_coefficients(self.polynomial), 1))  # r(2 a)
-        return step_size(self.step_size, view.round + ahead, task, self.strength * bound)
+        return step_size(self.step_size, view.round + round_offset, task, self.strength * bound)
 
 
 @cache

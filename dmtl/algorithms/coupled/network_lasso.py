@@ -110,12 +110,12 @@ class NetworkLasso(Algorithm[State], BoundedForce):
             y[row] = into_ball(moved, radius[row])
         return self._primal(state.x, y, task, view, 1)
 
-    def _primal(self, x: Vec, y: Mat, task: Task, view: View, ahead: int) -> State:
-        slope, ridge = task.grad(x, view.batch(ahead)) + y.sum(axis=0), self._ridge(task)
+    def _primal(self, x: Vec, y: Mat, task: Task, view: View, round_offset: int) -> State:
+        slope, ridge = task.grad(x, view.batch(round_offset)) + y.sum(axis=0), self._ridge(task)
         if ridge:
             features = slice(task.dim - task.intercepts)
             slope[features] += into_ball(ridge * x[features], cast(int, self.guard) * self.strength * largest(view))
-        new = x - self._tau(task, view, view.round + ahead) * slope
+        new = x - self._tau(task, view, view.round + round_offset) * slope
         return State(new, 2 * new - x, y)
 
     def _ridge(self, task: Task) -> float:

@@ -90,11 +90,13 @@ class APFL(Algorithm[State]):
         """Average the shared models, then train both and the share for the next round."""
         return self._trained(state.v, mix(), state.alpha, task, view, 1)
 
-    def _trained(self, v: Vec, w: Vec, alpha: float, task: Task, view: View, ahead: int) -> State:
-        rng, now, count = view.batch(ahead), view.round + ahead, steps_of(task, view, self.epochs, self.steps)
-        mu, apart = step_size(self.step_size, now, task), v - w
-        if length := float(apart @ apart):
-            slope = float(task.grad(w + alpha * apart, rng) @ apart)
+    def _trained(self, v: Vec, w: Vec, alpha: float, task: Task, view: View, round_offset: int) -> State:
+        rng = view.batch(round_offset)
+        now = view.round + round_offset
+        count = steps_of(task, view, self.epochs, self.steps)
+        mu, difference = step_size(self.step_size, now, task), v - w
+        if length := float(difference @ difference):
+            slope = float(task.grad(w + alpha * difference, rng) @ difference)
             alpha = float(np.clip(alpha - mu * slope / length, 0, 1))
         mu = shorter(mu, self.strength)
         for _ in range(count):

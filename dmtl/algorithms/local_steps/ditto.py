@@ -83,8 +83,10 @@ class Ditto(Algorithm[State]):
         """Average the shared models, then train both for the next round."""
         return self._trained(state.x, mix(), task, view, 1)
 
-    def _trained(self, v: Vec, w: Vec, task: Task, view: View, ahead: int) -> State:
-        rng, now, count = view.batch(ahead), view.round + ahead, steps_of(task, view, self.epochs, self.steps)
+    def _trained(self, v: Vec, w: Vec, task: Task, view: View, round_offset: int) -> State:
+        rng = view.batch(round_offset)
+        now = view.round + round_offset
+        count = steps_of(task, view, self.epochs, self.steps)
         mu = shorter(step_size(self.step_size, now, task), self.strength)
         v = descent(near(task, w, self.strength), v, rng, mu, count)
         return State(v, descent(task.grad, w, rng, common_step(self.step_size, now, task, self.smoothness), count))

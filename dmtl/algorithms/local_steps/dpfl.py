@@ -92,8 +92,8 @@ class DPFL(Algorithm[State]):
         mix.use(inbox.messages, there, weights.astype(view.weights.dtype))
         return self._trained(mix(), partners, task, view, 1)
 
-    def _trained(self, x: Vec, partners: Mask, task: Task, view: View, ahead: int) -> State:
-        return State(x, Training(self.step_size, self.epochs, self.steps).after(x, task, view, ahead), partners)
+    def _trained(self, x: Vec, partners: Mask, task: Task, view: View, round_offset: int) -> State:
+        return State(x, Training(self.step_size, self.epochs, self.steps).after(x, task, view, round_offset), partners)
 
 
 def chosen(task: Task, own: Vec, models: Mat, valid: Mask, budget: int) -> Mask:

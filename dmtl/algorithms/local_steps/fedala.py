@@ -91,11 +91,11 @@ class FedALA(Algorithm[State]):
         gradient = near(task, mean, self.strength)
         for _ in range(self.weight_steps):
             x[learned] = np.clip(x - mu * gradient(x, rng), low, high)[learned]
-        apart = mean - local
-        weights = np.divide(x - local, apart, out=state.weights.copy(), where=apart != 0)
+        difference = mean - local
+        weights = np.divide(x - local, difference, out=state.weights.copy(), where=difference != 0)
         return self._trained(x, mean, weights, task, view, 1)
 
-    def _trained(self, x: Vec, mean: Vec, weights: Vec, task: Task, view: View, ahead: int) -> State:
-        mu = shorter(step_size(self.step_size, view.round + ahead, task), self.strength)
+    def _trained(self, x: Vec, mean: Vec, weights: Vec, task: Task, view: View, round_offset: int) -> State:
+        mu = shorter(step_size(self.step_size, view.round + round_offset, task), self.strength)
         count = steps_of(task, view, self.epochs, self.steps)
-        return State(x, descent(near(task, mean, self.strength), x, view.batch(ahead), mu, count), weights)
+        return State(x, descent(near(task, mean, self.strength), x, view.batch(round_offset), mu, count), weights)

@@ -213,10 +213,10 @@ class InnerOuter(Algorithm[State]):
         return self._trained(state.inner.end, state.memory, state.moments, task, view, 1)
 
     def _trained(
-        self, x: Vec, memory: Any, moments: Moments, task: Task, view: View, ahead: int
+        self, x: Vec, memory: Any, moments: Moments, task: Task, view: View, round_offset: int
     ) -> tuple[Inner, Moments]:
         """Take the inner steps from ``x``."""
-        outer, steps, rng = self.outer(task), self.inner(task, view), view.batch(ahead)
+        outer, steps, rng = self.outer(task), self.inner(task, view), view.batch(round_offset)
         correction = outer.correction(memory)
         total = np.zeros_like(x) if outer.tracks else x[:0]
         decay = 0.0 if steps.rule == "adam" else steps.weight_decay
@@ -229,7 +229,7 @@ class InnerOuter(Algorithm[State]):
                 np.add(total, grad, out=total)
             return grad + decay * w if decay else grad
 
-        mu = step_size(steps.step_size, view.round + ahead, task, decay)
+        mu = step_size(steps.step_size, view.round + round_offset, task, decay)
 
         def train(w: Vec, number: int, known: Moments) -> tuple[Vec, Moments]:
             if steps.rule == "adam":
@@ -247,7 +247,7 @@ class InnerOuter(Algorithm[State]):
                 end, moments = train(end, 1, moments)
                 end = end + share
         squares = moments.square if outer.adapts else x[:0]
-        return Inner(x, end, total / steps.number, steps.number, view.round + ahead, squares), moments
+        return Inner(x, end, total / steps.number, steps.number, view.round + round_offset, squares), moments
 
 
 def merged_late(outer: Outer[M], memory: M, sent: Inner, ahead: Inner, mean: tuple[Vec, ...]) -> tuple[Vec, Inner, M]:

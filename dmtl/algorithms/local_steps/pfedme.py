@@ -81,9 +81,9 @@ class PFedMe(Algorithm[State]):
         """Average the centres, then train for the next round."""
         return self._trained(State(state.x, mix()), task, view, 1)
 
-    def _trained(self, state: State, task: Task, view: View, ahead: int) -> State:
+    def _trained(self, state: State, task: Task, view: View, round_offset: int) -> State:
         theta, w = state
-        rng, now = view.batch(ahead), view.round + ahead
+        rng, now = view.batch(round_offset), view.round + round_offset
         mu, share = step_size(self.step_size, now, task, self.strength), rate(self.share, now)
         for _ in range(self.local_rounds):
             theta = descent(near(task, w, self.strength), theta, rng, mu, self.steps)

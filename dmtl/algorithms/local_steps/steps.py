@@ -38,16 +38,17 @@ class Training(NamedTuple):
     proximal: float = 0.0
     """weight of the proximal term"""
 
-    def after(self, w: Vec, task: Task, view: View, ahead: int) -> Vec:
+    def after(self, w: Vec, task: Task, view: View, round_offset: int) -> Vec:
         """Return the model (d,) after training from ``w`` on f + proximal / 2 |. - w|^2 + weight_decay / 2 |.|^2.
 
-        ``ahead`` is 0 before round 0, and 1 in a round, which trains for the next one. The momentum starts at zero.
+        ``round_offset`` is 0 before round 0, and 1 in a round, which trains for the next. The momentum starts at zero.
         """
-        mu = step_size(self.step_size, view.round + ahead, task, self.weight_decay + self.proximal)
+        mu = step_size(self.step_size, view.round + round_offset, task, self.weight_decay + self.proximal)
         if not mu:
             return w
         count = steps_of(task, view, self.epochs, self.steps)
-        return descent(near(task, w, self.proximal, self.weight_decay), w, view.batch(ahead), mu, count, self.momentum)
+        gradient = near(task, w, self.proximal, self.weight_decay)
+        return descent(gradient, w, view.batch(round_offset), mu, count, self.momentum)
 
 
 def common_step(schedule: Schedule | None, round: int, task: Task, smoothness: float | None) -> float:

@@ -168,7 +168,7 @@ class Clusters(Algorithm[State]):
             mix.reject(~linked)
         return mix()
 
-    def _trained(self, state: State, task: Task, view: View, ahead: int) -> State:
+    def _trained(self, state: State, task: Task, view: View, round_offset: int) -> State:
         training = Training(self.settings.step_size, self.settings.epochs, self.settings.steps)
-        psi = training.after(state.x, task, view, ahead)
+        psi = training.after(state.x, task, view, round_offset)
         return state._replace(psi=psi, update=psi - state.x)

@@ -152,7 +152,7 @@ class FedEM(Algorithm[State]):
         """The shares."""
         return {"mixture": state.pi}
 
-    def _adapted(self, thetas: Mat, pi: Vec, task: Task, view: View, ahead: int) -> State:
+    def _adapted(self, thetas: Mat, pi: Vec, task: Task, view: View, round_offset: int) -> State:
         """Make an E and an M step; a rank that does not train fits its shares."""
         losses = cast(Weighted, task).row_losses(thetas)
         if self.learners and view.rank >= self.learners:
@@ -160,14 +160,15 @@ class FedEM(Algorithm[State]):
             return State(pi @ thetas, thetas, thetas, pi)
         q = responsibilities(losses, pi)
         pi = q.mean(axis=1).astype(thetas.dtype)
-        mu = step_size(self.step_size, view.round + ahead, task)
-        psi = trained(thetas, self._current(view, ahead), self._sparse(q), mu, self.epochs, task, view, ahead)
+        mu = step_size(self.step_size, view.round + round_offset, task)
+        current = self._current(view, round_offset)
+        psi = trained(thetas, current, self._sparse(q), mu, self.epochs, task, view, round_offset)
         return State(pi @ thetas, thetas, psi, pi)
 
     def _sparse(self, q: Mat) -> Mat:
         """Return the responsibilities (M, m) for gradients."""
         return np.where(q < self.sparse, 0, q) if self.sparse else q
 
-    def _current(self, view: View, ahead: int) -> Sequence[int]:
-        """Return the components of the round ``view.round + ahead``."""
-        return [turn(self.components, view, ahead)] if self.one else range(self.components)
+    def _current(self, view: View, round_offset: int) -> Sequence[int]:
+        """Return the components of the round ``view.round + round_offset``."""
+        return [turn(self.components, view, round_offset)] if self.one else range(self.components)

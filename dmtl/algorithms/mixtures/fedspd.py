@@ -125,12 +125,13 @@ class FedSPD(Algorithm[State]):
         after: Vec = trained(x[None], [0], ones, mu, self.epochs, task, view, 1)[0]
         return after
 
-    def _adapted(self, thetas: Mat, task: Task, view: View, ahead: int) -> tuple[State, Vec]:
+    def _adapted(self, thetas: Mat, task: Task, view: View, round_offset: int) -> tuple[State, Vec]:
         """Return the state after training a cluster, still without the rank's model, and the merged model."""
         q = self._assigned(cast(Weighted, task).row_losses(thetas)).astype(thetas.dtype)
         share = q.mean(axis=1)
-        mu, cluster = step_size(self.step_size, view.round + ahead, task), turn(self.components, view, ahead)
-        psi = trained(thetas, [cluster], q, mu, self.epochs, task, view, ahead)
+        mu = step_size(self.step_size, view.round + round_offset, task)
+        cluster = turn(self.components, view, round_offset)
+        psi = trained(thetas, [cluster], q, mu, self.epochs, task, view, round_offset)
         return State(thetas[0], psi, share), share @ thetas
 
     def _assigned(self, losses: Mat) -> Mat:

@@ -86,9 +86,9 @@ class IFCA(Algorithm[State]):
         """The cluster of this rank."""
         return {"cluster": state.cluster}
 
-    def _adapted(self, thetas: Mat, task: Task, view: View, ahead: int) -> State:
+    def _adapted(self, thetas: Mat, task: Task, view: View, round_offset: int) -> State:
         losses = cast(Weighted, task).row_losses(thetas)
         cluster = int(losses.mean(axis=1).argmin())
-        mu = step_size(self.step_size, view.round + ahead, task)
-        psi = trained(thetas, [cluster], np.ones_like(losses), mu, self.epochs, task, view, ahead)
+        mu = step_size(self.step_size, view.round + round_offset, task)
+        psi = trained(thetas, [cluster], np.ones_like(losses), mu, self.epochs, task, view, round_offset)
         return State(thetas[cluster], psi, cluster)

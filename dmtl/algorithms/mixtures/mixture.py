@@ -73,13 +73,13 @@ def fit_shares(losses: Mat) -> Vec:
 
 
 def trained(
-    models: Mat, which: Sequence[int], weights: Mat, mu: float, epochs: int, task: Task, view: View, ahead: int
+    models: Mat, which: Sequence[int], weights: Mat, mu: float, epochs: int, task: Task, view: View, round_offset: int
 ) -> Mat:
     """Return ``models`` (k, d), those in ``which`` after local epochs on the rows' losses times ``weights`` (k, m).
 
-    One generator draws the batches of all models in turn; ``ahead`` is 0 before round 0 and 1 in a round.
+    One generator draws the batches of all models in turn; ``round_offset`` is 0 before round 0 and 1 in a round.
     """
-    after, rng = models.copy(), view.batch(ahead)
+    after, rng = models.copy(), view.batch(round_offset)
     steps = epochs * task.batches
     if mu:
         for row in which:
@@ -92,7 +92,7 @@ def _weighted(task: Task, weights: Vec, w: Vec, rng: np.random.Generator | None)
     return cast(Weighted, task).weighted_grad(w, weights, rng)
 
 
-def turn(components: int, view: View, ahead: int = 0) -> int:
-    """Draw the component of the round ``view.round + ahead``, the same on all ranks."""
-    rng = stream(view.seed, Purpose.WAKE, NETWORK, view.round + ahead)
+def turn(components: int, view: View, round_offset: int = 0) -> int:
+    """Draw the component of the round ``view.round + round_offset``, the same on all ranks."""
+    rng = stream(view.seed, Purpose.WAKE, NETWORK, view.round + round_offset)
     return int(rng.integers(components))

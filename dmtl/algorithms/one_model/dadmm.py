@@ -75,8 +75,8 @@ def solved(u: Vec, z: Mat, tilt: Mat, weight: float, here: Local) -> tuple[Vec, 
         gu, gz = here.grad(at_u, at_z)
         new_u, new_z = here.lift.prox(at_u - a * gu, at_z - a * (gz + tilt + weight * at_z), a)
         du, dz = new_u - u, new_z - z
-        ahead, t = momentum(t, number((at_u - new_u) @ du) + number(np.vdot(at_z - new_z, dz)) > 0)
-        at_u, at_z, u, z = new_u + ahead * du, new_z + ahead * dz, new_u, new_z
+        lead, t = momentum(t, number((at_u - new_u) @ du) + number(np.vdot(at_z - new_z, dz)) > 0)
+        at_u, at_z, u, z = new_u + lead * du, new_z + lead * dz, new_u, new_z
         if number(du @ du) + number(np.vdot(dz, dz)) <= enough * (number(u @ u) + number(np.vdot(z, z))):
             break
     return u, z

@@ -68,6 +68,6 @@ class ExactDiffusion(Algorithm[State], GraphMethod):
         """Combine, then adapt and correct for the next round."""
         return self._adapt((state.phi + mix()) / 2, state.psi, task, view, 1)
 
-    def _adapt(self, x: Vec, before: Vec, task: Task, view: View, ahead: int) -> State:
-        psi = x - step_size(self.step_size, view.round + ahead, task) * task.grad(x, view.batch(ahead))
+    def _adapt(self, x: Vec, before: Vec, task: Task, view: View, round_offset: int) -> State:
+        psi = x - step_size(self.step_size, view.round + round_offset, task) * task.grad(x, view.batch(round_offset))
         return State(x, psi, psi + x - before)

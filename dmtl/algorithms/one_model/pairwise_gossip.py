@@ -87,9 +87,9 @@ class PairwiseGossip(Algorithm[State]):
             x = (x + inbox.messages[row, 0, :-1]) / 2
         return State(x, self._adapt(x, task, view, 1))
 
-    def _adapt(self, x: Vec, task: Task, view: View, ahead: int) -> Vec:
-        mu = step_size(self.step_size, view.round + ahead, task)
-        return x - mu * task.grad(x, view.batch(ahead)) if mu else x
+    def _adapt(self, x: Vec, task: Task, view: View, round_offset: int) -> Vec:
+        mu = step_size(self.step_size, view.round + round_offset, task)
+        return x - mu * task.grad(x, view.batch(round_offset)) if mu else x
 
 
 def proposal(view: View) -> int:

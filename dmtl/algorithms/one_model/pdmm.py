@@ -119,8 +119,8 @@ class PDMM(Algorithm[State], Capped):
         trust, valid = np.ones_like(view.couplings), inbox.valid
         if self.asks and len(valid):
             models = np.zeros_like(state.z)
-            apart = self._messages(state, view)[valid] - inbox.messages[valid, 0]
-            models[valid] = orientation(view)[valid, None] * apart / self.rho - state.x
+            difference = self._messages(state, view)[valid] - inbox.messages[valid, 0]
+            models[valid] = orientation(view)[valid, None] * difference / self.rho - state.x
             mix.use(models[:, None], valid, view.weights)
             trust[valid] = mix.trust(own=state.x)[valid]
         return trust

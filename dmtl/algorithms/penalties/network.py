@@ -61,13 +61,13 @@ class OnEdges(Penalty):
         if not len(self.edges):
             return v
         radius = step * self.force
-        y = ahead = np.zeros((len(v), len(self.edges)), v.dtype)
+        y = extrapolated = np.zeros((len(v), len(self.edges)), v.dtype)
         rate = 1 / (2 * float(np.bincount(self.edges.ravel()).max()))  # 2 max degree bounds the Laplacian's eigenvalues
         t = 1.0
         for _ in range(_STEPS):
-            before, y = y, _clipped(ahead + rate * self._differences(self._primal(v, ahead)), radius)
-            share, t = momentum(t, float(np.sum((ahead - y) * (y - before))) > 0)
-            ahead = y + share * (y - before)
+            before, y = y, _clipped(extrapolated + rate * self._differences(self._primal(v, extrapolated)), radius)
+            share, t = momentum(t, float(np.sum((extrapolated - y) * (y - before))) > 0)
+            extrapolated = y + share * (y - before)
             w = self._primal(v, y)
             differences = self._differences(w)
             primal = float(radius @ np.linalg.norm(differences, axis=0))

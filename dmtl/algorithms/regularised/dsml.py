@@ -127,12 +127,12 @@ class OneShot(Algorithm[State]):
         u = b - m @ task.grad(b)
         if settings.threshold is not None:
             return self._select_features(_state(u, b, u**2, x0), task)
-        freedom = np.inf
+        dof = np.inf
         if estimated:
-            noise, freedom = _residual(task, *((u, d) if n > d else (b, int(np.count_nonzero(b)))))
+            noise, dof = _residual(task, *((u, d) if n > d else (b, int(np.count_nonzero(b)))))
         variance = noise**2 * np.einsum("ij,jk,ik->i", m, h, m, optimize=True) / n
         # The variance is 0 where a feature is, and then u is 0.
-        squares = _normal(u**2 / np.where(variance > 0, variance, 1), freedom)
+        squares = _normal(u**2 / np.where(variance > 0, variance, 1), dof)
         return self._select_features(_state(u, b, squares, x0), task)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -180,15 +180,15 @@ def _state(u: Vec, b: Vec, squares: Vec, x0: Vec) -> State:
 
 def _residual(task: Task, w: Vec, used: int) -> tuple[float, float]:
     """Return the standard deviation of a linear task's residuals, and their degrees of freedom."""
-    freedom = max(cast(Curved, task).training_rows - used, 1)
-    return sqrt(2 * task.loss(w) * cast(Curved, task).training_rows / freedom), float(freedom)
+    dof = max(cast(Curved, task).training_rows - used, 1)
+    return sqrt(2 * task.loss(w) * cast(Curved, task).training_rows / dof), float(dof)
 
 
-def _normal(squares: Vec, freedom: float) -> Vec:
+def _normal(squares: Vec, dof: float) -> Vec:
     """Return the squares of normal variables with the same probabilities as those of Student's distribution."""
-    if freedom == np.inf:
+    if dof == np.inf:
         return squares
     from scipy.special import chdtri, fdtrc
 
-    normal: Vec = chdtri(1, np.maximum(fdtrc(1, freedom, squares), _LEAST))
+    normal: Vec = chdtri(1, np.maximum(fdtrc(1, dof, squares), _LEAST))
     return normal

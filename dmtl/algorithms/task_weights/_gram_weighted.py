@@ -154,9 +154,9 @@ class GramWeighted(Algorithm[State]):
         metrics = {"weights": state.alpha, "length": state.length, "steps": state.steps}
         return {**metrics, "common": state.common} if self.vote else metrics
 
-    def _slope(self, x: Vec, unit: float, task: Task, view: View, ahead: int) -> Slope:
+    def _slope(self, x: Vec, unit: float, task: Task, view: View, round_offset: int) -> Slope:
         """Return the local gradient over the unit, and its scale."""
-        g, scale = slope(self.normalise, x, self.part(task), task, view, ahead)
+        g, scale = slope(self.normalise, x, self.part(task), task, view, round_offset)
         return Slope(g / g.dtype.type(unit) if self.relative else g, scale)
 
     def _size(self, task: Task) -> int:

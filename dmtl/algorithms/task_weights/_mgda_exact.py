@@ -98,9 +98,9 @@ class ExactMGDA(Algorithm[State]):
         """Return the weights of the tasks and the length of the direction."""
         return {"weights": state.alpha, "length": state.length, "steps": state.steps}
 
-    def _slope(self, x: Vec, task: Task, view: View, ahead: int) -> tuple[Vec, float]:
+    def _slope(self, x: Vec, task: Task, view: View, round_offset: int) -> tuple[Vec, float]:
         """Return the local gradient over its scale, and the scale."""
-        g, scale = slope(self.normalise, x, slice(0, len(x)), task, view, ahead)
+        g, scale = slope(self.normalise, x, slice(0, len(x)), task, view, round_offset)
         return g / g.dtype.type(scale), scale
 
     def _first(self, g: Vec, scale: float, view: View) -> Least:
@@ -120,11 +120,11 @@ class ExactMGDA(Algorithm[State]):
         senders = np.append(state.senders, rank)
         _, shortest = closest(gradients)
         state = state._replace(senders=senders, gradients=gradients, scales=scales, shortest=shortest)
-        g = shortest if self._solved(state) else state.g  # which does not change the shortest combination
+        g = shortest if self._is_solved(state) else state.g  # which does not change the shortest combination
         along = float(g.astype(np.float64) @ shortest)
         return state._replace(least=Least.start(along, view.rank, np.append(g, g.dtype.type(state.scale))))
 
-    def _solved(self, state: State) -> bool:
+    def _is_solved(self, state: State) -> bool:
         """Return whether the local task is so near its minimum that it does not count in this step."""
         length, longest = np.linalg.norm(state.g), np.linalg.norm(state.gradients[0])
         return bool(length * state.scale < self.tolerance * longest * state.scales[0])

@@ -44,13 +44,13 @@ def check_normalise(method: str, normalise: str) -> None:
         raise unknown(f"normalise of '{method}'", normalise, get_args(Normalise))
 
 
-def slope(normalise: str, x: Vec, part: slice, task: Task, view: View, ahead: int) -> Slope:
-    """Return the gradient at ``x`` (d,), on the batch ``ahead`` rounds later, and its divisor.
+def slope(normalise: str, x: Vec, part: slice, task: Task, view: View, round_offset: int) -> Slope:
+    """Return the gradient at ``x`` (d,), on the batch ``round_offset`` rounds later, and its divisor.
 
     The length is that of the ``part`` from which task weights are computed.
     """
-    loss = task.loss(x, view.batch(ahead)) if normalise in ("loss", "loss+") else 1.0
-    g = task.grad(x, view.batch(ahead))
+    loss = task.loss(x, view.batch(round_offset)) if normalise in ("loss", "loss+") else 1.0
+    g = task.grad(x, view.batch(round_offset))
     length = float(np.linalg.norm(g[part])) if normalise in ("l2", "loss+") else 1.0
     scale = float(x.dtype.type(loss * length))
     return Slope(g, scale if scale > 0 and np.isfinite(scale) else 1.0)

@@ -166,12 +166,12 @@ class ExactFAMO(Algorithm[State]):
         state = state._replace(x=x, xi=min(max(xi, -_MOST), _MOST), weight=weight, steps=state.steps + 1)
         return self._summing(state, task, view, 1)
 
-    def _summing(self, state: State, task: Task, view: View, ahead: int) -> State:
+    def _summing(self, state: State, task: Task, view: View, round_offset: int) -> State:
         """Start the sums at a new model."""
-        loss = max(task.loss(state.x, view.batch(ahead)), 0.0) + state.floor
+        loss = max(task.loss(state.x, view.batch(round_offset)), 0.0) + state.floor
         if view.stochastic:
             loss = self.memory * state.loss + (1 - self.memory) * loss
-        g = task.grad(state.x, view.batch(ahead))
+        g = task.grad(state.x, view.batch(round_offset))
         fall, z = math.log(state.loss) - math.log(loss), math.exp(state.xi)
         numbers = np.array([z / loss, z / loss * state.constant, z, z * fall], g.dtype)
         return state._replace(loss=loss, fall=fall, sums=Averaging(np.append(g.dtype.type(z / loss) * g, numbers)))

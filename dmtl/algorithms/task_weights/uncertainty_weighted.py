@@ -122,7 +122,7 @@ class UncertaintyWeighted(Algorithm[State]):
         moved = s - rate(self.rate, round) * -math.expm1(min(best - s, 100.0))
         return min(moved, best) if s < best else max(moved, best)
 
-    def _adapted(self, state: State, task: Task, view: View, ahead: int) -> State:
+    def _adapted(self, state: State, task: Task, view: View, round_offset: int) -> State:
         scale = math.exp(state.floor) if self.step_size is None else 1.0
-        mu = scale * step_size(self.step_size, view.round + ahead, task)
-        return state._replace(psi=state.x - mu * math.exp(-state.s) * task.grad(state.x, view.batch(ahead)))
+        mu = scale * step_size(self.step_size, view.round + round_offset, task)
+        return state._replace(psi=state.x - mu * math.exp(-state.s) * task.grad(state.x, view.batch(round_offset)))

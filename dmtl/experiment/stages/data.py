@@ -56,7 +56,7 @@ class Rows(NamedTuple):
     """The largest number of rows that any rank has."""
     warnings: list[str]
     own: OwnRanks | None = None
-    apart: bool = False
+    local_rows_only: bool = False
 
 
 class GivenTasks(TaskSettings):
@@ -115,8 +115,8 @@ def read_rows(
 
     # The numbers of rows are unknown until they are read, so all ranks count as equally large.
     own = assign_ranks(collective, [1] * ranks) if collective and _can_read_separately(data, config) else None
-    apart = bool(own and (own.one_each or type(data).load_ranks is not Data.load_ranks))
-    if own and apart:
+    local_rows_only = bool(own and (own.one_each or type(data).load_ranks is not Data.load_ranks))
+    if own and local_rows_only:
         pool = source.load_ranks(own, arrange)
         _check_order(pool.labels, order_tasks(pool.labels))
         partition = make("partition", NATURAL)
@@ -138,10 +138,10 @@ def read_rows(
     settings = {kind: explicit(kind, component, getattr(config, kind)) for kind, component in components.items()}
     warnings: list[str] = []
     if config.test:
-        local = own if apart else None
+        local = own if local_rows_only else None
         warnings += _warn_of_untested_ranks(pool, rows, local, settings["partition"] == NATURAL)
         warnings += _warn_of_unlearnt_classes(pool, rows, local)
-    return Rows({**settings}, pool, rows, task, longest, warnings, own, apart)
+    return Rows({**settings}, pool, rows, task, longest, warnings, own, local_rows_only)
 
 
 def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:

@@ -46,9 +46,9 @@ def _lattice(sides: tuple[int, ...], wrap: bool) -> tuple[int, Edges]:
     number = {cell: i for i, cell in enumerate(product(*map(range, sides)))}
     edges = []
     for cell, axis in product(number, range(len(sides))):
-        ahead = cell[axis] + 1
-        if wrap or ahead < sides[axis]:
-            edges.append((number[cell], number[(*cell[:axis], ahead % sides[axis], *cell[axis + 1 :])]))
+        following = cell[axis] + 1
+        if wrap or following < sides[axis]:
+            edges.append((number[cell], number[(*cell[:axis], following % sides[axis], *cell[axis + 1 :])]))
     return len(number), edges
 
 

@@ -23,11 +23,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.attacks.omniscient import parts
+from dmtl.core._donation import donated
 from dmtl.core.errors import DivergedError
 from dmtl.core.mailbox import Mailbox, inbox_of, silent_rows
 from dmtl.core.mixing import Mixer
 from dmtl.core.node import Node, NodeState
-from dmtl.core.spent import donated
 from dmtl.core.types import Algorithm, Block, Exchange, Inbox, Mat, Outbox, ProtocolAttack, Vec, View
 from dmtl.peer._exchange.backend import Connection, Wire
 from dmtl.peer._exchange.handshake import CHUNK_LENGTH, ActiveEdges

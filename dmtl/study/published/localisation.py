@@ -56,9 +56,9 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
     d = job.pool.y.reshape(RANKS, -1)[honest].T
     u, positions = x[..., :2], x[..., 2:]
 
-    def loss(ahead: int) -> float:
-        """Return the loss of the last models on the row of their round, or ``ahead`` rows later."""
-        rows = slice(ROUNDS - LAST + ahead, ROUNDS + ahead)
+    def loss(offset: int) -> float:
+        """Return the loss of the last models on the row of their round, or ``offset`` rows later."""
+        rows = slice(ROUNDS - LAST + offset, ROUNDS + offset)
         return float(((d[rows] + np.vecdot(positions[rows] - kept[ROUNDS - LAST + 1 :], u[rows])) ** 2).mean())
 
     targets = Localisation().targets(RANKS, seed)[honest]

@@ -53,9 +53,9 @@ def squares_of(task, u, logistic: bool) -> np.ndarray:
     if logistic:
         return u**2 / np.diag(np.linalg.inv(task.curvature(lasso_of(task)))) * task.training_rows
     x, y = task.parts.train
-    freedom = len(y) - len(u)
-    variances = np.sum((y - x @ u) ** 2) / freedom * np.diag(np.linalg.inv(x.T @ x))
-    return norm.isf(t.sf(np.abs(u) / np.sqrt(variances), freedom)) ** 2
+    dof = len(y) - len(u)
+    variances = np.sum((y - x @ u) ** 2) / dof * np.diag(np.linalg.inv(x.T @ x))
+    return norm.isf(t.sf(np.abs(u) / np.sqrt(variances), dof)) ** 2
 
 
 def support(w) -> set[int]:
