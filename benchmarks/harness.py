@@ -90,8 +90,8 @@ def averaging(comm: Any, graph: str, start: Vec) -> Node:
 
 def planned(settings: Mapping[str, Any]) -> tuple[dmtl.Plan, list[Node]]:
     """Return the run of these settings, which are those of a configuration file, and the nodes of all its ranks."""
-    job = dmtl.plan(dmtl.load({"rounds": 100, **settings}))  # a number, or nodes would end by themselves
-    return job, [job.node(rank) for rank in range(job.topology.size)]
+    plan = dmtl.plan(dmtl.load({"rounds": 100, **settings}))  # a number, or nodes would end by themselves
+    return plan, [plan.node(rank) for rank in range(plan.topology.size)]
 
 
 def timed(comm: Any, work: Callable[[], object]) -> float:

@@ -101,19 +101,19 @@ def prepared(folder: Path, place: Path) -> dict[str, dict[str, Any]]:
     return {name: found[name] for name in SETS if name in found}
 
 
-def excess(job: dmtl.Plan, nodes: list[Any], states: list[Any]) -> float:
+def excess(plan: dmtl.Plan, nodes: list[Any], states: list[Any]) -> float:
     """Return by how much the objective is above its minimum, relative to that; NaN if it is not computed."""
-    name, method = job.config.algorithm["name"], job.absolute_method
+    name, method = plan.config.algorithm["name"], plan.absolute_method
     if nodes[0].task.dim > MOST or not isinstance(nodes[0].algorithm, Until):
         return np.nan
     bare = [SimpleNamespace(task=node.task, algorithm=node.algorithm.inner) for node in nodes]
     inner = [SimpleNamespace(model=state.model.inner, x=state.x) for state in states]
     if name in PENALTIES:
-        objective, least = exactness.penalised(PENALTIES[name](method), job, bare)
+        objective, least = exactness.penalised(PENALTIES[name](method), plan, bare)
     elif name in COUPLED:
-        objective, least = exactness.coupled(COUPLED[name], job, bare)
+        objective, least = exactness.coupled(COUPLED[name], plan, bare)
     elif name in COMMON:
-        objective, least = exactness.common(job, bare)
+        objective, least = exactness.common(plan, bare)
     else:
         return np.nan
     return (objective(inner) - least) / abs(least)

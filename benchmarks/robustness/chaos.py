@@ -201,7 +201,7 @@ def silent_since(files: Sequence[list[dict[str, Any]]]) -> dict[tuple[int, int],
 
 def exact(place: Path, files: Sequence[list[dict[str, Any]]], alive: Sequence[int]) -> bool:
     """Compare the models of the survivors with a simulation of what they noticed."""
-    job, nodes = harness.planned(read_file(str(place / "config.toml")))
+    plan, nodes = harness.planned(read_file(str(place / "config.toml")))
     silent_from = silent_since(files)
 
     def age(round: int, source: int, target: int) -> int:
@@ -211,7 +211,7 @@ def exact(place: Path, files: Sequence[list[dict[str, Any]]], alive: Sequence[in
         channel = Channel(node.view, node.message_shape, node.dtype, age=age)
         return Node(node.view, node.task, node.algorithm, node.screen, node.attack, channel, node.dtype)
 
-    states = run_nodes([with_losses(node) for node in nodes], job.config.rounds)
+    states = run_nodes([with_losses(node) for node in nodes], plan.config.rounds)
     states_of = members(place)
     for rank in alive:
         if not np.array_equal(read_arrays(states_of[f"rank-{rank:04d}.npz"])["model.x"], states[rank].x):
@@ -222,8 +222,8 @@ def exact(place: Path, files: Sequence[list[dict[str, Any]]], alive: Sequence[in
 def simulated(place: Path, **changes: Any) -> tuple[list[float], list[NodeState]]:
     """Return the test errors and the states of the undisturbed run, with some other settings."""
     settings = read_file(str(place / "config.toml")) | {"transport": "simulated", "pace": 0.0} | changes
-    job, nodes = harness.planned(settings)
-    states = run_nodes(nodes, job.config.rounds)
+    plan, nodes = harness.planned(settings)
+    states = run_nodes(nodes, plan.config.rounds)
     pairs = zip(nodes, states, strict=True)
     return [node.algorithm.evaluate(state.model, node.task)["test_rmse"] for node, state in pairs], states
 

@@ -81,9 +81,9 @@ def central_cells(problem: Problem, solver: Any, minimum: float, most: int = 20_
     return gaps.cells(problem.tasks[0].dim)
 
 
-def network_cells(job: dmtl.Plan, nodes: list[Node], builder: Builder, rounds: int) -> tuple[list[str], float]:
+def network_cells(plan: dmtl.Plan, nodes: list[Node], builder: Builder, rounds: int) -> tuple[list[str], float]:
     """Return the cells of a method on the network, and the minimum."""
-    objective, minimum = builder(job, nodes)
+    objective, minimum = builder(plan, nodes)
     gaps, stop, states = Gaps(minimum), Stop(rounds), []
 
     def record(rank: int, state: NodeState) -> None:
@@ -105,7 +105,7 @@ def label(spec: str) -> str:
 
 def block_rows(graph: str, block: Block, rounds: int) -> dict[str, list[str]]:
     """Return the cells of each method of a block on one graph."""
-    job, nodes = run(graph, "local")
+    plan, nodes = run(graph, "local")
     tasks = [node.task for node in nodes]
     values = block.fill(tasks)
     builder = block.problem(values)
@@ -115,7 +115,7 @@ def block_rows(graph: str, block: Block, rounds: int) -> dict[str, list[str]]:
         cells, minimum = network_cells(*run(graph, spec.format(**values)), builder, rounds)
         rows[f"`{label(spec)}`"] = cells
         say(f"{graph} {label(spec)}: {', '.join(cells)}; {perf_counter() - start:.1f} s")
-    problem, solvers = central(builder, job, tasks), {}
+    problem, solvers = central(builder, plan, tasks), {}
     for title, solver in (("ISTA", CentralISTA), ("FISTA", CentralFISTA)):
         start = perf_counter()
         solvers[f"{block.title}: central {title}"] = cells = central_cells(problem, solver(problem.penalty), minimum)

@@ -224,14 +224,14 @@ class Sum(Smooth):
         return float(np.linalg.eigvalsh(sum(task.curvature(np.zeros(self.dim)) for task in self.tasks))[-1])
 
 
-def central(builder: Any, job: dmtl.Plan, tasks: Sequence[Task]) -> Problem:
+def central(builder: Any, plan: dmtl.Plan, tasks: Sequence[Task]) -> Problem:
     """Return the problem of a builder for a central solver."""
     if builder is common:
         return Problem([Sum(tasks)], Entries(0.0))
     (form,) = builder.args
     if builder.func is penalised:
-        return problem(tasks, form, job.info)
-    factors, coupling = form(job.topology)
+        return problem(tasks, form, plan.info)
+    factors, coupling = form(plan.topology)
     scaled = [Scaled(task, float(c)) for task, c in zip(tasks, np.broadcast_to(factors, len(tasks)), strict=True)]
     return Problem(scaled, OnGraph(1.0, *np.linalg.eigh(coupling)))
 

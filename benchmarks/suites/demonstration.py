@@ -72,10 +72,10 @@ def run_steps(out: Path, seed: int, quiet: bool = False) -> None:
             options["attack"] = find_worst_attack(options)
         settings = gathered(options | {"name": step.name, "out": str(out / step.name), "overwrite": True})
         backend = MpiBackend(True, settings) if is_rank() else Local()
-        job = (
+        planned = (
             backend.plan_together(partial(load, settings)) if isinstance(backend, MpiBackend) else plan(load(settings))
         )
-        Runner(job, backend, files=RunFiles(job), progress=False).run(judge=False)
+        Runner(planned, backend, files=RunFiles(planned), progress=False).run(judge=False)
 
 
 def find_worst_attack(options: Mapping[str, Any]) -> str:
@@ -83,11 +83,11 @@ def find_worst_attack(options: Mapping[str, Any]) -> str:
     attacks = options["attack"][world().rank :: world().size] if is_rank() else options["attack"]
     errors = {}
     for attack in attacks:
-        job = plan(load(gathered({**options, "attack": attack, "transport": "simulated"})))
-        runner = Runner(job, progress=False)
+        planned = plan(load(gathered({**options, "attack": attack, "transport": "simulated"})))
+        runner = Runner(planned, progress=False)
         outcome = runner.run(judge=False)
         numbers = Evaluation(runner.nodes, outcome.states).numbers
-        errors[attack] = sum(one["test_rmse"] for rank, one in enumerate(numbers) if rank not in job.byzantine)
+        errors[attack] = sum(one["test_rmse"] for rank, one in enumerate(numbers) if rank not in planned.byzantine)
     for part in world().allgather(errors) if is_rank() else ():
         errors |= part
     return str(max(options["attack"], key=errors.__getitem__))

@@ -100,9 +100,9 @@ class Coupled(NamedTuple):
         return self.objective(w)
 
 
-def penalised(penalty: Any, job: dmtl.Plan, nodes: Sequence[Node]) -> tuple[Objective, float]:
+def penalised(penalty: Any, plan: dmtl.Plan, nodes: Sequence[Node]) -> tuple[Objective, float]:
     """Return objective and minimum with a penalty on the matrix of all models, or of their parts."""
-    central = problem([node.task for node in nodes], penalty, job.info)
+    central = problem([node.task for node in nodes], penalty, plan.info)
     solver = CentralPNOPT(central.penalty)
     state = solver.begin(central, np.zeros((central.penalty.copies * nodes[0].task.dim, len(nodes))))
     values = [np.inf]
@@ -125,26 +125,26 @@ def variables(nodes: Sequence[Node], states: Sequence[NodeState]) -> np.ndarray:
     return np.stack(columns, axis=1)
 
 
-def coupled(form: Coupling, job: dmtl.Plan, nodes: Sequence[Node]) -> tuple[Objective, float]:
+def coupled(form: Coupling, plan: dmtl.Plan, nodes: Sequence[Node]) -> tuple[Objective, float]:
     """Return objective and minimum of models that are coupled by a matrix."""
-    shares, matrix = form(job.topology)
+    shares, matrix = form(plan.topology)
     free = nodes[0].task.intercepts if form is graph_relations else 0
     whole = Coupled([node.task for node in nodes], np.broadcast_to(shares, len(nodes)), matrix, free)
-    minimum = whole.minimum() if isinstance(nodes[0].task, Curved) else lower_bound(job, whole)
+    minimum = whole.minimum() if isinstance(nodes[0].task, Curved) else lower_bound(plan, whole)
     return lambda states: whole.objective(np.stack([state.x for state in states])), minimum
 
 
-def lower_bound(job: dmtl.Plan, whole: Coupled) -> float:
+def lower_bound(plan: dmtl.Plan, whole: Coupled) -> float:
     """Return the best lower bound from the duals of 'dmtrl' with the same coupling, to a hundredth of TOLERANCE."""
     delta = float(whole.coupling.sum() / len(whole.coupling))
-    same = {"topology": job.config.topology, "task": job.config.task, "data": job.config.data}
+    same = {"topology": plan.config.topology, "task": plan.config.task, "data": plan.config.data}
     _, nodes = planned(
         {
             **same,
             "seed": 1,
             "standardise": "own",
             "algorithm": f"dmtrl:strength=1.0,delta={delta!r}",
-            "ranks": job.topology.size,
+            "ranks": plan.topology.size,
         }
     )
     states, best = None, -np.inf
@@ -161,7 +161,7 @@ def lower_bound(job: dmtl.Plan, whole: Coupled) -> float:
     return best
 
 
-def common(job: dmtl.Plan, nodes: Sequence[Node]) -> tuple[Objective, float]:
+def common(plan: dmtl.Plan, nodes: Sequence[Node]) -> tuple[Objective, float]:
     """Return objective and minimum of one common model; the objective is that of the worst rank's model."""
     whole = Coupled([node.task for node in nodes], np.ones(len(nodes)), np.zeros((len(nodes), len(nodes))))
     x = np.zeros(nodes[0].task.dim)
@@ -249,7 +249,7 @@ def run(rounds: int, spec: str, tasks: int, loss: str, graph: str) -> tuple[int,
     """Run a method until it is within TOLERANCE of the minimum, and return the rounds and the relative gap."""
     task, classes = LOSSES[loss]
     data = f"synthetic:shape=clustered,clusters=2,features=4,rows=40,classes={classes}"
-    job, nodes = planned(
+    plan, nodes = planned(
         {
             "seed": 1,
             "standardise": "own",
@@ -260,7 +260,7 @@ def run(rounds: int, spec: str, tasks: int, loss: str, graph: str) -> tuple[int,
             "algorithm": spec,
         }
     )
-    states, (objective, minimum) = None, METHODS[spec][0](job, nodes)
+    states, (objective, minimum) = None, METHODS[spec][0](plan, nodes)
     for done in range(EVERY, rounds + 1, EVERY):
         states = run_nodes(nodes, done, states=states)
         gap = (objective(states) - minimum) / abs(minimum)

@@ -71,17 +71,17 @@ class MpiPeerBackend:
 
         backend = self._backend
         try:
-            job = backend.plan_together(load_config, ways=[OWN_LOOP])
+            plan = backend.plan_together(load_config, ways=[OWN_LOOP])
             (node,) = backend.nodes
             backend.nodes = [LoggingNode(node, self._loop)]
-            runner = Runner(job, backend, [Warner()], files=RunFiles(job), progress=False)
+            runner = Runner(plan, backend, [Warner()], files=RunFiles(plan), progress=False)
             runner.open()
         except AgreedError as error:
             error.exit()
         self._runner = runner
         stretch = 2 if fault_tolerant() else 1  # paths grow where ranks die
-        diameter = min(self.size - 1, bound_diameter(job) * stretch)
-        return Connection(job, node, backend.exchange if job.config.asynchronous else backend.wire, diameter)
+        diameter = min(self.size - 1, bound_diameter(plan) * stretch)
+        return Connection(plan, node, backend.exchange if plan.config.asynchronous else backend.wire, diameter)
 
     def others_exchange(self, can_serve: bool) -> bool:
         """Return whether other ranks exchange; collective."""

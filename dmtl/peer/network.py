@@ -27,9 +27,9 @@ def find_neighbours(settings: Mapping[str, Any], size: int, rank: int) -> tuple[
     return network.topology.sources(rank), network.plain_links
 
 
-def bound_diameter(job: Plan) -> int:
+def bound_diameter(plan: Plan) -> int:
     """Return a bound on the number of edges between two ranks, whatever their direction."""
-    return job.topology.size - 1 if job.topology.directed else job.info.diameter
+    return plan.topology.size - 1 if plan.topology.directed else plan.info.diameter
 
 
 def check_judge(settings: Mapping[str, Any], loop: Loop) -> None:

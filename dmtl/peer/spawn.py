@@ -152,15 +152,14 @@ class _Network:
             if thread.settings != settings:
                 raise ConfigError(f"ranks 0 and {thread.rank} join with different settings. Give all the same.")
         # To the microsecond, because a process may call ``spawn`` several times in a second.
-        job = plan(
+        planned = plan(
             load({**settings, "out": settings.get("out") or f"{make_folder_name(now)}-{now:%f}"}), len(self.threads)
         )
-        self.nodes = [job.node(thread.rank) for thread in self.threads]
+        self.nodes = [planned.node(thread.rank) for thread in self.threads]
         backend = Local([LoggingNode(node, loops[rank]) for rank, node in enumerate(self.nodes)])
         writes_files = settings.get("out") or any(loops[thread.rank].metrics for thread in self.threads)
-        runner = Runner(
-            job, backend, [Warner()], files=RunFiles(job) if writes_files else None, progress=False, ways=[OWN_LOOP]
-        )
+        files = RunFiles(planned) if writes_files else None
+        runner = Runner(planned, backend, [Warner()], files=files, progress=False, ways=[OWN_LOOP])
         self.stack.enter_context(runner).open()
         self.runner = runner
         self.states = list(runner.states)

@@ -102,8 +102,8 @@ def run_once(key: str, raw: Mapping[str, Any]) -> Done:
     began = perf_counter()
     warnings: list[str] = []
     try:
-        job = plan_for_runner(load(raw))
-        runner = Runner(job, progress=False)
+        plan = plan_for_runner(load(raw))
+        runner = Runner(plan, progress=False)
         warnings = runner.warnings
         outcome = runner.run()
     except DivergedError as error:
@@ -114,7 +114,7 @@ def run_once(key: str, raw: Mapping[str, Any]) -> Done:
     last = Evaluation(runner.nodes, outcome.states)
     for node, state, metrics in zip(last.nodes, last.states, last.numbers, strict=True):
         rank, rounds = state.view.rank, state.view.round
-        facts = {"rank": rank, "task": job.label(rank), "byzantine": rank in job.byzantine, "rounds": rounds}
+        facts = {"rank": rank, "task": plan.label(rank), "byzantine": rank in plan.byzantine, "rounds": rounds}
         rows.append(json_value({**facts, **metrics, "bytes": node.bytes_sent(rounds), "seconds": seconds}))
     return Done(key, rows, warnings=[*dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged]))])
 

@@ -242,9 +242,9 @@ def test_where_any_task_offers_a_gradient_only_all_take_gradient_steps(method, h
     ids=lambda settings: next(iter(settings)),
 )
 def test_runs_whose_messages_or_gradients_are_not_exact_have_no_momentum(settings):
-    job = plan(load({"algorithm": "laplacian", "ranks": 4, **settings}))
-    assert job.config.algorithm["solver"] == "gradient"
-    assert job.config.stop in ("", "settled=0.01%")
+    planned = plan(load({"algorithm": "laplacian", "ranks": 4, **settings}))
+    assert planned.config.algorithm["solver"] == "gradient"
+    assert planned.config.stop in ("", "settled=0.01%")
 
 
 def test_a_step_size_means_gradient_steps():
@@ -271,12 +271,12 @@ def test_an_unknown_solver_is_refused(method):
 
 def tuned(method: str, sweep: bool) -> tuple[list, list]:
     """Nodes and last states of --tune on tasks for which the default strength is far too high."""
-    job = plan(load({"data": "synthetic:rows=40", "ranks": 4, "algorithm": method, "tune": "auto"}))
-    nodes = [job.node(rank) for rank in range(4)]
+    planned = plan(load({"data": "synthetic:rows=40", "ranks": 4, "algorithm": method, "tune": "auto"}))
+    nodes = [planned.node(rank) for rank in range(4)]
     assert isinstance(nodes[0].algorithm, Swept)
     for node in () if sweep else nodes:
         node.algorithm = Voted(**{field.name: getattr(node.algorithm, field.name) for field in fields(node.algorithm)})
-    return nodes, run_nodes(nodes, job.config.rounds)
+    return nodes, run_nodes(nodes, planned.config.rounds)
 
 
 @pytest.mark.parametrize("method", ["laplacian", "mean-regularised", "relationship"])

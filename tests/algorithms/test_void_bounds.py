@@ -30,10 +30,10 @@ def void(warnings):
 @pytest.mark.parametrize("name", ["pdmm", "dadmm", "mocha"])
 def test_a_screen_brings_a_cap_and_a_stored_run_keeps_its_unbounded_duals(name):
     raw = {**ATTACKED, "data": MANY, "algorithm": {"name": name}, "screen": "median"}
-    job = plan(load(raw))
-    assert job.config.algorithm["cap"] == 0.1
-    assert Needs.UNSCREENED not in job.algorithm.needs
-    assert not job.warnings
+    planned = plan(load(raw))
+    assert planned.config.algorithm["cap"] == 0.1
+    assert Needs.UNSCREENED not in planned.algorithm.needs
+    assert not planned.warnings
     assert plan(load(completed(raw, 2))).method.cap is None
     assert plan(load({**raw, "screen": "average"})).method.cap is None
 
@@ -73,8 +73,10 @@ def test_check_reports_a_void_bound(capsys):
 
 def test_beside_byzantine_ranks_the_network_lasso_is_no_worse_than_alone():
     def error(**more):
-        job = plan(load({"data": "synthetic:rows=110,features=14,tasks=10", "test": 0.9, "topology": "ring", **more}))
-        nodes = [job.node(rank) for rank in range(10)]
+        planned = plan(
+            load({"data": "synthetic:rows=110,features=14,tasks=10", "test": 0.9, "topology": "ring", **more})
+        )
+        nodes = [planned.node(rank) for rank in range(10)]
         found = [node.task.evaluate(state.x) for node, state in zip(nodes, run_nodes(nodes, 300), strict=True)]
         return np.mean([found[rank]["test_rmse"] ** 2 for rank in range(10) if rank % 5 != 2])
 

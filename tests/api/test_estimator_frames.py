@@ -51,9 +51,9 @@ def test_text_and_gaps_give_the_models_of_a_run_on_the_same_table(tmp_path):
     frame.loc[8:11, "ward"] = None
     frame.assign(y=y).to_parquet(tmp_path / "rows.parquet")
     data = f"{tmp_path / 'rows.parquet'},task=site,categories=onehot,missing=shrunk"
-    job = dmtl.plan(dmtl.load({"data": data, "algorithm": "laplacian", "test": 0}))
+    plan = dmtl.plan(dmtl.load({"data": data, "algorithm": "laplacian", "test": 0}))
     model = pickle.loads(pickle.dumps(dmtl.MultiTaskRegressor("laplacian", task="site").fit(frame, y)))
-    expected = [state.x for state in Runner(job).run().states]
+    expected = [state.x for state in Runner(plan).run().states]
     np.testing.assert_array_equal([model.network_.model(task).models[0] for task in model.tasks_], expected)
     assert model.coef_names_.tolist() == ["dose", "noise", "ward=inner", "ward=outer"]
     assert model.feature_names_in_.tolist() == list(frame.columns)

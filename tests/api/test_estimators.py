@@ -80,10 +80,10 @@ def test_tasks_reach_the_estimator_through_pipelines_and_searches():
 def test_a_fit_has_the_bits_of_a_run_on_the_same_rows_without_files_or_handlers(kind, tmp_path, monkeypatch):
     x, y, tasks = schools(kind)
     np.savez(tmp_path / "rows.npz", x=x, y=y, task=tasks)
-    job = dmtl.plan(
+    plan = dmtl.plan(
         dmtl.load({"data": tmp_path / "rows.npz", "algorithm": "laplacian", "test": 0, "rounds": 10 * kind})
     )
-    expected = Runner(job).run()
+    expected = Runner(plan).run()
     monkeypatch.chdir(tmp_path)
     with monkeypatch.context() as patch:
         for module, name in ((signal, "signal"), (tempfile, "mkdtemp")):

@@ -142,8 +142,8 @@ def test_held_out_and_calibration_rows_enter_nothing_that_predicts_them(monkeypa
 
     monkeypatch.setattr(runs.Fitter, "_run_summary_fold", spy)
     dmtl.fit(table, "dose", "site", folds=2, calibration=0.25)
-    (job, before), _ = calls
-    folds = assign_folds(job, 2)
+    (planned, before), _ = calls
+    folds = assign_folds(planned, 2)
     assert (folds < 0).sum() == 12
     table.loc[folds <= 0, "dose"] += np.random.default_rng(0).normal(0, 5, (folds <= 0).sum())
     dmtl.fit(table, "dose", "site", folds=2, calibration=0.25)
@@ -161,9 +161,9 @@ def test_no_fold_of_a_site_has_fewer_rows_than_it_may_disclose(tmp_path):
     for site, size in sizes.items():
         table.loc[table.site == site, ["age", "dose"]][:size].to_csv(f"sites/{site}.csv", index=False)
     data = "sites,target=dose,min_count=6"
-    job = dmtl.plan(load({"data": data, "test": 0.0, "algorithm": "local"}))
-    folds = assign_folds(job, 5)
-    counts = [sorted(np.unique(folds[rows][folds[rows] >= 0], return_counts=True)[1]) for rows in job.rows]
+    plan = dmtl.plan(load({"data": data, "test": 0.0, "algorithm": "local"}))
+    folds = assign_folds(plan, 5)
+    counts = [sorted(np.unique(folds[rows][folds[rows] >= 0], return_counts=True)[1]) for rows in plan.rows]
     assert counts == [[], [], [6, 7], [6] * 5]
 
 

@@ -47,10 +47,10 @@ def test_objects_and_strings_give_the_bits_of_nodes_made_by_hand():
 def test_the_result_is_that_of_the_same_run_from_a_configuration():
     raw = {"data": "synthetic:rows=20,features=5", "ranks": 6, "topology": "complete", "rounds": 20, "seed": 3}
     raw |= {"screen": "nnm:f=1+median", "byzantine": [{"ranks": [2], "attack": "alie"}], "compressor": "bfloat16"}
-    job = plan(load({**raw, "link": "age=2,drop=0.1"}))
-    nodes = [job.node(rank) for rank in range(6)]
+    planned = plan(load({**raw, "link": "age=2,drop=0.1"}))
+    nodes = [planned.node(rank) for rank in range(6)]
     found = dmtl.simulate(
-        *(job.topology.graph, [node.task for node in nodes], "diffusion"),
+        *(planned.topology.graph, [node.task for node in nodes], "diffusion"),
         screen="nnm:f=1+median",
         byzantine={2: ALIE()},
         compressor="bfloat16",
@@ -107,8 +107,8 @@ def test_wrong_input_is_refused_and_objections_can_be_overruled():
     ],
 )
 def test_goals_and_the_screen_auto_are_those_of_a_run(method, more, settings):
-    job = plan(load({"ranks": 4, "topology": "complete", "algorithm": method, "rounds": 100, **more, **settings}))
-    nodes = [job.node(rank) for rank in range(4)]
+    planned = plan(load({"ranks": 4, "topology": "complete", "algorithm": method, "rounds": 100, **more, **settings}))
+    nodes = [planned.node(rank) for rank in range(4)]
     states = run_nodes(nodes, 100)
     found = dmtl.simulate("complete", [node.task for node in nodes], method, rounds=100, **more)
     assert np.array_equal(found.models, [state.x for state in states])

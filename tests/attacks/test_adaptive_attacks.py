@@ -262,19 +262,19 @@ SMALL = {"data": "synthetic:rows=20,features=5", "topology": "complete", "ranks"
 )
 def test_omniscient_attacks_work_with_methods_of_every_kind(algorithm, attack, screen, dtype):
     raw = {**SMALL, "algorithm": algorithm, "screen": screen, "dtype": dtype, "force": True}
-    jobs = [plan(load({**raw, "byzantine": who})) for who in ([{"ranks": [0, 3], "attack": attack}], [])]
-    states, honest = (run_nodes([job.node(rank) for rank in range(6)], 4) for job in jobs)
+    plans = [plan(load({**raw, "byzantine": who})) for who in ([{"ranks": [0, 3], "attack": attack}], [])]
+    states, honest = (run_nodes([planned.node(rank) for rank in range(6)], 4) for planned in plans)
     assert all(np.isfinite(states[rank].x).all() for rank in (1, 2, 4, 5))
     assert any(not np.array_equal(states[rank].x, honest[rank].x) for rank in (1, 2, 4, 5))
 
 
 def test_an_attack_inside_another_has_its_knowledge_and_all_share_the_tasks():
-    job = plan(load({**SMALL, "byzantine": [{"ranks": [0], "attack": "sleeper:t0=2,inner=(drift:reach=0.5)"}]}))
-    node = job.node(0)
+    planned = plan(load({**SMALL, "byzantine": [{"ranks": [0], "attack": "sleeper:t0=2,inner=(drift:reach=0.5)"}]}))
+    node = planned.node(0)
     assert node.rushing
     assert node.attack.inner.attack == Drift(reach=0.5)
     assert node.attack.inner.known.rank == 0
-    assert node.attack.inner.known.task(4) is job.node(0).attack.inner.known.task(4)
+    assert node.attack.inner.known.task(4) is planned.node(0).attack.inner.known.task(4)
 
 
 class Recording(Screen):

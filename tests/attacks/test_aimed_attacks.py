@@ -100,7 +100,7 @@ def test_they_change_the_models_of_any_task(attack, task):
         "ranks": 4,
         "algorithm": "diffusion:step_size=0.1",
     }
-    jobs = [plan(load({**raw, "byzantine": groups})) for groups in ([], [{"ranks": [3], "attack": attack}])]
-    honest, hit = (run_nodes([job.node(rank) for rank in range(4)], 3)[0].x for job in jobs)
+    plans = [plan(load({**raw, "byzantine": groups})) for groups in ([], [{"ranks": [3], "attack": attack}])]
+    honest, hit = (run_nodes([planned.node(rank) for rank in range(4)], 3)[0].x for planned in plans)
     assert np.isfinite(hit).all()
     assert not np.allclose(honest, hit)

@@ -261,9 +261,9 @@ def test_an_attack_may_be_a_setting_of_another(text, attack):
 def test_a_composed_attack_is_written_to_a_run_and_read_again():
     byzantine = [{"ranks": [1], "attack": "sleeper:t0=1,inner=(sybil:victim=0,scale=0.5)"}]
     raw = {"data": "synthetic:rows=20,features=4", "topology": "complete", "ranks": 5, "rounds": 3}
-    job = plan(load({**raw, "byzantine": byzantine}))
-    again = plan(load(tomllib.loads(to_toml(job.config))))
-    assert again.config == job.config
+    planned = plan(load({**raw, "byzantine": byzantine}))
+    again = plan(load(tomllib.loads(to_toml(planned.config))))
+    assert again.config == planned.config
     assert again.byzantine[1].attack == Sleeper(1, Sybil(victim=0, scale=0.5))
 
 

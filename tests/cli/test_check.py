@@ -212,11 +212,13 @@ def test_links_of_lattices_have_one_length_and_direction_per_axis():
 
 @pytest.mark.parametrize("method", ["gradient-tracking", "pdmm", "local"])
 def test_the_traffic_is_that_of_the_nodes(method):
-    job = plan(load({**SMALL, "algorithm": method, "topology": "star", "dtype": "float32", "ranks": 5, "rounds": 3}))
-    found = {title: json_of(lines) for title, lines in examine(job).items()}["traffic"]
+    planned = plan(
+        load({**SMALL, "algorithm": method, "topology": "star", "dtype": "float32", "ranks": 5, "rounds": 3})
+    )
+    found = {title: json_of(lines) for title, lines in examine(planned).items()}["traffic"]
     sent = []
     for rank in range(5):
-        node = job.node(rank)
+        node = planned.node(rank)
         outbox, _ = node.send(node.start())
         sent.append(_bytes(outbox, len(node.view.targets)))
     assert found["sent_per_rank_and_round"] == [min(sent), max(sent)]
@@ -228,10 +230,10 @@ def _bytes(outbox: Outbox, targets: int) -> int:
 
 
 def test_memory_is_that_of_the_arrays_of_a_run():
-    job = plan(load({**SMALL, "algorithm": "network-lasso", "topology": "star", "ranks": 5, "rounds": 3}))
-    for rank, state in enumerate(run_nodes([job.node(rank) for rank in range(5)], 3)):
+    planned = plan(load({**SMALL, "algorithm": "network-lasso", "topology": "star", "ranks": 5, "rounds": 3}))
+    for rank, state in enumerate(run_nodes([planned.node(rank) for rank in range(5)], 3)):
         arrays = (*state.model, state.view.trust)
-        assert measure(job, rank).state == sum(np.asarray(array).nbytes for array in arrays) + 8  # 8: the round
+        assert measure(planned, rank).state == sum(np.asarray(array).nbytes for array in arrays) + 8  # 8: the round
     found = report("--dtype", "float32")["memory per rank (estimate, without Python and its libraries)"]
     assert found["mailbox"] == [(1 + 2 + 2) * 5 * 4] * 2
     parts = [found[key][0] for key in ("mailbox", "state", "local_data")] + [found["whole_data_set"]]
@@ -255,8 +257,8 @@ def test_conditions_are_listed():
 
 def test_time_varying_graphs_are_checked_for_connection(tmp_path):
     found, _ = conditions(time_varying="matching")
-    job = plan(load({**SMALL, "ranks": 6, "time_varying": "matching"}))
-    assert (found["connected_after"], found["rounds_to_1e6"]) == coverage(job.changing)[1:]
+    planned = plan(load({**SMALL, "ranks": 6, "time_varying": "matching"}))
+    assert (found["connected_after"], found["rounds_to_1e6"]) == coverage(planned.changing)[1:]
     (tmp_path / "schedule.txt").write_text("0: 0-1 1-2\n1: 3-4\n2: 2-3\n")
     found, text = conditions(time_varying=f"file:{tmp_path / 'schedule.txt'}", topology="path")
     assert (found["connected_after"], found["rounds_to_1e6"]) == (None, None)

@@ -49,8 +49,8 @@ def planned(tmp_path_factory):
     @cache
     def made(method: str, rows: str, graph: str, **settings) -> tuple[Plan, Ended]:
         data = {"data": str(folder / f"{rows}.npz"), "test": TESTED / (TESTED + ROWS[rows])}
-        job = plan(load({**data, "algorithm": method, "topology": graph, **settings}))
-        return job, with_deaths(job)
+        run_plan = plan(load({**data, "algorithm": method, "topology": graph, **settings}))
+        return run_plan, with_deaths(run_plan)
 
     return made
 
@@ -59,16 +59,16 @@ def check(planned, method: str, rows: str, fate: str, **settings) -> None:
     graph, deaths = FATES[fate]
     if method == "mixed-model":  # it ends by its schedule, and refuses a rule
         settings.pop("stop", None)
-    job, calm = planned(method, rows, graph, **settings)
-    ended, recovery = with_deaths(job, deaths), job.algorithm.recovery
+    run_plan, calm = planned(method, rows, graph, **settings)
+    ended, recovery = with_deaths(run_plan, deaths), run_plan.algorithm.recovery
     assert method not in METHODS or recovery_of(method) in (recovery, None)  # what ``dmtl show`` says
     references = [calm, planned("local", rows, "ring", rounds=200)[1]]
     if ended.halted:  # the run says so, and the ranks have the models that they had reached
         change = max(death.back if death.rank in ended.alive else death.round for death in deaths)
-        assert recovery is Recovery.STOPS or 2 * change >= job.config.rounds
-        references = [with_deaths(job, deaths, change) if change else ended, *references]
+        assert recovery is Recovery.STOPS or 2 * change >= run_plan.config.rounds
+        references = [with_deaths(run_plan, deaths, change) if change else ended, *references]
     elif recovery is Recovery.REPEATS and not ended.terminated:  # the run says which share of its steps was left
-        references.append(with_deaths(job, until=int(ended.steps_left(job) * job.config.rounds)))
+        references.append(with_deaths(run_plan, until=int(ended.steps_left(run_plan) * run_plan.config.rounds)))
     ours, *others = (run.errors()[ended.alive].mean() for run in (ended, *references))
     assert ours <= SLACK * max(others), np.round([ours, *others], 2)
     if calm.terminated and not (ended.terminated or ended.halted):  # a sparser graph may need more than these rounds

@@ -147,20 +147,20 @@ def test_only_relative_strengths_are_replaced_and_they_stay_text_until_there_are
 def test_a_configuration_keeps_the_text_and_the_run_folder_tells_the_number(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     raw = {"data": "synthetic:rows=20,features=4", "ranks": 4, "algorithm": "trace-norm:strength=10%"}
-    job = plan(load(raw))
-    assert job.config.algorithm["strength"] == "10%"
-    (tmp_path / "again.toml").write_text(to_toml(job.config))
+    planned = plan(load(raw))
+    assert planned.config.algorithm["strength"] == "10%"
+    (tmp_path / "again.toml").write_text(to_toml(planned.config))
     assert make("algorithm", describe("algorithm", TraceNorm("10%"))) == TraceNorm("10%")
-    assert digest(job.config) != digest(plan(load({**raw, "algorithm": "trace-norm:strength=11%"})).config)
+    assert digest(planned.config) != digest(plan(load({**raw, "algorithm": "trace-norm:strength=11%"})).config)
     flags = ("--config", "again.toml", "--rounds", "9", "--out", "whole")
     assert command("run", "-q", *flags).code == 0
     ((start, *_), _) = read_events(list_ranks(tmp_path / "whole")[2])
     unpacked(tmp_path / "whole")
-    number = 0.1 * np.linalg.norm(slopes(job.node(rank).task for rank in range(4)), 2)
+    number = 0.1 * np.linalg.norm(slopes(planned.node(rank).task for rank in range(4)), 2)
     assert start["algorithm"] == describe("algorithm", TraceNorm(float(number), solver="fast"))
     assert make("algorithm", parse("trace-norm:strength=10%", "")) == TraceNorm("10%")
     # In Python the same data give the same numbers, bit for bit.
-    models = dmtl.simulate("ring", [job.node(rank).task for rank in range(4)], TraceNorm("10%"), rounds=9).models
+    models = dmtl.simulate("ring", [planned.node(rank).task for rank in range(4)], TraceNorm("10%"), rounds=9).models
     for rank, model in enumerate(models):
         with np.load(tmp_path / "whole" / f"rank-{rank:04d}.npz") as file:
             assert np.array_equal(file["model.x"], model)

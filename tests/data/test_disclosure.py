@@ -47,13 +47,13 @@ def plan_apart(size=4, **settings):
 
     def work(rank):
         try:
-            job = plan(load({"data": DATA, "topology": "complete", **settings}), seat=ThreadCollective(rank, size))
-            job.agree()
-            job.node(rank)
+            planned = plan(load({"data": DATA, "topology": "complete", **settings}), seat=ThreadCollective(rank, size))
+            planned.agree()
+            planned.node(rank)
         except Exception as error:
             failed.append(rank)
             return error
-        return job
+        return planned
 
     failed = []
     with ThreadPoolExecutor(size) as pool:
@@ -73,14 +73,14 @@ def replace_in(path, old, new, count=1):
     "algorithm", ["auto", "trace-norm", "laplacian", "nids", "fedavg-gossip", "mgda", "resilient-mtl", "ifca"]
 )
 def test_no_planted_value_is_sent_and_every_rank_has_the_data_of_the_simulation(algorithm):
-    jobs, sent = plan_apart(algorithm=algorithm)
+    plans, sent = plan_apart(algorithm=algorithm)
     assert find_planted(sent) == []
-    assert find_planted(repr([job.pool.notes for job in jobs]).encode()) == []
+    assert find_planted(repr([planned.pool.notes for planned in plans]).encode()) == []
     whole = plan(load({"data": DATA, "topology": "complete", "algorithm": algorithm, "ranks": 4}))
-    for rank, job in enumerate(jobs):
-        assert (job.data_identity, job.absolute_method) == (whole.data_identity, whole.absolute_method)
-        assert np.array_equal(job.dataset(rank).x, whole.dataset(rank).x)
-        assert np.array_equal(job.dataset(rank).y, whole.dataset(rank).y)
+    for rank, planned in enumerate(plans):
+        assert (planned.data_identity, planned.absolute_method) == (whole.data_identity, whole.absolute_method)
+        assert np.array_equal(planned.dataset(rank).x, whole.dataset(rank).x)
+        assert np.array_equal(planned.dataset(rank).y, whole.dataset(rank).y)
 
 
 def test_without_the_gate_the_planted_values_are_sent():
@@ -91,13 +91,13 @@ def test_without_the_gate_the_planted_values_are_sent():
 
 
 def test_a_small_site_is_told_has_no_say_and_uses_the_scale_of_the_others():
-    jobs, _ = plan_apart()
+    plans, _ = plan_apart()
     three = plan(load({"data": DATA, "ranks": 3}))
-    assert np.array_equal(jobs[3].scaling(3)[0], three.scaling(0)[0])
-    assert jobs[3].units(3) == three.units(0)
-    assert "fewer than min_count=3 training rows" in " ".join(jobs[3].private_notes([3]))
-    assert TEXTS[1] in " ".join(jobs[2].private_notes([2]))
-    assert jobs[0].private_notes([0]) == []
+    assert np.array_equal(plans[3].scaling(3)[0], three.scaling(0)[0])
+    assert plans[3].units(3) == three.units(0)
+    assert "fewer than min_count=3 training rows" in " ".join(plans[3].private_notes([3]))
+    assert TEXTS[1] in " ".join(plans[2].private_notes([2]))
+    assert plans[0].private_notes([0]) == []
 
 
 def test_a_summary_needs_three_rows_for_each_parameter():

@@ -169,9 +169,9 @@ def error(rule, byzantine, rounds=160, ranks=16):
         "rounds": rounds,
         "seed": 2,
     }
-    job = plan(load(raw), ranks)
-    states = run_nodes([job.node(rank) for rank in range(ranks)], rounds)
-    honest = [rank for rank in range(ranks) if rank not in job.byzantine]
+    planned = plan(load(raw), ranks)
+    states = run_nodes([planned.node(rank) for rank in range(ranks)], rounds)
+    honest = [rank for rank in range(ranks) if rank not in planned.byzantine]
     models = np.array([states[rank].x for rank in honest])
     return np.mean(np.sum(np.square(models - Localisation().targets(ranks, 2)[honest]), axis=1)), models
 

@@ -29,10 +29,10 @@ def plan_of(table, settings="", **more):
 
 
 def test_a_site_with_one_row_is_trained_and_named(rows):
-    job = plan_of(rows[:31])
-    assert [len(job.dataset(rank).test_y) for rank in range(4)] == [3, 3, 3, 0]
-    assert len(job.dataset(3).y) == 1
-    assert any("no test error: 'd'" in warning for warning in job.warnings)
+    planned = plan_of(rows[:31])
+    assert [len(planned.dataset(rank).test_y) for rank in range(4)] == [3, 3, 3, 0]
+    assert len(planned.dataset(3).y) == 1
+    assert any("no test error: 'd'" in warning for warning in planned.warnings)
     with pytest.raises(ConfigError, match=r"no rank has rows to test on.*--test 0"):
         plan_of(rows[::10])
 
@@ -48,11 +48,11 @@ def test_a_site_with_one_row_is_trained_and_named(rows):
     ],
 )
 def test_a_table_with_one_site_runs_and_says_how_it_is_divided(rows, count, settings, ranks, note):
-    job = plan_of(rows[:count], algorithm="auto", **settings)
-    assert job.topology.size == ranks
-    assert sum(map(len, job.rows)) == count
-    assert "one task, 'a'" in job.pool.notes[0]
-    assert note in job.pool.notes[0]
+    planned = plan_of(rows[:count], algorithm="auto", **settings)
+    assert planned.topology.size == ranks
+    assert sum(map(len, planned.rows)) == count
+    assert "one task, 'a'" in planned.pool.notes[0]
+    assert note in planned.pool.notes[0]
 
 
 @pytest.mark.parametrize("partition", ["iid", "natural"])
@@ -70,11 +70,11 @@ def test_processes_that_all_find_the_same_site_say_so(rows):
 
 def test_a_column_that_a_site_never_measured_has_the_mean_of_the_others_and_no_say_in_the_scale(rows):
     others = plan_of(rows[:30], test=0).scaling(0)[0]
-    job = plan_of(rows.assign(bmi=rows.bmi.where(rows.task != "d")), ",missing=mean", test=0)
-    scale, filling = job.scaling(3)
+    planned = plan_of(rows.assign(bmi=rows.bmi.where(rows.task != "d")), ",missing=mean", test=0)
+    scale, filling = planned.scaling(3)
     assert filling[1] == pytest.approx(rows.bmi[:30].mean())
     assert (scale.mean[1], scale.deviation[1]) == (others.mean[1], others.deviation[1])
-    (warning,) = job.data_warnings()
+    (warning,) = planned.data_warnings()
     assert "'bmi' has no value in the training rows of 'd'" in warning
 
 
@@ -115,10 +115,10 @@ def test_a_column_called_group_with_few_values_is_a_feature_unless_it_is_named(r
 
 
 def test_a_table_without_features_learns_intercepts(rows):
-    job = plan_of(rows[["task", "y"]], test=0)
-    task = job.node(0).task
+    planned = plan_of(rows[["task", "y"]], test=0)
+    task = planned.node(0).task
     assert task.dim == 1
-    level, unit = job.units(0)
+    level, unit = planned.units(0)
     assert task.grad(np.array([(rows.y[:10].mean() - level) / unit])) == pytest.approx(0, abs=0.02)
 
 
@@ -132,10 +132,10 @@ def test_advice_proposes_no_column_by_its_cells(rows):
 
 def test_weights_and_exposure_stay_with_their_rows(rows):
     table = rows.assign(y=np.arange(40) % 3, w=rows.age / 2, years=rows.age + 1)
-    job = plan_of(table, ",row_weights=w,exposure=years", tasks="c,a,b", standardise="none", held_out=0.3)
-    assert (job.config.task["name"], job.pool.classes, job.units(0)) == ("poisson", 0, (0, 1))
-    assert job.pool.features == ("age", "bmi")
-    data = job.dataset(0)
+    planned = plan_of(table, ",row_weights=w,exposure=years", tasks="c,a,b", standardise="none", held_out=0.3)
+    assert (planned.config.task["name"], planned.pool.classes, planned.units(0)) == ("poisson", 0, (0, 1))
+    assert planned.pool.features == ("age", "bmi")
+    data = planned.dataset(0)
     for x, weights, exposure in zip((data.x, data.held_x, data.test_x), data.weights, data.exposure, strict=True):
         assert len(x)
         assert np.array_equal(weights, x[:, 0] / 2)

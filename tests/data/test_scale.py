@@ -48,12 +48,12 @@ def test_a_feature_that_few_ranks_vary_has_their_scale_and_a_constant_one_is_onl
 
 @pytest.mark.parametrize(("algorithm", "scale"), [("diffusion", "common"), ("local", "own")])
 def test_the_default_scale_is_common_but_for_ranks_that_do_not_cooperate(algorithm, scale):
-    job = plan(load({"data": "synthetic:rows=20", "ranks": 5, "algorithm": algorithm}))
-    assert job.config.standardise == scale
+    planned = plan(load({"data": "synthetic:rows=20", "ranks": 5, "algorithm": algorithm}))
+    assert planned.config.standardise == scale
     other = plan(load({"data": "synthetic:rows=20", "ranks": 5, "algorithm": algorithm, "standardise": scale}))
-    means = [abs(job.dataset(rank).x.mean(axis=0)).max() for rank in range(5)]
+    means = [abs(planned.dataset(rank).x.mean(axis=0)).max() for rank in range(5)]
     assert (max(means) < 1e-12) == (scale == "own")
-    assert np.array_equal(job.dataset(2).x, other.dataset(2).x)
+    assert np.array_equal(planned.dataset(2).x, other.dataset(2).x)
 
 
 def site(*deviations):
@@ -86,9 +86,9 @@ def test_a_column_on_another_scale_is_named_with_its_task_and_stored_runs_keep_t
     rows = [f"{task},{dose * (row % 3 == 0)},{row}.5" for task, dose in doses.items() for row in range(6)]
     (tmp_path / "t.csv").write_text("\n".join(["task,drug,y", *rows]))
     settings = {"data": str(tmp_path / "t.csv"), "test": 0}
-    job = plan(load(settings))
-    assert job.scaling(0)[0].deviation == pytest.approx(3**-0.5)
-    assert job.data_warnings() == [
+    planned = plan(load(settings))
+    assert planned.scaling(0)[0].deviation == pytest.approx(3**-0.5)
+    assert planned.data_warnings() == [
         "the column 'drug' is on another scale in 'e' than in the other tasks. Check its units."
     ]
     assert plan(load({**settings, "format": 3})).scaling(0)[0].deviation == pytest.approx(1e-6 * 3**-0.5)

@@ -90,8 +90,8 @@ def test_a_run_and_its_predictions_are_those_of_the_dense_table(tmp_path):
         for kind in ("svm", "npz"):
             config = load({"data": f"{tmp_path}/rows.{kind}", "algorithm": algorithm, "standardise": "none"})
             assert isinstance(plan(config).pool.x, np.ndarray) == (kind == "npz" or algorithm == "mocha")
-            job = plan(config)
-            found.append([state.model.x for state in run_nodes([job.node(rank) for rank in range(4)], 40)])
+            planned = plan(config)
+            found.append([state.model.x for state in run_nodes([planned.node(rank) for rank in range(4)], 40)])
         np.testing.assert_allclose(*found, rtol=1e-7, atol=1e-8)
 
 
@@ -114,9 +114,9 @@ def test_many_categories_stay_sparse_and_come_back_in_predictions(tmp_path):
     )
     assert done.exit_code == 0, done.output
     run = Trained(folder)
-    job = plan(load({"data": spec, "algorithm": "local", "rounds": 5}))
-    test = job._data.unscaled(1)
-    node = job.node(1)
+    planned = plan(load({"data": spec, "algorithm": "local", "rounds": 5}))
+    test = planned._data.unscaled(1)
+    node = planned.node(1)
     expected = node.task.predictions(run.model("1").models[0])
     np.testing.assert_allclose(run.predict(test.test_x, "1"), expected, atol=1e-12)
 

@@ -64,16 +64,16 @@ def test_an_unseen_category_is_noted_and_an_unseen_class_refused(first):
 
 def test_a_new_site_begins_at_the_mean_model_on_the_common_scale(first):
     rows, next_month = first
-    job = next_month(pandas.concat([rows, rows[:12].assign(task="d")]))
-    np.testing.assert_allclose(job.node(3).first, np.mean([job.node(rank).first for rank in range(3)], axis=0))
-    assert np.array_equal(job.dataset(3).x, job.dataset(0).x)
-    assert np.array_equal(job.dataset(3).y, job.dataset(0).y)
-    assert job.data_warnings() == ["new tasks begin at the mean of the earlier models: 'd'."]
+    planned = next_month(pandas.concat([rows, rows[:12].assign(task="d")]))
+    np.testing.assert_allclose(planned.node(3).first, np.mean([planned.node(rank).first for rank in range(3)], axis=0))
+    assert np.array_equal(planned.dataset(3).x, planned.dataset(0).x)
+    assert np.array_equal(planned.dataset(3).y, planned.dataset(0).y)
+    assert planned.data_warnings() == ["new tasks begin at the mean of the earlier models: 'd'."]
 
 
 def test_every_process_names_the_new_sites_of_all(first, monkeypatch):
     monkeypatch.setattr(cached_property, "__get__", cache_without_lock)
     rows, next_month = first
     whole = next_month(pandas.concat([rows, rows[:12].assign(task="d")]))
-    jobs, _ = plan_apart(data=whole.config.data, start_from=whole.config.start_from, algorithm="laplacian", test=0)
-    assert [job.data_warnings() for job in jobs] == [whole.data_warnings()] * 4
+    plans, _ = plan_apart(data=whole.config.data, start_from=whole.config.start_from, algorithm="laplacian", test=0)
+    assert [planned.data_warnings() for planned in plans] == [whole.data_warnings()] * 4

@@ -106,8 +106,8 @@ def test_the_mean_of_the_training_rows_fills_gaps(tmp_path):
         + "".join(f"{task},{a},{test},0.5\n" for task in "st" for a, test in ((1, 0), (3, 0), ("", 1)))
     )
     settings = {"data": {"name": "file", "path": str(tmp_path / "gaps.csv"), "missing": "mean"}, "standardise": "none"}
-    job = plan(load(settings))
-    assert job.dataset(0).test_x.tolist() == [[2.0]]
+    planned = plan(load(settings))
+    assert planned.dataset(0).test_x.tolist() == [[2.0]]
 
 
 def test_several_targets_are_several_tasks_without_the_rows_that_lack_one(tmp_path):
@@ -138,8 +138,8 @@ def test_a_file_without_tasks_needs_a_partition_and_one_without_y_a_target(tmp_p
         plan(load({"data": f"{path},target=price"}))
     with pytest.raises(ConfigError, match=r"no column 'task'.*repeat in: town.*task=NAME.*--partition iid"):
         plan(load({"data": f"{path},target=price,categories=onehot"}))
-    job = plan(load({"data": f"{path},target=price,drop=town", "partition": "iid", "ranks": 3}))
-    assert job.topology.size == 3
+    planned = plan(load({"data": f"{path},target=price,drop=town", "partition": "iid", "ranks": 3}))
+    assert planned.topology.size == 3
     assert plan(load({"data": f"{path},target=price,task=town"})).pool.labels == ("u", "v")
 
 
@@ -148,8 +148,8 @@ def test_small_tasks_are_left_out_and_tasks_are_chosen_by_name(tmp_path):
     pool = read(tmp_path / "own.csv", least=3)
     assert pool.labels == ("north", "south")
     assert any("1 of 3 tasks" in note for note in pool.notes)
-    job = plan(load({"data": f"{tmp_path / 'own.csv'},least=3", "tasks": "south,north"}))
-    assert job.pool.labels == ("south", "north")
+    planned = plan(load({"data": f"{tmp_path / 'own.csv'},least=3", "tasks": "south,north"}))
+    assert planned.pool.labels == ("south", "north")
 
 
 def test_tasks_sit_on_the_nodes_of_their_names(tmp_path):
@@ -159,9 +159,9 @@ def test_tasks_sit_on_the_nodes_of_their_names(tmp_path):
     )
     (tmp_path / "own.edges").write_text("west north\nnorth south\nsouth east\n")
     settings = {"data": str(tmp_path / "own.csv"), "topology": f"file:{tmp_path / 'own.edges'}"}
-    job = plan(load({**settings, "targets": "none"}))
-    assert [job.label(rank) for rank in range(4)] == ["west", "north", "south", "east"]
-    assert [job.dataset(rank).y[0] for rank in range(4)] == [3.5, 1.5, 2.5, 0.5]
+    planned = plan(load({**settings, "targets": "none"}))
+    assert [planned.label(rank) for rank in range(4)] == ["west", "north", "south", "east"]
+    assert [planned.dataset(rank).y[0] for rank in range(4)] == [3.5, 1.5, 2.5, 0.5]
     (tmp_path / "own.edges").write_text("west north\nnorth south\nsouth center\n")
     with pytest.raises(ConfigError, match="only the graph has 'center', and only the data have 'east'"):
         plan(load(settings))

@@ -26,8 +26,8 @@ def table(folder, level=0.0, unit=1.0):
 
 
 def errors(data, **settings):
-    job = plan(load({"data": data, "rounds": 15, **settings}))
-    nodes = [job.node(rank) for rank in range(4)]
+    planned = plan(load({"data": data, "rounds": 15, **settings}))
+    nodes = [planned.node(rank) for rank in range(4)]
     pairs = zip(nodes, run_nodes(nodes, 15), strict=True)
     return np.array([node.algorithm.evaluate(state.model, node.task)["test_rmse"] for node, state in pairs])
 
@@ -51,8 +51,8 @@ def test_errors_follow_the_units_of_the_targets(tmp_path, settings):
 
 
 def test_a_task_without_intercept_gets_none_by_its_targets(tmp_path):
-    job = plan(load({"data": table(tmp_path, LEVEL), "task": "least-squares:bias=false"}))
-    assert job.units(0) == (0, pytest.approx(LEVEL, rel=1e-3))
+    planned = plan(load({"data": table(tmp_path, LEVEL), "task": "least-squares:bias=false"}))
+    assert planned.units(0) == (0, pytest.approx(LEVEL, rel=1e-3))
 
 
 def test_a_rank_with_wild_targets_leaves_the_scale_among_those_of_the_others(tmp_path):

@@ -62,7 +62,7 @@ def test_a_wrong_value_is_refused_in_one_line(setting, tmp_path, monkeypatch):
 def test_attacks_on_messages_change_nothing_where_none_are_sent(attack):
     common = {"data": "synthetic:rows=20,features=4", "algorithm": "central-fista", "ranks": 6, "standardise": "own"}
     runs = [plan(load({**common, "byzantine": groups})) for groups in ([], [{"count": 2, "attack": attack}])]
-    honest, attacked = (run_nodes([job.node(rank) for rank in range(6)], 3) for job in runs)
+    honest, attacked = (run_nodes([planned.node(rank) for rank in range(6)], 3) for planned in runs)
     for one, other in zip(honest, attacked, strict=True):
         np.testing.assert_array_equal(one.x, other.x)
 
@@ -70,8 +70,8 @@ def test_attacks_on_messages_change_nothing_where_none_are_sent(attack):
 @pytest.mark.parametrize("attack", ["drift", "loss-hugging", "hug", "push"])
 def test_attacks_know_messages_that_are_shorter_than_the_model(attack):
     raw = {"data": "synthetic:rows=20,features=4", "algorithm": "dirty", "ranks": 4, "rounds": 3}
-    job = plan(load({**raw, "byzantine": [{"ranks": [3], "attack": attack}]}))
-    run_nodes([job.node(rank) for rank in range(4)], 3)
+    planned = plan(load({**raw, "byzantine": [{"ranks": [3], "attack": attack}]}))
+    run_nodes([planned.node(rank) for rank in range(4)], 3)
 
 
 def test_a_pre_screen_with_huge_groups_is_judged_at_once():
@@ -99,6 +99,6 @@ def test_a_screen_that_judges_models_refuses_other_vectors():
 @pytest.mark.parametrize("algorithm", ["collaborative", "mocha"])
 def test_a_byzantine_rank_needs_a_task_for_its_method_too(algorithm):
     settings = {"algorithm": algorithm, "task": "mlp", "ranks": 2, "byzantine": [{"count": 2, "attack": "gaussian"}]}
-    job = plan(load({**settings, "data": "synthetic:rows=20", "force": True}))
+    planned = plan(load({**settings, "data": "synthetic:rows=20", "force": True}))
     with pytest.raises(ConfigError, match="does not support"):
-        job.node(0)
+        planned.node(0)

@@ -143,8 +143,8 @@ def _called(call: Any) -> tuple[Any, int, tuple[str, ...]]:
 
 
 def simulate(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
-    job = dmtl.plan(dmtl.load(whole(settings, folder)))
-    tasks = [job.node(rank).task for rank in range(RANKS)]
+    plan = dmtl.plan(dmtl.load(whole(settings, folder)))
+    tasks = [plan.node(rank).task for rank in range(RANKS)]
     result, code, warned = _called(lambda: dmtl.simulate("complete", tasks, **{"algorithm": "diffusion", **settings}))
     if code:
         return Happened(code)

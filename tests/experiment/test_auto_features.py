@@ -46,13 +46,13 @@ def test_the_shares_of_a_guarded_site_do_not_show_its_extreme_row():
 
 def test_sites_apart_agree_with_the_simulation_and_a_rank_that_returns_with_both():
     settings = {"features": "auto", "algorithm": "auto"}
-    jobs, sent = plan_apart(**settings)
+    plans, sent = plan_apart(**settings)
     assert find_planted(sent) == []
     config = load({"data": DATA, "topology": "complete", **settings})
     whole = plan(config, 4)
-    for rank, job in enumerate(jobs):
-        assert np.array_equal(job.dataset(rank).x, whole.dataset(rank).x)
-    returned = plan(config, seat=Recalled(jobs[0].answers(), 1))
+    for rank, planned in enumerate(plans):
+        assert np.array_equal(planned.dataset(rank).x, whole.dataset(rank).x)
+    returned = plan(config, seat=Recalled(plans[0].answers(), 1))
     assert np.array_equal(returned.dataset(1).x, whole.dataset(1).x)
     # The fourth site has two rows, and no say.
     assert np.array_equal(
@@ -62,10 +62,10 @@ def test_sites_apart_agree_with_the_simulation_and_a_rank_that_returns_with_both
 
 def test_an_attacker_has_no_say_and_blocks_nobody():
     attack = {"features": "auto", "algorithm": "auto", "byzantine": [{"ranks": [0], "attack": "sign-flip"}]}
-    jobs, _ = plan_apart(**attack)
+    plans, _ = plan_apart(**attack)
     data = plan(load({"data": DATA, "topology": "complete", **attack}), 4)._data
     expected = agree_on_marginals([data._report_marginals(rank) for rank in (1, 2)])
-    assert all(np.array_equal(job._data.agree_on_dictionary().marginals, expected) for job in jobs)
+    assert all(np.array_equal(planned._data.agree_on_dictionary().marginals, expected) for planned in plans)
 
 
 def test_sites_that_withhold_their_summaries_are_told_how_to_share_them():
@@ -73,18 +73,18 @@ def test_sites_that_withhold_their_summaries_are_told_how_to_share_them():
     assert guarded.config.algorithm["name"] == "empirical-bayes"
     assert "too few rows" in guarded.notes[0]
     assert "min_count=1" in guarded.notes[0]
-    job = plan(load({**SMALL, "data": OPEN_SITES}))
-    assert job.config.algorithm["name"] == "mixed-model"
-    assert job.algorithm.session.design.groups == job._data.agree_on_dictionary().groups
+    planned = plan(load({**SMALL, "data": OPEN_SITES}))
+    assert planned.config.algorithm["name"] == "mixed-model"
+    assert planned.algorithm.session.design.groups == planned._data.agree_on_dictionary().groups
 
 
 def test_auto_counts_the_free_parameters_of_softmax():
     table = np.random.default_rng(0).normal(size=(80, 9))
     rows = [",".join([*map(str, row), "ab"[index % 2], "pqrs"[index // 20]]) for index, row in enumerate(table)]
     Path("wide.csv").write_text("\n".join([",".join([*"abcdefghi", "y", "task"]), *rows]))
-    job = plan(load({**SMALL, "data": "file:wide.csv,target=y", "task": "softmax"}))
-    assert job.node(0).task.dim > 400
-    assert job.config.algorithm["name"] == "mixed-model"
+    planned = plan(load({**SMALL, "data": "file:wide.csv,target=y", "task": "softmax"}))
+    assert planned.node(0).task.dim > 400
+    assert planned.config.algorithm["name"] == "mixed-model"
 
 
 def test_columns_must_be_standardised():

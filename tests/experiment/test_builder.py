@@ -65,28 +65,28 @@ def test_ranks_are_divided_together_as_each_is_alone(classes, fixed):
 @pytest.mark.parametrize("tuned", [False, True])
 @pytest.mark.parametrize("name", SETTINGS)
 def test_tasks_that_are_built_in_batches_have_the_bits_of_single_ones(name, tuned, monkeypatch):
-    job, builder, single = job_of(SETTINGS[name]), Builder(tuned), []
-    ridges = [replace(job.task, l2=l2) for l2 in (0.5, 1e-3)[: 1 + tuned]]
+    planned, builder, single = job_of(SETTINGS[name]), Builder(tuned), []
+    ridges = [replace(planned.task, l2=l2) for l2 in (0.5, 1e-3)[: 1 + tuned]]
     with monkeypatch.context() as patch:
         original = Datasets.dataset
         patch.setattr(Datasets, "dataset", lambda self, rank: single.append(rank) or original(self, rank))
-        found = [bits(builder.task(job._data, settings, rank)) for settings in ridges for rank in range(RANKS)]
-    assert single == [0, *job.byzantine]  # the one that is compared, and those with rows of their own
+        found = [bits(builder.task(planned._data, settings, rank)) for settings in ridges for rank in range(RANKS)]
+    assert single == [0, *planned.byzantine]  # the one that is compared, and those with rows of their own
     monkeypatch.setattr(Datasets, "block", 1)
     alone = job_of(SETTINGS[name])
     assert found == [bits(settings.build(alone.dataset(rank))) for settings in ridges for rank in range(RANKS)]
 
 
 def test_a_batch_of_tasks_with_other_bits_is_not_used(monkeypatch):
-    job, exact = job_of(SETTINGS["more rows than features"]), least_squares.second_moment
+    planned, exact = job_of(SETTINGS["more rows than features"]), least_squares.second_moment
     monkeypatch.setattr(least_squares, "second_moment", lambda x: exact(x) * (1 + 1e-15 * (type(x) is not np.ndarray)))
-    assert bits(Builder(False).task(job._data, LeastSquares(), 5)) == bits(LeastSquares().build(job.dataset(5)))
+    assert bits(Builder(False).task(planned._data, LeastSquares(), 5)) == bits(LeastSquares().build(planned.dataset(5)))
 
 
 def test_the_digest_of_a_rank_is_that_of_its_own_rows():
-    job = job_of({"data": "digits", "partition": "dirichlet"})
-    for rows, digest in zip(job.rows, job._data.digests(), strict=True):
-        pool, groups = job.pool, np.unique(job.pool.group[rows], return_inverse=True)[1]
+    planned = job_of({"data": "digits", "partition": "dirichlet"})
+    for rows, digest in zip(planned.rows, planned._data.digests(), strict=True):
+        pool, groups = planned.pool, np.unique(planned.pool.group[rows], return_inverse=True)[1]
         parts = pool.x[rows], pool.y[rows], pool.task[rows], groups
         assert digest == hashlib.sha256(b"".join(part.tobytes() for part in parts)).hexdigest()
 
@@ -109,9 +109,9 @@ def test_an_error_in_a_block_is_raised_for_the_rank_that_has_it():
 @pytest.mark.parametrize("dtype", [np.float64, np.float32])
 @pytest.mark.parametrize("features", [1, 5])
 def test_the_common_scale_has_the_bits_of_single_ranks_however_the_rows_are_stored(order, dtype, features):
-    job = job_of({"data": f"synthetic:rows=200,features={features}", "targets": "common"})
-    pool = replace(job.pool, x=np.array(job.pool.x + 3, dtype, order=order))
-    together, alone = replace(job._data, pool=pool), replace(job._data, pool=pool)
+    planned = job_of({"data": f"synthetic:rows=200,features={features}", "targets": "common"})
+    pool = replace(planned.pool, x=np.array(planned.pool.x + 3, dtype, order=order))
+    together, alone = replace(planned._data, pool=pool), replace(planned._data, pool=pool)
     vars(alone)["block"] = 1
     ours, theirs = (np.concatenate([*data.scaling(0)[0], data.units(0)]) for data in (together, alone))
     assert ours.tobytes() == theirs.tobytes()

@@ -75,15 +75,15 @@ def together(config, processes):
     def process(number):
         try:
             with opened() as files:
-                job = plan(config, seat=Threaded(number, said, barrier))
-                job.agree()
+                planned = plan(config, seat=Threaded(number, said, barrier))
+                planned.agree()
         except threading.BrokenBarrierError:  # another one raises the reason
             return None
         except Exception:
             barrier.abort()
             raise
-        job.seat.exchange = None  # nothing may be asked from now on
-        return job, [job.node(rank) for rank in job.held], files
+        planned.seat.exchange = None  # nothing may be asked from now on
+        return planned, [planned.node(rank) for rank in planned.held], files
 
     with ThreadPoolExecutor(processes) as pool:
         return list(pool.map(process, range(processes)))
@@ -115,12 +115,16 @@ def models(nodes):
 def test_a_process_opens_the_files_of_its_own_tasks_and_the_models_are_those_of_one(sites, processes, more):
     config = load(sites | more)
     alone, found = plan(config), together(config, processes)
-    assert sorted(rank for job, _, _ in found for rank in job.held) == list(alone.held)
+    assert sorted(rank for planned, _, _ in found for rank in planned.held) == list(alone.held)
     unused = set(NAMES) - set(alone.pool.labels)  # rank 0 reads their categories and classes
-    for job, _, files in found:
-        assert files == {alone.label(rank) for rank in job.held} | (unused if 0 in job.held else set())
-        assert len(job.pool.y) == sum(len(alone.rows[rank]) for rank in job.held)
-        assert (job.config, job.run_identity, job.warnings) == (alone.config, alone.run_identity, alone.warnings)
+    for planned, _, files in found:
+        assert files == {alone.label(rank) for rank in planned.held} | (unused if 0 in planned.held else set())
+        assert len(planned.pool.y) == sum(len(alone.rows[rank]) for rank in planned.held)
+        assert (planned.config, planned.run_identity, planned.warnings) == (
+            alone.config,
+            alone.run_identity,
+            alone.warnings,
+        )
     expected = models([alone.node(rank) for rank in alone.held])
     np.testing.assert_array_equal(models([node for _, nodes, _ in found for node in nodes]), expected)
 
@@ -128,14 +132,14 @@ def test_a_process_opens_the_files_of_its_own_tasks_and_the_models_are_those_of_
 @pytest.mark.parametrize("processes", [6, 5])
 def test_a_rank_that_returns_or_comes_late_reads_its_own_rows_and_recalls_the_rest(sites, processes):
     found = together(load(sites | ({"join": "5@any"} if processes == 5 else {})), processes)
-    assert [job.held for job, _, _ in found] == [(rank,) for rank in range(processes)]
+    assert [planned.held for planned, _, _ in found] == [(rank,) for rank in range(processes)]
     assert [files for _, _, files in found[1:]] == [{name} for name in NAMES[1:processes]]
     first = found[2][0]
     with opened() as files:
-        job = plan(first.config, seat=Recalled(first.answers(), 5))
-        job.agree()
-        node = job.node(5)
-    assert (files, job.held, job.run_identity) == ({"west"}, (5,), first.run_identity)
+        planned = plan(first.config, seat=Recalled(first.answers(), 5))
+        planned.agree()
+        node = planned.node(5)
+    assert (files, planned.held, planned.run_identity) == ({"west"}, (5,), first.run_identity)
     expected = plan(first.config).node(5)
     assert node.algorithm == expected.algorithm
     np.testing.assert_array_equal(node.task.grad(np.ones(3)), expected.task.grad(np.ones(3)))
@@ -153,7 +157,9 @@ def test_processes_that_have_their_own_rows_warn_of_a_class_that_nobody_learns(t
         (tmp_path / f"{name}.csv").write_text("\n".join(["u,y,test", *rows, *["3,c,1"] * (name == "hill")]))
     config = load({"data": tmp_path, "rounds": 2, "topology": "complete"})
     expected = ("class 'c' is in the test rows of 1 rank and in nobody's training rows.",)
-    assert [job.warnings for job in (plan(config), *(job for job, _, _ in together(config, 2)))] == [expected] * 3
+    assert [planned.warnings for planned in (plan(config), *(planned for planned, _, _ in together(config, 2)))] == [
+        expected
+    ] * 3
 
 
 @dataclass(frozen=True)
@@ -174,7 +180,7 @@ class OneEach(Data):
 def test_a_source_for_single_ranks_is_split_only_among_these():
     config = load({"data": OneEach(), "ranks": 4, "rounds": 2})
     for processes, rows in ((4, 4), (2, 16)):
-        found = {(len(job.pool.y), job.run_identity) for job, _, _ in together(config, processes)}
+        found = {(len(planned.pool.y), planned.run_identity) for planned, _, _ in together(config, processes)}
         assert found == {(rows, plan(config).run_identity)}
 
 
@@ -198,10 +204,10 @@ def test_false_answers_of_a_process_are_refused(answer, message):
 def test_each_task_is_built_once(sites, more, monkeypatch):
     built, build = Counter(), LeastSquares.build
     monkeypatch.setattr(LeastSquares, "build", lambda self, data: built.update([data.label]) or build(self, data))
-    job = plan(load(sites | more))
-    job.settle()
-    for rank in job.held:
-        job.node(rank)
+    planned = plan(load(sites | more))
+    planned.settle()
+    for rank in planned.held:
+        planned.node(rank)
     assert built == dict.fromkeys(NAMES, 1)
 
 
@@ -209,6 +215,6 @@ def test_each_task_is_built_once(sites, more, monkeypatch):
     "setting", [{"tune": "auto"}, {"standardise": "own"}, {"byzantine": 1, "poison": "label-flip"}]
 )
 def test_given_tasks_refuse_what_needs_their_rows(sites, setting):
-    job = plan(load(sites))
+    planned = plan(load(sites))
     with pytest.raises(CompatibilityError, match=f"{[*setting][-1]} needs the rows"):
-        plan(load(setting), tasks=[job.node(rank).task for rank in job.held])
+        plan(load(setting), tasks=[planned.node(rank).task for rank in planned.held])

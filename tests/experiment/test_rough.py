@@ -45,6 +45,6 @@ def test_weights_of_links_count_without_their_last_bits():
 
 
 def test_a_stored_digest_of_all_bits_still_names_its_data():
-    job, other = (plan(load({"data": "synthetic:rows=20", "seed": seed}), 3) for seed in (0, 1))
-    assert [has_data(job, one) for one in (job.exact_identity, job.data_identity)] == [True, True]
-    assert [has_data(job, one) for one in (other.exact_identity, other.data_identity)] == [False, False]
+    planned, other = (plan(load({"data": "synthetic:rows=20", "seed": seed}), 3) for seed in (0, 1))
+    assert [has_data(planned, one) for one in (planned.exact_identity, planned.data_identity)] == [True, True]
+    assert [has_data(planned, one) for one in (other.exact_identity, other.data_identity)] == [False, False]

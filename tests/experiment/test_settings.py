@@ -33,13 +33,13 @@ SPELLINGS = [{**COMPONENTS[number % 2], **ranks} for number, ranks in enumerate(
 
 
 def from_load(given):
-    job = plan(load({**SMALL, **given}))
-    return [state.x for state in run_nodes([job.node(rank) for rank in job.held], 3)]
+    planned = plan(load({**SMALL, **given}))
+    return [state.x for state in run_nodes([planned.node(rank) for rank in planned.held], 3)]
 
 
 def from_simulate(given):
-    job, given = plan(load(SMALL)), dict(given)
-    tasks = [job.node(rank).task for rank in job.held]
+    planned, given = plan(load(SMALL)), dict(given)
+    tasks = [planned.node(rank).task for rank in planned.held]
     return dmtl.simulate(given.pop("topology"), tasks, Diffusion(), rounds=3, **given).models
 
 
@@ -98,9 +98,9 @@ def test_an_object_needs_no_name_and_a_plain_dataclass_gets_the_defaults_of_its_
             return outbox
 
     screen = Counted()
-    job = plan(load({**SMALL, "screen": screen, "byzantine": {0: Zeros()}}))
-    assert job.screen is screen
-    assert isinstance(job.byzantine[0].attack, dmtl.Attack)
+    planned = plan(load({**SMALL, "screen": screen, "byzantine": {0: Zeros()}}))
+    assert planned.screen is screen
+    assert isinstance(planned.byzantine[0].attack, dmtl.Attack)
 
 
 def test_layers_override_each_other_in_any_spelling(tmp_path):

@@ -77,23 +77,23 @@ def test_a_plain_class_is_a_task_and_the_parameters_of_its_constructor_are_setti
     settings = make("task", spec)
     assert (settings.pull, settings.batch) == (2.0, 3)
     assert settings == make("task", describe("task", settings))
-    job = plan(load({"data": "synthetic", "task": f"{name}:pull=2", "algorithm": "local:step_size=1", "ranks": 3}))
-    assert job.config.task == {"name": name, "pull": 2.0, "batch": 0}
-    nodes = [job.node(rank) for rank in range(3)]
+    planned = plan(load({"data": "synthetic", "task": f"{name}:pull=2", "algorithm": "local:step_size=1", "ranks": 3}))
+    assert planned.config.task == {"name": name, "pull": 2.0, "batch": 0}
+    nodes = [planned.node(rank) for rank in range(3)]
     for node, state in zip(nodes, run_nodes(nodes, 1), strict=True):
         assert state.x == pytest.approx(node.task.task.data.y.mean())
-    assert plan(load(msgspec.to_builtins(job.config))).config == job.config
+    assert plan(load(msgspec.to_builtins(planned.config))).config == planned.config
 
 
 @pytest.mark.parametrize("base", ["", "(Algorithm[State])"])
 def test_a_dataclass_is_an_algorithm_with_and_without_the_base_class(place, base):
     name = f"{place(ALGORITHM.replace('class Halfway', f'class Halfway{base}'))}:Halfway"
-    job = plan(load({"data": "synthetic", "algorithm": f"{name}:share=0.5", "ranks": 4}))
-    assert job.config.algorithm == {"name": name, "share": 0.5, "parts": 3}
-    assert isinstance(job.algorithm, Algorithm)
-    assert job.algorithm == make("algorithm", job.config.algorithm)
+    planned = plan(load({"data": "synthetic", "algorithm": f"{name}:share=0.5", "ranks": 4}))
+    assert planned.config.algorithm == {"name": name, "share": 0.5, "parts": 3}
+    assert isinstance(planned.algorithm, Algorithm)
+    assert planned.algorithm == make("algorithm", planned.config.algorithm)
     assert make("algorithm", parse(name, "algorithm")).share == 0.25
-    nodes = [job.node(rank) for rank in range(4)]
+    nodes = [planned.node(rank) for rank in range(4)]
     start, end = (np.array([state.x for state in run_nodes(nodes, rounds)]) for rounds in (0, 20))
     losses = [[node.task.loss(x) for node, x in zip(nodes, models, strict=True)] for models in (start, end)]
     assert np.mean(losses[1]) < np.mean(losses[0])
@@ -166,8 +166,8 @@ def test_ranks_with_different_numbers_of_parameters_are_refused_before_round_0(p
     uneven = TASK.replace("self.data, self.pull,", "self.dim = 1 + (abs(data.y[0]) < 0.5); self.data, self.pull,")
     uneven = uneven.replace("w - self.data.y.mean(keepdims=True)", "0 * w").replace("self.data.y - w)", "w[0])")
     raw = {"data": "synthetic", "task": f"{place(uneven)}:Mean", "algorithm": "diffusion:step_size=1", "ranks": 8}
-    job = plan(load(raw))
-    dims = [job.node(rank).task.dim for rank in range(8)]
+    planned = plan(load(raw))
+    dims = [planned.node(rank).task.dim for rank in range(8)]
     odd = next(rank for rank in range(8) if dims[rank] != dims[0])
     with pytest.raises(CompatibilityError, match=f"rank {odd} .*{dims[odd]} .* rank 0"):
         start(lambda: {**raw, "out": str(tmp_path / "out")}, quiet=True)

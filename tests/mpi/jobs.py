@@ -56,8 +56,8 @@ def shorten(place: Path, rounds: int) -> None:
 
 def check_as_if_never_stopped(place: Path) -> None:
     """All ranks have the final states of a simulation of the whole run, bit for bit."""
-    job = plan_of(place)
-    states = run_nodes([job.node(rank) for rank in range(job.topology.size)], job.config.rounds)
+    planned = plan_of(place)
+    states = run_nodes([planned.node(rank) for rank in range(planned.topology.size)], planned.config.rounds)
     for rank, state in enumerate(states):
         ours = {
             key: value.tobytes()
@@ -72,8 +72,8 @@ def check_survivors(place: Path, dead: set[int]) -> dict[int, set[int]]:
 
     Return the rounds in which neighbours missed each of the dead.
     """
-    job = plan_of(place)
-    ranks = range(job.topology.size)
+    planned = plan_of(place)
+    ranks = range(planned.topology.size)
     silent_from = {  # the dead may have missed others while they lived
         (line["neighbour"], rank): line["round"]
         for rank in ranks
@@ -88,7 +88,7 @@ def check_survivors(place: Path, dead: set[int]) -> dict[int, set[int]]:
         channel = Channel(node.view, node.message_shape, node.dtype, age=age)
         return Node(node.view, node.task, node.algorithm, node.screen, node.attack, channel, node.dtype)
 
-    states = run_nodes([losing(job.node(rank)) for rank in ranks], job.config.rounds)
+    states = run_nodes([losing(planned.node(rank)) for rank in ranks], planned.config.rounds)
     for rank in set(ranks) - dead:
         assert events(place, rank)[-1]["event"] == "end"
         assert np.array_equal(final(place, rank)["model.x"], states[rank].x), f"rank {rank}"
@@ -100,8 +100,8 @@ def check_returned(place: Path, returned: int) -> None:
 
     It came back with its newest checkpoint, or without one with the median of its neighbours' models.
     """
-    job = plan_of(place)
-    ranks = range(job.topology.size)
+    planned = plan_of(place)
+    ranks = range(planned.topology.size)
     lost, first = (
         {
             (line["neighbour"], rank): line["round"]
@@ -125,7 +125,7 @@ def check_returned(place: Path, returned: int) -> None:
         channel = Channel(node.view, node.message_shape, node.dtype, age=age)
         return Node(node.view, node.task, node.algorithm, node.screen, node.attack, channel, node.dtype)
 
-    nodes = [losing(job.node(rank)) for rank in ranks]
+    nodes = [losing(planned.node(rank)) for rank in ranks]
     known: dict[tuple[int, int], NodeState] = {}
     # Beyond the return: a neighbour that took the rank in later had not been reached by its messages when it answered.
     run_nodes(nodes, max(first.values()), lambda rank, state: known.update({(rank, state.view.round): state}))
@@ -137,7 +137,7 @@ def check_returned(place: Path, returned: int) -> None:
     else:
         state = known[returned, saved]
     states[returned] = state._replace(view=state.view._replace(round=begin), inbox=node.start().inbox)
-    states = run_nodes(nodes, job.config.rounds, states=states)
+    states = run_nodes(nodes, planned.config.rounds, states=states)
     for rank in ranks:
         assert events(place, rank)[-1]["event"] == "end"
         assert np.array_equal(final(place, rank)["model.x"], states[rank].x), f"rank {rank}"

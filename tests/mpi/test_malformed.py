@@ -49,8 +49,8 @@ def test_an_attack_on_the_protocol_costs_its_neighbours_one_edge_at_most(mpirun,
     )
     done = mpirun(6, "-c", code)
     assert done.returncode == 0, done.stdout + done.stderr
-    job = plan(load({**settings, "ranks": 6}))
-    states = run_nodes([job.node(rank) for rank in range(6)], 300)
+    planned = plan(load({**settings, "ranks": 6}))
+    states = run_nodes([planned.node(rank) for rank in range(6)], 300)
     for rank in set(range(6)) - {3 * place for place in range(len(attacks))}:
         lines, _ = read_events(list_ranks(tmp_path / "out")[rank])
         lost = {line["neighbour"]: line["why"] for line in lines if line["event"] == "lost"}

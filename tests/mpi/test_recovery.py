@@ -17,9 +17,9 @@ pytestmark = pytest.mark.mpi
 
 
 def undisturbed(place: Path, rounds: int = 0) -> list[np.ndarray]:
-    job = plan_of(place)
+    plan = plan_of(place)
     return [
-        state.x for state in run_nodes([job.node(k) for k in range(job.topology.size)], rounds or job.config.rounds)
+        state.x for state in run_nodes([plan.node(k) for k in range(plan.topology.size)], rounds or plan.config.rounds)
     ]
 
 
@@ -32,11 +32,11 @@ def test_survivors_in_processes_of_several_tasks_reach_their_own_minimiser(mpiru
     _, printed = process.communicate(timeout=100)
     assert process.returncode == 0, printed
     assert printed.count("that it can reach started 'mean-regularised' again") == 1, printed
-    job, alive = plan_of(place), [rank for rank in range(24) if rank not in dead]
+    plan, alive = plan_of(place), [rank for rank in range(24) if rank not in dead]
     models = np.array([final(place, rank)["model.x"] for rank in alive])
-    gradients = np.array([job.node(rank).task.grad(x) for rank, x in zip(alive, models, strict=True)])
-    pull = job.absolute_method.strength * (models - models.mean(axis=0))
-    pull[:, models.shape[1] - job.node(0).task.intercepts :] = 0
+    gradients = np.array([plan.node(rank).task.grad(x) for rank, x in zip(alive, models, strict=True)])
+    pull = plan.absolute_method.strength * (models - models.mean(axis=0))
+    pull[:, models.shape[1] - plan.node(0).task.intercepts :] = 0
     assert np.abs(gradients + pull).max() < 1e-6 < np.abs(gradients).max()
 
 

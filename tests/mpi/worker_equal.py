@@ -80,9 +80,10 @@ def digest(state: Any) -> str:
     return found.hexdigest()
 
 
-def simulated(job: Plan) -> list[str]:
+def simulated(planned: Plan) -> list[str]:
     return [
-        digest(state) for state in run_nodes([job.node(rank) for rank in range(job.topology.size)], job.config.rounds)
+        digest(state)
+        for state in run_nodes([planned.node(rank) for rank in range(planned.topology.size)], planned.config.rounds)
     ]
 
 
@@ -91,13 +92,13 @@ def compare(comm: Any) -> tuple[int, int]:
     jobs, ours = [], []
     for settings in experiments(comm.size):
         try:
-            job = plan(load({**BASE, **settings}), comm.size)
+            planned = plan(load({**BASE, **settings}), comm.size)
         except CompatibilityError:  # a method that needs every message, or too few neighbours
             continue
-        node = job.node(comm.rank)
+        node = planned.node(comm.rank)
         exchange = connect(comm, node)
-        jobs.append((settings, job))
-        ours.append(digest(run(node, exchange, job.config.rounds)))
+        jobs.append((settings, planned))
+        ours.append(digest(run(node, exchange, planned.config.rounds)))
         exchange.close()
     share = {at: simulated(jobs[at][1]) for at in range(comm.rank, len(jobs), comm.size)}
     theirs = {at: found[comm.rank] for part in comm.allgather(share) for at, found in part.items()}

@@ -90,8 +90,8 @@ def test_float32_in_a_run_with_float32_changes_no_bit():
     raw = {"data": "synthetic:rows=20,features=4", "ranks": 5, "dtype": "float32", "algorithm": "gradient-tracking"}
     runs = []
     for compressor in (None, "float32"):
-        job = plan(load({**raw, "compressor": compressor}))
-        runs.append(models([job.node(rank) for rank in range(5)], 20))
+        planned = plan(load({**raw, "compressor": compressor}))
+        runs.append(models([planned.node(rank) for rank in range(5)], 20))
     assert runs[0].tobytes() == runs[1].tobytes()
 
 
@@ -209,18 +209,18 @@ def test_a_neighbour_is_used_again_as_soon_as_its_messages_are_valid():
 def test_a_run_stopped_before_every_round_is_the_whole_run(tmp_path, compressor, algorithm, attack):
     raw = {"data": "synthetic:rows=20,features=4", "topology": "ring", "seed": 3, "rounds": 4}
     byzantine = [{"ranks": [2, 3], "attack": attack}] if attack else []
-    job = plan(load({**raw, "algorithm": algorithm, "compressor": compressor, "byzantine": byzantine}), 5)
-    make = lambda: [job.node(rank) for rank in range(5)]  # noqa: E731
+    planned = plan(load({**raw, "algorithm": algorithm, "compressor": compressor, "byzantine": byzantine}), 5)
+    make = lambda: [planned.node(rank) for rank in range(5)]  # noqa: E731
     assert bits(interrupted(make, tmp_path, 4)) == bits(run_nodes(make(), 4))
 
 
 def test_with_feedback_a_run_resumes_only_from_a_round_that_this_rank_has(tmp_path):
     raw = {"data": "synthetic:rows=20,features=4", "seed": 3, "rounds": 4, "ranks": 5}
     for compressor, refused in (("top-k", True), ("bfloat16", False)):
-        job = plan(load({**raw, "compressor": compressor}))
+        planned = plan(load({**raw, "compressor": compressor}))
         place = tmp_path / compressor
         place.mkdir()
-        nodes = [job.node(rank) for rank in range(5)]
+        nodes = [planned.node(rank) for rank in range(5)]
         Checkpointer(HostFiles(place, 1), lambda round: round).save(run_nodes(nodes, 2)[0])
         saved = Saved(place)
         assert saved.load(nodes[0], 2).view.round == 2
@@ -239,9 +239,9 @@ def test_the_bytes_of_a_rank_are_those_of_what_it_packed(tmp_path, compressor):
     raw |= {"algorithm": "gradient-tracking", "compressor": compressor}
     assert start(lambda: raw, quiet=True) == 0
     unpacked(out)
-    job = plan(load({**raw, "out": ""}))
+    planned = plan(load({**raw, "out": ""}))
     for rank in range(4):
-        node = job.node(rank)
+        node = planned.node(rank)
         box, state = node.mailbox(), node.start()
         box.post(node.send(state, state.inbox)[0])
         last = [json.loads(line) for line in (out / f"rank-{rank:04d}.jsonl").read_text().splitlines()][-2]
@@ -292,8 +292,8 @@ def test_without_feedback_messages_may_be_late_or_lost(compressor, more):
     raw = {"data": "synthetic:rows=20,features=4", "ranks": 3, "rounds": 20, **more}
     runs = []
     for each in (None, compressor):
-        job = plan(load({**raw, "compressor": each}))
-        runs.append(models([job.node(rank) for rank in range(3)], 20))
+        planned = plan(load({**raw, "compressor": each}))
+        runs.append(models([planned.node(rank) for rank in range(3)], 20))
     np.testing.assert_allclose(runs[1], runs[0], rtol=0, atol={"float32": 1e-6}.get(compressor, 2e-2))
     assert runs[0].tobytes() != runs[1].tobytes()
 
@@ -320,9 +320,9 @@ def test_without_feedback_ranks_need_not_wait(tmp_path):
 
 
 def test_a_method_without_messages_gets_a_warning():
-    job = plan(load({"data": "synthetic", "ranks": 2, "algorithm": "local", "compressor": "top-k"}))
-    assert job.warnings == ("'local' sends nothing, so --compress has no effect.",)
-    assert job.node(0).channel.compressor is None
+    planned = plan(load({"data": "synthetic", "ranks": 2, "algorithm": "local", "compressor": "top-k"}))
+    assert planned.warnings == ("'local' sends nothing, so --compress has no effect.",)
+    assert planned.node(0).channel.compressor is None
 
 
 def test_without_a_compressor_the_identity_of_a_run_has_no_such_key():
@@ -336,8 +336,8 @@ def test_few_bits_cost_a_network_of_rare_exchanges_little():
     settings |= {"algorithm": "local-gossip:steps=20", "rounds": 12}
 
     def error(more):
-        job = plan(load(settings | more))
-        nodes = [job.node(rank) for rank in range(6)]
+        planned = plan(load(settings | more))
+        nodes = [planned.node(rank) for rank in range(6)]
         return np.mean([n.task.evaluate(s.x)["test_error"] for n, s in zip(nodes, run_nodes(nodes, 12), strict=True)])
 
     whole = error({})

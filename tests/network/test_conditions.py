@@ -65,10 +65,10 @@ def report(*arguments: str) -> dict:
 def test_a_run_is_what_its_own_config_toml_and_its_printed_one_give_again(tmp_path, flags):
     run(tmp_path / "out", *flags)
     config = load(tomllib.loads((tmp_path / "out" / "config.toml").read_text()))
-    job = plan(config)
-    nodes = [job.node(rank) for rank in range(6)]
+    planned = plan(config)
+    nodes = [planned.node(rank) for rank in range(6)]
     late = config.asynchronous
-    states = simulate_async(nodes, 30, job.conditions, config.max_age) if late else run_nodes(nodes, 30)
+    states = simulate_async(nodes, 30, planned.conditions, config.max_age) if late else run_nodes(nodes, 30)
     assert np.array_equal(models(tmp_path / "out"), [state.x for state in states])
     printed = dmtl("run", *DATA, *flags, "--print-config").stdout
     again = plan(load(tomllib.loads(printed))).config

@@ -102,8 +102,8 @@ def test_nothing_before_round_0_takes_a_number_for_each_pair_of_ranks(name):
     ranks, data = 4000, {"data": "synthetic:rows=3,features=1", "standardise": "none", "rounds": 1}
     tracemalloc.start()
     try:
-        job = plan(load({"algorithm": "diffusion:step_size=0.1", "ranks": ranks, **data, **LARGE_RUNS[name]}))
-        job.node(next(iter(job.byzantine), 0)).start()
+        planned = plan(load({"algorithm": "diffusion:step_size=0.1", "ranks": ranks, **data, **LARGE_RUNS[name]}))
+        planned.node(next(iter(planned.byzantine), 0)).start()
         peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()

@@ -165,10 +165,10 @@ def test_each_rank_draws_s_others_in_each_round_all_sets_being_equally_likely(na
 
 @pytest.mark.parametrize("name", ["base-k", "epidemic", "pull"])
 def test_a_graph_that_changes_by_itself_needs_nothing_but_its_name(name):
-    job = plan(load({"topology": name, "ranks": 6, "rounds": 10}))
-    again = plan(job.config)
+    planned = plan(load({"topology": name, "ranks": 6, "rounds": 10}))
+    again = plan(planned.config)
     given = find("topology", name)().time_varying
-    assert job.config.time_varying == describe("time-varying", given) == again.config.time_varying
+    assert planned.config.time_varying == describe("time-varying", given) == again.config.time_varying
     graph, tasks = find("topology", name)().graph(6, 0), quadratics(6)
     by_name = simulate(name, tasks, "diffusion", rounds=10).models
     in_parts = simulate(graph, tasks, "diffusion", rounds=10, time_varying=given).models

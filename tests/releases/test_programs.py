@@ -36,8 +36,8 @@ def warned(*successors):
 
 
 def nodes(**settings):
-    job = dmtl.plan(dmtl.load({**SMALL, **settings}))
-    return [job.node(rank) for rank in range(4)]
+    plan = dmtl.plan(dmtl.load({**SMALL, **settings}))
+    return [plan.node(rank) for rank in range(4)]
 
 
 def models(states):
@@ -98,24 +98,24 @@ def test_a_loop_of_the_former_steps_reaches_the_model_of_run():
 
 def test_nodes_are_made_by_hand_of_plain_components_with_the_former_arguments():
     settings = {"algorithm": f"{FORMER}:Descent", "task": "least-squares:bias=false"}
-    job = dmtl.plan(dmtl.load({**SMALL, **settings, "link": "drop=0.3"}))
-    parts = [(job.topology.view(rank), former_components.Able(job.dataset(rank))) for rank in range(4)]
+    plan = dmtl.plan(dmtl.load({**SMALL, **settings, "link": "drop=0.3"}))
+    parts = [(plan.topology.view(rank), former_components.Able(plan.dataset(rank))) for rank in range(4)]
     with warned("channel=", "dmtl.core.types.Algorithm", "Smooth"):
         made = [
-            dmtl.Node(*part, former_components.Descent(), Average(), None, "float64", (), ageing=job.conditions.age)
+            dmtl.Node(*part, former_components.Descent(), Average(), None, "float64", (), ageing=plan.conditions.age)
             for part in parts
         ]
     assert isinstance(made[0].task, Smooth)
-    assert models(run_nodes(made, 8)) == models(run_nodes([job.node(rank) for rank in range(4)], 8))
+    assert models(run_nodes(made, 8)) == models(run_nodes([plan.node(rank) for rank in range(4)], 8))
     assert models(run_nodes(made, 8)) != reached(**settings)
 
 
 def test_former_keywords_and_members_of_settings_plans_and_topologies():
     with warned("'source'", "Plan.byzantine", "'weights'", "standardise='none'"):
-        job = dmtl.plan(dmtl.load(raw={**SMALL, "byzantine": [{"ranks": [1], "attack": "sign-flip"}]}))
-        assert job.lies is job.byzantine
+        plan = dmtl.plan(dmtl.load(raw={**SMALL, "byzantine": [{"ranks": [1], "attack": "sign-flip"}]}))
+        assert plan.lies is plan.byzantine
         assert dmtl.Topology(nx.path_graph(2), matrix=np.eye(2)).view(0).weights.tolist() == [1, 0]
-        raw = dmtl.plan(dmtl.Config(data=job.config.data, ranks=4, standardise=False))
+        raw = dmtl.plan(dmtl.Config(data=plan.config.data, ranks=4, standardise=False))
     assert raw.config.standardise == "none"
 
 
@@ -155,10 +155,10 @@ def test_capabilities_are_found_by_members_and_can_be_inherited():
     class Mine(former_components.Bare, types.Task, capabilities.Smooth):
         smoothness = 2.0
 
-    job = dmtl.plan(dmtl.load(SMALL))
-    assert isinstance(job.node(0).task, capabilities.Proximable)
-    assert not isinstance(former_components.Bare(job.dataset(0)), capabilities.Proximable)
-    node = dmtl.Node(job.topology.view(0), Mine(job.dataset(0)), job.algorithm, job.screen)
+    plan = dmtl.plan(dmtl.load(SMALL))
+    assert isinstance(plan.node(0).task, capabilities.Proximable)
+    assert not isinstance(former_components.Bare(plan.dataset(0)), capabilities.Proximable)
+    node = dmtl.Node(plan.topology.view(0), Mine(plan.dataset(0)), plan.algorithm, plan.screen)
     assert isinstance(node.task, Smooth)
     assert node.task.smoothness == 2
 

@@ -71,8 +71,8 @@ def interrupted(nodes_of_run, folder, rounds: int = ROUNDS) -> list:
 
 
 def nodes_of(raw, ranks: int = RANKS):
-    job = plan(load(raw), ranks)
-    return lambda: [job.node(rank) for rank in range(ranks)]
+    planned = plan(load(raw), ranks)
+    return lambda: [planned.node(rank) for rank in range(ranks)]
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -160,14 +160,14 @@ def progress(raw, ranks: int, rng) -> list[list[int]]:
     An honest rank ends a round when its active sources have sent in it. A rushing attacker sends after it has received
     from the honest ones, and uses the messages of other rushing attackers from the round before.
     """
-    job = plan(load(raw), ranks)
-    nodes = [job.node(rank) for rank in range(ranks)]
+    planned = plan(load(raw), ranks)
+    nodes = [planned.node(rank) for rank in range(ranks)]
     rushing = [node.rushing for node in nodes]
     ended, sent, history = [0] * ranks, [0] * ranks, [[0] * ranks]
 
     def received(rank: int, round: int, from_rushing: bool) -> bool:
         view = nodes[rank].view
-        row = job.changing.row(rank, round).receives if job.changing else [True] * len(view.sources)
+        row = planned.changing.row(rank, round).receives if planned.changing else [True] * len(view.sources)
         for source, active in zip(view.sources, row, strict=True):
             if rushing[rank] and rushing[source]:
                 if sent[source] < round:
@@ -204,8 +204,8 @@ NETWORKS = {
 def test_ranks_in_different_rounds_keep_a_common_checkpoint_that_is_complete(tmp_path, name, every, seed):
     raw, ranks = NETWORKS[name]
     history = progress({**raw, "rounds": 1000}, ranks, np.random.default_rng(seed))
-    job = plan(load(raw), ranks)
-    guaranteed = [guaranteed_round(job, job.node(rank)) for rank in range(ranks)]
+    planned = plan(load(raw), ranks)
+    guaranteed = [guaranteed_round(planned, planned.node(rank)) for rank in range(ranks)]
     kept = [{0} for _ in range(ranks)]
     for before, now in pairwise(history):
         for rank in range(ranks):
@@ -220,9 +220,9 @@ def test_ranks_in_different_rounds_keep_a_common_checkpoint_that_is_complete(tmp
 
 
 def test_the_guaranteed_round_lags_by_the_eccentricity_of_a_rank():
-    job = plan(load({**BASE, "topology": "path"}), 5)
-    eccentricity = nx.eccentricity(job.topology.graph)
-    assert [guaranteed_round(job, job.node(rank))(100) for rank in range(5)] == [
+    planned = plan(load({**BASE, "topology": "path"}), 5)
+    eccentricity = nx.eccentricity(planned.topology.graph)
+    assert [guaranteed_round(planned, planned.node(rank))(100) for rank in range(5)] == [
         100 - eccentricity[r] for r in range(5)
     ]
     apart = plan(load({**BASE, "transport": "async"}), 5)

@@ -20,13 +20,13 @@ def test_each_rank_gets_a_state_file_and_a_model_file_with_its_own_content(tmp_p
     rng = np.random.default_rng(0)
     path = tmp_path / "rows.npz"
     np.savez(path, x=rng.normal(size=(20 * RANKS, 3)), y=rng.normal(size=20 * RANKS), task=np.repeat(LABELS, 20))
-    job = plan(load({"data": str(path), "algorithm": "laplacian", "topology": "complete", "rounds": 4}))
-    nodes = [job.node(rank) for rank in range(RANKS)]
+    planned = plan(load({"data": str(path), "algorithm": "laplacian", "topology": "complete", "rounds": 4}))
+    nodes = [planned.node(rank) for rank in range(RANKS)]
     states = run_nodes(nodes, 4)
-    files = dict(final_members(job, nodes, states))
+    files = dict(final_members(planned, nodes, states))
     models = [unpacked_model(files[f"rank-{rank:04d}.safetensors"], "") for rank in range(RANKS)]
     assert sorted(model.facts.label for model in models) == sorted(LABELS)
     for rank, (model, state) in enumerate(zip(models, states, strict=True)):
-        assert model.facts.label == job.label(rank)
+        assert model.facts.label == planned.label(rank)
         assert np.array_equal(model.models, [state.x])
         assert np.array_equal(np.load(BytesIO(files[f"rank-{rank:04d}.npz"]))["model.x"], state.x)

@@ -120,9 +120,9 @@ def test_the_rows_that_a_screen_holds_out_change_no_test_row_and_cost_a_note(tmp
     assert held_out_note(summaries[:2]) == ""
     summaries, (warning,) = compare(runs)
     assert warning.startswith("run 3, run 4, run 5 and baseline differ in test, seed: ")
-    job = [plan(load({"data": "synthetic", "held_out": share})).dataset(0) for share in (0.0, 0.3)]
-    assert len(job[0].x) > len(job[1].x)
-    assert np.array_equal(job[0].test_y, job[1].test_y)
+    datasets = [plan(load({"data": "synthetic", "held_out": share})).dataset(0) for share in (0.0, 0.3)]
+    assert len(datasets[0].x) > len(datasets[1].x)
+    assert np.array_equal(datasets[0].test_y, datasets[1].test_y)
 
 
 def test_runs_of_the_same_name_have_the_names_of_their_folders(tmp_path: Path) -> None:

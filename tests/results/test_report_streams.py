@@ -67,8 +67,8 @@ def minimum(task: str, x: np.ndarray, y: np.ndarray) -> float:
 @pytest.mark.parametrize("name", TASKS)
 def test_regret_compares_with_the_best_fixed_models(name: str, tmp_path: Path) -> None:
     found = read_run(run(tmp_path / "run", **TASKS[name]))
-    job, task = plan(load({**BASE, **TASKS[name]})), "hinge" if name == "many" else name
-    parts = [job.node(rank).task.parts.train for rank in range(4)]
+    planned, task = plan(load({**BASE, **TASKS[name]})), "hinge" if name == "many" else name
+    parts = [planned.node(rank).task.parts.train for rank in range(4)]
     shown = [(x[:24].astype(float), y[:24]) for x, y in parts]
     best = hindsight(found, rows_of(found.honest))
     assert best.unknown == ""
@@ -89,8 +89,8 @@ def test_regret_compares_with_the_best_fixed_models(name: str, tmp_path: Path) -
 def test_the_minimum_on_separable_classes_is_almost_0() -> None:
     for task in ("hinge", "logistic", "softmax"):
         data = {"data": "synthetic:rows=40,features=3,classes=2,noise=0", "task": f"{task}:l2=0"}
-        job = plan(load({**data, "algorithm": "dmtc", "ranks": 1}))
-        assert 0 <= minimum_loss(job.node(0).task) < 0.1
+        planned = plan(load({**data, "algorithm": "dmtc", "ranks": 1}))
+        assert 0 <= minimum_loss(planned.node(0).task) < 0.1
 
 
 def test_errors_are_means_over_honest_ranks_by_round(tmp_path: Path) -> None:

@@ -48,10 +48,10 @@ def model_files(frame, tmp_path, **changes):
     """Return the file of each site, with an inference that is computed here from the standardised rows."""
     frame.to_csv(tmp_path / "t.csv", index=False)
     data = f"{tmp_path / 't.csv'},task=site,target=dose,categories=onehot"
-    job = dmtl.plan(load({"data": data, "test": 0.0, "algorithm": "local", "standardise": "common"}))
-    nodes = [job.node(rank) for rank in range(SITES)]
+    plan = dmtl.plan(load({"data": data, "test": 0.0, "algorithm": "local", "standardise": "common"}))
+    nodes = [plan.node(rank) for rank in range(SITES)]
     rows = [node.task._observations() for node in nodes]
-    between, noise = (np.array([BETWEEN_SD, NOISE_SD]) / job.units(0)[1]) ** 2
+    between, noise = (np.array([BETWEEN_SD, NOISE_SD]) / plan.units(0)[1]) ** 2
     effects, covariance = least_squares([own.x for own in rows], [own.y for own in rows], between, noise, 1e-7)
     size = len(effects)
     random = np.diag([0.0] * (size - 1) + [between])
@@ -61,7 +61,7 @@ def model_files(frame, tmp_path, **changes):
         *(np.tile(effects, (SITES, 1)).astype("f4"), np.full((SITES, size), 0.1, "f4"), np.ones(SITES, "f4")),
         *(np.zeros(SITES, np.int64), np.full((SITES, 2), -1)),
     )._replace(**changes)
-    return [pack_predictors(job, node, effects[None], np.ones(1), inference) for node in nodes]
+    return [pack_predictors(plan, node, effects[None], np.ones(1), inference) for node in nodes]
 
 
 def trained(files):

@@ -32,12 +32,12 @@ KINDS = {
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_processes_that_share_the_ranks_have_the_models_of_a_single_one(kind, tmp_path):
-    job = plan(load({"data": "synthetic:rows=20,features=3", "rounds": ROUNDS, "ranks": RANKS, **KINDS[kind]}))
-    places = places_of(job, 3)._replace(process=np.array([0, 1, 2, 1, 1, 0, 2, 0, 1]))
-    shared = Fork(places, 3, *job.node(0).message_format)
+    planned = plan(load({"data": "synthetic:rows=20,features=3", "rounds": ROUNDS, "ranks": RANKS, **KINDS[kind]}))
+    places = places_of(planned, 3)._replace(process=np.array([0, 1, 2, 1, 1, 0, 2, 0, 1]))
+    shared = Fork(places, 3, *planned.node(0).message_format)
 
     def part(process: int) -> None:
-        group = Group([job.node(rank) for rank in places.ranks(process)], places, process)
+        group = Group([planned.node(rank) for rank in places.ranks(process)], places, process)
         exchange = SharedExchange(shared, group)
         states = group.run(exchange, ROUNDS, None, 1, [node.start() for node in group.nodes.values()], None)
         exchange.close()
@@ -45,7 +45,7 @@ def test_processes_that_share_the_ranks_have_the_models_of_a_single_one(kind, tm
             np.save(tmp_path / f"{node.view.rank}.npy", node.x)
 
     fork(3, part)
-    for rank, state in enumerate(run_nodes([job.node(rank) for rank in range(RANKS)], ROUNDS)):
+    for rank, state in enumerate(run_nodes([planned.node(rank) for rank in range(RANKS)], ROUNDS)):
         assert np.load(tmp_path / f"{rank}.npy").tobytes() == state.x.tobytes()
 
 

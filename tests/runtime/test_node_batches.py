@@ -146,15 +146,17 @@ def test_batches_in_several_processes_write_the_files_of_single_nodes(settings, 
     ids=str,
 )
 def test_settings_are_tried_in_batches_with_the_bits_of_single_nodes(settings, batched):
-    job = plan(load({"data": "synthetic:features=4,rows=16", "ranks": 9, "tune": "auto", **settings}))
-    (batch,) = compare([job.node(rank) for rank in range(9)], 250)
+    planned = plan(load({"data": "synthetic:features=4,rows=16", "ranks": 9, "tune": "auto", **settings}))
+    (batch,) = compare([planned.node(rank) for rank in range(9)], 250)
     assert batch.rounds >= max(250 * batched, 1), batch.failure
 
 
 def test_the_switch_turns_all_batching_off_and_changes_no_bit(monkeypatch):
     def train():
-        job = plan(load({"data": "synthetic:features=4,rows=16", "ranks": 70, "algorithm": "laplacian", "rounds": 4}))
-        nodes = job.nodes(range(70))
+        planned = plan(
+            load({"data": "synthetic:features=4,rows=16", "ranks": 70, "algorithm": "laplacian", "rounds": 4})
+        )
+        nodes = planned.nodes(range(70))
         return [state.x.tobytes() for state in simulated.run_nodes(nodes, 4, states=node_batches.start_nodes(nodes))]
 
     created = []

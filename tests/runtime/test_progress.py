@@ -23,8 +23,8 @@ Runner(dmtl.plan(dmtl.load({"ranks": 3, "rounds": 4}))).run()
 def shown(capsys, monkeypatch, first=True, quiet=False):
     now = [0.0]
     monkeypatch.setattr(start, "monotonic", lambda: now[0])
-    job = SimpleNamespace(config=SimpleNamespace(stop="", rounds=100))
-    console = start.Console(job, SimpleNamespace(first=first), quiet)
+    plan = SimpleNamespace(config=SimpleNamespace(stop="", rounds=100))
+    console = start.Console(plan, SimpleNamespace(first=first), quiet)
     for round in range(1, 101):
         now[0] += 0.5
         console.on_evaluation(SimpleNamespace(round=round, losses=[1 / round]))

@@ -24,8 +24,8 @@ def models(states):
 def test_it_has_the_bits_of_the_bare_rounds_and_a_history_and_leaves_no_trace(tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(signal, "signal", None)
-    job = planned(eval_every=5)
-    outcome, nodes = Runner(job, history=True).run(), [job.node(rank) for rank in range(4)]
+    run_plan = planned(eval_every=5)
+    outcome, nodes = Runner(run_plan, history=True).run(), [run_plan.node(rank) for rank in range(4)]
     assert np.array_equal(models(outcome.states), models(run_nodes(nodes, 12)))
     assert (outcome.reason, outcome.round, outcome.history["round"].tolist()) == ("rounds", 12, [0, 5, 10, 12])
     last = [node.task.loss(state.x) for node, state in zip(nodes, outcome.states, strict=True)]
@@ -69,9 +69,9 @@ def test_a_missed_goal_is_a_warning_of_its_own_category():
 
 
 def test_the_warnings_of_the_plan_reach_the_line_of_the_caller():
-    job = planned(algorithm="trace-norm", byzantine=[{"count": 1, "attack": "silent"}])
+    run_plan = planned(algorithm="trace-norm", byzantine=[{"count": 1, "attack": "silent"}])
     with pytest.warns(RunWarning, match="no defence") as caught:
-        Runner(job).run().warn()
+        Runner(run_plan).run().warn()
     assert {warning.filename for warning in caught} == {__file__}
 
 

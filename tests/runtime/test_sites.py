@@ -119,8 +119,8 @@ def test_edges_of_a_guarded_host_return_after_a_partition_with_the_losses_of_a_s
         channel = Channel(node.view, node.message_shape, node.dtype, age=age)
         return Node(node.view, node.task, node.algorithm, node.screen, node.attack, channel, node.dtype)
 
-    job = plan_of(sites[0])
-    nodes = [with_gaps(job.node(rank)) for rank in range(3)]
+    plan = plan_of(sites[0])
+    nodes = [with_gaps(plan.node(rank)) for rank in range(3)]
     for rank, state in enumerate(run_nodes(nodes, end)):
         losses = {event["round"]: event["loss"] for event in events(sites[rank], rank) if "loss" in event}
         assert losses[end] == nodes[rank].task.loss(state.x)

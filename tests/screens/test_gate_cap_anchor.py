@@ -456,8 +456,8 @@ def test_auto_is_this_screen_where_ranks_differ_in_task_and_else_cs_plus():
     assert (same.screen, same.held_out) == ([{"name": "cs-plus", "b": 1}], 0.0)
     attacked = {**MULTI, "screen": "auto", "partition": "iid", "ranks": 9}
     for topology, among in (("complete", 3), ("exponential", 2)):  # as many as the honest rank with the most has
-        job = plan(load({**attacked, "topology": topology, "byzantine": [{"ranks": [0, 1, 5], "attack": "alie"}]}))
-        assert job.config.screen == [{"name": "cs-plus", "b": among}]
+        planned = plan(load({**attacked, "topology": topology, "byzantine": [{"ranks": [0, 1, 5], "attack": "alie"}]}))
+        assert planned.config.screen == [{"name": "cs-plus", "b": among}]
     piped = plan(load({**MULTI, "screen": "clip:tau=1+auto"})).config
     assert [part["name"] for part in piped.screen] == ["clip", "gate-cap-anchor"]
 
@@ -468,22 +468,22 @@ def test_the_effective_configuration_makes_the_same_run():
 
 
 def test_methods_and_tasks_that_it_does_not_fit_are_refused():
-    job = plan(load({**MULTI, "screen": "gate-cap-anchor", "algorithm": "gradient-tracking"}))
+    planned = plan(load({**MULTI, "screen": "gate-cap-anchor", "algorithm": "gradient-tracking"}))
     with pytest.raises(CompatibilityError, match="'gradient-tracking'"):
-        job.node(0)
+        planned.node(0)
     hinge = {"data": "synthetic:classes=2,rows=40", "task": "hinge", "algorithm": "diffusion:0.1"}
-    job = plan(load({**MULTI, **hinge, "screen": "clip:tau=9+gate-cap-anchor"}))
+    planned = plan(load({**MULTI, **hinge, "screen": "clip:tau=9+gate-cap-anchor"}))
     with pytest.raises(CompatibilityError, match=r"Hinge.*gate-cap-anchor:step_size="):
-        job.node(0)
+        planned.node(0)
     plan(load({**MULTI, **hinge, "screen": "gate-cap-anchor:step_size=0.1/sqrt(t)"})).node(0)
 
 
 def test_a_task_without_halves_needs_a_radius(monkeypatch):
-    job = plan(load({**MULTI, "screen": "gate-cap-anchor"}))
-    bound = job._tasks.get(0)
-    monkeypatch.setattr(type(job._tasks), "get", lambda self, rank: Bare(bound))
+    planned = plan(load({**MULTI, "screen": "gate-cap-anchor"}))
+    bound = planned._tasks.get(0)
+    monkeypatch.setattr(type(planned._tasks), "get", lambda self, rank: Bare(bound))
     with pytest.raises(CompatibilityError, match=r"Bare.*gate-cap-anchor:radius="):
-        job.node(0)
+        planned.node(0)
 
 
 @pytest.mark.parametrize(

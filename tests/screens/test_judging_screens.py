@@ -227,9 +227,9 @@ def test_the_plan_holds_out_rows_for_them_unless_they_judge_on_training_rows():
     for name in ("ubar", "loss-weighted"):
         assert plan(load({**raw, "screen": name})).config.held_out == 0.3
         assert plan(load({**raw, "screen": f"{name}:held_out=false"})).config.held_out == 0.0
-    job = plan(load({**raw, "data": "synthetic:rows=3,features=3", "screen": "ubar", "held_out": 0.1}))
+    planned = plan(load({**raw, "data": "synthetic:rows=3,features=3", "screen": "ubar", "held_out": 0.1}))
     with pytest.raises(CompatibilityError, match=r"'ubar'.*rank 0"):
-        job.node(0)
+        planned.node(0)
 
 
 @pytest.mark.parametrize(

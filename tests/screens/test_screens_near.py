@@ -202,8 +202,8 @@ def test_in_a_run_only_the_oracle_knows_the_byzantine_ranks():
     flags = {"data": "synthetic", "ranks": 6, "topology": "complete", "rounds": 3}
     flags |= {"byzantine": [{"ranks": (1,), "attack": "sign-flip:50"}, {"ranks": (2,), "attack": "nan"}]}
     for screen, known in (("self-centred-clipping:oracle=true", (1, 2)), ("self-centred-clipping:b=2", ())):
-        job = dmtl.plan(dmtl.load(combine({}, {**flags, "screen": screen})))
-        nodes = [job.node(rank) for rank in range(6)]
+        plan = dmtl.plan(dmtl.load(combine({}, {**flags, "screen": screen})))
+        nodes = [plan.node(rank) for rank in range(6)]
         assert nodes[0].view.colluders == known
         trust = run_nodes(nodes, 3)[0].view.trust
         assert trust[1] == 0  # NaN is rejected before any screen

@@ -42,11 +42,11 @@ class Ended(NamedTuple):
         models = [self.states[rank].model for rank in self.alive]
         return self.stopped or any(isinstance(model, State) and not model.running for model in models)
 
-    def steps_left(self, job: Plan) -> float:
+    def steps_left(self, plan: Plan) -> float:
         """The least share of the run's steps that the last attempt of any rank has had."""
         pairs = [(self.nodes[rank].algorithm, self.states[rank].model) for rank in self.alive]
         last = [(method.network, model.running) for method, model in pairs if isinstance(model, State)]
-        return min((steps_left(job, net.info(one.rank, one.silent), one.began) for net, one in last), default=1.0)
+        return min((steps_left(plan, net.info(one.rank, one.silent), one.began) for net, one in last), default=1.0)
 
     @property
     def terminated(self) -> bool:
@@ -54,13 +54,13 @@ class Ended(NamedTuple):
 
 
 @np.errstate(over="ignore", invalid="ignore")
-def with_deaths(job: Plan, deaths: Sequence[Death] = (), until: int = 0) -> Ended:
+def with_deaths(plan: Plan, deaths: Sequence[Death] = (), until: int = 0) -> Ended:
     """Run until all living ranks have terminated or done their rounds, or ``until`` an earlier round."""
-    nodes = [job.node(rank) for rank in range(job.topology.size)]
-    handled = handling(job, nodes[0])
+    nodes = [plan.node(rank) for rank in range(plan.topology.size)]
+    handled = handling(plan, nodes[0])
     regroups = handled.regroups
     if regroups:
-        regroup(job, nodes)
+        regroup(plan, nodes)
     states, boxes = [node.start() for node in nodes], [node.mailbox() for node in nodes]
     saved, dead, stopped = {}, set(), set()
 
@@ -68,7 +68,7 @@ def with_deaths(job: Plan, deaths: Sequence[Death] = (), until: int = 0) -> Ende
         gone = dead | stopped
         return [at for at, node in enumerate(nodes) if at not in gone and not node.algorithm.done(states[at].model)]
 
-    for round in range(until or job.config.rounds):
+    for round in range(until or plan.config.rounds):
         for death in deaths:
             rank = death.rank
             if round == death.saved:
@@ -77,7 +77,7 @@ def with_deaths(job: Plan, deaths: Sequence[Death] = (), until: int = 0) -> Ende
                 dead.add(rank)
             if round != death.back:
                 continue
-            refused = handled.obstacle or (regroups and rounds_needed(job, round) > job.config.rounds)
+            refused = handled.obstacle or (regroups and rounds_needed(plan, round) > plan.config.rounds)
             if not refused and set(nodes[rank].view.sources) & set(running()):
                 view = saved[death].view._replace(round=round)
                 model = call_census(saved[death].model, view) if regroups else saved[death].model

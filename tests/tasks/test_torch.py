@@ -296,8 +296,8 @@ def test_ranks_learn_together_on_the_shared_layers(nets, private):
     raw = {"data": "synthetic:classes=2,rows=60,features=4", "task": f"torch:{nets}:perceptron,batch=16", "ranks": 4}
     raw |= {"algorithm": "diffusion:step_size=0.5", "dtype": "float32", "private": private, "held_out": 0.2}
     raw |= {"screen": "ubar", "byzantine": [{"ranks": [2], "attack": "sign-flip"}], "topology": "complete"}
-    job = plan(load(raw))
-    nodes = [job.node(rank) for rank in range(4)]
+    planned = plan(load(raw))
+    nodes = [planned.node(rank) for rank in range(4)]
     losses = [
         [nodes[rank].task.loss(states[rank].x) for rank in (0, 1, 3)]
         for states in (run_nodes(nodes, 0), run_nodes(nodes, 15))
@@ -341,13 +341,13 @@ def test_batch_norm_is_a_function_of_the_parameters_and_the_own_rows(nets, tmp_p
         "out": str(tmp_path / "run"),
     }
     assert start(lambda: settings, quiet=True) == 0
-    job = plan(load(settings))
-    task, run = job.node(1).task, dmtl.load(tmp_path / "run")
+    planned = plan(load(settings))
+    task, run = planned.node(1).task, dmtl.load(tmp_path / "run")
     w = run.model("1").models[0].astype(np.float32)
     before = task.evaluate(w)
     task.grad(w, np.random.default_rng(1))  # which sees other means
     assert task.evaluate(w) == before
-    test = job._data.unscaled(1)
+    test = planned._data.unscaled(1)
     np.testing.assert_allclose(run.probabilities(test.test_x, "1"), task.predictions(w), atol=1e-6)
     assert run.probabilities(test.test_x[:1], "1") == pytest.approx(task.predictions(w)[:1], abs=1e-6)  # a single row
 

@@ -45,7 +45,7 @@ class Wire(Protocol):
 class Connection(NamedTuple):
     """A planned and connected network, ready for the first exchange."""
 
-    job: Plan
+    plan: Plan
     node: Node
     """this rank's node for the first tensor group"""
     wire: Wire | Exchange

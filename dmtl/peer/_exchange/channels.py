@@ -119,13 +119,13 @@ class TensorChannel:
         algorithm: Algorithm[Any] | None = None,
         weight_limit: float | None = None,
     ) -> None:
-        job = connection.job
+        plan = connection.plan
         template = connection.node
-        view = job.topology.view(template.view.rank, template.view.seed, False, template.view.colluders)
+        view = plan.topology.view(template.view.rank, template.view.seed, False, template.view.colluders)
         links = template.channel and template.channel.resized((vectors, loop.tensors.dim), dtype)
         averaging = OwnLoop(vectors, template.algorithm.renormalises)
         node = Node(view, template.task, algorithm or averaging, template.screen, template.attack, links, dtype)
-        self.node = use_sums(node, job.config.sums)
+        self.node = use_sums(node, plan.config.sums)
         self.view = self.node.view
         """the node's view, with the current round and trust"""
         self.state: NodeState | None = None
@@ -136,8 +136,8 @@ class TensorChannel:
         self._asynchronous_exchange = cast(Exchange, connection.wire)
         self._loop = loop
         self._weight_limit = weight_limit or (LIMIT if node.screen.linear else 1.0)
-        self._rushing_ranks = {rank for rank, one in job.byzantine.items() if one.attack and one.attack.rushing}
-        keeps_messages = job.config.asynchronous or (links and (links.compressor or links.age or links.joins))
+        self._rushing_ranks = {rank for rank, one in plan.byzantine.items() if one.attack and one.attack.rushing}
+        keeps_messages = plan.config.asynchronous or (links and (links.compressor or links.age or links.joins))
         near_attack = node.attack is not None or not self._rushing_ranks.isdisjoint({*view.sources, *view.targets})
         self.can_stream = node.screen.by_coordinate and not (keeps_messages or near_attack)
         self._half_precision = "" if links and links.compressor else half_precision

@@ -152,7 +152,7 @@ class ExchangeScheduler:
         connection = self.backend.connect(group.dtype.name, lambda: self._check_same_on_all_ranks(group))
         self.connection = connection
         view = connection.node.view
-        if not connection.job.config.asynchronous:
+        if not connection.plan.config.asynchronous:
             self._handshake = Handshake(cast(Wire, connection.wire), view.sources, view.targets, connection.hops)
         self._count_when_recorded = self.exchange_count
         self._count_when_connected = self.exchange_count
@@ -164,7 +164,7 @@ class ExchangeScheduler:
         if not group.always_served and not non_blocking and any(other.always_served for other in self.groups):
             self.serve_until_idle()
         self._requested_count += 1
-        if self.connection and self.connection.job.changing and group.counted:
+        if self.connection and self.connection.plan.changing and group.counted:
             if group.key in self.channels and group.key != self._last_key:
                 raise CompatibilityError(
                     "on a time-varying graph a loop exchanges one group of tensors, and this loop alternates between "

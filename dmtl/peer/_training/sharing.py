@@ -95,7 +95,7 @@ class AveragedTensors(NamedTensors):
             output_buffer=model.get_buffer,
         )
         channel = self._average(access, edges)
-        if norm_before and not connection.job.byzantine and (ratio := model.norm() / norm_before) < _MIN_NORM_RATIO:
+        if norm_before and not connection.plan.byzantine and (ratio := model.norm() / norm_before) < _MIN_NORM_RATIO:
             text = (
                 f"the first average leaves {ratio:.0%} of the norm of rank {channel.view.rank}'s model: ranks seem to "
                 f"start from different weights. Call peer.agree(model) before you train."
@@ -243,7 +243,7 @@ class CoupledTensors(NamedTensors):
                 f"to compute it. Give judge=, a function that returns the loss on a batch."
             )
             warn([text])
-        max_degree = int(np.diff(self.scheduler.connection.job.topology.mixing.links.start).max())
+        max_degree = int(np.diff(self.scheduler.connection.plan.topology.mixing.links.start).max())
         max_coupling = float(channel.node.view.couplings.max())
         pace = Pace(channel.view.round, self.step_size, self._update_norm, max_degree, max_coupling)
         channel.node.algorithm, step_size = coupling.in_round(pace)

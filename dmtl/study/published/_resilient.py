@@ -31,10 +31,10 @@ def rules(**paper: float) -> dict[str, dict[str, Any]]:
     return {rule: {**_PUBLISHED, **paper, "rule": rule, "score": score} for rule, score in compared.items()}
 
 
-def accuracies(job: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Vec:
+def accuracies(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState]) -> Vec:
     """Return the test accuracy (n,) in percent of the combined model, as the paper does; NaN for Byzantine ranks."""
     percent = np.full(len(nodes), np.nan)
     for rank, (node, state) in enumerate(zip(nodes, states, strict=True)):
-        if rank not in job.byzantine:
+        if rank not in plan.byzantine:
             percent[rank] = 100 * (1 - node.task.evaluate(state.model.w)["test_error"])
     return percent

@@ -54,9 +54,8 @@ def simulated(
 
     Without ``eval_every`` only the first and the last models are evaluated.
     """
-    job = plan(load({"eval_every": settings["rounds"], **settings}))
-    runner = Runner(
-        job, Local([_learning(job.node(rank), share) for rank, share in enumerate(shares)]), observers, progress=False
-    )
+    planned = plan(load({"eval_every": settings["rounds"], **settings}))
+    backend = Local([_learning(planned.node(rank), share) for rank, share in enumerate(shares)])
+    runner = Runner(planned, backend, observers, progress=False)
     states = runner.run().states
-    return job, runner.nodes, states
+    return planned, runner.nodes, states

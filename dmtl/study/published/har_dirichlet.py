@@ -60,8 +60,8 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
         "seed": seed,
         "dtype": "float32",
     }
-    job, nodes, states = simulated(settings)
-    honest = [rank for rank in range(RANKS) if rank not in job.byzantine]
+    plan, nodes, states = simulated(settings)
+    honest = [rank for rank in range(RANKS) if rank not in plan.byzantine]
     every = [nodes[rank].task.evaluate(states[rank].model.x) for rank in honest]
     test, held_out = (
         [100 * (1 - each[name]) for each in every if name in each] for name in ("test_error", "held_out_error")

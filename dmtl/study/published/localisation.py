@@ -49,11 +49,11 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
         def on_evaluation(self, evaluation: Evaluation) -> None:
             models[evaluation.round] = [state.model.inner.w for state in evaluation.states]
 
-    job, *_ = simulated({**settings, "eval_every": 1}, observers=[Models()])
-    honest = [rank for rank in range(RANKS) if rank not in job.byzantine]
+    plan, *_ = simulated({**settings, "eval_every": 1}, observers=[Models()])
+    honest = [rank for rank in range(RANKS) if rank not in plan.byzantine]
     kept = models[:, honest]
-    x = job.pool.x.reshape(RANKS, -1, 4)[honest].swapaxes(0, 1)
-    d = job.pool.y.reshape(RANKS, -1)[honest].T
+    x = plan.pool.x.reshape(RANKS, -1, 4)[honest].swapaxes(0, 1)
+    d = plan.pool.y.reshape(RANKS, -1)[honest].T
     u, positions = x[..., :2], x[..., 2:]
 
     def loss(offset: int) -> float:

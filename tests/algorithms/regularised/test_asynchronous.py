@@ -20,8 +20,8 @@ METHODS = {"trace-norm": "nuclear", "joint-sparse": "l21"}
 
 
 def planned(algorithm: str, **more):
-    job = plan(load({**BASE, "algorithm": algorithm, **more}))
-    return job, [job.node(rank) for rank in range(RANKS)]
+    run_plan = plan(load({**BASE, "algorithm": algorithm, **more}))
+    return run_plan, [run_plan.node(rank) for rank in range(RANKS)]
 
 
 def models(states) -> np.ndarray:
@@ -51,27 +51,27 @@ def central(method: str, strength: str = "5%", **more):
     ids=["asynchronous", "late and lost", "changing links", "split"],
 )
 def test_the_bare_name_reaches_the_central_minimum_on_unreliable_links(method, conditions):
-    job, nodes = planned(method, rounds=200, **conditions)
-    assert job.config.algorithm["form"] == "asynchronous"
-    assert not job.warnings
-    states = simulate_async(nodes, 200, job.conditions) if job.config.asynchronous else run_nodes(nodes, 200)
+    run_plan, nodes = planned(method, rounds=200, **conditions)
+    assert run_plan.config.algorithm["form"] == "asynchronous"
+    assert not run_plan.warnings
+    states = simulate_async(nodes, 200, run_plan.conditions) if run_plan.config.asynchronous else run_nodes(nodes, 200)
     assert objective(nodes, states) == pytest.approx(objective(nodes, central(method)), rel=1e-6)
 
 
 @pytest.mark.parametrize("method", METHODS)
 def test_with_a_slow_rank_it_is_within_one_per_cent_in_half_the_time_of_synchronous_ranks(method):
     """Time is that of the virtual clock."""
-    job, nodes = planned(method, topology="complete", **SLOW)
+    run_plan, nodes = planned(method, topology="complete", **SLOW)
     near = 1.01 * objective(nodes, central(method))
     _, waiting = planned(method, topology="complete", rounds=20)
     rounds = next(rounds for rounds in range(1, 20) if objective(nodes, run_nodes(waiting, rounds)) < near)
-    time = synchronous_times([node.view for node in waiting], rounds, job.conditions)[-1].max()
-    assert objective(nodes, simulate_async(nodes, 1000, job.conditions, until=time / 2)) < near
+    time = synchronous_times([node.view for node in waiting], rounds, run_plan.conditions)[-1].max()
+    assert objective(nodes, simulate_async(nodes, 1000, run_plan.conditions, until=time / 2)) < near
 
 
 def test_features_that_no_task_needs_are_exactly_zero_on_all_ranks():
-    job, nodes = planned("joint-sparse:strength=60%", **SLOW)
-    unused = models(simulate_async(nodes, 200, job.conditions)) == 0
+    run_plan, nodes = planned("joint-sparse:strength=60%", **SLOW)
+    unused = models(simulate_async(nodes, 200, run_plan.conditions)) == 0
     assert unused.any()
     assert np.array_equal(unused, models(central("joint-sparse", "60%")) == 0)
 
@@ -102,5 +102,5 @@ def test_the_default_length_grows_with_the_slowest_rank_and_the_delays():
 def test_compression_is_refused_and_byzantine_ranks_are_warned_of():
     with pytest.raises(CompatibilityError, match="Leave out --compress"):
         planned("joint-sparse", compressor="bfloat16", **SLOW)
-    job, _ = planned("joint-sparse", byzantine=[{"ranks": [0], "attack": "sign-flip"}], rounds=10, **SLOW)
-    assert any("replace the record of every task" in warning for warning in job.warnings)
+    run_plan, _ = planned("joint-sparse", byzantine=[{"ranks": [0], "attack": "sign-flip"}], rounds=10, **SLOW)
+    assert any("replace the record of every task" in warning for warning in run_plan.warnings)

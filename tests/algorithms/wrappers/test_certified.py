@@ -109,8 +109,8 @@ def test_a_run_ends_with_the_first_models_whose_bound_is_small_enough(penalty):
 @pytest.mark.parametrize("ranks", [1, 6])
 def test_runs_end_in_single_precision_and_on_a_single_rank_too(ranks):
     raw = {"data": "synthetic:rows=20,features=3", "task": "least-squares:l2=0.1", "dtype": "float32", "ranks": ranks}
-    job = plan(load({**raw, "algorithm": "joint-sparse", "stop": "gap=1e-2", "rounds": 2000}))
-    states = run_nodes([job.node(rank) for rank in range(ranks)], 2000)
+    planned = plan(load({**raw, "algorithm": "joint-sparse", "stop": "gap=1e-2", "rounds": 2000}))
+    states = run_nodes([planned.node(rank) for rank in range(ranks)], 2000)
     assert len({(state.view.round, state.model.bound) for state in states}) == 1
     assert all(state.model.over and state.x.dtype == np.float32 for state in states)
 

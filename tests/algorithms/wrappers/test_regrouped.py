@@ -31,10 +31,10 @@ def planned(**settings):
 def test_all_ranks_of_a_part_start_in_one_round_on_the_true_graph(graph, deaths):
     """Messages hold one link, and ranks die during each other's census."""
     data = "synthetic:rows=20,features=1"
-    job = planned(data=data, ranks=9, topology=graph, algorithm="nids")
-    ended = with_deaths(job, [Death(*death) for death in deaths.items()], until=80)
+    run_plan = planned(data=data, ranks=9, topology=graph, algorithm="nids")
+    ended = with_deaths(run_plan, [Death(*death) for death in deaths.items()], until=80)
     assert ended.nodes[0].message_shape == (1, 2)
-    for part in nx.connected_components(job.topology.graph.subgraph(ended.alive)):
+    for part in nx.connected_components(run_plan.topology.graph.subgraph(ended.alive)):
         attempts = {rank: ended.states[rank].model.running for rank in part}
         assert len({attempt.began for attempt in attempts.values()}) == 1
         for rank, attempt in attempts.items():
@@ -52,17 +52,19 @@ def test_survivors_reach_the_minimiser_of_their_own_losses(method):
 
 
 def test_after_a_return_a_method_that_repeats_has_the_bits_of_a_shorter_undisturbed_run():
-    job = planned(algorithm="famo")
-    ended = with_deaths(job, [Death(1, 10, back=40)])
-    calm = run_nodes([job.node(rank) for rank in range(6)], 300 - ended.states[0].model.running.began)
+    run_plan = planned(algorithm="famo")
+    ended = with_deaths(run_plan, [Death(1, 10, back=40)])
+    calm = run_nodes([run_plan.node(rank) for rank in range(6)], 300 - ended.states[0].model.running.began)
     assert all(np.array_equal(ours.x, theirs.x) for ours, theirs in zip(ended.states, calm, strict=True))
 
 
 def test_until_a_new_attempt_has_caught_up_ranks_show_their_undisturbed_models():
-    job = planned(algorithm="famo")
-    ended, known = with_deaths(job, [Death(0, 60)], until=120), {}
+    run_plan = planned(algorithm="famo")
+    ended, known = with_deaths(run_plan, [Death(0, 60)], until=120), {}
     run_nodes(
-        [job.node(rank) for rank in range(6)], 63, lambda rank, state: known.update({(rank, state.view.round): state})
+        [run_plan.node(rank) for rank in range(6)],
+        63,
+        lambda rank, state: known.update({(rank, state.view.round): state}),
     )
     for rank in ended.alive:
         assert ended.states[rank].model.running
@@ -71,11 +73,13 @@ def test_until_a_new_attempt_has_caught_up_ranks_show_their_undisturbed_models()
 
 @pytest.mark.parametrize("round", [45, 90], ids=["before it is shown", "after"])
 def test_an_attempt_of_all_ranks_resumes_bit_for_bit(tmp_path, round):
-    job, deaths = planned(algorithm="famo", rounds=120), [Death(1, 10, back=25)]
-    stopped = with_deaths(job, deaths, until=round)
+    run_plan, deaths = planned(algorithm="famo", rounds=120), [Death(1, 10, back=25)]
+    stopped = with_deaths(run_plan, deaths, until=round)
     Checkpointer(HostFiles(tmp_path, 1), lambda _: 0).save(*stopped.states)
-    resumed = run_nodes(stopped.nodes, 120, states=[Saved(tmp_path).load(job.node(rank), round) for rank in range(6)])
-    for ours, theirs in zip(resumed, with_deaths(job, deaths).states, strict=True):
+    resumed = run_nodes(
+        stopped.nodes, 120, states=[Saved(tmp_path).load(run_plan.node(rank), round) for rank in range(6)]
+    )
+    for ours, theirs in zip(resumed, with_deaths(run_plan, deaths).states, strict=True):
         assert np.array_equal(ours.x, theirs.x)
 
 
@@ -100,8 +104,8 @@ def test_a_census_from_the_future_and_links_that_do_not_exist_are_ignored():
     ],
 )
 def test_ranks_regroup_only_where_they_trust_each_other_and_silence_means_death(settings, regroups, stops, returns):
-    job = planned(**settings)
-    found = handling(job, job.node(0))
+    run_plan = planned(**settings)
+    found = handling(run_plan, run_plan.node(0))
     assert (found.regroups, found.stops, not found.obstacle) == (regroups, stops, returns)
 
 

@@ -19,9 +19,9 @@ EXAM = {"data": "synthetic:rows=30,features=4,shape=clustered", "ranks": 6}
 
 
 def run(**more):
-    job = plan(load({**EXAM, **more}))
-    nodes = [job.node(rank) for rank in range(job.topology.size)]
-    return nodes, run_nodes(nodes, job.config.rounds)
+    planned = plan(load({**EXAM, **more}))
+    nodes = [planned.node(rank) for rank in range(planned.topology.size)]
+    return nodes, run_nodes(nodes, planned.config.rounds)
 
 
 @pytest.mark.parametrize(

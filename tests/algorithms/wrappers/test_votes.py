@@ -35,10 +35,10 @@ def table(folder, wild_y=1.0, wild_x=1.0, common=0.0, signal=1.0):
     return str(path)
 
 
-def run(job, attack=None):
-    nodes = [job.node(rank) for rank in range(RANKS)]
+def run(planned, attack=None):
+    nodes = [planned.node(rank) for rank in range(RANKS)]
     nodes[WILD].attack = attack or nodes[WILD].attack
-    return nodes, run_nodes(nodes, job.config.rounds)
+    return nodes, run_nodes(nodes, planned.config.rounds)
 
 
 def test_a_minority_keeps_the_largest_number_near_the_honest_ones():
@@ -54,8 +54,8 @@ def test_a_minority_keeps_the_largest_number_near_the_honest_ones():
 @pytest.mark.parametrize(("method", "setting"), [("trace-norm", "strength"), ("frank-wolfe", "radius")])
 def test_a_rank_with_wild_targets_does_not_set_a_relative_strength(tmp_path, method, setting):
     def found(wild, **more):
-        job = plan(load({"data": table(tmp_path, wild), "algorithm": method, **more}))
-        return getattr(job.absolute_method, setting)
+        planned = plan(load({"data": table(tmp_path, wild), "algorithm": method, **more}))
+        return getattr(planned.absolute_method, setting)
 
     assert 0.5 < found(1e6) / found(1) < 2
     assert found(1e6, agreement="trusting") > 1e4 * found(1)
@@ -89,9 +89,9 @@ class Forger(Attack):
 
 def test_forged_votes_stay_between_honest_ones_and_all_ranks_end_together(tmp_path):
     settings = {"algorithm": "laplacian:strength=0", "tune": "l2=10:0.1:0.001", "byzantine": SILENT}
-    job = plan(load({"data": table(tmp_path), **settings}))
-    nodes, states = run(job, Forger())
-    assert {(state.model.began, state.view.round) for state in states} == {(3 * 201, job.config.rounds)}
+    planned = plan(load({"data": table(tmp_path), **settings}))
+    nodes, states = run(planned, Forger())
+    assert {(state.model.began, state.view.round) for state in states} == {(3 * 201, planned.config.rounds)}
     votes = np.clip(np.diff(np.log([state.model.losses for state in states])), -VOTE, VOTE)
     for rank in set(range(RANKS)) - {WILD}:
         near = votes[[other for other in (rank, *nodes[rank].view.sources) if other != WILD]]
@@ -143,13 +143,13 @@ def test_a_rank_with_large_losses_hides_no_other_that_has_not_converged():
 
 
 def test_a_sweep_polls_once_for_each_grid_and_each_value_beyond():
-    job = plan(load({"data": "synthetic:rows=40", "ranks": 4, "algorithm": "laplacian", "tune": "auto"}))
+    planned = plan(load({"data": "synthetic:rows=40", "ranks": 4, "algorithm": "laplacian", "tune": "auto"}))
     polls = set()
 
     def note(_, state):
         if state.model.asking:
             polls.add(int(np.isfinite(state.model.losses).sum()))
 
-    run_nodes([job.node(rank) for rank in range(4)], job.config.rounds, note)
+    run_nodes([planned.node(rank) for rank in range(4)], planned.config.rounds, note)
     steps = np.diff([0, *sorted(polls)])
     assert steps[steps > 1].tolist() == [7, 4]  # the strengths, and the ridges
