@@ -240,12 +240,12 @@ def spread(ratios: Sequence[float], digits: int = 2) -> str:
 
 def final_error(folder: Path) -> float:
     """Return the mean test error of the honest ranks at the end of a run; NaN if it has none."""
-    found = []
+    errors = []
     for log in list_ranks(folder).values():
         events = read_events(log)[0]
         if events and not events[0].get("byzantine"):
-            found += [event["test_error"] for event in events if "test_error" in event][-1:]
-    return float(np.mean(found)) if found else np.nan
+            errors += [event["test_error"] for event in events if "test_error" in event][-1:]
+    return float(np.mean(errors)) if errors else np.nan
 
 
 def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

@@ -59,9 +59,9 @@ def main() -> None:
     for name, sizes in SIZES.items():
         for features in (10, 30, 100):
             bare = [kept(sizes, features, 0, seed).any() for seed in range(runs)]
-            found = np.array([kept(sizes, features, COMMON, seed) for seed in range(runs)])
-            false = found[:, COMMON:].any(axis=1).mean()
-            shares = (np.mean(bare), false, found[:, :COMMON].mean())
+            is_kept = np.array([kept(sizes, features, COMMON, seed) for seed in range(runs)])
+            false = is_kept[:, COMMON:].any(axis=1).mean()
+            shares = (np.mean(bare), false, is_kept[:, :COMMON].mean())
             rows.append([name, str(features), *(f"{share:.1%}" for share in shares)])
     print(table(["rows", "features", "false, none has an effect", "false, 5 have", "found of the 5"], rows))
 

@@ -64,20 +64,20 @@ def scales(ranks: int, seed: int, d: int = 3) -> list[LeastSquaresTask]:
     rng = np.random.default_rng(seed)
     constants = np.exp(rng.uniform(0, np.log(1000), ranks))
     constants[:2] = 1000, 1
-    found = []
+    tasks = []
     for constant in constants:
         x = rng.standard_normal((int(np.exp(rng.uniform(0, np.log(500)))), d))
         x *= np.sqrt(constant * len(x)) / np.linalg.norm(x, 2)
-        found.append(task(x, x @ rng.standard_normal(d) + rng.standard_normal(len(x))))
-    return found
+        tasks.append(task(x, x @ rng.standard_normal(d) + rng.standard_normal(len(x))))
+    return tasks
 
 
 def minimiser(tasks: Sequence[LeastSquaresTask]) -> Vec:
     """Return the minimiser (d,) of the sum of all losses, by one least-squares problem over all rows."""
     parts = [(part.parts.train.x, part.parts.train.y, len(part.parts.train.y) ** -0.5) for part in tasks]
     x, y = np.concatenate([x * w for x, _, w in parts]), np.concatenate([y * w for _, y, w in parts])
-    found: Vec = np.linalg.lstsq(x, y)[0]
-    return found
+    model: Vec = np.linalg.lstsq(x, y)[0]
+    return model
 
 
 def distance(graph: nx.Graph, tasks: Sequence[LeastSquaresTask], method: str, rounds: int) -> float:

@@ -77,11 +77,11 @@ def load(which: str, folder: Any, seed: int) -> tuple[list[Rows], int]:
 
 def error(models: np.ndarray, tasks: list[Rows], classes: int) -> float:
     """Return the mean loss on the test rows."""
-    found = []
+    losses = []
     for (x, y), w in zip((task.test for task in tasks), models.T, strict=True):
         scores = x @ w[:-1] + w[-1]
-        found.append(np.logaddexp(0, -(2 * y - 1) * scores) if classes else (y - scores) ** 2)
-    return float(np.mean(np.concatenate(found)))
+        losses.append(np.logaddexp(0, -(2 * y - 1) * scores) if classes else (y - scores) ** 2)
+    return float(np.mean(np.concatenate(losses)))
 
 
 def outliers(lower: np.ndarray) -> np.ndarray:
@@ -115,8 +115,8 @@ def main() -> None:
     for name in given.methods:
         shares, cells, every = METHODS[name][1], [], []
         for which in given.sets:
-            found = [measured(name, which, given.data, seed) for seed in range(given.seeds)]
-            errors, used = (np.mean(part, axis=0) for part in zip(*found, strict=True))
+            results = [measured(name, which, given.data, seed) for seed in range(given.seeds)]
+            errors, used = (np.mean(part, axis=0) for part in zip(*results, strict=True))
             every.append(100 * errors / errors.min())
             second = [f" / {one:.1f} {other:.1f}" for one, other in used] if used.size else [""] * len(errors)
             cells.append([f"{value:.1f}{more}" for value, more in zip(every[-1], second, strict=True)])

@@ -82,9 +82,9 @@ class Cell(NamedTuple):
     excess: float = np.nan
 
 
-def prepared(folder: Path, place: Path) -> dict[str, dict[str, Any]]:
-    """Return the settings of all data sets that there are, those of the folder as files in ``place``."""
-    found = {name: settings for name, settings in SETS.items() if settings}
+def prepared(folder: Path, scratch: Path) -> dict[str, dict[str, Any]]:
+    """Return the settings of all data sets that there are, those of the folder as files in ``scratch``."""
+    sets = {name: settings for name, settings in SETS.items() if settings}
     if folder.is_dir():
         for name, source, features in (
             ("school", "school", 27),
@@ -96,9 +96,9 @@ def prepared(folder: Path, place: Path) -> dict[str, dict[str, Any]]:
                 group = file["recording"] if name == "watch" else np.arange(len(y))
             y = (y == EXERCISE).astype(int) if name == "watch" else y.astype(int) if name == "land mines" else y
             kept = task < TASKS
-            np.savez(place / f"{source}.npz", x=x[kept], y=y[kept], task=task[kept], group=group[kept])
-            found[name] = {"data": {"name": "file", "path": str(place / f"{source}.npz")}}
-    return {name: found[name] for name in SETS if name in found}
+            np.savez(scratch / f"{source}.npz", x=x[kept], y=y[kept], task=task[kept], group=group[kept])
+            sets[name] = {"data": {"name": "file", "path": str(scratch / f"{source}.npz")}}
+    return {name: sets[name] for name in SETS if name in sets}
 
 
 def excess(plan: dmtl.Plan, nodes: list[Any], states: list[Any]) -> float:
@@ -166,8 +166,8 @@ def main() -> None:
     flags.add_argument("--jobs", type=int, default=1)
     given = flags.parse_args()
     rows, errors = [], dict[str, list[float]]()
-    with tempfile.TemporaryDirectory() as place, ProcessPoolExecutor(given.jobs) as pool:
-        sets = {name: found for name, found in prepared(given.data, Path(place)).items() if name in given.sets}
+    with tempfile.TemporaryDirectory() as scratch, ProcessPoolExecutor(given.jobs) as pool:
+        sets = {name: options for name, options in prepared(given.data, Path(scratch)).items() if name in given.sets}
         jobs = [(method, settings) for method in given.methods for settings in sets.values()]
         cells = list(pool.map(partial(measure, given.seconds, given.tune), jobs))
     for number, method in enumerate(given.methods):

@@ -40,8 +40,8 @@ def stations(seed: int) -> list[Station]:
     made = []
     for station in range(STATIONS):
         rows = int(rng.integers(3, 9)) if station % 2 else 60
-        place, own = 1.5 * rng.standard_normal(FEATURES), law + 0.1 * rng.standard_normal(FEATURES)
-        x = place + rng.standard_normal((rows + TEST, FEATURES))
+        centre, own = 1.5 * rng.standard_normal(FEATURES), law + 0.1 * rng.standard_normal(FEATURES)
+        x = centre + rng.standard_normal((rows + TEST, FEATURES))
         y = x @ own + NOISE * rng.standard_normal(len(x))
         made.append(Station(x[:rows] * unit, y[:rows], x[rows:] * unit, y[rows:]))
     return made
@@ -95,8 +95,8 @@ def main() -> None:
     for rule, name in (("own", "each rank's own rows"), ("all rows", "all rows"), ("common", "`common`")):
         cells = []
         for strength, liars in ((1e4, 0), (0.1, 0), (0.1, 3)):
-            found = [error(data, scales(data, liars)[rule], strength) for data in map(stations, seeds)]
-            cells.append(f"{np.median(found):.2f}")
+            errors = [error(data, scales(data, liars)[rule], strength) for data in map(stations, seeds)]
+            cells.append(f"{np.median(errors):.2f}")
         print(f"| {name} | " + " | ".join(cells) + " |")
 
 

@@ -99,7 +99,7 @@ def losses(sites: Sites, method: str | None, rate: float, epochs: tuple[int, ...
         lora = LoraConfig(r=8, lora_alpha=16, target_modules=["c_attn", "c_proj", "c_fc"], fan_in_fan_out=True)
         top = inject_adapter_in_model(lora, copy.deepcopy(sites.top)).eval()
         optimizer = torch.optim.AdamW([one for one in top.parameters() if one.requires_grad], lr=rate)
-        found = []
+        measured = []
         with dmtl.join(topology="complete", method=method or "average", seed=seed, **faults) as peer:
             if method:
                 peer.optimizer(optimizer, every=EVERY, model=top)
@@ -113,8 +113,8 @@ def losses(sites: Sites, method: str | None, rate: float, epochs: tuple[int, ...
                     optimizer.step()
                 if epoch in epochs and peer.rank < size - 1:
                     with torch.no_grad():
-                        found.append(float(sites.loss(top, peer.rank, unseen)))
-        return found
+                        measured.append(float(sites.loss(top, peer.rank, unseen)))
+        return measured
 
     return np.mean(dmtl.spawn(train, ranks=size)[:-1], axis=0)
 
@@ -122,9 +122,9 @@ def losses(sites: Sites, method: str | None, rate: float, epochs: tuple[int, ...
 def tune(sites: Sites, names: list[str]) -> None:
     rows = []
     for name in names:
-        found = np.array([losses(sites, METHODS[name], rate, EPOCHS, TUNING_SEED) for rate in RATES])
-        rows += [[name, str(rate), *(f"{loss:.3f}" for loss in row)] for rate, row in zip(RATES, found, strict=True)]
-        rate, epochs = np.unravel_index(found.argmin(), found.shape)
+        by_rate = np.array([losses(sites, METHODS[name], rate, EPOCHS, TUNING_SEED) for rate in RATES])
+        rows += [[name, str(rate), *(f"{loss:.3f}" for loss in row)] for rate, row in zip(RATES, by_rate, strict=True)]
+        rate, epochs = np.unravel_index(by_rate.argmin(), by_rate.shape)
         print(f"{name}: ({RATES[rate]}, {EPOCHS[epochs]})", flush=True)
     print(table(["validation loss", "learning rate", *(f"epoch {epochs}" for epochs in EPOCHS)], rows))
 
@@ -137,12 +137,12 @@ def measure(sites: Sites, attacks: list[str], seeds: tuple[int, ...] = SEEDS) ->
             "multi-task",
             {"byzantine": f"{len(sites.targets) - 1},", "attack": attack},
         )
-    found = {}
+    by_way = {}
     for way, (name, faults) in ways.items():
         rate, epochs = CHOSEN[name]
-        found[way] = np.concatenate([losses(sites, METHODS[name], rate, (epochs,), seed, **faults) for seed in seeds])
-        print(f"{way}: {found[way].round(4)}", flush=True)
-    return found
+        by_way[way] = np.concatenate([losses(sites, METHODS[name], rate, (epochs,), seed, **faults) for seed in seeds])
+        print(f"{way}: {by_way[way].round(4)}", flush=True)
+    return by_way
 
 
 def interval(differences: Any) -> str:
@@ -150,10 +150,10 @@ def interval(differences: Any) -> str:
     return f"{differences.mean():+.3f} ± {half:.3f}"
 
 
-def report(found: dict[str, Any]) -> None:
-    alone, common, multi = (found[name] for name in METHODS)
+def report(by_way: dict[str, Any]) -> None:
+    alone, common, multi = (by_way[name] for name in METHODS)
     rows = []
-    for way, loss in found.items():
+    for way, loss in by_way.items():
         against = ["" if loss is other else interval(loss - other) for other in (alone, common)]
         kept = "" if way in METHODS else f"{(alone - loss).mean() / (alone - multi).mean():.0%}"
         rows.append([way, f"{loss.mean():.3f}", *against, kept])

@@ -97,12 +97,12 @@ def cells(methods: list[str]) -> list[Cell]:
     """Return all cells of these methods, by default of all."""
     known = ["no cooperation", "no cooperation, dual averaging", "laplacian", "drom exact", "drom exact capped"]
     known += ["drom J=1", "drom J=4", "drom J=8", "drom J=8 capped", "drom local", "drom local capped"]
-    found = []
+    chosen = []
     for method, flips in product(methods or known, FLIPS):
         others = (RANDOM, "ring") if "J=" in method else ("complete", RANDOM, "ring")
         graphs = next((graphs for part, graphs in GRAPHS.items() if part in method), others)
-        found += [Cell(method, graph, flips) for graph in graphs]
-    return found
+        chosen += [Cell(method, graph, flips) for graph in graphs]
+    return chosen
 
 
 def main() -> None:
@@ -119,9 +119,9 @@ def main() -> None:
             means = np.array(list(pool.map(errors, runs))).reshape(len(specs), -1).mean(axis=1)
             best = specs[int(np.nanargmin(means))]
             last = [Run(best, cell.graph, cell.flips, FIRST + seed) for seed in range(given.seeds)]
-            found = np.array(list(pool.map(errors, last)))
-            mean, worst = 100 * found.mean(), 100 * found.max(axis=1).mean()
-            spread = 100 * found.mean(axis=1).std()
+            run_errors = np.array(list(pool.map(errors, last)))
+            mean, worst = 100 * run_errors.mean(), 100 * run_errors.max(axis=1).mean()
+            spread = 100 * run_errors.mean(axis=1).std()
             name = f"{cell.method:30} {cell.graph:18} flips {cell.flips:3}"
             print(f"{name}  {mean:5.1f} +- {spread:3.1f}  ({worst:4.1f})  {best}", flush=True)
 

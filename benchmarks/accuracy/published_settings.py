@@ -32,11 +32,11 @@ def measured(name: str, path: Path, given: dict[str, Any]) -> float:
     """Return the figure on held-out rows; NaN if the run diverges."""
     study = import_module(f"dmtl.study.published.{STUDIES[name]}").STUDY
     try:
-        found = float(study.run(given, SEED, False, path)["held_out"])
+        figure = float(study.run(given, SEED, False, path)["held_out"])
     except DivergedError:
-        found = float("nan")
-    say(f"{found:.2f} {given}")
-    return found
+        figure = float("nan")
+    say(f"{figure:.2f} {given}")
+    return figure
 
 
 def main() -> None:
@@ -56,8 +56,8 @@ def main() -> None:
         path = Path(folder) / "data.npz"
         if module.STUDY.data:
             module.STUDY.data.prepare(Path(given.data).expanduser(), path)
-        found = list(pool.map(partial(measured, given.study, path), [each for _, each in jobs]))
-    lines = [[row, str(each), f"{value:.2f}"] for (row, each), value in zip(jobs, found, strict=True)]
+        figures = list(pool.map(partial(measured, given.study, path), [each for _, each in jobs]))
+    lines = [[row, str(each), f"{value:.2f}"] for (row, each), value in zip(jobs, figures, strict=True)]
     print(table(["row", "settings", "held out"], lines))
 
 

@@ -111,8 +111,8 @@ class Stacked:
         if classes:
             self.x = np.zeros((len(tasks), max(len(y) for _, y in parts), self.dim), np.float32)
             self.y = np.zeros(self.x.shape[:2], np.float32)
-            for place, (x, y) in enumerate(parts):
-                self.x[place, : len(y)], self.y[place, : len(y)] = x, y
+            for index, (x, y) in enumerate(parts):
+                self.x[index, : len(y)], self.y[index, : len(y)] = x, y
             self.weight = self.y / np.array([[len(y)] for _, y in parts], np.float32)
         else:
             self.gram = np.stack([x.T @ x / len(y) for x, y in parts])
@@ -182,13 +182,13 @@ def regression(models: np.ndarray, tasks: list[Rows]) -> dict[str, float]:
 
 def ranking(models: np.ndarray, tasks: list[Rows]) -> dict[str, float]:
     """Return the area under the ROC curve in percent, averaged over tasks with both classes among their test rows."""
-    found = []
+    areas = []
     for predicted, (_, y) in zip(scores(models, tasks), (task.test for task in tasks), strict=True):
         high, low = predicted[y > 0], predicted[y == 0]
         if len(high) and len(low):
             order = np.concatenate((high, low)).argsort().argsort() + 1  # ties are improbable and count as any order
-            found.append((order[: len(high)].sum() - len(high) * (len(high) + 1) / 2) / (len(high) * len(low)))
-    return {"AUC": 100 * float(np.mean(found))}
+            areas.append((order[: len(high)].sum() - len(high) * (len(high) + 1) / 2) / (len(high) * len(low)))
+    return {"AUC": 100 * float(np.mean(areas))}
 
 
 def classification(models: np.ndarray, tasks: list[Rows]) -> dict[str, float]:
@@ -229,7 +229,7 @@ def split(folder: Path, which: str, share: float, seed: int) -> tuple[list[Rows]
 
 def fit(name: str, tasks: list[Rows], settings: Sequence[Setting], classes: int) -> list[np.ndarray]:
     """Return the models (d, T) of a method with each of the settings; each solution is the start of the next."""
-    make, found, warm = METHODS[name][0], [], None
+    make, solutions, warm = METHODS[name][0], [], None
     if name == "pooled":
         every = [np.concatenate(part) for part in zip(*(task.train for task in tasks), strict=True)]
         pool = Stacked([Rows((every[0], every[1]), tasks[0].test)], classes)
@@ -241,8 +241,8 @@ def fit(name: str, tasks: list[Rows], settings: Sequence[Setting], classes: int)
     for ridge, *strengths in settings:
         problem = Penalised(losses, ridge, make(slope, *strengths))
         warm = problem.solve(warm)
-        found.append(columns(warm, problem.penalty.copies))
-    return found
+        solutions.append(columns(warm, problem.penalty.copies))
+    return solutions
 
 
 def cell(folder: Path, which: str, share: float, seed: int, name: str) -> tuple[dict[str, float], Setting]:
@@ -257,16 +257,18 @@ def cell(folder: Path, which: str, share: float, seed: int, name: str) -> tuple[
     return data.measure(fit(name, tasks, [best], data.classes)[0], tasks), best
 
 
-def summary(data: Set, found: Sequence[dict[str, float]], firsts: dict[str, list[float]], name: str) -> list[str]:
+def summary(
+    data: Set, split_figures: Sequence[dict[str, float]], firsts: dict[str, list[float]], name: str
+) -> list[str]:
     """Return means and deviations over splits, and the number of splits in which a method beats either baseline.
 
     ``firsts`` collects the first measure of each method.
     """
     cells = []
-    for key in found[0]:
-        values, digits = [each[key] for each in found], 3 if key == "RMSE" else 2
+    for key in split_figures[0]:
+        values, digits = [each[key] for each in split_figures], 3 if key == "RMSE" else 2
         cells.append(f"{np.mean(values):.{digits}f} +- {np.std(values):.{digits}f}")
-    firsts[name] = [data.sign * next(iter(each.values())) for each in found]
+    firsts[name] = [data.sign * next(iter(each.values())) for each in split_figures]
     for baseline in ("alone", "pooled"):
         pairs = zip(firsts[name], firsts.get(baseline, []), strict=False)
         cells.append("" if name in ("alone", "pooled") else str(sum(value > other for value, other in pairs)))
@@ -297,11 +299,11 @@ def main() -> None:
                 firsts: dict[str, list[float]] = {}
                 for name in given.methods:
                     job = partial(cell, given.data, which, share, name=name)
-                    found, chosen = zip(*pool.map(job, seeds), strict=True)
-                    rows.append([f"`{name}`", f"{share:.0%}", *summary(data, found, firsts, name)])
+                    split_figures, chosen = zip(*pool.map(job, seeds), strict=True)
+                    rows.append([f"`{name}`", f"{share:.0%}", *summary(data, split_figures, firsts, name)])
                     say(f"{which}: {', '.join(rows[-1])}  {perf_counter() - start:.0f} s, settings {count(chosen)}")
             print(f"\n{which}, {len(seeds)} splits:\n")
-            head = ["method", "training rows", *found[0], "better than alone", "than pooled"]
+            head = ["method", "training rows", *split_figures[0], "better than alone", "than pooled"]
             print(table(head, rows), flush=True)
 
 

@@ -66,11 +66,11 @@ def divided(x: np.ndarray, y: np.ndarray, task: np.ndarray, first: np.ndarray) -
     """Standardise on the training rows of all tasks, and return the rows of each task."""
     mean, spread = x[first].mean(axis=0), x[first].std(axis=0)
     x = (x - mean) / np.where(spread > 0, spread, 1.0)
-    found = []
+    divided_tasks = []
     for number in np.unique(task):
         own = task == number
-        found.append(Rows((x[own & first], y[own & first]), (x[own & ~first], y[own & ~first])))
-    return found
+        divided_tasks.append(Rows((x[own & first], y[own & first]), (x[own & ~first], y[own & ~first])))
+    return divided_tasks
 
 
 def projected(tasks: list[Rows], count: int) -> list[Rows]:
@@ -84,8 +84,8 @@ def projected(tasks: list[Rows], count: int) -> list[Rows]:
 
 def selection(tasks: list[Rows], seed: int) -> list[Rows]:
     """Divide the training rows again: four fifths for training, and one fifth that selects the settings."""
-    rng, found = np.random.default_rng([18, seed]), []
+    rng, divided_tasks = np.random.default_rng([18, seed]), []
     for x, y in (task.train for task in tasks):
         kept = draw(y if len(np.unique(y)) == 2 else np.zeros(len(y)), np.zeros(len(y)), int(rng.integers(2**31)), 0.8)
-        found.append(Rows((x[kept], y[kept]), (x[~kept], y[~kept])))
-    return found
+        divided_tasks.append(Rows((x[kept], y[kept]), (x[~kept], y[~kept])))
+    return divided_tasks

@@ -159,7 +159,7 @@ def alone(made: Tasks) -> np.ndarray:
 def central(made: Tasks, method: Method) -> list[tuple[tuple[float, ...], np.ndarray]]:
     """Return strengths and the central minimiser by both rules: 'best' and 'strongest'."""
     slope, warm = np.stack([task.grad(np.zeros(D)) for task in made.tasks], axis=1), None
-    found = []
+    candidates = []
     for candidate in sorted(method.candidates, reverse=True):
         strengths = tuple(float(number * method.unit(slope)) for number in candidate)
         penalty = method.penalty(*strengths)
@@ -170,9 +170,9 @@ def central(made: Tasks, method: Method) -> list[tuple[tuple[float, ...], np.nda
             if np.abs(state.w - before).max() <= 1e-8 * max(np.abs(state.w).max(), 1e-3):
                 break
         warm, models = state.w, columns(state.w, penalty.copies)
-        found.append((selection_error(models, made), strengths, models))
-    best = min(found, key=lambda each: each[0])
-    strongest = next(each for each in found if each[0][0] <= sum(best[0]))
+        candidates.append((selection_error(models, made), strengths, models))
+    best = min(candidates, key=lambda each: each[0])
+    strongest = next(each for each in candidates if each[0][0] <= sum(best[0]))
     return [best[1:], strongest[1:]]
 
 
@@ -237,17 +237,20 @@ def structure(block: str, w: np.ndarray, parts: np.ndarray, truth: np.ndarray) -
         return {"rank": rank, "subspace": sine, "relations": relations_correlation(w, truth)}
     if block == "clustered":
         ward = fcluster(linkage(w[:, :INLIERS].T, "ward"), CLUSTERS, "maxclust")
-        found = {"Rand": rand_index(ward, np.arange(INLIERS) % CLUSTERS), "relations": relations_correlation(w, truth)}
+        figures = {
+            "Rand": rand_index(ward, np.arange(INLIERS) % CLUSTERS),
+            "relations": relations_correlation(w, truth),
+        }
     else:
         size, used = np.linalg.norm(parts[:D], axis=1), np.linalg.norm(truth[:, :INLIERS], axis=1) > 0
         chosen, top = size > NONZERO * size.max(), used[np.argsort(size)[-SUPPORT:]]
         hits = float(np.sum(chosen & used))
-        found = {"chosen": float(chosen.sum()), "precision": hits / chosen.sum(), "recall": hits / SUPPORT}
-        found |= {"of the 8 largest": float(top.sum())}
+        figures = {"chosen": float(chosen.sum()), "precision": hits / chosen.sum(), "recall": hits / SUPPORT}
+        figures |= {"of the 8 largest": float(top.sum())}
     if len(parts) == 2 * D and block != "joint-sparse":
         second = np.linalg.norm(parts[D:], axis=0) > 1e-6
-        found |= {"outliers": float(second[INLIERS:].sum()), "others": float(second[:INLIERS].sum())}
-    return found
+        figures |= {"outliers": float(second[INLIERS:].sum()), "others": float(second[:INLIERS].sum())}
+    return figures
 
 
 HEADS = {
@@ -261,7 +264,7 @@ HEADS = {
 def measures(block: str, name: str, seed: int) -> list[dict[str, float]]:
     """Return the measures of a method on one draw, by each of the two rules."""
     made = draw(block, seed)
-    local, found = alone(made), []
+    local, by_rule = alone(made), []
     local_error = float(np.linalg.norm(local - made.truth))
     if name == "alone":
         return [{"error": 1.0, **structure(block, local, local, made.truth)}]
@@ -273,8 +276,8 @@ def measures(block: str, name: str, seed: int) -> list[dict[str, float]]:
         if reported:
             true, values = relations(made.truth), [value for *_, value in reported]
             each["reported"] = float(np.corrcoef(values, [true[one, two] for one, two, _ in reported])[0, 1])
-        found.append(each | {"gap": float(np.linalg.norm(models - minimiser) / np.linalg.norm(minimiser))})
-    return [found[0], found[-1]]
+        by_rule.append(each | {"gap": float(np.linalg.norm(models - minimiser) / np.linalg.norm(minimiser))})
+    return [by_rule[0], by_rule[-1]]
 
 
 def main() -> None:
@@ -287,8 +290,10 @@ def main() -> None:
         heads, rows = ("error", *HEADS[block], "gap"), []
         for name in ("alone", *BLOCKS[block]):
             draws = [measures(block, name, seed) for seed in range(given.seeds)]
-            for rule, found in zip(("best", "strongest"), zip(*draws, strict=True), strict=False):
-                means = [f"{np.mean([each[key] for each in found]):.2g}" if key in found[0] else "" for key in heads]
+            for rule, measured in zip(("best", "strongest"), zip(*draws, strict=True), strict=False):
+                means = [
+                    f"{np.mean([each[key] for each in measured]):.2g}" if key in measured[0] else "" for key in heads
+                ]
                 rows.append([f"`{name}`", rule, *means])
                 say(f"{block}: {', '.join(rows[-1])}  {perf_counter() - start:.0f} s")
         print(f"\n{block}, {given.seeds} draws:\n")

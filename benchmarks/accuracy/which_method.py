@@ -52,13 +52,13 @@ def errors(relation: str, tasks: int, rows: int, seed: int) -> dict[str, float]:
         x = rng.normal(size=(rows, FEATURES))
         data.append(Rows((x, x @ model + NOISE * rng.normal(size=rows)), (x[:0], x[:0, 0])))
     inner = selection(data, seed)
-    found = {}
+    by_method = {}
     for name in ("alone", *COUPLINGS):
         settings = METHODS[name][1][::-1]
         losses = [_loss(models, inner) for models in fit(name, inner, settings, 0)]
         (models,) = fit(name, data, [settings[int(np.argmin(losses))]], 0)
-        found[name] = float(np.sum((models[:-1] - w) ** 2))
-    return found
+        by_method[name] = float(np.sum((models[:-1] - w) ** 2))
+    return by_method
 
 
 def _loss(models: np.ndarray, tasks: list[Rows]) -> float:
@@ -69,10 +69,10 @@ def _loss(models: np.ndarray, tasks: list[Rows]) -> float:
 def relative(cells: list[tuple[str, int, int]], draws: int, jobs: int) -> list[dict[str, str]]:
     """Return for each cell (relation, tasks, rows) the error of each method relative to 'alone'."""
     with ProcessPoolExecutor(jobs) as pool:
-        found = list(pool.map(errors, *zip(*((*cell, seed) for cell in cells for seed in range(draws)), strict=True)))
+        results = list(pool.map(errors, *zip(*((*cell, seed) for cell in cells for seed in range(draws)), strict=True)))
     sums = [
-        {name: sum(each[name] for each in found[place * draws :][:draws]) for name in found[0]}
-        for place in range(len(cells))
+        {name: sum(each[name] for each in results[index * draws :][:draws]) for name in results[0]}
+        for index in range(len(cells))
     ]
     return [{name: f"{one[name] / one['alone']:.2f}" for name in COUPLINGS} for one in sums]
 
@@ -82,14 +82,14 @@ def main() -> None:
     flags.add_argument("--draws", type=int, default=10)
     flags.add_argument("--jobs", type=int, default=2)
     given = flags.parse_args()
-    found = relative([(relation, 16, 40) for relation in RELATIONS], given.draws, given.jobs)
+    ratios = relative([(relation, 16, 40) for relation in RELATIONS], given.draws, given.jobs)
     heads = [name.partition(",")[0] for name in COUPLINGS]
-    print(table(["relation", *heads], [[name, *each.values()] for name, each in zip(RELATIONS, found, strict=True)]))
+    print(table(["relation", *heads], [[name, *each.values()] for name, each in zip(RELATIONS, ratios, strict=True)]))
     sizes = [(16, 10), (16, 40), (16, 160), (3, 20), (8, 20), (32, 20)]
     rows = []
     for relation, *methods in (("similar", "pooled", "mean-regularised"), ("subspace", "trace-norm")):
-        found = relative([(relation, *size) for size in sizes], given.draws, given.jobs)
-        rows += [[relation, method, *(each[method] for each in found)] for method in methods]
+        ratios = relative([(relation, *size) for size in sizes], given.draws, given.jobs)
+        rows += [[relation, method, *(each[method] for each in ratios)] for method in methods]
     print("\n" + table(["relation", "method", *(f"{tasks} tasks, {each} rows" for tasks, each in sizes)], rows))
 
 

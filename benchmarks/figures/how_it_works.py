@@ -41,11 +41,11 @@ BLUE, ORANGE, RED, GREY = "#0072B2", "#E69F00", "#D55E00", "#777777"
 def distances(matrix: Array, rounds: int) -> Array:
     """Return how far 16 models are from their mean after each round of averaging, relative to the start."""
     x = np.random.default_rng(0).normal(size=(len(matrix), 100))
-    found = []
+    norms = []
     for _ in range(rounds + 1):
-        found.append(np.linalg.norm(x - x.mean(0)))
+        norms.append(np.linalg.norm(x - x.mean(0)))
         x = matrix @ x
-    return np.array(found) / found[0]
+    return np.array(norms) / norms[0]
 
 
 def gap(matrix: Array) -> float:
@@ -102,7 +102,7 @@ def coupling(draws: int = 30) -> dict[str, Array]:
     """
     features, rows = 10, 12
     couple = np.kron(np.eye(RANKS) - np.full((RANKS, RANKS), 1 / RANKS), np.eye(features))
-    found = {}
+    by_name = {}
     for name, own in DIFFERENCES.items():
         errors = np.zeros(1 + len(STRENGTHS))
         for seed in range(draws):
@@ -115,15 +115,15 @@ def coupling(draws: int = 30) -> dict[str, Array]:
                 block = slice(task * features, (task + 1) * features)
                 hessian[block, block] = x[task].T @ x[task] / rows + np.eye(features) / rows
             slope = np.einsum("tij,ti->tj", x, y).ravel() / rows
-            for place, strength in enumerate([0.0, *STRENGTHS]):
-                errors[place] += np.sum((np.linalg.solve(hessian + strength * couple, slope) - truth.ravel()) ** 2)
-        found[name] = errors[1:] / errors[0]
-    return found
+            for index, strength in enumerate([0.0, *STRENGTHS]):
+                errors[index] += np.sum((np.linalg.solve(hessian + strength * couple, slope) - truth.ravel()) ** 2)
+        by_name[name] = errors[1:] / errors[0]
+    return by_name
 
 
 def sums() -> dict[str, tuple[Array, Array]]:
     """Return the error of the mean after each round: by averaging with mixing weights, and by exact averages."""
-    found = {}
+    by_name = {}
     for name in ("ring", "torus"):
         graph = drawn(name, RANKS)
         values = np.random.default_rng(0).normal(size=(RANKS, 100))
@@ -138,8 +138,8 @@ def sums() -> dict[str, tuple[Array, Array]]:
             ]
             errors.append(np.array([state.x for state in states]) - values.mean(0))
         exact = np.array([np.linalg.norm(error) for error in errors])
-        found[name] = distances(np.asarray(metropolis(graph).matrix), 20), exact / exact[0]
-    return found
+        by_name[name] = distances(np.asarray(metropolis(graph).matrix), 20), exact / exact[0]
+    return by_name
 
 
 FACTORS = (1, 3, 10, 30)
@@ -165,16 +165,16 @@ def draw_mixing() -> Figure:
     figure = plt.figure(figsize=(5.6, 4.4), layout="constrained")
     grid = figure.add_gridspec(2, len(GRAPHS), height_ratios=(1, 2.2))
     below = figure.add_subplot(grid[1, :])
-    for place, (name, (found, errors)) in enumerate(mixing().items()):
-        axes, colour = figure.add_subplot(grid[0, place]), GRAPHS[name]
+    for index, (name, (gap, errors)) in enumerate(mixing().items()):
+        axes, colour = figure.add_subplot(grid[0, index]), GRAPHS[name]
         graph = drawn(name, RANKS)
         where = nx.circular_layout(graph)
         if name == "torus":
-            bent = [0.2 * (place - 1.5) ** 2 for place in range(4)]  # or links around the torus would lie on others
+            bent = [0.2 * (index - 1.5) ** 2 for index in range(4)]  # or links around the torus would lie on others
             where = {rank: (rank % 4 + bent[rank // 4], rank // 4 + bent[rank % 4]) for rank in graph}
         nx.draw_networkx_edges(graph, where, ax=axes, edge_color=colour, width=0.7, alpha=0.7)
         nx.draw_networkx_nodes(graph, where, ax=axes, node_color=colour, node_size=12)
-        axes.set_title(f"{name}\ngap {found:.2f}", fontsize=9)
+        axes.set_title(f"{name}\ngap {gap:.2f}", fontsize=9)
         axes.set_aspect("equal")
         axes.axis("off")
         below.semilogy(np.maximum(errors, 1e-15), color=colour, label=name, marker="o", markersize=2.5)
@@ -184,21 +184,21 @@ def draw_mixing() -> Figure:
 
 
 def draw_neighbours() -> Figure:
-    found = neighbours()
+    example = neighbours()
     figure, (left, right) = plt.subplots(1, 2, figsize=(5.6, 3.1), layout="constrained")
     colours = {"same task": BLUE, "other task": ORANGE, "Byzantine": RED}
-    left.plot(*found.models[1:].T, "o", color=GREY, label="received")
-    left.plot(*found.models[0], "o", color="black", label="own")
-    left.plot(*found.answers["median"], "P", color="black", markersize=9, markerfacecolor="white", label="median")
-    left.plot(*found.truth, "*", color="black", markersize=11, markerfacecolor="white", label="to be learnt")
+    left.plot(*example.models[1:].T, "o", color=GREY, label="received")
+    left.plot(*example.models[0], "o", color="black", label="own")
+    left.plot(*example.answers["median"], "P", color="black", markersize=9, markerfacecolor="white", label="median")
+    left.plot(*example.truth, "*", color="black", markersize=11, markerfacecolor="white", label="to be learnt")
     left.set(title="the models", xlabel="first parameter", ylabel="second parameter", ylim=(-1.2, 2.1))
     left.legend(frameon=False, fontsize=8, ncols=2, loc="upper center", handletextpad=0.1, columnspacing=0.8)
-    order = np.argsort(found.losses[1:]) + 1
-    for place, one in enumerate(order):
-        right.barh(place, found.losses[one], color=colours[found.kinds[one]])
+    order = np.argsort(example.losses[1:]) + 1
+    for index, one in enumerate(order):
+        right.barh(index, example.losses[one], color=colours[example.kinds[one]])
     for kind, colour in colours.items():
         right.barh(0, 0, color=colour, label=kind)
-    right.axvline(found.losses[0], color="black", linewidth=1)
+    right.axvline(example.losses[0], color="black", linewidth=1)
     right.invert_yaxis()
     right.set(title="their losses on own rows", xlabel="held-out loss", yticks=[])
     right.legend(frameon=False, fontsize=8, loc="upper right")

@@ -136,15 +136,15 @@ def write_tasks(path: Path, case: Case) -> None:
     np.savez(path, x=x.reshape(-1, _FEATURES), y=y.ravel(), task=np.repeat(range(case.ranks), rows))
 
 
-def events(place: Path, rank: int) -> tuple[list[dict[str, Any]], int]:
+def events(folder: Path, rank: int) -> tuple[list[dict[str, Any]], int]:
     """Return the events of a rank, and the number of incomplete lines."""
-    log = list_ranks(place).get(rank) if place.exists() else None
+    log = list_ranks(folder).get(rank) if folder.exists() else None
     return read_events(log) if log else ([], 0)
 
 
 def children(launcher: int) -> dict[int, int]:
     """Return rank -> process of the ranks that run; MPICH has a proxy in between."""
-    found, parents = {}, [launcher]
+    processes, parents = {}, [launcher]
     while parents:
         for listing in Path(f"/proc/{parents.pop()}/task").glob("*/children"):
             with suppress(OSError):  # it has ended meanwhile
@@ -152,29 +152,29 @@ def children(launcher: int) -> dict[int, int]:
                     lines = Path(f"/proc/{child}/environ").read_text().split("\0")
                     variables = dict(line.partition("=")[::2] for line in lines)
                     if rank := variables.get("OMPI_COMM_WORLD_RANK") or variables.get("PMI_RANK"):
-                        found[int(rank)] = int(child)
+                        processes[int(rank)] = int(child)
                     else:
                         parents.append(int(child))
-    return found
+    return processes
 
 
-def reached(case: Case, place: Path) -> bool:
+def reached(case: Case, folder: Path) -> bool:
     """Return whether the phase has begun for the first victim."""
     if case.phase == "start":
         return True
-    found = events(place, case.victims[0])[0]
+    own_events = events(folder, case.victims[0])[0]
     if case.phase == "end":
-        return any(event["event"] == "end" for event in found)
-    return any(event["event"] == "round" and event["round"] >= case.round for event in found)
+        return any(event["event"] == "end" for event in own_events)
+    return any(event["event"] == "round" and event["round"] >= case.round for event in own_events)
 
 
-def act(case: Case, process: subprocess.Popen[bytes], place: Path, end: float) -> list[int]:
+def act(case: Case, process: subprocess.Popen[bytes], folder: Path, end: float) -> list[int]:
     """Wait for the moment and act; return the processes that were hit."""
     known: dict[int, int] = {}
     while process.poll() is None and monotonic() < end and not set(case.victims) <= known.keys():
         known = children(process.pid)
         sleep(_PAUSE)
-    while process.poll() is None and monotonic() < end and not reached(case, place):
+    while process.poll() is None and monotonic() < end and not reached(case, folder):
         sleep(5 * _PAUSE if case.phase == "loop" else _PAUSE)
     sleep(case.wait)
     number = signal.Signals[{"kill": "SIGKILL", "return": "SIGKILL", "freeze": "SIGSTOP"}.get(case.act, case.act)]
@@ -195,13 +195,13 @@ def dmtl(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 def silent_since(files: Sequence[list[dict[str, Any]]]) -> dict[tuple[int, int], int]:
     """Return (rank, neighbour) -> the round in which the neighbour missed the rank."""
-    lines = [(event, rank) for rank, found in enumerate(files) for event in found if event["event"] == "lost"]
+    lines = [(event, rank) for rank, own_events in enumerate(files) for event in own_events if event["event"] == "lost"]
     return {(event["neighbour"], rank): event["round"] for event, rank in lines}
 
 
-def exact(place: Path, files: Sequence[list[dict[str, Any]]], alive: Sequence[int]) -> bool:
+def exact(folder: Path, files: Sequence[list[dict[str, Any]]], alive: Sequence[int]) -> bool:
     """Compare the models of the survivors with a simulation of what they noticed."""
-    plan, nodes = harness.planned(read_file(str(place / "config.toml")))
+    plan, nodes = harness.planned(read_file(str(folder / "config.toml")))
     silent_from = silent_since(files)
 
     def age(round: int, source: int, target: int) -> int:
@@ -212,56 +212,56 @@ def exact(place: Path, files: Sequence[list[dict[str, Any]]], alive: Sequence[in
         return Node(node.view, node.task, node.algorithm, node.screen, node.attack, channel, node.dtype)
 
     states = run_nodes([with_losses(node) for node in nodes], plan.config.rounds)
-    states_of = members(place)
+    states_of = members(folder)
     for rank in alive:
         if not np.array_equal(read_arrays(states_of[f"rank-{rank:04d}.npz"])["model.x"], states[rank].x):
             return False
     return True
 
 
-def simulated(place: Path, **changes: Any) -> tuple[list[float], list[NodeState]]:
+def simulated(folder: Path, **changes: Any) -> tuple[list[float], list[NodeState]]:
     """Return the test errors and the states of the undisturbed run, with some other settings."""
-    settings = read_file(str(place / "config.toml")) | {"transport": "simulated", "pace": 0.0} | changes
+    settings = read_file(str(folder / "config.toml")) | {"transport": "simulated", "pace": 0.0} | changes
     plan, nodes = harness.planned(settings)
     states = run_nodes(nodes, plan.config.rounds)
     pairs = zip(nodes, states, strict=True)
     return [node.algorithm.evaluate(state.model, node.task)["test_rmse"] for node, state in pairs], states
 
 
-def worse(place: Path, files: Sequence[Events], alive: Sequence[int]) -> str:
+def worse(folder: Path, files: Sequence[Events], alive: Sequence[int]) -> str:
     """Describe the survivors that are worse than alone and than in the undisturbed run; empty if there are none."""
-    calm = simulated(place)[0]
-    alone = simulated(place, algorithm="local", tune="", stop="", held_out=0.0, rounds=1000)[0]
+    calm = simulated(folder)[0]
+    alone = simulated(folder, algorithm="local", tune="", stop="", held_out=0.0, rounds=1000)[0]
     ours = {rank: [one["test_rmse"] for one in files[rank] if one["event"] == "round"][-1] for rank in alive}
     bad = [rank for rank in alive if not ours[rank] <= SLACK * max(alone[rank], calm[rank])]
     return ", ".join(f"rank {k} has {ours[k]:.2f}, alone {alone[k]:.2f}, undisturbed {calm[k]:.2f}" for k in bad)
 
 
-def resumed(case: Case, place: Path, files: Sequence[Events]) -> tuple[str, str]:
+def resumed(case: Case, folder: Path, files: Sequence[Events]) -> tuple[str, str]:
     """Resume a job that was ended; return the kind of fault and its description, or "" and how it went."""
     transport = ("--transport", "simulated", "--pace", "0")
     if case.asynchronous:
-        command = mpi_job(case.ranks, sys.executable, ["-m", "dmtl", "run", "--resume", str(place)])
+        command = mpi_job(case.ranks, sys.executable, ["-m", "dmtl", "run", "--resume", str(folder)])
         again = subprocess.run(command, capture_output=True, text=True, timeout=LIMIT, check=False)
     else:
-        again = dmtl("run", "--resume", str(place), *transport)
+        again = dmtl("run", "--resume", str(folder), *transport)
     if (again.returncode == 4 and STOPPED in again.stderr) or (again.returncode == 5 and NO_MODEL in again.stderr):
         return "", "stopped and said why"
     if again.returncode:
         return "file", f"it does not resume: {again.stderr}"
-    found = members(place)
+    stored = members(folder)
     if not case.asynchronous and not any(one["event"] == "lost" for own in files for one in own):
-        ours = [read_arrays(found[f"rank-{rank:04d}.npz"])["model.x"] for rank in range(case.ranks)]
-        if all(np.array_equal(x, state.x) for x, state in zip(ours, simulated(place)[1], strict=True)):
+        ours = [read_arrays(stored[f"rank-{rank:04d}.npz"])["model.x"] for rank in range(case.ranks)]
+        if all(np.array_equal(x, state.x) for x, state in zip(ours, simulated(folder)[1], strict=True)):
             return "", "resumed to the undisturbed bits"
         if "round was saved by all ranks" not in again.stderr:
             return "models", "other models after resuming"
-    done = [rank for rank in range(case.ranks) if f"rank-{rank:04d}.npz" in found]
-    bad = worse(place, [events(place, rank)[0] for rank in range(case.ranks)], done)
+    done = [rank for rank in range(case.ranks) if f"rank-{rank:04d}.npz" in stored]
+    bad = worse(folder, [events(folder, rank)[0] for rank in range(case.ranks)], done)
     return ("models", bad) if bad and "may be too few" not in again.stderr else ("", "resumed")
 
 
-def judged(case: Case, code: int | None, printed: str, place: Path, hit: bool) -> tuple[str, str]:
+def judged(case: Case, code: int | None, printed: str, folder: Path, hit: bool) -> tuple[str, str]:
     """Return the kind of a job's fault and its description; for a good one, "" and how it went."""
     if code is None:
         return "hang", "it has not ended"
@@ -269,14 +269,14 @@ def judged(case: Case, code: int | None, printed: str, place: Path, hit: bool) -
     ours = case.act != "SIGINT" or f"{os.sep}dmtl{os.sep}" in printed
     if ours and printed.count("Traceback") > printed.count("Exception ignored"):
         return "traceback", "see below"
-    both = [events(place, rank) for rank in range(case.ranks)]
-    files, found = [own for own, _ in both], members(place) if place.exists() else {}
+    both = [events(folder, rank) for rank in range(case.ranks)]
+    files, stored = [own for own, _ in both], members(folder) if folder.exists() else {}
     last = [next((one["event"] for one in own[::-1] if one["event"] in ("end", "stopped")), "") for own in files]
     finished = [rank for rank in range(case.ranks) if last[rank] == "end"]
     others = [rank for rank in range(case.ranks) if rank not in case.victims]
     if any(both[rank][1] for rank in others) and has_ulfm():
         return "file", "a torn line"
-    if any(f"rank-{rank:04d}.{kind}" not in found for rank in finished for kind in ("npz", "safetensors")):
+    if any(f"rank-{rank:04d}.{kind}" not in stored for rank in finished for kind in ("npz", "safetensors")):
         return "file", "a rank has finished without its files"
     if not finished and not all(any(one["event"] == "round" for one in own) for own in files):
         died = printed.count("died before round 0")
@@ -290,7 +290,7 @@ def judged(case: Case, code: int | None, printed: str, place: Path, hit: bool) -
         rounds = {one["round"] for own in files for one in own if one["event"] == "stopped"}
         if signalled and (code != 128 + signal.Signals[case.act] or (len(rounds) > 1 and not case.asynchronous)):
             return "exit code", f"{code}, stopped in rounds {rounds}"
-        return resumed(case, place, files)
+        return resumed(case, folder, files)
     if STOPPED in printed:
         return ("", "stopped and said why") if code == 4 or not has_ulfm() else ("exit code", f"{code} after a stop")
     # Other launchers report a rank that was killed after its work, and any may report one that a signal has ended.
@@ -299,11 +299,11 @@ def judged(case: Case, code: int | None, printed: str, place: Path, hit: bool) -
     if code and not cut_off and not (hit and (case.act.startswith("SIG") or not has_ulfm())):
         return "exit code", f"{code}, although all survivors have finished"
     alive = finished if case.act == "return" or not others else others
-    if (bad := worse(place, files, alive)) and "may be too few" not in printed:
+    if (bad := worse(folder, files, alive)) and "may be too few" not in printed:
         return "models", bad
-    job, nodes = harness.planned(read_file(str(place / "config.toml")))
+    job, nodes = harness.planned(read_file(str(folder / "config.toml")))
     returned = any(one["event"] == "returned" for own in files for one in own)
-    if handling(job, nodes[0]) == Handling() and not (case.asynchronous or returned or exact(place, files, alive)):
+    if handling(job, nodes[0]) == Handling() and not (case.asynchronous or returned or exact(folder, files, alive)):
         return "models", "others than in the simulation"
     if not any(one["event"] == "lost" for own in files for one in own):
         return "", "finished, no message was missing"
@@ -316,18 +316,18 @@ def judged(case: Case, code: int | None, printed: str, place: Path, hit: bool) -
 def run(case: Case) -> tuple[Case, str, str, float]:
     """Run one job; return the kind of its fault, how it went, and the seconds that it took."""
     with tempfile.TemporaryDirectory() as folder:
-        place, log, tasks = Path(folder) / "out", Path(folder) / "printed", Path(folder) / "tasks.npz"
+        out, log, tasks = Path(folder) / "out", Path(folder) / "printed", Path(folder) / "tasks.npz"
         write_tasks(tasks, case)
         data = ("--data", str(tasks), "--test", str(_TESTED / (_ROWS + _TESTED)))
-        arguments = ["-m", "dmtl", "run", *data, *case.flags, "--out", str(place)]
+        arguments = ["-m", "dmtl", "run", *data, *case.flags, "--out", str(out)]
         command = mpi_job(case.ranks, sys.executable, arguments, *("--with-ft", "ulfm") * has_ulfm())
         since, back = monotonic(), ""
         with log.open("wb") as file:
             process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
-            hit = act(case, process, place, since + LIMIT)
+            hit = act(case, process, out, since + LIMIT)
             frozen = hit if case.act == "freeze" else []
             if case.act == "return":
-                back = dmtl("rejoin", str(place), "--rank", str(case.victims[0])).stderr
+                back = dmtl("rejoin", str(out), "--rank", str(case.victims[0])).stderr
             while process.poll() is None and monotonic() - since < LIMIT:
                 # The start has to wait for all.
                 late = case.phase == "start" and monotonic() - since > 2 * PATIENCE
@@ -345,9 +345,9 @@ def run(case: Case) -> tuple[Case, str, str, float]:
                 process.terminate()
                 process.wait()
         printed = log.read_text(errors="replace") + back
-        fault, how = judged(case, code, printed, place, bool(hit))
+        fault, how = judged(case, code, printed, out, bool(hit))
         if fault:
-            files = [events(place, rank)[0][-1:] for rank in range(case.ranks)]
+            files = [events(out, rank)[0][-1:] for rank in range(case.ranks)]
             say(f"{case}: {how}\nexit code {code}, last events {files}\n{printed}")
         return case, fault, how, monotonic() - since
 

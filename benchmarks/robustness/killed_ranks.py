@@ -61,11 +61,11 @@ def train(out: str, steps: int, killed: bool) -> None:
 
 def curves(folder: Path) -> dict[int, Any]:
     """Return (m, 2) steps and test losses of each rank."""
-    found = {}
+    by_rank = {}
     for rank, log in list_ranks(folder).items():
         events = [event for event in read_events(log)[0] if "test_loss" in event]
-        found[rank] = np.array([(event["round"] * EVERY, event["test_loss"]) for event in events]).reshape(-1, 2)
-    return found
+        by_rank[rank] = np.array([(event["round"] * EVERY, event["test_loss"]) for event in events]).reshape(-1, 2)
+    return by_rank
 
 
 def main() -> None:
@@ -77,29 +77,29 @@ def main() -> None:
     if given.train:
         train(given.train[0], given.steps, given.train[1] == "killed")
         return
-    found = {}
+    runs = {}
     with TemporaryDirectory() as folder:
         for name in ("undisturbed", "killed"):
             arguments = [__file__, "--steps", str(given.steps), "--train", f"{folder}/{name}", name]
             # mpirun reports the deaths by its exit status.
             command = mpi_job(RANKS, sys.executable, arguments, "--with-ft", "ulfm")
             subprocess.run(command, timeout=3600, capture_output=True, check=name == "undisturbed")
-            found[name] = curves(Path(folder, name))
+            runs[name] = curves(Path(folder, name))
     survivors = [rank for rank in range(RANKS) if rank not in KILLED]
-    for name, every in found.items():
+    for name, every in runs.items():
         print(f"{name}: {np.exp(np.mean([every[rank][-1, 1] for rank in survivors])):.2f} perplexity of the survivors")
     if given.out:
-        draw(found, given.out)
+        draw(runs, given.out)
 
 
-def draw(found: dict[str, dict[int, Any]], out: Path) -> None:
+def draw(runs: dict[str, dict[int, Any]], out: Path) -> None:
     """Draw the test losses."""
     import matplotlib.pyplot as plt
 
     figure, axes = plt.subplots(figsize=(6.5, 3), layout="constrained")
-    whole = np.mean(list(found["undisturbed"].values()), axis=0)
+    whole = np.mean(list(runs["undisturbed"].values()), axis=0)
     axes.plot(*whole.T, "--", color="#7f8c8d", label="nobody killed, mean")
-    for rank, curve in found["killed"].items():
+    for rank, curve in runs["killed"].items():
         colour = "#c0392b" if rank in KILLED else "#2471a3"
         axes.plot(*curve.T, color=colour, linewidth=1)
         if rank in KILLED:

@@ -27,12 +27,12 @@ ATTACKS = ("sybil", "zero-sum", "drift")
 
 def search(score: Callable[[float], float], start: float) -> dict[float, float]:
     """Return the scores of the seven trials, by their scale."""
-    found = {}
+    scores = {}
     for factors in ((1, 0.1, 0.01), (10**0.5, 10**-0.5), (10**0.25, 10**-0.25)):
-        best = min(found, key=found.get, default=start)
+        best = min(scores, key=scores.get, default=start)
         for scale in (float(f"{best * factor:.2g}") for factor in factors):
-            found[scale] = score(scale)
-    return found
+            scores[scale] = score(scale)
+    return scores
 
 
 def trial(screen: str, folder: Path, jobs: int) -> float:
@@ -55,9 +55,9 @@ def main() -> None:
             first = float(start)
         except ValueError:
             parser.error(f"{screen!r} does not end with a scale. Write it as huber:tau=1.")
-        found = search(lambda scale, name=name: trial(f"{name}={scale:g}", options.out, options.jobs), first)
-        trials = ", ".join(f"{scale:g}: {found[scale]:.3f}" for scale in sorted(found))
-        print(f"{name}={min(found, key=found.get):g}   ({trials})", flush=True)
+        scores = search(lambda scale, name=name: trial(f"{name}={scale:g}", options.out, options.jobs), first)
+        trials = ", ".join(f"{scale:g}: {scores[scale]:.3f}" for scale in sorted(scores))
+        print(f"{name}={min(scores, key=scores.get):g}   ({trials})", flush=True)
 
 
 if __name__ == "__main__":

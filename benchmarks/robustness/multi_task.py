@@ -114,7 +114,7 @@ class Informed(Attack):
     def __call__(self, outbox: Any, inbox: Any, memory: Any, task: Any, view: Any) -> Any:
         honest = np.array([source < HONEST for source in view.sources]) & inbox.valid
         crowd = inbox.messages[honest, 0]
-        received = dict(zip((view.sources[place] for place in honest.nonzero()[0]), crowd, strict=True))
+        received = dict(zip((view.sources[index] for index in honest.nonzero()[0]), crowd, strict=True))
         malicious = outbox.copy()
         for row, target in enumerate(view.targets):
             if target < HONEST and len(crowd):
@@ -190,27 +190,29 @@ def states(case: Case, screen: Any, attack: str, held: int, algorithm: Any = Non
 
 def cell(cases: list[Case], screen: Any, attack: str, held: int, algorithm: Any = None) -> float:
     """Return the mean squared distance of the honest models from the truth; infinity where one diverged."""
-    found = []
+    errors = []
     for case in cases:
         try:
             ended = states(case, screen, attack, held, algorithm)[:HONEST]
         except DivergedError:
             return np.inf
-        found.append(np.mean([np.sum((state.x - truth) ** 2) for state, truth in zip(ended, case.truth, strict=False)]))
-    return float(np.mean(found))
+        errors.append(
+            np.mean([np.sum((state.x - truth) ** 2) for state, truth in zip(ended, case.truth, strict=False)])
+        )
+    return float(np.mean(errors))
 
 
 def bound(cases: list[Case], screen: GateCapAnchor, attack: str) -> float:
     """Return the mean of (|v - w*| + R)^2, the proven bound of 'gate-cap-anchor', with the last v and R."""
-    found = []
+    bounds = []
     for case in cases:
         for state, truth in zip(states(case, screen, attack, HELD)[:HONEST], case.truth, strict=False):
             memory = state.memory[0]
             radius = memory.wide * np.linalg.norm(memory.halves[0] - memory.halves[1])
             most = (np.linalg.norm(memory.anchor - truth) + radius) ** 2
             assert np.sum((state.x - truth) ** 2) <= most
-            found.append(most)
-    return float(np.mean(found))
+            bounds.append(most)
+    return float(np.mean(bounds))
 
 
 def candidates(name: str) -> list[Any]:
@@ -232,8 +234,8 @@ def tuned(name: str, cases: list[Case], attacks: list[str]) -> Any:
         return tried[0]
 
     def score(screen: Any) -> float:
-        found = [min(cell(cases, screen, attack, held_rows(screen)), 1e9) for attack in attacks]
-        return float(np.mean(np.log(found)))
+        errors = [min(cell(cases, screen, attack, held_rows(screen)), 1e9) for attack in attacks]
+        return float(np.mean(np.log(errors)))
 
     return min(tried, key=score)
 

@@ -30,7 +30,7 @@ METHODS += ("pfedme", "apfl", "fedala", "resilient-mtl+judge")
 
 def rows(seed: int, site: int, apart: float) -> list[tuple[torch.Tensor, torch.Tensor]]:
     """Return the rows of a site for training, for judging and for the test."""
-    common, own = (torch.Generator().manual_seed(1000 * seed + place) for place in (0, 1 + site))
+    common, own = (torch.Generator().manual_seed(1000 * seed + stream) for stream in (0, 1 + site))
     first, last = torch.randn(FEATURES, 8, generator=common) / 2, torch.randn(8, 1, generator=common)
     x = torch.randn(1132, FEATURES, generator=own)
     y = (x @ first).tanh() @ (last + apart * torch.randn(8, 1, generator=own)) / 2
@@ -73,7 +73,7 @@ def missed(seed: int, apart: float, rate: float, steps: int) -> list[float]:
         torch.manual_seed(seed)
         first, last = torch.nn.Linear(FEATURES, HIDDEN).requires_grad_(False), torch.nn.Linear(HIDDEN, 1)
         a, b = torch.nn.Parameter(torch.randn(4, FEATURES) / FEATURES**0.5), torch.nn.Parameter(torch.zeros(HIDDEN, 4))
-        optimizer, found = torch.optim.Adam(trained := [a, b, *last.parameters()], lr=rate), []
+        optimizer, updates = torch.optim.Adam(trained := [a, b, *last.parameters()], lr=rate), []
         with dmtl.join(topology="complete") as peer:
             (x, y), *_ = rows(seed, peer.rank, apart)
             for step, batch in enumerate(torch.randint(len(x), (steps, 32)), 1):
@@ -83,8 +83,8 @@ def missed(seed: int, apart: float, rate: float, steps: int) -> list[float]:
                 if not step % 10:
                     own = (b @ a).detach()
                     peer.average(trained)
-                    found.append(torch.stack([own, (b @ a).detach()]))
-        return torch.stack(found)
+                    updates.append(torch.stack([own, (b @ a).detach()]))
+        return torch.stack(updates)
 
     wanted, made = torch.stack(dmtl.spawn(train, ranks=SITES)).mean(0).unbind(1)
     shares: list[float] = ((made - wanted).flatten(1).norm(dim=1) / wanted.flatten(1).norm(dim=1)).tolist()

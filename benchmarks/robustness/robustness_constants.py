@@ -110,9 +110,9 @@ def climb(rule: str, b: int, start: Start, rng: np.random.Generator, steps: int)
         trial = [part * np.exp(size * rng.standard_normal((len(part), 1))) for part in start[:2]]
         trial = [part + 0.1 * size * rng.standard_normal(part.shape) for part in trial]
         changed = Start(trial[0], trial[1], start.weights)
-        found = ratio(rule, b, changed)
-        if found > best:
-            best, start = found, changed
+        new_ratio = ratio(rule, b, changed)
+        if new_ratio > best:
+            best, start = new_ratio, changed
     return best
 
 
@@ -131,11 +131,11 @@ def searched(asked: tuple[str, bool, int, int, int]) -> float:
     return search(*asked)
 
 
-def table(found: Mapping[tuple[str, bool], float]) -> list[str]:
+def table(largest: Mapping[tuple[str, bool], float]) -> list[str]:
     """Return a line per rule: the proven constant, and those found with equal and with other weights."""
     lines = ["| rule | proven | found, equal weights | found, other weights |", "|---|---|---|---|"]
-    for rule in dict.fromkeys(rule for rule, _ in found):
-        lines.append(f"| `{rule}` | {RULES[rule]:.5g} | {found[rule, True]:.3f} | {found[rule, False]:.3f} |")
+    for rule in dict.fromkeys(rule for rule, _ in largest):
+        lines.append(f"| `{rule}` | {RULES[rule]:.5g} | {largest[rule, True]:.3f} | {largest[rule, False]:.3f} |")
     return lines
 
 
@@ -148,11 +148,11 @@ def main() -> None:
     parser.add_argument("--jobs", type=int, default=1)
     asked = parser.parse_args()
     todo = list(product(asked.rules, (True, False), asked.seeds, [asked.starts], [asked.steps]))
-    found = dict.fromkeys(product(asked.rules, (True, False)), 0.0)
+    largest = dict.fromkeys(product(asked.rules, (True, False)), 0.0)
     with ProcessPoolExecutor(asked.jobs) as pool:
         for (rule, equal, *_), value in zip(todo, pool.map(searched, todo), strict=True):
-            found[rule, equal] = max(found[rule, equal], value)
-    print("\n".join(table(found)))
+            largest[rule, equal] = max(largest[rule, equal], value)
+    print("\n".join(table(largest)))
 
 
 if __name__ == "__main__":

@@ -54,9 +54,9 @@ def neighbours() -> tuple[tuple[int, ...], ...]:
     """Return the honest neighbours of each rank: its side, and 8 ranks of the other, in a circle."""
     near = []
     for rank in range(RANKS):
-        side, place = divmod(rank, SIDE)
+        side, position = divmod(rank, SIDE)
         step = 1 if side == 0 else -1
-        across = {(1 - side) * SIDE + (place + step * hop) % SIDE for hop in range(ACROSS)}
+        across = {(1 - side) * SIDE + (position + step * hop) % SIDE for hop in range(ACROSS)}
         near.append(tuple(sorted({side * SIDE + i for i in range(SIDE)} - {rank} | across)))
     return tuple(near)
 

@@ -61,13 +61,13 @@ class Gaps:
 
     def cells(self, numbers: int) -> list[str]:
         """Return the rounds after which each tolerance is kept, and kB per edge and direction; "-" if it is not."""
-        found = []
+        texts = []
         for tolerance in TOLERANCES:
             above = np.flatnonzero(~(np.array(self.gaps) <= tolerance))
             count = int(above[-1]) + 1 if len(above) else 0
             reached = count < len(self.gaps)
-            found.append(f"{count} ({count * numbers * 8 / 1000:.3g} kB)" if reached else "-")
-        return found
+            texts.append(f"{count} ({count * numbers * 8 / 1000:.3g} kB)" if reached else "-")
+        return texts
 
 
 def central_cells(problem: Problem, solver: Any, minimum: float, most: int = 20_000) -> list[str]:

@@ -83,9 +83,9 @@ def rank_of(sizes: list[int]) -> None:
                     for _ in range(min(count, 100)):
                         way()
                     times[name].append(comm.allreduce((perf_counter() - start) / min(count, 100), MPI.MAX))
-        found = {name: median(each) for name, each in times.items()}
-        cells = [f"{1e3 * found[name]:.2f} ms" for name in ways]
-        rows.append([f"{size:,}", *cells, *(f"{found[name] / found['dmtl']:.2f}" for name in list(ways)[1:])])
+        medians = {name: median(each) for name, each in times.items()}
+        cells = [f"{1e3 * medians[name]:.2f} ms" for name in ways]
+        rows.append([f"{size:,}", *cells, *(f"{medians[name] / medians['dmtl']:.2f}" for name in list(ways)[1:])])
     if comm.rank == 0:
         names = ("neighbours", "all_reduce", "MPI")
         print(table(["numbers", "dmtl", *names, *(f"{name} / dmtl" for name in names)], rows), flush=True)

@@ -90,9 +90,9 @@ def worker(numbers: int, cases: list[dict[str, str]]) -> None:
     for case in cases:
         if "precision" not in case:
             copies(2**19 + 10, **case)
-        found = sent(case["precision"]) if "precision" in case else copies(numbers, **case)
+        figure = sent(case["precision"]) if "precision" in case else copies(numbers, **case)
         if not MPI.COMM_WORLD.rank:
-            print(json.dumps(found), flush=True)
+            print(json.dumps(figure), flush=True)
 
 
 def measured(ranks: int, numbers: int, cases: list[dict[str, str]]) -> list[float]:
@@ -113,9 +113,9 @@ def main() -> None:
     flags.add_argument("--numbers", type=int, default=10**7)
     flags.add_argument("--screens", nargs="+", default=SCREENS)
     given = flags.parse_args()
-    found = measured(4, given.numbers, [{"screen": screen} for screen in given.screens])
+    figures = measured(4, given.numbers, [{"screen": screen} for screen in given.screens])
     gossip, *ratios = measured(2, given.numbers, [{"method": "local-gossip"}, *({"precision": p} for p in PRECISIONS)])
-    lines = [[f"{screen}, three neighbours", f"{one:.2f}"] for screen, one in zip(given.screens, found, strict=True)]
+    lines = [[f"{screen}, three neighbours", f"{one:.2f}"] for screen, one in zip(given.screens, figures, strict=True)]
     print(table(["", "further copies"], [*lines, ["local-gossip, one neighbour", f"{gossip:.2f}"]]), end="\n\n")
     print(
         table(["adapters", "bytes over their size"], [[p, f"{r:.4f}"] for p, r in zip(PRECISIONS, ratios, strict=True)])

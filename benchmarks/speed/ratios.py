@@ -64,10 +64,10 @@ def in_turns(turns: int, *programs: Callable[[], Any]) -> list[float]:
     """Return the least processor time of each program."""
     times = np.empty((turns, len(programs)))
     for turn in range(turns):
-        for place, program in enumerate(programs):
+        for index, program in enumerate(programs):
             began = process_time()
             program()
-            times[turn, place] = process_time() - began
+            times[turn, index] = process_time() - began
     return list(times.min(axis=0))
 
 
@@ -215,8 +215,8 @@ def why(method: str, screen: str) -> None:
     made, make = list[Any](), simulated.form_batches
 
     def noted(members: Any) -> Any:
-        made.extend(found := make(members))
-        return found
+        made.extend(batches := make(members))
+        return batches
 
     with patch.object(simulated, "form_batches", noted):
         dmtl.simulate(graph, tasks, method, screen=screen, rounds=200, stop="settled=0.01%", curves=False)

@@ -142,12 +142,12 @@ def growth() -> str:
     """Return the table of processor time and memory: a cost in the square of the ranks would grow 16 times."""
     rows = []
     for name, command in GROWING.items():
-        found = []
+        costs = []
         for ranks in SIZES:
             with tempfile.TemporaryDirectory() as folder:
                 arguments = command.format(folder=folder, few=ranks // 100).split()
-                found.append(spent(0, [*arguments, "--ranks", str(ranks)])[1:])
-        rows.append([name, *(f"{few:.0f}, {many:.0f}: x {many / few:.1f}" for few, many in zip(*found, strict=True))])
+                costs.append(spent(0, [*arguments, "--ranks", str(ranks)])[1:])
+        rows.append([name, *(f"{few:.0f}, {many:.0f}: x {many / few:.1f}" for few, many in zip(*costs, strict=True))])
     return table([" and ".join(f"{ranks:,}" for ranks in SIZES) + " ranks", "processor seconds", "MB"], rows)
 
 
@@ -156,10 +156,10 @@ def commands(repeats: int) -> str:
     whole(0, 2, 1)  # Python compiles modules at their first import
     rows = []
     for name, sizes in COMMANDS.items():
-        found: list[list[float]] = []
-        while len(found) < repeats and sum(seconds for seconds, *_ in found) < 200:
-            found.append(whole(*sizes))
-        seconds, processor, memory, files = map(median, zip(*found, strict=True))
+        costs: list[list[float]] = []
+        while len(costs) < repeats and sum(seconds for seconds, *_ in costs) < 200:
+            costs.append(whole(*sizes))
+        seconds, processor, memory, files = map(median, zip(*costs, strict=True))
         rows.append([name, f"{seconds:.1f}", f"{processor:.1f}", f"{memory:.0f}", f"{files:.0f}"])
     return table(["command", "seconds", "processor seconds", "MB", "files"], rows)
 
@@ -183,8 +183,8 @@ def start(ranks: int, repeats: int) -> str:
         command = harness.mpi_job(ranks, sys.executable, ["-c", STARTING, *settings(ranks, 1, folder), "--overwrite"])
         bare = harness.mpi_job(ranks, sys.executable, ["-c", BARE])
         printed(command)  # Python compiles modules at their first import
-        found = [(printed(command), printed(bare), expected(ranks, folder)) for _ in range(repeats)]
-        ours, least, checked = map(spread, zip(*found, strict=True))
+        costs = [(printed(command), printed(bare), expected(ranks, folder)) for _ in range(repeats)]
+        ours, least, checked = map(spread, zip(*costs, strict=True))
         times = f"{ours} s of processor time; numpy and MPI alone: {least} s; 'dmtl check' expects {checked} s."
         if not shutil.which("strace"):
             return f"{times}\nstrace would count the files."
@@ -239,8 +239,8 @@ def worker(numbers: int, rows: int, seconds: float, apart: bool) -> None:
 def measure(ranks: int, numbers: int, seconds: float, rows: int = 0, apart: bool = False) -> dict[str, Any]:
     """Return the result of a job whose ranks have ``rows``; 0: they only average."""
     arguments = [__file__, "--worker", json.dumps([numbers, rows, seconds, apart])]
-    found: dict[str, Any] = harness.job(ranks, sys.executable, arguments, 300.0)[0]
-    return found
+    result: dict[str, Any] = harness.job(ranks, sys.executable, arguments, 300.0)[0]
+    return result
 
 
 def predictions(given: argparse.Namespace) -> str:
@@ -256,9 +256,15 @@ def predictions(given: argparse.Namespace) -> str:
             predicted = work + (1 if ranks == 2 else 2) * message
             if ranks > cores:
                 predicted = ranks / cores * (predicted + change)
-            found = measure(ranks, numbers, given.seconds)["median"]
+            measured = measure(ranks, numbers, given.seconds)["median"]
             rows.append(
-                [f"{numbers:,}", str(ranks), f"{1e6 * found:.0f}", f"{1e6 * predicted:.0f}", f"{predicted / found:.2f}"]
+                [
+                    f"{numbers:,}",
+                    str(ranks),
+                    f"{1e6 * measured:.0f}",
+                    f"{1e6 * predicted:.0f}",
+                    f"{predicted / measured:.2f}",
+                ]
             )
         for ranks in (256, 1024, 4096, 16384):
             late = two["deviation"] * np.sqrt(2 * np.log(ranks))  # expected largest of so many normal draws
@@ -278,7 +284,7 @@ def weak(given: argparse.Namespace) -> str:
         (2**power, apart) for power in range(cores.bit_length()) for apart in ((False, True) if power else (False,))
     ]
     # In turn, so that a drift of the load favours no number of ranks.
-    found = np.array(
+    seconds = np.array(
         [
             [measure(ranks, NUMBERS, given.seconds, ROWS, apart)["median"] for ranks, apart in jobs]
             for _ in range(given.repeats)
@@ -288,9 +294,9 @@ def weak(given: argparse.Namespace) -> str:
         [
             f"{ranks:,}{' without messages' * apart}",
             f"{1e6 * np.median(times):.0f}",
-            spread((found[:, 0] / times).tolist()),
+            spread((seconds[:, 0] / times).tolist()),
         ]
-        for (ranks, apart), times in zip(jobs, found.T, strict=True)
+        for (ranks, apart), times in zip(jobs, seconds.T, strict=True)
     ]
     return table(["ranks", "round, us", "time on one rank / time"], rows)
 

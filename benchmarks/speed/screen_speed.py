@@ -96,12 +96,12 @@ def in_turn(functions: list[Callable[[], object]], repeats: int, seconds: float)
     repeat, so that a drift of the machine favours none.
     """
     calls = [max(1, int(seconds / max(once(function, 1), 1e-9))) for function in functions]
-    found = []
+    times = []
     for repeat in range(repeats):
         order = [(repeat + turn) % len(functions) for turn in range(len(functions))]
         taken = {index: once(functions[index], calls[index]) for index in order}
-        found.append([taken[index] for index in range(len(functions))])
-    return found
+        times.append([taken[index] for index in range(len(functions))])
+    return times
 
 
 def once(function: Callable[[], object], calls: int) -> float:

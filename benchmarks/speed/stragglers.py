@@ -161,8 +161,8 @@ def all_random(rounds: int, seeds: int) -> str:
     for offset in (5.0, 10.0, 30.0):
         for tasks in (5, 10, 15):
             problem = Problem(nx.complete_graph(tasks))
-            found = [_both(problem, rounds, Offset(offset, SPREAD, seed)) for seed in range(seeds)]
-            waiting, each, together, *gaps = np.mean(found, axis=0)
+            results = [_both(problem, rounds, Offset(offset, SPREAD, seed)) for seed in range(seeds)]
+            waiting, each, together, *gaps = np.mean(results, axis=0)
             seconds = [f"{time:.0f}" for time in (waiting, each, together)]
             gains = [f"{waiting / time:.2f}" for time in (each, together)]
             rows.append([f"{offset:g}", str(tasks), *seconds, *gains, *(f"{gap:.2f}" for gap in gaps)])

@@ -58,12 +58,12 @@ def main() -> None:
     given = parser.parse_args()
     sizes = [(given.rows, given.tasks), (10 * given.rows, given.tasks), (given.rows, 10 * given.tasks)]
     print("| rows | tasks | run, s | run, MB | predict, s | predict, MB |\n|---|---|---|---|---|---|")
-    found = []
+    results = []
     for rows, tasks in sizes:
-        found.append(measured(rows, tasks, given.rounds))
-        cells = [f"{value:.1f}" if place % 2 == 0 else f"{value:.0f}" for place, value in enumerate(found[-1])]
+        results.append(measured(rows, tasks, given.rounds))
+        cells = [f"{value:.1f}" if index % 2 == 0 else f"{value:.0f}" for index, value in enumerate(results[-1])]
         print(f"| {rows:,} | {tasks:,} | {' | '.join(cells)} |", flush=True)
-    growth = np.max(np.array(found[1:]) / found[0])
+    growth = np.max(np.array(results[1:]) / results[0])
     print(f"\nlargest growth: {growth:.1f} times")
     sys.exit(int(growth > MOST))
 

@@ -45,9 +45,9 @@ def models(method: str, graph: str, compressor: str | None, rounds: int) -> Mat:
         return np.full((len(nodes), nodes[0].task.dim), np.inf)
 
 
-def distance(found: Mat, expected: Mat) -> float:
+def distance(actual: Mat, expected: Mat) -> float:
     """Return the distance relative to the norm of ``expected``."""
-    return float(np.linalg.norm(found - expected) / np.linalg.norm(expected))
+    return float(np.linalg.norm(actual - expected) / np.linalg.norm(expected))
 
 
 def row(method: str, graphs: Sequence[str], compressors: Sequence[str], rounds: int) -> list[str]:

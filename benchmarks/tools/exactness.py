@@ -283,14 +283,14 @@ def main() -> None:
             cells = []
             for tasks in given.tasks:
                 cases = [(loss, graph) for loss in METHODS[spec][1] for graph in graphs(tasks)]
-                found = list(pool.map(partial(run, given.rounds, spec, tasks), *zip(*cases, strict=True)))
+                results = list(pool.map(partial(run, given.rounds, spec, tasks), *zip(*cases, strict=True)))
                 misses = [
                     f"; {loss}, {graph}: {gap:.0e}"
-                    for (loss, graph), (_, gap) in zip(cases, found, strict=True)
+                    for (loss, graph), (_, gap) in zip(cases, results, strict=True)
                     if not abs(gap) <= TOLERANCE
                 ]
-                most = max(done for done, _ in found)
-                cells.append(f"{len(found) - len(misses)} of {len(found)}, {most}" + "".join(misses))
+                most = max(done for done, _ in results)
+                cells.append(f"{len(results) - len(misses)} of {len(results)}, {most}" + "".join(misses))
                 say(f"{spec}, {tasks} tasks: {cells[-1]}")
             rows.append([f"`{spec}`", *cells])
     print(table(["method", *(f"{tasks} tasks" for tasks in given.tasks)], rows))

@@ -275,24 +275,24 @@ def main() -> int:
     given = parser.parse_args()
     chosen = [settings for settings in runs() if given.only in str(settings)]
     with ProcessPoolExecutor() as pool:
-        found = dict(pool.map(job, chosen, chunksize=4))
+        digests = dict(pool.map(job, chosen, chunksize=4))
     if not given.only:
-        found |= {f"resumed {settings}": in_process(settings, resume=True) for settings in RESUMED}
-        found |= {f"MPI {settings}": on_mpi(settings) for settings in ON_MPI}
-    refused = sum("refused" in value for value in found.values())
-    print(f"{len(found)} runs, {refused} refused")
-    for name, value in found.items():
+        digests |= {f"resumed {settings}": in_process(settings, resume=True) for settings in RESUMED}
+        digests |= {f"MPI {settings}": on_mpi(settings) for settings in ON_MPI}
+    refused = sum("refused" in value for value in digests.values())
+    print(f"{len(digests)} runs, {refused} refused")
+    for name, value in digests.items():
         if "refused" in value:
             print(f"{name}\n  {value}")
     if given.save:
-        given.save.write_text(json.dumps(found, indent=1))
+        given.save.write_text(json.dumps(digests, indent=1))
     if not given.against:
         return 0
     before = json.loads(given.against.read_text())
-    different = {name: value for name, value in found.items() if before.get(name) != value}
+    different = {name: value for name, value in digests.items() if before.get(name) != value}
     for name, value in different.items():
         print(f"differs: {name}\n  {before.get(name, 'no such run')}\n  {value}")
-    print(f"{len(found) - len(different)} equal, {len(different)} different")
+    print(f"{len(digests) - len(different)} equal, {len(different)} different")
     return int(bool(different))
 
 

@@ -32,12 +32,12 @@ def faults(path: Path, folder: Path, installed: Path) -> Iterator[str]:
             yield from differences(block.text, printed)
         return
     commands = []
-    for place, block in enumerate(blocks(page)):
+    for index, block in enumerate(blocks(page)):
         if block.kind != "python":
             commands += re.findall(r"^(?:dmtl|mpirun|python -c) .*", block.text.replace("\\\n", ""), re.MULTILINE)
         elif "import dmtl" in block.text:  # the others are parts of a reader's program
-            (folder / f"block{place}.py").write_text(block.text, "utf-8")
-            commands.append(f"python block{place}.py")
+            (folder / f"block{index}.py").write_text(block.text, "utf-8")
+            commands.append(f"python block{index}.py")
     for command in commands:
         failed, printed = typed(command, folder, installed)
         if failed:
@@ -52,9 +52,9 @@ def main() -> None:
     flags.add_argument("--also", nargs="+", default=[], metavar="REQUIREMENT", help="such as torch transformers peft")
     given = flags.parse_args()
     source = given.source if "://" in given.source else Path(given.source).resolve().as_uri()
-    found = 0
-    with tempfile.TemporaryDirectory() as place:
-        installed = Path(place, "environment")
+    fault_count = 0
+    with tempfile.TemporaryDirectory() as scratch:
+        installed = Path(scratch, "environment")
         subprocess.run([sys.executable, "-m", "venv", installed], check=True)
         install = [installed / "bin/python", "-I", "-m", "pip", "install", "--quiet", "--no-compile"]
         subprocess.run([*install, f"dmtl[mpi,data,report] @ {source}", *given.also], check=True)
@@ -62,11 +62,11 @@ def main() -> None:
             if "import torch" in PAGES[name].read_text("utf-8") and not given.also:
                 print(f"{name}: left out, it needs --also torch")
                 continue
-            (folder := Path(place, name)).mkdir()
+            (folder := Path(scratch, name)).mkdir()
             wrong = list(faults(PAGES[name], folder, installed))
             print(f"{name}: {'differs' if wrong else 'holds'}", *wrong, sep="\n", flush=True)
-            found += len(wrong)
-    sys.exit(bool(found))
+            fault_count += len(wrong)
+    sys.exit(bool(fault_count))
 
 
 if __name__ == "__main__":

@@ -143,13 +143,13 @@ def _commands(random: Random) -> tuple[str, tuple[str, ...]]:
 # Changes
 
 
-def mutate(place: Path, random: Random) -> None:
+def mutate(folder: Path, random: Random) -> None:
     """Change a file, or one to three files of a folder."""
-    if not place.is_dir():
-        _change(place, [place], random)
+    if not folder.is_dir():
+        _change(folder, [folder], random)
         return
     for _ in range(random.choice((1, 1, 1, 2, 3))):
-        files = sorted(path for path in place.iterdir() if _is_small(path) and not path.name.startswith("."))
+        files = sorted(path for path in folder.iterdir() if _is_small(path) and not path.name.startswith("."))
         if files:
             _change(random.choice(files), files, random)
 
@@ -227,8 +227,8 @@ def _edit(content: bytes, random: Random) -> bytes:
 def _rebuild(file: Path, random: Random) -> None:
     """Write an archive again with other arrays."""
     try:
-        with np.load(file) as found:
-            arrays: dict[str, Any] = dict(found)
+        with np.load(file) as archive:
+            arrays: dict[str, Any] = dict(archive)
     except Exception:  # changed before
         return
     for _ in range(random.choice((1, 1, 2))):
@@ -264,14 +264,14 @@ def _rebuild(file: Path, random: Random) -> None:
 # Commands
 
 
-def examine(examples: Path, case: str, place: Path) -> Outcome:
-    """Change an example and run a command on it, in the folder ``place``; the random numbers follow from ``case``."""
+def examine(examples: Path, case: str, folder: Path) -> Outcome:
+    """Change an example and run a command on it, in ``folder``; the random numbers follow from ``case``."""
     random = Random(case)
     name, command = _commands(random)
-    (shutil.copytree if (examples / name).is_dir() else shutil.copy)(examples / name, place / name)
+    (shutil.copytree if (examples / name).is_dir() else shutil.copy)(examples / name, folder / name)
     with np.errstate(all="ignore"):
-        mutate(place / name, random)
-    with contextlib.chdir(place):
+        mutate(folder / name, random)
+    with contextlib.chdir(folder):
         return _dmtl(*command)
 
 
@@ -322,10 +322,10 @@ def _serve(examples: Path, pipe: Connection, log: Path) -> None:
         faulthandler.enable(trace)
         while case := pipe.recv():
             faulthandler.dump_traceback_later(SECONDS - 1, file=trace)
-            with tempfile.TemporaryDirectory(dir=examples.parent) as place:
-                found = examine(examples, case, Path(place))
+            with tempfile.TemporaryDirectory(dir=examples.parent) as folder:
+                examined = examine(examples, case, Path(folder))
             faulthandler.cancel_dump_traceback_later()
-            pipe.send((found.kind, found.command))
+            pipe.send((examined.kind, examined.command))
 
 
 class Worker:
@@ -394,9 +394,9 @@ def main() -> int:
         examples.mkdir()
         make_examples(examples)
         if given.one:
-            place = Path(tempfile.mkdtemp())
-            found = examine(examples, given.one, place)
-            print(f"cd {place}; {found.command}\n{found.printed}\n{found.kind}")
+            folder = Path(tempfile.mkdtemp())
+            examined = examine(examples, given.one, folder)
+            print(f"cd {folder}; {examined.command}\n{examined.printed}\n{examined.kind}")
             return 0
         with contextlib.chdir(examples):  # loads what draws figures, once for all processes
             _dmtl("report", "--html", "--out", str(base / "page"), "run")

@@ -121,18 +121,18 @@ def check_graph(rng: np.random.Generator, folder: Path, damage: bool) -> str:
     if damage:
         _damage(rng, path)
     try:
-        found = GraphFile(str(path)).graph(None, 0)
+        read = GraphFile(str(path)).graph(None, 0)
     except ConfigError as error:
         if not damage:
             raise OddError(f"a whole graph was refused: {error}") from error
         return "refused"
     if damage:
         return "read"
-    labels = nx.get_node_attributes(found, "label")
+    labels = nx.get_node_attributes(read, "label")
     if path.suffix == ".mtx":
         order = list(graph)
         labels = {node: order[int(name) - 1] for node, name in labels.items()}
-    ours = {frozenset((labels[u], labels[v])): weight for u, v, weight in found.edges(data="weight")}
+    ours = {frozenset((labels[u], labels[v])): weight for u, v, weight in read.edges(data="weight")}
     theirs = {frozenset((u, v)): weight for u, v, weight in graph.edges(data="weight")}
     if ours != theirs and not (path.suffix in (".adj", ".net") and set(ours) == set(theirs)):
         raise OddError(f"other links in {path.name}")
@@ -148,7 +148,7 @@ def _write(path: Path, graph: nx.Graph, weights: bool) -> None:
     elif path.suffix == ".edges":
         path.write_text("% a comment\n" + "\n".join(" ".join(map(str, row)) for row in rows) + "\n")
     elif path.suffix == ".mtx":
-        number = {node: place for place, node in enumerate(graph, 1)}
+        number = {node: index for index, node in enumerate(graph, 1)}
         lines = [" ".join(map(str, (number[row[0]], number[row[1]], *row[2:]))) for row in rows]
         kind = "real" if weights else "pattern"
         size = f"{len(graph)} {len(graph)} {len(rows)}"
@@ -164,17 +164,17 @@ def _damage(rng: np.random.Generator, path: Path) -> None:
     """Cut a file, or change, repeat or remove some of its bytes."""
     content = bytearray(path.read_bytes())
     for _ in range(int(rng.integers(1, 4))):
-        place = int(rng.integers(max(len(content), 1)))
+        position = int(rng.integers(max(len(content), 1)))
         length = int(rng.integers(1, 20))
         kind = rng.integers(4)
         if kind == 0:
-            content = content[:place]
+            content = content[:position]
         elif kind == 1:
-            content[place : place + 1] = rng.bytes(1)
+            content[position : position + 1] = rng.bytes(1)
         elif kind == 2:
-            content[place:place] = content[place : place + length]
+            content[position:position] = content[position : position + length]
         else:
-            del content[place : place + length]
+            del content[position : position + length]
     path.write_bytes(bytes(content))
 
 

@@ -248,8 +248,8 @@ def outcome(given: Settings, check: bool = False) -> Outcome:
             signal.setitimer(signal.ITIMER_PROF, 0)
             shutil.rmtree("runs", ignore_errors=True)
     for warning in said:
-        place = f"{Path(warning.filename).parent.name}/{Path(warning.filename).name}:{warning.lineno}"
-        failures.append(f"{place}: {warning.category.__name__} {str(warning.message)[:60]}")
+        location = f"{Path(warning.filename).parent.name}/{Path(warning.filename).name}:{warning.lineno}"
+        failures.append(f"{location}: {warning.category.__name__} {str(warning.message)[:60]}")
     return Outcome(kind, tuple(dict.fromkeys(failures)))
 
 
@@ -306,11 +306,11 @@ def work(numbers: range, seed: int, pipe: Connection) -> None:
         for number in numbers:
             given, check = Draw(seed, number).configuration(), number % CHECKED == 0
             faulthandler.dump_traceback_later(9 * SECONDS, exit=True, file=sys.__stderr__)  # where no alarm is heard
-            found = outcome(given, check)
+            result = outcome(given, check)
             faulthandler.cancel_dump_traceback_later()
-            new = set(found.failures) - known
+            new = set(result.failures) - known
             known |= new
-            pipe.send((*found, {failure: command(smallest(given, check, failure), check) for failure in new}))
+            pipe.send((*result, {failure: command(smallest(given, check, failure), check) for failure in new}))
         os.chdir("/")
 
 
@@ -345,20 +345,20 @@ def survey(count: int, seed: int, workers: int = 1) -> Survey:
             process, numbers = running[pipe]
             try:
                 kind, failures, examples = pipe.recv()
-                found = Outcome(kind, failures)
+                reported = Outcome(kind, failures)
             except EOFError:
                 del running[pipe]
                 process.join()
                 if not numbers:
                     continue
-                found = Outcome("failed", (f"process ended with {process.exitcode}",))
+                reported = Outcome("failed", (f"process ended with {process.exitcode}",))
                 given = command(Draw(seed, numbers[0]).configuration(), numbers[0] % CHECKED == 0)
-                examples = {found.failures[0]: given}
+                examples = {reported.failures[0]: given}
                 begin(numbers[1:])
             else:
                 running[pipe] = process, numbers[1:]
-            result.kinds[found.kind] += 1
-            result.failures.update(found.failures)
+            result.kinds[reported.kind] += 1
+            result.failures.update(reported.failures)
             for failure, example in examples.items():
                 result.examples[failure] = min(result.examples.get(failure, example), example, key=len)
     return result

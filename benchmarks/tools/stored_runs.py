@@ -110,15 +110,15 @@ def write_inputs() -> None:
 def store() -> None:
     """Make all runs that the dmtl on the path accepts, in the present folder."""
     write_inputs()
-    found = {}
+    runs = {}
     for number, text in enumerate(cases()):
         folder = Path(f"run-{number}")
         if command("run", *text.split(), "--rounds", FIRST, "--eval-every", FIRST, "--out", folder, "-q")[0]:
             shutil.copytree(folder, "further")
             if command("run", "--resume", "further", "--rounds", LAST, "-q")[0]:
-                found[folder.name] = {"arguments": text, "repeat": models(folder), "resume": models(Path("further"))}
+                runs[folder.name] = {"arguments": text, "repeat": models(folder), "resume": models(Path("further"))}
             shutil.rmtree("further")
-    Path("cases.json").write_text(json.dumps(found))
+    Path("cases.json").write_text(json.dumps(runs))
 
 
 def outcome(words: list[object], wanted: list[list[float]]) -> tuple[str, str]:
@@ -126,8 +126,8 @@ def outcome(words: list[object], wanted: list[list[float]]) -> tuple[str, str]:
     succeeded, said = command("run", *words)
     if not succeeded:
         return "REFUSED", said.strip()[-200:]
-    found = np.array(models(Path("trial")))
-    apart = np.abs(found - wanted).max() / max(np.abs(wanted).max(), 1e-300)
+    reached = np.array(models(Path("trial")))
+    apart = np.abs(reached - wanted).max() / max(np.abs(wanted).max(), 1e-300)
     line = next((line for line in said.splitlines() if " format " in line), "")
     return "told" if line else "same" if apart < 1e-6 else "SILENT", f"{apart:.1e}"
 
@@ -138,16 +138,16 @@ def compare(chosen: str) -> int:
     for name, case in json.loads(Path("cases.json").read_text()).items():
         if not re.search(chosen, case["arguments"]):
             continue
-        found = {}
+        outcomes = {}
         for way in ("repeat", "resume"):
             shutil.rmtree("trial", ignore_errors=True)
             if way == "resume":
                 shutil.copytree(name, "trial")
             words = ["--config", f"{name}/config.toml", "--out"] if way == "repeat" else ["--rounds", LAST, "--resume"]
-            found[way] = outcome([*words, "trial"], case[way])
-            counts[way, found[way][0]] += 1
-        if any(word != "same" for word, _ in found.values()):
-            print(name, case["arguments"], *(f"| {way}: {' '.join(found[way])}" for way in found), flush=True)
+            outcomes[way] = outcome([*words, "trial"], case[way])
+            counts[way, outcomes[way][0]] += 1
+        if any(word != "same" for word, _ in outcomes.values()):
+            print(name, case["arguments"], *(f"| {way}: {' '.join(outcomes[way])}" for way in outcomes), flush=True)
     for way in ("resume", "repeat"):
         print(f"{way}:", ", ".join(f"{counts[way, word]} {word}" for word in ("same", "told", "SILENT", "REFUSED")))
     return int(any(word.isupper() for _, word in +counts))
@@ -159,15 +159,15 @@ def main() -> int:
     parser.add_argument("pattern", nargs="?", default="")
     parser.add_argument("--keep", type=Path)
     given, script = parser.parse_args(), Path(__file__).resolve()
-    with tempfile.TemporaryDirectory() as place:
-        folder = (given.keep or Path(place) / "runs").resolve()
+    with tempfile.TemporaryDirectory() as scratch:
+        folder = (given.keep or Path(scratch) / "runs").resolve()
         if not (folder / "cases.json").exists():
             folder.mkdir(parents=True)
             code = subprocess.check_output(["git", "archive", given.commit, "dmtl"], cwd=script.parent.parent)
-            subprocess.run(["tar", "-x", "-C", place], input=code, check=True)
+            subprocess.run(["tar", "-x", "-C", scratch], input=code, check=True)
             start = f"import runpy; runpy.run_path({str(script)!r})['store']()"
             subprocess.run(
-                [sys.executable, "-c", start], cwd=folder, env=os.environ | {"PYTHONPATH": place}, check=True
+                [sys.executable, "-c", start], cwd=folder, env=os.environ | {"PYTHONPATH": scratch}, check=True
             )
         with contextlib.chdir(folder):
             return compare(given.pattern)

@@ -38,14 +38,14 @@ OTHERS = {
 
 def pages() -> dict[str, str]:
     """Return the page of the site for every page of the repository."""
-    found = {path: page for path, page in OTHERS.items() if (ROOT / path).exists()}
+    site_pages = {path: page for path, page in OTHERS.items() if (ROOT / path).exists()}
     for path in sorted(ROOT.glob("benchmarks/*/*.md")):
-        found[path.relative_to(ROOT).as_posix()] = f"tables/{path.parent.name}-{path.name}"
+        site_pages[path.relative_to(ROOT).as_posix()] = f"tables/{path.parent.name}-{path.name}"
     for path in sorted((ROOT / "docs").rglob("*")):
         name = path.relative_to(ROOT).as_posix()
-        if path.suffix in (".md", ".ipynb") and name not in found and HERE not in path.parents:
-            found[name] = Path(name).relative_to("docs").with_suffix(".md").as_posix()
-    return found
+        if path.suffix in (".md", ".ipynb") and name not in site_pages and HERE not in path.parents:
+            site_pages[name] = Path(name).relative_to("docs").with_suffix(".md").as_posix()
+    return site_pages
 
 
 class Sources:
@@ -97,34 +97,34 @@ def moved(text: str, source: str, page: str, known: dict[str, str], sources: Sou
 
 def notebook(text: str, page: str, sources: Sources) -> str:
     """Return a notebook as a page, with the outputs that it holds."""
-    found: list[str] = []
+    blocks: list[str] = []
     for number, cell in enumerate(json.loads(text)["cells"]):
         source = "".join(cell["source"])
         if cell["cell_type"] == "markdown":
-            found.append(source)
+            blocks.append(source)
         elif source:
-            found.append(f"```python\n{source}\n```")
-        for place, output in enumerate(cell.get("outputs", ())):
+            blocks.append(f"```python\n{source}\n```")
+        for index, output in enumerate(cell.get("outputs", ())):
             data = output.get("data", {"text/plain": output.get("text", "")})
             if "image/png" in data:
-                image = f"{Path(page).stem}-{number}-{place}.png"
+                image = f"{Path(page).stem}-{number}-{index}.png"
                 sources.write(str(Path(page).with_name(image)), b64decode("".join(data["image/png"])))
-                found.append(f"![output]({image})")
+                blocks.append(f"![output]({image})")
             elif "text/plain" in data:
-                found.append(f"```text\n{''.join(data['text/plain']).rstrip()}\n```")
-    return "\n\n".join(found) + "\n"
+                blocks.append(f"```text\n{''.join(data['text/plain']).rstrip()}\n```")
+    return "\n\n".join(blocks) + "\n"
 
 
 def parts(known: dict[str, str]) -> dict[str, list[tuple[str, str, str]]]:
     """Return the pages of each part of the site, as the table of contents lists them: title, page, description."""
-    found: dict[str, list[tuple[str, str, str]]] = {}
+    by_part: dict[str, list[tuple[str, str, str]]] = {}
     part = ""
     for line in (ROOT / "docs/README.md").read_text("utf-8").splitlines():
         if heading := re.match(r"## (.+)", line):
             part = heading[1]
         if item := re.match(r"\* \[(.+?)\]\((.+?)\)(.*)", line):
-            found.setdefault(part, []).append((item[1], known[os.path.normpath(f"docs/{item[2]}")], item[3]))
-    return found
+            by_part.setdefault(part, []).append((item[1], known[os.path.normpath(f"docs/{item[2]}")], item[3]))
+    return by_part
 
 
 def listing(title: str, entries: list[tuple[str, str, str]]) -> str:

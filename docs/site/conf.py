@@ -77,7 +77,7 @@ class Search(SearchEnglish):
         """Return the words of a text."""
         words = super().split(input)
         chinese = [word for word in words if "\u4e00" <= word[0] <= "\u9fff"]
-        return words + [word[place : place + 2] for word in chinese for place in range(len(word) - 1)]
+        return words + [word[index : index + 2] for word in chinese for index in range(len(word) - 1)]
 
 
 def _name_language(app, page, template, context, tree):

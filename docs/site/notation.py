@@ -102,14 +102,14 @@ def is_reference(text: str) -> bool:
 
 def inline(text: str, link: Callable[[str], str] = lambda name: "", formulas: bool = True) -> str:
     """Return a paragraph as reStructuredText; ``link`` gives the label of a component's page, or an empty text."""
-    found, end = [], 0
+    parts, end = [], 0
     for code in _CODE.finditer(text):
-        found.append(_plain(text[end : code.start()], formulas))
+        parts.append(_plain(text[end : code.start()], formulas))
         name = next(each for each in code.groups() if each)
         label = link(name.partition(":")[0]) if code["quoted"] else ""
-        found.append(rf"\ :ref:`{name} <{label}>`\ " if label else rf"\ :code:`{_escaped(name)}`\ ")
+        parts.append(rf"\ :ref:`{name} <{label}>`\ " if label else rf"\ :code:`{_escaped(name)}`\ ")
         end = code.end()
-    return re.sub(r"(^| )\\ |\\ ( |$)", r"\1\2", "".join([*found, _plain(text[end:], formulas)]))
+    return re.sub(r"(^| )\\ |\\ ( |$)", r"\1\2", "".join([*parts, _plain(text[end:], formulas)]))
 
 
 def link(text: str, url: str) -> str:
@@ -125,11 +125,11 @@ def _plain(text: str, formulas: bool) -> str:
     text = re.sub(r"(?<!\S)\.\.(?=[\s,;)\]])", "…", text)
     chunks = list(_CHUNK.finditer(text))
     words = ["", *(chunk.group() for chunk in chunks), ""]
-    found, end = [], 0
+    parts, end = [], 0
     for chunk, before, word, after in zip(chunks, words, words[1:], words[2:], strict=False):
-        found += [text[end : chunk.start()], _word(word, before, after)]
+        parts += [text[end : chunk.start()], _word(word, before, after)]
         end = chunk.end()
-    return "".join([*found, text[end:]])
+    return "".join([*parts, text[end:]])
 
 
 def _word(word: str, before: str, after: str) -> str:
@@ -162,24 +162,24 @@ def _escaped(text: str) -> str:
 
 def html(formula: str) -> str:
     """Return a formula in plain text as HTML: variables in italics, indices below, powers above."""
-    found: list[str] = []
-    place = 0
-    while place < len(formula):
-        rest = formula[place:]
-        after_name = place > 0 and bool(re.match(r"[\w)\]|*'⟩]", formula[place - 1]))
+    parts: list[str] = []
+    position = 0
+    while position < len(formula):
+        rest = formula[position:]
+        after_name = position > 0 and bool(re.match(r"[\w)\]|*'⟩]", formula[position - 1]))
         if after_name and (script := re.match(_SCRIPT, rest)):
             tag = "sub" if rest[0] == "_" else "sup"
-            found.append(f"<{tag}>{_script(script.group()[1:])}</{tag}>")
-            place += script.end()
+            parts.append(f"<{tag}>{_script(script.group()[1:])}</{tag}>")
+            position += script.end()
         elif after_name and (mark := re.match(r"\+{1,2}(?![\w(|])|\*(?! )", rest)):  # x+, x*
-            found.append(f"<sup>{mark.group()}</sup>")
-            place += mark.end()
+            parts.append(f"<sup>{mark.group()}</sup>")
+            position += mark.end()
         else:
             part = _PARTS.match(rest)
             assert part is not None
-            found.append(_part(part))
-            place += part.end()
-    return re.sub(r"∇\s+", "∇", "".join(found))
+            parts.append(_part(part))
+            position += part.end()
+    return re.sub(r"∇\s+", "∇", "".join(parts))
 
 
 def _part(part: re.Match[str]) -> str:
@@ -209,9 +209,9 @@ def _script(text: str) -> str:
     if text[0] in "{(":
         text = text[1:-1]
     words = re.split(r"([A-Za-z]+)", text)
-    for place, word in enumerate(words):
-        if place % 2 and len(word) <= 3 and word not in UPRIGHT:
-            words[place] = "".join(f"<i>{letter}</i>" for letter in word)
+    for index, word in enumerate(words):
+        if index % 2 and len(word) <= 3 and word not in UPRIGHT:
+            words[index] = "".join(f"<i>{letter}</i>" for letter in word)
         else:
-            words[place] = _name(word) if place % 2 else markup.escape(word.replace("-", "−").replace("'", "′"))
+            words[index] = _name(word) if index % 2 else markup.escape(word.replace("-", "−").replace("'", "′"))
     return "".join(words)

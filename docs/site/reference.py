@@ -80,17 +80,17 @@ def pages() -> Iterator[tuple[str, str]]:
     kinds_first = [*KINDS, *(kind for kind in kinds() if kind not in KINDS)]
     yield "reference/index.rst", _index(kinds_first)
     for kind in kinds_first:
-        found = [read(kind, name) for name in names(kind)]
+        kind_pages = [read(kind, name) for name in names(kind)]
         if kind in SEPARATE:
-            yield f"reference/{kind}/index.rst", _listing(kind, found)
-            for page in found:
+            yield f"reference/{kind}/index.rst", _listing(kind, kind_pages)
+            for page in kind_pages:
                 yield f"reference/{kind}/{page.name}.rst", _describe_component(page, "=")
         else:
             title, about = _about(kind)
             parts = [
                 _heading(title, "=") + about,
                 "",
-                *(_describe_component(page, "-") for page in found),
+                *(_describe_component(page, "-") for page in kind_pages),
                 _files(kind),
             ]
             yield f"reference/{kind}.rst", "\n".join(parts)
@@ -117,10 +117,10 @@ def _tree(entries: Sequence[str]) -> str:
     return "".join([".. toctree::\n   :hidden:\n\n", *(f"   {entry}\n" for entry in entries), "\n"])
 
 
-def _index(found: Sequence[str]) -> str:
+def _index(listed_kinds: Sequence[str]) -> str:
     """Return the first page of the reference."""
-    places = {kind: f"{kind}/index" if kind in SEPARATE else kind for kind in found}
-    rows = [_entry(f":doc:`{places[kind]}`", _about(kind)[1]) for kind in found]
+    places = {kind: f"{kind}/index" if kind in SEPARATE else kind for kind in listed_kinds}
+    rows = [_entry(f":doc:`{places[kind]}`", _about(kind)[1]) for kind in listed_kinds]
     return "\n".join(
         [
             _heading("Reference", "="),
@@ -134,10 +134,10 @@ def _index(found: Sequence[str]) -> str:
     )
 
 
-def _listing(kind: str, found: Sequence[Page]) -> str:
+def _listing(kind: str, kind_pages: Sequence[Page]) -> str:
     """Return the page that lists the components of a kind by family."""
     title, text = _about(kind)
-    by_name = {page.name: page for page in found}
+    by_name = {page.name: page for page in kind_pages}
     parts = [_heading(title, "=") + text, ""]
     ordered = [by_name[name] for family in families(kind) for name in family.members]
     if first := [f":ref:`{page.name} <{_label(page)}>`" for page in ordered if is_recommended(kind, page.name)]:
@@ -189,7 +189,7 @@ def _picture(page: Page) -> str:
 
 def _inline(text: str, link: Any, formulas: bool = True) -> str:
     """Return a paragraph as reStructuredText, with links to the works that it cites."""
-    found, end = [], 0
+    parts, end = [], 0
     for work in _WORK.finditer(text):
         begin, title, number = work.start(), work.group(), _WORKS.get(work.group(), work.group())
         _cited.add(title)
@@ -198,9 +198,9 @@ def _inline(text: str, link: Any, formulas: bool = True) -> str:
             title = text[begin : text.index('"', begin)]
         identifier = number.removeprefix("arXiv")[1:]
         url = f"https://arxiv.org/abs/{identifier}" if number[:5] == "arXiv" else f"https://doi.org/{number}"
-        found += [notation.inline(text[end:begin], link, formulas), notation.link(title, url)]
+        parts += [notation.inline(text[end:begin], link, formulas), notation.link(title, url)]
         end = begin + len(title)
-    return "".join([*found, notation.inline(text[end:], link, formulas)])
+    return "".join([*parts, notation.inline(text[end:], link, formulas)])
 
 
 def _paragraphs(text: str, link: Any) -> Iterator[str]:
@@ -297,12 +297,12 @@ def _python() -> str:
 
 def _packages() -> Iterator[str]:
     """Yield the packages of components with their classes, which lead to the pages of the components."""
-    found: dict[str, list[str]] = {}
+    by_package: dict[str, list[str]] = {}
     for kind in kinds():
         for name in names(kind):
             package, component = _public_import(kind, name)
-            found.setdefault(package, []).append(f":ref:`{component} <{kind}-{name}>`")
-    for package, components in sorted(found.items()):
+            by_package.setdefault(package, []).append(f":ref:`{component} <{kind}-{name}>`")
+    for package, components in sorted(by_package.items()):
         yield _entry(f":code:`{package}`", ", ".join(sorted(components, key=str.lower)))
 
 

@@ -215,9 +215,9 @@ STUDY = Published(
     "Douillard et al., DiLoCo: distributed low-communication training of language models, 2023",
     "perplexity of a character on test rows, mean over honest ranks, and megabytes that a rank sends",
     [
-        Figure(table, row, column, "", _settings(*found), column)
+        Figure(table, row, column, "", _settings(*given), column)
         for table, methods in ((f"{STEPS} steps", METHODS), (f"{LONG:,} falling steps", LONGER))
-        for row, found in methods.items()
+        for row, given in methods.items()
         for column in ("perplexity", "megabytes")
     ],
     _run,
