@@ -39,7 +39,8 @@ class File(Data):
     Names of tasks are text, 001 is not 1, and 2 comes before 10. In messages rows count from 1 below the header.
     Arrays are x or X (m, p), y (m,) and task (m,) in a .npz file; cell arrays X and Y in a .mat file; a group for each
     task in a .h5 or .hdf5 file; a user for each task in the .json of LEAF. Pickled objects are not loaded. Sparse rows
-    are .svm or .libsvm, ``target qid:task feature:value ..``.
+    are .svm or .libsvm, ``target qid:task feature:value ..``. A folder of Parquet files may be partitioned by task, as
+    in clinic=a/. HDF5 groups called train, valid and test, and LEAF's folders train and test, divide the rows.
 
     Several targets, target=y1+y2 or an array y (m, k), are several tasks over the same rows; a row without one of them
     is left out of that task alone.

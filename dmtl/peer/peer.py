@@ -271,7 +271,8 @@ class Peer:
         Parameters
         ----------
         optimizer : torch.optim.Optimizer
-            The optimiser. It may be a subclass, be wrapped by Accelerate, Lightning or Opacus, or have a compiled step.
+            The optimiser. It may be a subclass, be wrapped by Accelerate, Lightning or Opacus, or have a step that is
+            compiled without ``fullgraph=True``.
         every : int, optional
             Steps between two exchanges. The default is 1 for the average, the setting ``steps`` of a local-step method,
             and 10 for a multi-task method.

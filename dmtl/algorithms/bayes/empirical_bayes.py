@@ -94,9 +94,10 @@ class EmpiricalBayes(Algorithm[State]):
     and the local baseline of l2=auto, by their evidence. That is its model. The posterior means of log a, log beta and
     kappa are its votes, which ranks gossip by a clipped mean around the median, in the first 60 rounds.
 
-    For 'least-squares', 'logistic', 'softmax' and 'poisson' with up to 4,000 features; their l2 and batch have no
-    effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds, whatever ranks
-    send. It does not estimate the effect of a column that is constant within each task; 'mixed-model' does.
+    For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial' with up to 4,000 features; their l2
+    and batch have no effect. For classes and counts the likelihood is expanded at the last model. It takes 60 rounds,
+    whatever ranks send. It does not estimate the effect of a column that is constant within each task; 'mixed-model'
+    does.
 
     Byzantine ranks: one of k neighbours has at most 1 / k of the force above, and in each of the twelve stages a
     false vote moves the mean of the votes by at most 0.3 / (k + 1) beyond the honest ones of that stage.
