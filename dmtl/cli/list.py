@@ -53,7 +53,8 @@ def print_list(kind: str | None, as_json: bool, everything: bool = False) -> Non
         if each == METHOD:
             _print_methods(with_options=bool(kind))
         else:
-            print_table(each, [(page.name, page.summary) for page in _read_pages(each)])
+            title = "task, the kind that --loss takes" if each == "task" else each
+            print_table(title, [(page.name, page.summary) for page in _read_pages(each)])
 
 
 def _print_overview() -> None:
