@@ -152,7 +152,8 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
         self.tasks_ = np.array(self.network_.tasks)
         self.n_iter_ = outcome.round
         self.history_ = dict(outcome.history)
-        self.notes_ = (*plan.pool.notes, *plan.notes)
+        # Plain strings, so that a pickle does not name the private class of texts with advice.
+        self.notes_ = tuple(map(str, (*plan.pool.notes, *plan.notes)))
         is_default = self.algorithm is _DEFAULT_ALGORITHM and "algorithm" not in gathered(self.settings or {})
         if is_default and plan.several_tasks:
             warn([_DEFAULT_WARNING])
