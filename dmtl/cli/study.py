@@ -277,10 +277,8 @@ def _settings(study: Study, chosen: Mapping[str, Any]) -> dict[str, Any]:
         for key in ("attack", "byzantine", "poison"):
             given.pop(key, None)
     method, _, screen = str(given.get("algorithm", "")).rpartition("/")
-    if method and re.split("[:+]", screen)[0] in {
-        *BUILTIN["screen"],
-        *BUILTIN["pre-screen"],
-    }:  # Otherwise it is a path.
+    is_screen = re.split("[:+]", screen)[0] in {*BUILTIN["screen"], *BUILTIN["pre-screen"]}
+    if method and is_screen:  # Otherwise the slash belongs to a path.
         if "screen" in given:
             raise ConfigError(f"the algorithm {given['algorithm']!r} names its screen. Leave out the setting 'screen'.")
         given |= {"algorithm": method, "screen": screen}

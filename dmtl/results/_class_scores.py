@@ -66,7 +66,9 @@ def score_classes(probabilities: Mat, labels: NDArray[Any], weights: Vec | None 
     likelihoods = np.maximum(probabilities[rows, labels], np.finfo(np.float64).tiny)
 
     present = np.unique(labels[weights > 0]).tolist()
-    compared = [] if len(present) < 2 else [1] if binary else present
+    compared = [1] if binary else present
+    if len(present) < 2:  # No class can be told from another.
+        compared = []
     areas = [_area_under_curve(probabilities[:, label], labels == label, weights) for label in compared]
 
     chosen = np.ones_like(labels) if binary else probabilities.argmax(axis=1)

@@ -56,6 +56,17 @@ class _Tally(NamedTuple):
     reasons: Counter[str]
 
 
+class _Logs(NamedTuple):
+    """What the events in a folder say, by rank."""
+
+    starts: dict[int, _Event]
+    tallies: dict[int, _Tally]
+    """How the honest ranks have judged the messages of each rank."""
+    finished: set[int]
+    is_evaluated: bool
+    """Whether an honest rank has logged a round."""
+
+
 def read_screen(config: Mapping[str, Any], start: Mapping[str, Any]) -> str:
     """Return the names of the screens that have run, from the settings and the first event of a rank."""
     names = "+".join(spec["name"] for spec in config.get("screen", []))
@@ -72,26 +83,7 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
         return None
     method = config.get("algorithm", {}).get("name", "")
     weighs_summaries = method == "mixed-model"  # Only its last fit counts, and not its messages.
-    starts: dict[int, _Event] = {}
-    tallies: dict[int, _Tally] = defaultdict(lambda: _Tally([], Counter()))
-    finished = set()
-    is_evaluated = False
-    for rank, log in append_continuations(folder, list_ranks(folder)).items():
-        events = list(_decode(log.lines))
-        if not (start := next((event for event in reversed(events) if event.event == "start"), None)):
-            continue
-        starts[rank] = start
-        if any(event.event == "end" for event in events):
-            finished.add(rank)
-        evaluations = list({event.round: event for event in events if event.event == "round" and event.round}.values())
-        for event in [] if start.byzantine else evaluations[-1:] if weighs_summaries else evaluations:
-            is_evaluated = True
-            statuses = event.status if event.status and not weighs_summaries else ("",) * len(start.sources)
-            for source, trust, status in zip(start.sources, event.trust or (), statuses, strict=False):
-                reason = status.partition(": ")[2]
-                if trust is not None and reason != "absent":
-                    tallies[source].weights.append(0.0 if reason == "invalid" else trust)
-                    tallies[source].reasons[reason] += 1
+    starts, tallies, finished, is_evaluated = _read_logs(folder, weighs_summaries)
     attackers = [start for start in starts.values() if start.byzantine]
     if not attackers:
         return None
@@ -105,7 +97,8 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
     for rank, start in starts.items():
         task = tasks.get(start.label)
         weights, reasons = tallies[rank]
-        weight = fmean(weights) if weights else task.weight if task and not start.powerless else None
+        summary_weight = task.weight if task and not start.powerless else None
+        weight = fmean(weights) if weights else summary_weight
         reason = start.powerless or (task.reason if task else "") or _explain(weight, reasons, weighs_summaries)
         if start.cut_off:
             reason = "cut off: it reaches the largest group only through Byzantine ranks"
@@ -118,6 +111,32 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
     if cut_off := sum(start.cut_off for start in starts.values()):
         sentence += f"; the Byzantine ranks cut off {cut_off:,} of the honest ones"
     return Defence(screen, verdict, visible(sentence), tuple(ranks))
+
+
+def _read_logs(folder: Path, weighs_summaries: bool) -> _Logs:
+    starts = {}
+    tallies: dict[int, _Tally] = defaultdict(lambda: _Tally([], Counter()))
+    finished = set()
+    is_evaluated = False
+    for rank, log in append_continuations(folder, list_ranks(folder)).items():
+        events = list(_decode(log.lines))
+        if not (start := next((event for event in reversed(events) if event.event == "start"), None)):
+            continue
+        starts[rank] = start
+        if any(event.event == "end" for event in events):
+            finished.add(rank)
+        if start.byzantine:
+            continue
+        evaluations = list({event.round: event for event in events if event.event == "round" and event.round}.values())
+        for event in evaluations[-1:] if weighs_summaries else evaluations:
+            is_evaluated = True
+            statuses = event.status if event.status and not weighs_summaries else ("",) * len(start.sources)
+            for source, trust, status in zip(start.sources, event.trust or (), statuses, strict=False):
+                reason = status.partition(": ")[2]
+                if trust is not None and reason != "absent":
+                    tallies[source].weights.append(0.0 if reason == "invalid" else trust)
+                    tallies[source].reasons[reason] += 1
+    return _Logs(starts, tallies, finished, is_evaluated)
 
 
 def _decode(lines: Sequence[bytes]) -> Iterator[_Event]:

@@ -100,7 +100,9 @@ def _describe_terms(summary: FitSummary) -> Iterator[str]:
 
 
 def _format_p_value(p: float | None) -> str:
-    return "-" if p is None else "<0.0001" if p < 0.0001 else f"{p:.4f}"
+    if p is None:
+        return "-"
+    return "<0.0001" if p < 0.0001 else f"{p:.4f}"
 
 
 def _describe_certified(summary: FitSummary) -> Iterator[str]:

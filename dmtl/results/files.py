@@ -145,7 +145,9 @@ def read_settings(folder: Path) -> dict[str, Any]:
 
 def _is_flat(value: Any, depth: int) -> bool:
     """Return whether at most ``depth`` tables and lists are inside each other."""
-    parts = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    if not isinstance(value, dict | list):
+        return True
+    parts = value.values() if isinstance(value, dict) else value
     return not parts or (depth > 0 and all(_is_flat(part, depth - 1) for part in parts))
 
 

@@ -69,30 +69,28 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
     notes = list[str]()
     tasks = None
     table = None
+    how = reading_for(facts, Reading())
     if hasattr(x, "columns"):
         frame = to_pandas(x)
         x, names, notes = frame_rows(facts, frame)
-        how = reading_for(facts, Reading())
         if known_tasks and not task and names is not None:
             exact = how.is_exact(how.task)
             tasks = rows_by_task(names if exact else respell_tasks(known_tasks, names))
         elif known_tasks and not task and how.task in frame.columns:
-            names_in(
-                frame_table("the frame", frame[[how.task]], how), how.task
-            )  # It raises an error for the row without a task.
-        table = (
-            frame_table("the frame", frame, how) if how.exposure or (facts.schema and facts.schema.formula) else None
-        )
+            # This raises the error for the row that has no task.
+            names_in(frame_table("the frame", frame[[how.task]], how), how.task)
+        if how.exposure or (facts.schema and facts.schema.formula):
+            table = frame_table("the frame", frame, how)
     try:
         rows: Any = compressed(x).astype(np.float64) if hasattr(x, "tocsr") else np.asarray(x, np.float64)
     except (TypeError, ValueError) as error:
         raise ConfigError(f"the rows are no numbers: {error}. Give text as columns of a data frame.") from None
     if rows.ndim != 2 or rows.shape[1] != facts.columns:
         raise ConfigError(f"the rows have shape {rows.shape}. Give (m, {facts.columns}), a column a feature.")
-    exposure = exposure_of(table, reading_for(facts, Reading()), rows.shape[0], notes)
+    exposure = exposure_of(table, how, rows.shape[0], notes)
     tasks = {task: np.arange(rows.shape[0])} if tasks is None else tasks
     new_rows = NewRows(rows, tasks, exposure, lambda row: f"row {row + 1}", notes)
-    return with_offset(facts, new_rows, [] if table is None else [table], reading_for(facts, Reading()))
+    return with_offset(facts, new_rows, [] if table is None else [table], how)
 
 
 def with_offset(facts: Facts, rows: NewRows, tables: Sequence[Table], how: Reading) -> NewRows:

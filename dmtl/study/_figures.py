@@ -196,7 +196,8 @@ def _add_legend(figure: Figure, title: str) -> None:
 def _draw_places(table: Table, width: float) -> Figure:
     """Draw the mean places over data sets; a bar joins those whose difference may be chance."""
     ranking = places(table)
-    names, means = list(ranking.mean), list(ranking.mean.values())
+    names = list(ranking.mean)
+    means = list(ranking.mean.values())
     groups = [
         (first, last)
         for first in range(len(means))

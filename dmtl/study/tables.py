@@ -116,7 +116,7 @@ def _plain(cell: Cell, sign: str = "+-") -> str:
 
 
 def _text(table: Table) -> str:
-    lines = _lines(table, lambda cell: _plain(cell) + "*" * cell.best, texts.visible)
+    lines = _lines(table, lambda cell: f"{_plain(cell)}*" if cell.best else _plain(cell), texts.visible)
     return f"{aligned(lines, len(table.layout.rows))}\n\n{fold_to_terminal(legend(table))}\n"
 
 

@@ -143,10 +143,15 @@ def _square(rows: Rows, separator: str) -> Mat | None:
     return np.array(_numbers(cells, separator), np.float64).reshape(len(rows), -1)
 
 
+def _sums_to_one(matrix: Mat) -> bool:
+    """Return whether all rows or all columns sum to 1, as nearly as weights with two decimals do."""
+    return any(np.allclose(matrix.sum(axis), 1, atol=0.02) for axis in (0, 1))
+
+
 def _is_no_list(matrix: Mat) -> bool:
     """Return whether numbers are a matrix of links, although lists of links may be as wide as they are long."""
     both_ways = np.array_equal(matrix != 0, matrix.T != 0)
-    mixing = (matrix >= 0).all() and any(np.allclose(matrix.sum(axis), 1, atol=0.02) for axis in (0, 1))
+    mixing = (matrix >= 0).all() and _sums_to_one(matrix)
     if len(matrix) > 3:
         return bool(both_ways or mixing or not matrix.diagonal().any() or np.isin(matrix, (0, 1)).all())
     hollow = np.array_equal(matrix, matrix.T) and not matrix.diagonal().any()
@@ -204,7 +209,7 @@ def _from_matrix(names: Sequence[str], matrix: Mat, directed: bool | None) -> An
         )
     weights = matrix if directed else np.where(linked & linked.T, matrix / 2 + matrix.T / 2, matrix + matrix.T)
     graph = nx.DiGraph() if directed else nx.Graph()
-    graph.graph["mixing"] = any(np.allclose(matrix.sum(axis), 1, atol=0.02) for axis in (0, 1)) and (matrix % 1).any()
+    graph.graph["mixing"] = _sums_to_one(matrix) and (matrix % 1).any()
     graph.add_nodes_from(names)
     graph.add_weighted_edges_from((names[i], names[j], weights[i, j].item()) for i, j in np.argwhere(linked).tolist())
     return graph
@@ -225,7 +230,7 @@ def _market(size: int, banner: str, rows: Rows, directed: bool | None) -> Any:
     for row in rows:
         if len(row) not in (2, 3) or not all(node in graph for node in row[:2]):
             raise ValueError(f"line {' '.join(row)!r} is not two nodes from 1 to {size} and optionally a weight")
-        for u, v in [row[:2], *[row[1::-1]] * ("symmetric" in banner)]:
+        for u, v in [row[:2], row[1::-1]] if "symmetric" in banner else [row[:2]]:
             if not graph.has_edge(u, v):
                 graph.add_edge(u, v, **({"weight": row[2]} if row[2:] else {}))
     return graph

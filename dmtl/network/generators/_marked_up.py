@@ -26,7 +26,8 @@ def from_gml(source: str, text: str, directed: bool | None) -> Any:
     for key in tokens:
         value = "" if key == "]" else next(tokens, "")
         if key == "]" or key in _GML_USED:
-            kept.append(f"{key} {' '.join(value.splitlines())}{' multigraph 1' * (key == 'graph')}")
+            entry = f"{key} {' '.join(value.splitlines())}"
+            kept.append(f"{entry} multigraph 1" if key == "graph" else entry)
             continue
         depth = int(value == "[")
         while depth and (token := next(tokens, "")):

@@ -54,7 +54,8 @@ def upgrade_state(stored: Arrays, start: Callable[[Vec | None], Arrays], plan: P
     ``start`` returns the node's state before round 0, at a given model or at its own. What cannot be converted stays as
     it is, for the caller to refuse.
     """
-    number = checked(stored["format"].tolist(), "it") if "format" in stored else 2 if "origin.run" in stored else 1
+    unnumbered = 2 if "origin.run" in stored else 1
+    number = checked(stored["format"].tolist(), "it") if "format" in stored else unnumbered
     if number == FORMAT:
         is_shortened = "model.passes" in stored and "model.inference.ranks" not in stored
         return {**_select(start(None), ["model.inference.*"]), **stored} if is_shortened else stored

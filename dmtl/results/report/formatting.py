@@ -79,7 +79,8 @@ def number(value: float | None, sign: bool = False) -> str:
     elif not 1e-3 <= size < 1e5:
         form = ".0e"
     else:
-        form = ".3f" if size < 1 else ".2f" if size < 10 else ".1f" if size < 100 else ".0f"
+        decimals = sum(size < power for power in (1, 10, 100))
+        form = f".{decimals}f"
     return f"{value:+{form}}" if sign else f"{value:{form}}"
 
 

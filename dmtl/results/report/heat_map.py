@@ -56,10 +56,14 @@ def _rows(grid: Grid) -> tuple[list[str], Errors]:
     named = list(zip(grid.rows, grid.errors, strict=True))
     if _baseline(grid) is not None:
         named.append((BASELINE, grid.baseline))
-    values = [
-        [np.nan if value is None else value if isfinite(value) else np.inf for value in line] for _, line in named
-    ]
+    values = [[*map(_as_number, line)] for _, line in named]
     return [name for name, _ in named], np.array(values, dtype=np.float64)
+
+
+def _as_number(error: float | None) -> float:
+    if error is None:
+        return np.nan
+    return error if isfinite(error) else np.inf
 
 
 def _baseline(grid: Grid) -> Errors | None:

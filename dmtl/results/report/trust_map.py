@@ -85,13 +85,14 @@ def _draw_arrows(axes: Axes, run: Run, rank: RankRun, positions: Positions, look
     byzantine = rank.rank in run.byzantine
     for source, trust in zip(rank.sources, rank.trust.tolist(), strict=True):
         unjudged = np.isnan(trust)
+        width = 2.0 if source in run.byzantine else 0.9
         arrow = FancyArrowPatch(
             (positions[source][0], positions[source][1]),
             (positions[rank.rank][0], positions[rank.rank][1]),
             connectionstyle="arc3,rad=0.08",
             arrowstyle="-|>",
             mutation_scale=5 if many else 8,
-            linewidth=0.4 if many or byzantine else 2.0 if source in run.byzantine else 0.9,
+            linewidth=0.4 if many or byzantine else width,
             color=UNJUDGED if unjudged else colours.to_rgba(np.array([trust]))[0],
             shrinkA=size**0.5 / 2,
             shrinkB=size**0.5 / 2 + 1,

@@ -104,9 +104,11 @@ def parse_expression(text: str) -> tuple[Node, ...]:
 
 def walk(node: Node) -> Iterator[Node]:
     """Yield all nodes of a tree, each after its arguments."""
-    arguments = node.arguments if isinstance(node, Call) else [node.argument] if isinstance(node, Learner) else []
-    for argument in arguments:
-        yield from walk(argument)
+    if isinstance(node, Call):
+        for argument in node.arguments:
+            yield from walk(argument)
+    elif isinstance(node, Learner):
+        yield from walk(node.argument)
     yield node
 
 
