@@ -130,18 +130,16 @@ def read_regular(path: str | Path, most: int = LARGEST_TEXT) -> bytes:
         return file.read(most)
 
 
-def read_input(path: str | Path, most: int | None = None) -> str:
+def read_input(path: str | Path) -> str:
     """Return the text of settings that the user has named, which may be a pipe that a program is writing into.
 
-    Raises OSError for a folder and beyond ``most`` bytes, UnicodeDecodeError, or ConfigError beyond a limit.
+    Raises OSError for a folder, UnicodeDecodeError, or ConfigError beyond a limit.
     """
     handle = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)  # without a writer it is empty
     os.set_blocking(handle, True)
     with open(handle, "rb") as file:
         TEXT.check(path, os.fstat(handle).st_size)
-        content = file.read((TEXT.most if most is None else most) + 1)
-    if most is not None and len(content) > most:
-        raise OSError(f"it has more than {most} bytes")
+        content = file.read(TEXT.most + 1)
     TEXT.check(path, len(content))
     text = re.sub(r"(?m)^```\w*\s*$", "", decoded(content))  # as copied from a manual
     text = re.sub(r"(?m)^[^\n\"'=]*=?\s*", lambda key: key[0].replace("\xa0", " "), text)  # as from a web page

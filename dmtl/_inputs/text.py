@@ -7,7 +7,19 @@ import unicodedata
 from collections.abc import Sequence
 from typing import Any
 
-__all__ = ["align", "csv_cell", "folded", "latex", "markdown", "name_list", "name_order", "natural", "tidy", "visible"]
+__all__ = [
+    "align",
+    "csv_cell",
+    "folded",
+    "latex",
+    "list_some",
+    "markdown",
+    "name_list",
+    "name_order",
+    "natural",
+    "tidy",
+    "visible",
+]
 
 _CONTROL = re.compile("[\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 """what a terminal obeys, what reverses the direction of a line, and what cannot be encoded"""
@@ -31,6 +43,12 @@ def align(rows: Sequence[Sequence[str]], left: int | None = None) -> list[str]:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     pads = [str.ljust if left is None or column < left else str.rjust for column in range(len(widths))]
     return ["  ".join(pad(cell, width) for pad, cell, width in zip(pads, row, widths, strict=True)) for row in rows]
+
+
+def list_some(names: Sequence[object], most: int) -> str:
+    """Return the first ``most`` names for a sentence, and how many more there are."""
+    listed = ", ".join(map(str, names[:most]))
+    return f"{listed} and {len(names) - most:,} more" if len(names) > most else listed
 
 
 def visible(text: str) -> str:
@@ -75,7 +93,7 @@ def csv_cell(value: Any) -> Any:
     """Return a value for a CSV file: an apostrophe marks text that a spreadsheet would take for a formula."""
     if not isinstance(value, str):
         return value
-    return "'" * bool(_FORMULA.match(value)) + visible(value)
+    return f"'{visible(value)}" if _FORMULA.match(value) else visible(value)
 
 
 def latex(text: str) -> str:

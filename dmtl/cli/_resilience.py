@@ -9,8 +9,6 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-import networkx as nx
-
 from dmtl.cli._console import Line, format_ranks, plural
 from dmtl.core.types import Needs, Screen
 from dmtl.experiment._safeguard import BUILT_IN, name_defence
@@ -20,7 +18,6 @@ from dmtl.network.topology import Topology
 __all__ = [
     "Stand",
     "capacity_anywhere",
-    "components",
     "screen_lines",
     "stands",
     "verdict",
@@ -85,12 +82,6 @@ def capacity_anywhere(topology: Topology, screen: Screen) -> int | None:
         if capacity < neighbours:  # Otherwise all neighbours of this rank may be Byzantine.
             capacities.append(capacity)
     return min(capacities, default=None)
-
-
-def components(graph: nx.Graph | nx.DiGraph) -> list[list[int]]:
-    """Return the (strongly) connected components of a graph as sorted ranks, the largest first."""
-    find = nx.strongly_connected_components if graph.is_directed() else nx.connected_components
-    return sorted((sorted(part) for part in find(graph)), key=lambda part: (-len(part), part))
 
 
 def screen_lines(plan: Plan) -> list[Line]:

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 import numpy as np
 
+from dmtl._inputs.text import list_some
 from dmtl.cli._conditions import condition_lines
 from dmtl.cli._console import Line, json_of, print_json, print_sections
 from dmtl.cli._costs import Share, host_lines, measure, memory_lines, share_lines, start_lines, traffic_lines
@@ -141,8 +142,7 @@ def _data_lines(plan: Plan, shares: Sequence[Share]) -> list[Line]:
     """Report how the data were understood: features, target, and the task on each node."""
     pool = plan.pool
     names = pool.features
-    shown = ", ".join(names[:MOST_NAMES]) + (f" and {len(names) - MOST_NAMES} more" if len(names) > MOST_NAMES else "")
-    lines = [Line("features", list(names), shown)] if names else []
+    lines = [Line("features", list(names), list_some(names, MOST_NAMES))] if names else []
     if pool.notes:
         lines.append(Line("understood_as", list(pool.notes), "\n".join(pool.notes)))
     tasks = [_task_text(plan, rank, share) for rank, share in enumerate(shares)]

@@ -105,7 +105,7 @@ def _say_closing_lines(closing: Closing, warnings: list[str], has_folder: bool, 
     ending = Ending()
     if has_folder and not quiet:
         ending = read_ending(folder, closing.ranks, closing.byzantine, closing.last_third, closing.judged)
-    for line in ending._replace(sites=tuple(warnings)).lines(None):
+    for line in ending._replace(sites=tuple(warnings)).lines():
         say(*line)
     if has_folder:
         say_findings(folder, read_model_summary(folder, closing.method), quiet)

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from dmtl.cli._console import Line, format_range, format_ranks, json_of, print_json, print_sections
-from dmtl.cli._resilience import components
 from dmtl.experiment.specs import make, parse, weighted
+from dmtl.network._cuts import find_parts
 from dmtl.network.spectrum import DENSE
 from dmtl.network.topology import Facts, Topology, facts
 from dmtl.network.weights import suited
@@ -50,7 +50,7 @@ def _edge_weights(topology: Topology) -> list[Line]:
 def graph_lines(topology: Topology) -> list[Line]:
     """Return the properties of a graph and its weights."""
     known = facts(topology)
-    parts = components(topology.graph)
+    parts = find_parts(topology.mixing.links, ())
     degrees = {"least": known.least_degree, "mean": known.mean_degree, "greatest": known.greatest_degree}
     span = format_range(str(known.least_degree), str(known.greatest_degree))
     diameter = f"at least {known.diameter}" if known.ranks > DENSE else str(known.diameter)

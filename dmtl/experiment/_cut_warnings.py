@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+from dmtl._inputs.text import list_some
 from dmtl.algorithms.coupled.local import Local
 from dmtl.core.errors import ConfigError
 from dmtl.experiment._safeguard import BUILT_IN, name_defence
@@ -51,8 +52,7 @@ def warn_of_cuts(plan: Plan, is_fit: bool = False) -> list[str]:
 
 
 def _name(ranks: Sequence[int]) -> str:
-    more = f" and {len(ranks) - _MOST_NAMES:,} more" if len(ranks) > _MOST_NAMES else ""
-    return f"{'rank' if len(ranks) == 1 else 'ranks'} {', '.join(map(str, ranks[:_MOST_NAMES]))}{more}"
+    return f"{'rank' if len(ranks) == 1 else 'ranks'} {list_some(ranks, _MOST_NAMES)}"
 
 
 def _recommend_graph(plan: Plan, removed: Collection[int]) -> str:

@@ -11,7 +11,10 @@ from dmtl.attacks.silent import Silent
 from dmtl.core.types import Method
 from dmtl.experiment.stages.network import Byzantine
 
-__all__ = ["find_powerless", "warn_of_powerless"]
+__all__ = ["POWERLESS", "find_powerless", "warn_of_powerless"]
+
+POWERLESS = "the attack has no way to act"
+"""The beginning of the warning. Studies store it, and recognise such runs by it."""
 
 
 def find_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> dict[int, str]:
@@ -34,4 +37,4 @@ def warn_of_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> lis
     remedy = "'forge' or a dmtl.SummaryAttack" if isinstance(method, MixedModel) else "an attack on messages"
     unintended = {rank: faults for rank, faults in byzantine.items() if not isinstance(faults.attack, Silent)}
     reasons = dict.fromkeys(find_powerless(method, unintended).values())
-    return [f"the attack has no way to act: {reason}. To test the defence, use {remedy}." for reason in reasons]
+    return [f"{POWERLESS}: {reason}. To test the defence, use {remedy}." for reason in reasons]

@@ -8,6 +8,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.text import list_some
 from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Method, Vec
@@ -42,9 +43,7 @@ def warn_of_task_level_columns(
     if not columns:
         return []
     names = [repr(pool.features[column]) if pool.features else f"number {column}" for column in columns]
-    listed = ", ".join(names[:_MOST_NAMES])
-    if len(names) > _MOST_NAMES:
-        listed += f" and {len(names) - _MOST_NAMES} more"
+    listed = list_some(names, _MOST_NAMES)
     return [
         f"'empirical-bayes' leaves most of the effect of a column that is constant within each task in the intercepts, "
         f"so the coefficients of these are too small: {listed}. Use --algorithm mixed-model to estimate them."

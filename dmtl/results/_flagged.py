@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from pathlib import Path
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ResultsError
 from dmtl.results._summary import FitSummary, describe_cut_off, describe_overdispersion
 
@@ -45,5 +45,4 @@ def describe_flagged(summary: FitSummary | None) -> list[str]:
 def _describe_group(reason: str, names: Sequence[str]) -> str:
     if len(names) == 1:
         return visible(f"task {names[0]} does not fit the others: {reason}.")
-    more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
-    return visible(f"tasks {', '.join(names[:_MOST_NAMES])}{more} do not fit the others. For each, {reason}.")
+    return visible(f"tasks {list_some(names, _MOST_NAMES)} do not fit the others. For each, {reason}.")

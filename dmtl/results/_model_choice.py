@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.experiment.families import family_of
 from dmtl.experiment.saved_models import Model
@@ -39,8 +39,7 @@ def trains_one_model(method: str, private_layers: str) -> bool:
 
 def list_names(names: Iterable[str], most: int = 10) -> str:
     """Return the first names, and how many more there are."""
-    every = [*map(visible, names)]
-    return ", ".join(every[:most]) + (f" and {len(every) - most} more" if len(every) > most else "")
+    return visible(list_some([*names], most))
 
 
 class ModelChoice:

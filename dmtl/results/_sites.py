@@ -10,7 +10,7 @@ from typing import Any
 
 import msgspec
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ResultsError
 from dmtl.formats.host_files import last_run
 from dmtl.results.checkpoints import loss_marker
@@ -173,11 +173,10 @@ def describe_deaths(rounds: Mapping[int, int], went_on: bool, sites: Mapping[int
 def name_sites(ranks: Sequence[int], sites: Mapping[int, Site]) -> str:
     """Return "rank 2 ('west')" or "ranks 0, 1"; a label that is only the number of its rank is left out."""
     names = []
-    for rank in ranks[:MOST_NAMES]:
+    for rank in ranks:
         label = visible(sites[rank].label[:80]) if rank in sites else ""
         names.append(f"{rank} ('{label}')" if label not in ("", str(rank), f"rank {rank}") else str(rank))
-    more = f" and {len(ranks) - MOST_NAMES} more" if len(ranks) > MOST_NAMES else ""
-    return f"{'rank' if len(ranks) == 1 else 'ranks'} {', '.join(names)}{more}"
+    return f"{'rank' if len(ranks) == 1 else 'ranks'} {list_some(names, MOST_NAMES)}"
 
 
 def _describe_edges(gaps: Mapping[int, list[Gap]], isolated: set[int], sites: Mapping[int, Site]) -> Iterator[str]:

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import list_some, visible
 from dmtl.results._class_scores import ClassScores
 
 __all__ = [
@@ -263,9 +263,8 @@ def describe_overdispersion(summary: FitSummary | None) -> list[str]:
     ]
 
 
-def describe_cut_off(tasks: Sequence[TaskSummary], most_names: int = 6) -> list[str]:
+def describe_cut_off(tasks: Sequence[TaskSummary]) -> list[str]:
     """Return a sentence on the honest tasks whose summaries never reached the largest group, if there are any."""
     names = [repr(task.name) for task in tasks if task.cut_off]
-    more = f" and {len(names) - most_names} more" if len(names) > most_names else ""
-    who = f"task {names[0]} was" if len(names) == 1 else f"tasks {', '.join(names[:most_names])}{more} were"
+    who = f"task {names[0]} was" if len(names) == 1 else f"tasks {list_some(names, 6)} were"
     return [visible(f"{who} cut off from the largest group, on which the population figures rest.")] if names else []

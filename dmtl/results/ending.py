@@ -56,11 +56,10 @@ class Ending(NamedTuple):
     sites: tuple[str, ...] = ()
     """warnings on sites that were cut off, or could not write their models"""
 
-    def lines(self, folder: Path | None) -> list[tuple[str, bool]]:
+    def lines(self) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each with whether it is a warning."""
         warnings = [(text, True) for text in (self.risen or self.unconverged, *self.sites)]
-        lines = [(self.error, False), *warnings, (folder and describe_folder(folder), False)]
-        return [(text, warning) for text, warning in lines if text]
+        return [(text, warning) for text, warning in [(self.error, False), *warnings] if text]
 
 
 def describe_folder(folder: Path) -> str:

@@ -332,7 +332,7 @@ class Runner:
             ending = judge_losses(settings, self._first_losses, self._earlier_losses, self._last_losses, whole)
         else:
             ending = Ending()
-        for text, warning in ending.lines(None):
+        for text, warning in ending.lines():
             self.tell(text, warning)
         return outcome._replace(warnings=tuple(self.warnings), unconverged=outcome.unconverged or ending.unconverged)
 

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from dmtl.study._results import Result
-from dmtl.study.statistics import LEVEL, Row, Table, find_sign
+from dmtl.study.statistics import Row, Table, find_sign, pass_holm
 
 __all__ = ["FIRST_FORMAT_WITH_T_TESTS", "restore_former_stars"]
 
@@ -39,6 +39,5 @@ def restore_former_stars(table: Table, results: Sequence[Result]) -> Table:
         for rival in rivals:
             differences = [error - errors[best][pair] for pair, error in errors[rival].items() if pair in errors[best]]
             chances.append(wilcoxon(differences, alternative="greater").pvalue if any(differences) else 1.0)
-        corrected = np.sort(chances) * np.arange(len(chances), 0, -1)
-        cells[best] = cells[best]._replace(best=bool(corrected.max() < 1 - LEVEL))
+        cells[best] = cells[best]._replace(best=pass_holm(chances))
     return table._replace(cells=cells, has_former_stars=True)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from dmtl.core.errors import ResultsError
+from dmtl.experiment._powerless import POWERLESS
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
 from dmtl.results.folder import replacing, writing
@@ -81,7 +82,7 @@ class Grid(NamedTuple):
                 settings = {name: values[name] for name in self.over}
                 share = 1 - len(honest) / len(run.rows) if honest else 0.0
                 same_ranks = {rank: alone[rank] for rank in honest or alone if rank in alone}
-                powerless = any(warning.startswith("the attack has no way to act") for warning in run.warnings)
+                powerless = any(warning.startswith(POWERLESS) for warning in run.warnings)
                 results.append(Result(settings, values["seed"], honest, same_ranks, share, powerless))
         return results
 

@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import numpy as np
-from numpy.typing import NDArray
+from numpy.typing import ArrayLike, NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.results.report.metrics import METRICS
@@ -31,6 +31,7 @@ __all__ = [
     "interval",
     "measured",
     "paired_ratio",
+    "pass_holm",
     "places",
     "summarise",
 ]
@@ -131,7 +132,9 @@ def summarise(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
             "the table would be empty: no run with these settings has results. 'dmtl study' says which runs it left "
             "out, and computes the missing ones; --where and --against may also ask for too much."
         )
-    samples, cells, partial = {}, {}, False
+    samples = {}
+    cells = {}
+    partial = False
     groups = defaultdict[tuple[Row, str], list[tuple[Row, str]]](list)
     for (row, column), by_value in candidates.items():
         groups[layout.group_of(row), column].append((row, column))
@@ -261,7 +264,9 @@ def _measure(
 
     # A diverged run does not know its honest ranks, so the reference of a later run has to replace its own.
     for result in sorted(chosen, key=lambda result: bool(result.ranks)):
-        settings, seed, ranks = result.settings, result.seed, result.ranks
+        settings = result.settings
+        seed = result.seed
+        ranks = result.ranks
         if not layout.against:
             yield settings, seed, average(ranks, ranks) if ranks else worst
             if result.alone and "algorithm" in layout.rows:
@@ -311,5 +316,10 @@ def _find_best(seeds: Mapping[tuple[Row, str], Sequence[float]], metric: str) ->
     with np.errstate(divide="ignore"):  # A difference may be the same on every seed.
         chances = t.sf(differences.mean(axis=1) * np.sqrt(count) / differences.std(axis=1, ddof=1), count - 1)
     # The tests are two-sided, because the data have chosen which cell is the best.
-    corrected = 2 * np.sort(chances) * np.arange(len(chances), 0, -1)
-    return best if corrected.max() < 1 - LEVEL else None
+    return best if pass_holm(2 * chances) else None
+
+
+def pass_holm(chances: ArrayLike) -> bool:
+    """Return whether all these p-values are significant after Holm's correction."""
+    ascending = np.sort(chances)
+    return bool((ascending * np.arange(len(ascending), 0, -1)).max() < 1 - LEVEL)

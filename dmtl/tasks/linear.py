@@ -19,7 +19,7 @@ from dmtl.data.sparse import dense, gram, is_sparse, row_norms
 from dmtl.tasks._classes import labels
 from dmtl.tasks.rows import Part, RidgeTask, Targets, average_rows, batch_rows, draw, select_rows
 
-__all__ = ["LinearTask", "SingleScore", "second_moment", "sign_error", "signs", "top_eigenvalue", "two_classes"]
+__all__ = ["LinearTask", "SingleScore", "second_moment", "signs", "top_eigenvalue", "two_classes"]
 
 LARGE = 500
 """rows and columns of a sparse table above which its spectrum is found by iteration"""
@@ -169,11 +169,6 @@ def two_classes(share: Vec) -> Mat:
 def signs(y: Vec) -> Targets:
     """Return labels 0 and 1 (m,) as -1 and +1."""
     return 2 * labels(y, 2) - 1
-
-
-def sign_error(z: Vec, y: Targets) -> float:
-    """Return the share of the scores ``z`` (m,) with another sign than ``y``; a score of 0 stands for the class -1."""
-    return number(np.mean((z > 0) != (y > 0)))
 
 
 def scale_rows(part: Part) -> Mat:

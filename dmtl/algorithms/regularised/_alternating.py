@@ -12,7 +12,7 @@ from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.consensus.exact import Averaging
 from dmtl.algorithms.penalties.intercepts import penalised
 from dmtl.algorithms.penalties.penalty import columns
-from dmtl.algorithms.regularised._pulled import has_hessian, minimise_pulled_loss
+from dmtl.algorithms.regularised._pulled import has_hessian, is_solvable, minimise_pulled_loss
 from dmtl.algorithms.regularised._replicated import Replicated, State
 from dmtl.core._batched.values import each, number
 from dmtl.core.task import Proximable
@@ -67,7 +67,7 @@ class Alternating(Replicated, Accelerated[State]):
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, q + 2), for a summary and the squared norms of y and w."""
         length = Replicated.message_shape(self, task)[1]
-        if _is_solvable(task):
+        if is_solvable(task):
             length += _NORMS - 1  # The norms replace the one number of FISTA's restart criterion.
         return 1, length
 
@@ -91,7 +91,7 @@ class Alternating(Replicated, Accelerated[State]):
 
     def trial(self, task: Task, warm: bool) -> int:
         """Return the rounds after which a setting can be judged, or 0 if FISTA has to converge first."""
-        if not _is_solvable(task):
+        if not is_solvable(task):
             return 0
         rounds_per_step = max(len(self.info.roots), 1)
         if warm:
@@ -105,7 +105,7 @@ class Alternating(Replicated, Accelerated[State]):
 
     def _prepare_state(self, state: State, task: Task) -> State:
         """Mark the state as one of ADMM if the task allows it; rho gets its value with the first sum."""
-        return state._replace(rho=0.0) if _is_solvable(task) else state
+        return state._replace(rho=0.0) if is_solvable(task) else state
 
     def _begin_first_sum(self, state: State, task: Task, view: View) -> State:
         if state.rho is None:
@@ -150,11 +150,6 @@ class Alternating(Replicated, Accelerated[State]):
         """Return (D,) which entries of a column the penalty sees."""
         free_intercepts = 0 if self.penalty.on_intercepts else task.intercepts
         return penalised(self.penalty.copies * task.dim, self.penalty.copies, free_intercepts)
-
-
-def _is_solvable(task: Task) -> bool:
-    """Return whether the task can minimise its loss plus a quadratic pull."""
-    return has_hessian(task) or isinstance(task, Proximable)
 
 
 def _adapt_rho(rho: float, y_squared: float, w_squared: float, steps: float, smoothness: float) -> float:

@@ -21,7 +21,7 @@ import numpy as np
 
 from dmtl.algorithms.penalties.intercepts import free, penalised
 from dmtl.algorithms.penalties.penalty import Penalty
-from dmtl.algorithms.regularised._pulled import has_hessian, minimise_pulled_loss
+from dmtl.algorithms.regularised._pulled import has_hessian, is_solvable, minimise_pulled_loss
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
@@ -103,7 +103,7 @@ class Asynchronous(Algorithm[State]):
 def _choose_rho(task: Task, solutions: Mat, slopes: Mat, smoothness: float) -> float:
     """Return the inverse step size, from Z' and Y' (T, d) and the largest Lipschitz constant that is known."""
     smoothness = max(smoothness, _TINY)
-    if not (has_hessian(task) or isinstance(task, Proximable)):
+    if not is_solvable(task):
         return smoothness
     coupled = penalised(task.dim, 1, task.intercepts)
     ratio = float(np.linalg.norm(slopes[:, coupled])) / max(float(np.linalg.norm(solutions[:, coupled])), _TINY)

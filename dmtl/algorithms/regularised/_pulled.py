@@ -11,10 +11,10 @@ from typing import cast
 import numpy as np
 
 from dmtl.core._batched.values import number
-from dmtl.core.task import Curved
+from dmtl.core.task import Curved, Proximable
 from dmtl.core.types import Mat, Task, Vec
 
-__all__ = ["ROUNDING", "has_hessian", "minimise_pulled_loss", "pulled_hessian", "pulled_loss"]
+__all__ = ["ROUNDING", "has_hessian", "is_solvable", "minimise_pulled_loss", "pulled_hessian", "pulled_loss"]
 
 LARGEST = 300
 """most parameters of a task whose Hessian is formed and solved"""
@@ -32,6 +32,11 @@ _TINY = 1e-100
 def has_hessian(task: Task) -> bool:
     """Return whether the task knows its Hessian, and that is small enough to be solved in every step."""
     return isinstance(task, Curved) and task.dim <= LARGEST
+
+
+def is_solvable(task: Task) -> bool:
+    """Return whether the task can minimise its loss plus a quadratic pull."""
+    return has_hessian(task) or isinstance(task, Proximable)
 
 
 def pulled_loss(task: Task, w: Vec, centre: Vec, pull: Vec) -> float:

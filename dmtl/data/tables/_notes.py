@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import NUMBERS, kind_of
+from dmtl._inputs.text import list_some
 from dmtl.data.tables._categories import CODES
 from dmtl.data.tables.columns import Seen
 from dmtl.data.tables.schema import Schema
@@ -16,9 +17,7 @@ __all__ = ["describe_schema", "list_names"]
 
 def list_names(names: Iterable[str], most: int = 10) -> str:
     """Return the first of some names for a message, and how many more there are."""
-    names = list(names)
-    listed = ", ".join(map(shown, names[:most]))
-    return f"{listed} and {len(names) - most} more" if len(names) > most else listed
+    return list_some([*map(shown, names)], most)
 
 
 def describe_schema(schema: Schema, counts: Mapping[str, Seen], empty: Sequence[str], how: Reading) -> Iterator[str]:

@@ -10,6 +10,7 @@ from types import MappingProxyType
 import numpy as np
 
 from dmtl._inputs.advice import advise
+from dmtl._inputs.text import list_some
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables._hdf5 import read_hdf5
 from dmtl.data.tables._parquet import concatenate_tables, is_partitioned, read_parquet, read_partitioned
@@ -125,9 +126,7 @@ def files_of(path: Path, how: Reading) -> tuple[dict[str, Path], list[str]]:
     files = {how.rules.clean(name): file for name, file in named}
     if len(files) < len(named):
         raise ConfigError(f"folder {str(path)!r} has two files that differ only in the suffix. Remove one.")
-    listed = ", ".join(repr(file.name) for file in ignored[:5])
-    if len(ignored) > 5:
-        listed += f" and {len(ignored) - 5} more"
+    listed = list_some([repr(file.name) for file in ignored], 5)
     return files, [f"other files of {str(path)!r} are not read: {listed}"] if ignored else []
 
 

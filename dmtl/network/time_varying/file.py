@@ -13,6 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.files import TEXT, read_text
+from dmtl._inputs.text import list_some
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask, TimeVarying
 
@@ -88,7 +89,7 @@ class File(TimeVarying):
             bad = [f"{number} ({u}-{v})" for number, (u, v) in zip(line.tolist(), link.tolist(), strict=True)]
             unit = "rounds" if self.path.endswith(".json") else "lines"
             raise ConfigError(
-                f"'file:{self.path}' names links that the base graph lacks, in {unit} {_some(bad)}. "
+                f"'file:{self.path}' names links that the base graph lacks, in {unit} {list_some(bad, 8)}. "
                 f"Add them to the topology or remove them from the file."
             )
 
@@ -112,7 +113,9 @@ def _text(text: str, path: str) -> Parsed:
         else:
             by_round[round] = number, links
     if bad:
-        raise ConfigError(f"'file:{path}' has bad lines: {_some(bad)}. A line is ROUND: u-v u-v ..., each round once.")
+        raise ConfigError(
+            f"'file:{path}' has bad lines: {list_some(bad, 8)}. A line is ROUND: u-v u-v ..., each round once."
+        )
     return by_round
 
 
@@ -140,7 +143,3 @@ def _json(text: str, path: str) -> Parsed:
         reason = str(error).replace("`", "")
         raise ConfigError(f"'file:{path}': {reason}. A schedule is a list of lists of links [u, v].") from None
     return {round: (round, links) for round, links in enumerate(rounds)}
-
-
-def _some(locations: list[str], most: int = 8) -> str:
-    return ", ".join(locations[:most]) + (f" and {len(locations) - most} more" if len(locations) > most else "")

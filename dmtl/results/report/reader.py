@@ -11,7 +11,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.text import visible
+from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ResultsError
 from dmtl.core.types import Vec
 from dmtl.formats.host_files import Place, members
@@ -193,10 +193,7 @@ def _warn_of_incomplete(
 
 def _name_ranks(ranks: list[int]) -> str:
     """Return ranks for a sentence, at most eight of them by number."""
-    if len(ranks) == 1:
-        return f"rank {ranks[0]}"
-    more = f" and {len(ranks) - 8} more" if len(ranks) > 8 else ""
-    return f"ranks {', '.join(map(str, ranks[:8]))}{more}"
+    return f"{'rank' if len(ranks) == 1 else 'ranks'} {list_some(ranks, 8)}"
 
 
 def _read_rank(state: Place | None, size: int, rank: int, log: Log, warnings: list[str]) -> RankRun | None:
