@@ -30,6 +30,7 @@ METRICS = {"loss": "loss", "next_loss": "loss on the next row", "distance": "squ
 
 def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
     """Return means over honest sensors: losses of the combined model in the last rounds, and the final error."""
+    attackers = given["byzantine"]
     settings = {
         "data": {"name": "localisation", "rows": ROUNDS},
         "task": "bearing",
@@ -37,7 +38,7 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
         "topology": "near:radius=1,most=9",
         "weights": "uniform",
         "algorithm": RULES[given["rule"]],
-        "byzantine": [{"count": given["byzantine"], "attack": "constant:value=15,spread=1"}] * bool(given["byzantine"]),
+        "byzantine": [{"count": attackers, "attack": "constant:value=15,spread=1"}] if attackers else [],
         "stream": 1,
         "rounds": ROUNDS,
         "ranks": RANKS,
