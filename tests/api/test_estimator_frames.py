@@ -77,6 +77,7 @@ def test_a_new_task_is_predicted_from_the_population_with_a_warning():
     frame, y = clinics()
     model = dmtl.MultiTaskRegressor("auto", task="site").fit(frame, y)
     assert "'auto' chose 'mixed-model'" in model.notes_[-1]
+    assert b"dmtl" not in pickle.dumps(model.notes_)  # A private class in a pickle would have to stay for ever.
     typical = np.mean([model.predict(frame.assign(site=site)) for site in model.tasks_], axis=0)
     with pytest.warns(UserWarning, match="not in the run.*c9"):
         assert model.predict(frame.assign(site="c9")) == pytest.approx(typical, abs=0.5)
