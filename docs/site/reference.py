@@ -34,7 +34,7 @@ KINDS = {
     "partition": ("Partitions", "How the rows of a data set are divided among the ranks."),
     "shift": ("Feature shifts", "How features differ between ranks."),
     "features": ("Feature maps", "The same on all ranks; linear methods learn nonlinear functions on them."),
-    "task": ("Tasks", "Losses and models."),
+    "task": ("Losses", "Losses and kinds of models."),
     "penalty": ("Penalties", "How models of several tasks are coupled; for methods with the setting penalty."),
     "topology": ("Topologies", "Graphs of the ranks."),
     "weights": ("Mixing weights", "How much the models of neighbours count in an average."),
