@@ -82,6 +82,7 @@ def test_each_local_solver_has_the_central_minimiser(monkeypatch, solver):
         monkeypatch.setattr(_asynchronous, "has_hessian", lambda task: False)
     if solver == "gradient":
         monkeypatch.setattr(_asynchronous, "Proximable", type(None))
+        monkeypatch.setattr(_asynchronous, "is_solvable", lambda task: False)
     logistic = {"data": f"{BASE['data']},classes=2", "task": "logistic:l2=0.1"}
     _, nodes = planned("trace-norm", rounds=120, link="drop=0.2", **logistic)
     assert np.allclose(models(run_nodes(nodes, 120)), models(central("trace-norm", **logistic)), rtol=0, atol=1e-5)
