@@ -18,7 +18,7 @@ from dmtl._mixed.dispersion import estimate_dispersion
 from dmtl._mixed.groups import Strata, measure_strata
 from dmtl._mixed.population import MANY_PARAMETERS, Estimate, Scales, estimate_population
 from dmtl._mixed.summary import ROUNDING, Design, PseudoRows, Tasks, stack_tasks
-from dmtl._mixed.units import find_other_units
+from dmtl._mixed.units import Units, find_other_units
 from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["WIDTHS", "Fit", "Prior"]
@@ -74,9 +74,8 @@ class Fit:
         self.units = find_other_units(self.tasks, design)
         self.used: Mask = ~self.units.rejected if design.robust else np.ones(len(x), np.bool_)
         """(n,) The tasks that enter the iteration."""
-        if (untangling := _untangle(self.tasks.select(self.used), design)) is not None:
-            self.to_model = self.to_model @ untangling
-            self.tasks = self.tasks._replace(x=x @ untangling)
+        self._change_coordinates(_rescale_skewed(self.tasks, self.units, design))
+        self._change_coordinates(_untangle(self.tasks.select(self.used), design))
         self.screened = self.tasks.select(self.used)
         self.scales = _find_scales(self.screened, design)
         if design.is_classical:
@@ -87,6 +86,11 @@ class Fit:
             variances = np.where(design.is_slope, self.scales.slope_variance, self.scales.target_variance)
             self.screened = screen.cap_directions(self.screened, self._typical_noise / variances)
         self.independent, self.estimate = estimate_population(self.screened, design, self.scales)
+
+    def _change_coordinates(self, transform: Mat | None) -> None:
+        if transform is not None:
+            self.to_model = self.to_model @ transform
+            self.tasks = self.tasks._replace(x=self.tasks.x @ transform)
 
     @property
     def _typical_noise(self) -> float:
@@ -197,6 +201,24 @@ def _standardise(columns: screen.Columns, design: Design) -> Mat:
     if design.has_intercept:
         transform[-1, slopes] = -centres / scales
     return np.kron(transform, np.eye(design.scores))
+
+
+def _rescale_skewed(tasks: Tasks, units: Units, design: Design) -> Mat | None:
+    """Return a map (d, d) that divides a column by its root mean square over the tasks, where that exceeds 1.
+
+    The slopes of all columns share a prior. On the scale of the typical task, that prior would allow absurd predictions
+    at the few tasks where a skewed column is large. A task whose size lies beyond a gap does not count.
+    """
+    if design.groups or design.is_classical:
+        return None
+    columns = screen.describe_columns(tasks, design)
+    is_ordinary = ~units.concerns & ~units.rejected[:, None]
+    squares = ((columns.variances + columns.means**2) * is_ordinary).sum(axis=0) / len(is_ordinary)
+    if not (squares > 1).any():
+        return None
+    scales = np.ones(design.features)
+    scales[: len(squares)] = np.sqrt(np.maximum(squares, 1.0))
+    return np.diag(np.repeat(1 / scales, design.scores))
 
 
 def _untangle(tasks: Tasks, design: Design) -> Mat | None:

@@ -129,19 +129,17 @@ class _Judge:
         self._mean = estimate_mean(estimate.rows, estimate.weights, prior_variances)
         # A group of outliers inflates the fitted variances and hides in them. So centre and scale are taken anew, first
         # from the tasks that the screen trusts, and then from all that fit these, since it also distrusts honest tails.
-        z_scores, mean_squares = self._standardise(fit.tasks, np.ones(len(fit.used), np.bool_))
+        everyone = np.ones(len(fit.used), np.bool_)
+        z_scores, mean_squares = self._standardise(fit.tasks, everyone)
         fitting = self._weights >= min(TRUSTED, float(np.median(self._weights)))
         for _ in range(RESCALINGS):
-            counts = np.maximum(np.count_nonzero(z_scores[fitting], axis=0), 1)
-            self._centres = z_scores[fitting].sum(axis=0) / (counts + PRIOR_TASKS)
-            squares = np.square((z_scores - self._centres) * (z_scores != 0))[fitting].sum(axis=0)
-            self._scales = np.sqrt((squares + PRIOR_TASKS) / (counts - 1 + PRIOR_TASKS))
-            self.misfit = self._test(z_scores, mean_squares, fit.tasks)
+            self._centres, self._scales = _describe_others(z_scores * fitting[:, None])
+            self.misfit = self._test(z_scores, mean_squares, everyone)
             fitting = (self.misfit.p_values > FITTING) | (fitting & fit.used)
 
     def measure(self, tasks: Tasks, chosen: Mask) -> _Misfit:
         """Return the misfit of the ``chosen`` (n,) tasks of the fit, if their summaries were ``tasks``."""
-        return self._test(*self._standardise(tasks, chosen), tasks)
+        return self._test(*self._standardise(tasks, chosen), chosen)
 
     def _standardise(self, tasks: Tasks, chosen: Mask) -> tuple[Mat, Vec]:
         """Return the z-scores (m, d), 0 where the rows say nothing, and the mean squared residuals (m,)."""
@@ -159,18 +157,32 @@ class _Judge:
         z_scores = informative * np.einsum("nr,nrd->nd", residuals, x) / deviations
         return z_scores, squares / (tasks.ranks * tolerances.mean(axis=1))
 
-    def _test(self, z_scores: Mat, mean_squares: Vec, tasks: Tasks) -> _Misfit:
+    def _test(self, z_scores: Mat, mean_squares: Vec, chosen: Mask) -> _Misfit:
         from scipy.special import stdtr
 
-        tests = np.clip(np.count_nonzero(z_scores, axis=1), 1, 2 * tasks.ranks)
-        z_scores = (z_scores - self._centres) * (z_scores != 0) / np.maximum(self._scales, LEAST_SCALE)
-        mean_squares = mean_squares / max(float(np.mean(self._scales**2)), 1.0)
+        ranks = self._fit.tasks.ranks[chosen]
+        scales = self._scales[chosen]
+        tests = np.clip(np.count_nonzero(z_scores, axis=1), 1, 2 * ranks)
+        z_scores = (z_scores - self._centres[chosen]) * (z_scores != 0) / np.maximum(scales, LEAST_SCALE)
+        mean_squares = mean_squares / np.maximum(np.mean(scales**2, axis=1), 1.0)
         dof = SCALE_DOF * len(self._weights)
         # The cube root of a mean square is nearly normal (Wilson and Hilferty).
-        chance = 2 / (9 * tasks.ranks)
+        chance = 2 / (9 * ranks)
         joint = np.where(mean_squares > LEAST_MISFIT, (np.cbrt(mean_squares) - 1 + chance) / np.sqrt(chance), 0.0)
         p_values = np.minimum(2 * tests * stdtr(dof, -np.abs(z_scores).max(axis=1)), stdtr(dof, -joint))
         return _Misfit(z_scores, mean_squares, p_values)
+
+
+def _describe_others(z_scores: Mat) -> tuple[Mat, Mat]:
+    """Return for each task the centres and the scales (n, d) of the other tasks' ``z_scores``; zeros do not count.
+
+    Among few tasks an outlier would widen its own scale so much that it could never stand out.
+    """
+    counts = np.maximum(np.count_nonzero(z_scores, axis=0) - (z_scores != 0), 1)
+    sums = z_scores.sum(axis=0) - z_scores
+    centres = sums / (counts + PRIOR_TASKS)
+    squares = np.square(z_scores).sum(axis=0) - z_scores**2 - centres * (2 * sums - counts * centres)
+    return centres, np.sqrt((np.maximum(squares, 0.0) + PRIOR_TASKS) / (counts - 1 + PRIOR_TASKS))
 
 
 def _select_outliers(p_values: Vec) -> Mask:
