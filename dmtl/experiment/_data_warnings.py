@@ -20,6 +20,8 @@ _MOST = 5
 _TOO_LARGE = 100.0
 _TOO_SMALL = 1e-4
 """A task whose values of a column spread by so many common deviations is on another scale."""
+_GAP = 5.0
+"""Other units leave a gap of this factor between the spreads of tasks. Those of a skewed column merely thin out."""
 
 
 def column_name(pool: Pool, feature: int) -> str:
@@ -53,7 +55,10 @@ def warn_of_scales(pool: Pool, tasks: Sequence[str], statistics: Sequence[Statis
         ]
     ratios = deviation_ratios(statistics, scale)
     varies = np.array([rank.variance > 0 for rank in statistics])
-    off_scale = np.isfinite(ratios) & ((ratios > _TOO_LARGE) | (varies & (ratios > 0) & (ratios < _TOO_SMALL)))
+    ascending = np.sort(np.fmax(ratios, 1.0), axis=0)
+    above_gap = np.where(ascending[1:] > _GAP * ascending[:-1], ascending[1:], np.inf).min(axis=0, initial=np.inf)
+    is_large = (ratios > _TOO_LARGE) & (ratios >= above_gap)
+    off_scale = np.isfinite(ratios) & (is_large | (varies & (ratios > 0) & (ratios < _TOO_SMALL)))
     return [
         f"the column {column!r} is on another scale in {names} than in the other tasks. Check its units."
         for column, names in _by_column(pool, tasks, off_scale).items()

@@ -80,6 +80,13 @@ def test_a_rank_that_tells_nothing_of_a_feature_has_no_say_on_it():
     assert np.array_equal(common_scale([silent]), [np.zeros(3), np.ones(3)])
 
 
+def test_a_skewed_column_whose_sizes_leave_no_gap_is_not_taken_for_another_scale(tmp_path):
+    pytest.importorskip("pandas")
+    rows = [f"t{task},{2**task * (1 + row)},{row}.5" for task in range(20) for row in range(6)]
+    (tmp_path / "t.csv").write_text("\n".join(["task,crime,y", *rows]))
+    assert plan(load({"data": str(tmp_path / "t.csv"), "test": 0})).data_warnings() == []
+
+
 def test_a_column_on_another_scale_is_named_with_its_task_and_stored_runs_keep_their_scale(tmp_path):
     pytest.importorskip("pandas")
     doses = {"a": 0, "b": 0, "c": 0, "d": 1, "e": 1e-6}
