@@ -67,6 +67,8 @@ def flag_tasks(fit: Fit) -> tuple[Indices, Indices]:
     judge = _Judge(fit)
     misfit = judge.misfit
     is_outlying = _select_outliers(misfit.p_values)
+    # Tasks that were rejected for their units are no evidence of a group among the others.
+    is_outlying[fit.used] = _select_outliers(misfit.p_values[fit.used])
 
     def mark(chosen: Mask, flag: Flag, features: Indices | None = None) -> None:
         flags[chosen] = flag

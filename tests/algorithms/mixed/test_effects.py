@@ -156,6 +156,16 @@ def test_a_skewed_column_and_a_skewed_target_flag_nobody():
     assert not Findings(fit_study(study._replace(x=np.column_stack((study.x, crime))))).flags[0].any()
 
 
+def test_an_outlier_that_the_screen_half_trusts_does_not_hide_in_the_scatter_that_it_causes():
+    rng = np.random.default_rng(22)
+    site = np.arange(12).repeat(30)
+    x = rng.normal(size=(360, 6))
+    y = x.sum(axis=1) - x[:, 0] * np.select([site == 0, site == 1], [1.5, 1.0]) + rng.normal(size=360)
+    fit = fit_study(Study(site, x, y, ()))
+    assert fit.independent.weights[:2].max() > 0.5
+    assert np.flatnonzero(Findings(fit).flags[0]).tolist() == [0, 1]
+
+
 def test_a_swap_is_named_only_if_it_repairs_the_users_values():
     rng = np.random.default_rng(0)
     site = np.arange(15).repeat(40)
