@@ -25,8 +25,9 @@ class MixedModel(Method):
     axes of the tasks' deviations.
 
     With random=COLUMNS and robust=false it is the classical model of lme4, with an unstructured S.
-    For 'least-squares', 'logistic', 'softmax' and 'poisson'; their l2 and batch have no effect. The number of rounds
-    follows from the graph. It gives effects, standard errors and the tasks that do not fit: see 'dmtl summary'.
+    For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial'; their l2 and batch have no effect.
+    The number of rounds follows from the graph. It gives effects, standard errors and the tasks that do not fit: see
+    'dmtl summary'.
 
     Byzantine ranks: impossible summaries are rejected, overweight ones are cut to the upper quartile, and outlying or
     colluding ones lose weight. docs/how-it-works.md explains them, and SECURITY.md what a summary discloses.
@@ -69,10 +70,12 @@ class Auto(EmpiricalBayes):
     r"""Automatic choice: 'mixed-model' where summaries can travel, else 'empirical-bayes'; needs no settings.
 
     The run says what was chosen and why, and is stored under that name. 'empirical-bayes' is chosen with
-    summaries=false, with its own settings directions or folds, for more than 400 parameters, where most sites are too
-    small to share a summary, and with options that concern rounds of models: a screen, compression, --stop, too few
-    --rounds, a time-varying graph, asynchronous ranks, or ranks that join at any time. The settings random, robust,
-    nearest and certify ask for 'mixed-model'. Neural networks, and losses and loops of your own, get 'median-pull'.
+    summaries=false, with its own settings directions or folds, for more than 400 parameters, where very many ranks
+    would each need a large fit of their own, for a likelihood of your own, where most sites are too small to share a
+    summary, and with options that concern rounds of models: a screen, compression, --stop, too few --rounds, a
+    time-varying graph, asynchronous ranks, or ranks that join at any time. The settings random, robust, nearest and
+    certify ask for 'mixed-model'. Neural networks, your own loops, and your own losses without a likelihood get
+    'median-pull'.
 
     Message: that of the chosen method.
     Ours.
