@@ -127,11 +127,11 @@ def _fit_batch(tasks: Tasks, priors: Sequence[Prior], alone: Sequence[Alone], de
     noises = together.noises
     if probability := alone[0].probability:
         variances = np.where(design.is_slope, np.array([one.variance for one in alone])[:, None], FREE_LEVEL)
-        apart = _learn_alone(tasks, alone_models * ~design.is_slope, variances, priors[0].noise)
-        log_odds = apart.log_evidence - together.log_evidence + np.log(probability / (1 - probability))
+        separate = _learn_alone(tasks, alone_models * ~design.is_slope, variances, priors[0].noise)
+        log_odds = separate.log_evidence - together.log_evidence + np.log(probability / (1 - probability))
         cooperation = np.exp(-np.logaddexp(0.0, log_odds))
-        covariances = np.where(cooperation[:, None, None] >= 0.5, covariances, apart.prior_covariances)
-        noises = np.where(cooperation >= 0.5, noises, apart.noises)
+        covariances = np.where(cooperation[:, None, None] >= 0.5, covariances, separate.prior_covariances)
+        noises = np.where(cooperation >= 0.5, noises, separate.noises)
     models = alone_models + cooperation[:, None] * (together.models - alone_models)
     curvatures = tasks.x.mT @ tasks.x / noises[:, None, None]
     covariances = np.linalg.solve(np.eye(design.parameters) + covariances @ curvatures, covariances)

@@ -6,6 +6,7 @@ probable they make its rows. So a task that is unlike the others, or that has be
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -16,7 +17,7 @@ from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["FREE_LEVEL", "Alone", "OwnModel", "fit_own_model"]
+__all__ = ["FREE_LEVEL", "Alone", "OwnModel", "average_posteriors", "fit_own_model"]
 
 FREE_LEVEL = 30.0
 """Prior variance of the intercept of a task that learns alone, in units of its noise."""
@@ -52,19 +53,27 @@ class _Candidate(NamedTuple):
     prior_covariance: Mat
 
 
+def average_posteriors(posteriors: Sequence[OwnModel]) -> OwnModel:
+    """Return the mean and the covariance of a mixture in which all these posteriors are equally probable."""
+    models, covariances, noises, cooperations = map(np.array, zip(*posteriors, strict=True))
+    deviations = models - models.mean(axis=0)
+    covariance = covariances.mean(axis=0) + deviations.T @ deviations / len(posteriors)
+    return OwnModel(models.mean(axis=0), covariance, float(noises.mean()), float(cooperations.mean()))
+
+
 def fit_own_model(rows: Observations, prior: Prior, alone: Alone, design: Design) -> OwnModel:
     """Return the posterior for classes or counts; ``own_least_squares`` has that for numbers."""
     alone_mean = np.where(design.is_slope, 0.0, alone.model)
     alone_covariance = np.diag(np.where(design.is_slope, alone.variance, FREE_LEVEL))
     together = _cooperate_by_laplace(rows, prior, design)
     cooperation = 1.0
-    apart = together
+    separate = together
     if alone.probability:
-        apart = _find_mode(rows, alone_mean, alone_covariance, alone.model)
-        log_odds = apart.log_evidence - together.log_evidence + np.log(alone.probability / (1 - alone.probability))
+        separate = _find_mode(rows, alone_mean, alone_covariance, alone.model)
+        log_odds = separate.log_evidence - together.log_evidence + np.log(alone.probability / (1 - alone.probability))
         cooperation = float(np.exp(-np.logaddexp(0.0, log_odds)))
     model: Vec = alone.model + cooperation * (together.model - alone.model)
-    likelier = together if cooperation >= 0.5 else apart
+    likelier = together if cooperation >= 0.5 else separate
     curvature = expand(rows, model).curvature
     covariance = np.linalg.solve(np.eye(len(model)) + likelier.prior_covariance @ curvature, likelier.prior_covariance)
     if rows.family == "bernoulli" and not design.is_classical:
@@ -94,9 +103,9 @@ def _cooperate_by_laplace(rows: Observations, prior: Prior, design: Design) -> _
     spectrum, basis = np.linalg.eigh(covariance)
     root = basis * np.sqrt(np.maximum(spectrum, 0.0))
     values, vectors = np.linalg.eigh(root.T @ quadratic.curvature @ root)
-    pulls = (quadratic.linear - quadratic.curvature @ prior.mean) @ root @ vectors
+    gradients = (quadratic.linear - quadratic.curvature @ prior.mean) @ root @ vectors
     stretches = 1 + WIDTHS[:, None] * np.maximum(values, 0.0)
-    log_evidence = (WIDTHS[:, None] * pulls**2 / stretches - np.log(stretches)).sum(axis=1) / 2
+    log_evidence = (WIDTHS[:, None] * gradients**2 / stretches - np.log(stretches)).sum(axis=1) / 2
     log_evidence += mode.log_evidence - log_evidence[WIDTHS == 1] + np.log(prior.width_shares)
     total = float(np.logaddexp.reduce(log_evidence))
     log_width = float(np.exp(log_evidence - total) @ np.log(WIDTHS))

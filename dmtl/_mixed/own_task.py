@@ -28,8 +28,10 @@ __all__ = ["OwnTask", "fit_own_tasks", "make_own_tasks", "make_tasks_from_sums",
 
 ALONE = 0.02
 """The prior probability that a task has nothing in common with the others."""
-ENOUGH_ARRIVED = 0.7
-"""Below this share, a fifth of all tasks is far more of those that have arrived than the screen can bear."""
+ENOUGH_ARRIVED = 0.8
+"""Below this share, a fifth of all tasks is over a quarter of those that have arrived, which the screen cannot bear."""
+ALONE_BEHIND_CUT = 0.5
+"""Takes the place of ``ALONE`` then: the rank's own rows decide whether it cooperates."""
 HEDGE = 1.25
 """Standard errors by which a rank then moves from learning alone. More would cost more under attack than it gains."""
 START_VARIANCE = 100.0
@@ -175,7 +177,9 @@ def fit_own_tasks(tasks: Sequence[OwnTask], priors: Sequence[Prior], arrived_sha
         tasks = _make_grouped_tasks(grouped, dispersion, tasks[0].design)
     tasks = [task.with_dispersion(dispersion) for task in tasks]
     # Where few summaries have arrived, those who dropped the others may be too many of them.
-    probability = 0.0 if tasks[0].design.is_classical else ALONE if arrived_share > ENOUGH_ARRIVED else 0.5
+    probability = ALONE if arrived_share >= ENOUGH_ARRIVED else ALONE_BEHIND_CUT
+    if tasks[0].design.is_classical:
+        probability = 0.0
     posteriors: Sequence[OwnModel | None] = [None] * len(tasks)
     with suppress(np.linalg.LinAlgError):
         posteriors = _find_posteriors(tasks, priors, probability)

@@ -74,11 +74,10 @@ class Columns(NamedTuple):
     """(n,) The curvature of the intercept, which is the number of rows for least squares."""
 
 
-def upper_quartile(values: Mat, axis: int = 0) -> Mat:
-    """Return the largest value that remains when the highest quarter is left out."""
-    count = values.shape[axis]
-    index = count - 1 - count // 4
-    quartile: Mat = np.take(np.partition(values, index, axis=axis), index, axis=axis)
+def upper_quartile(values: Mat) -> Mat:
+    """Return the largest value along the first axis that remains when the highest quarter is left out."""
+    index = len(values) - 1 - len(values) // 4
+    quartile: Mat = np.partition(values, index, axis=0)[index]
     return quartile
 
 

@@ -83,6 +83,11 @@ class Links(NamedTuple):
         target = self.target
         return np.stack((target, self.source), axis=1)[target < self.source]
 
+    def sources_of(self, rank: int) -> list[int]:
+        """Return the ranks from which one rank receives."""
+        sources: list[int] = self.source[self.start[rank] : self.start[rank + 1]].tolist()
+        return sources
+
     def reversed(self) -> Links:
         """Return the links in the other direction; the same if each goes both ways."""
         return _ordered(self.source, self.target, self.size, True) if self.directed else self

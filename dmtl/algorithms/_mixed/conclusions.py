@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
+from math import ceil
 
 import numpy as np
 
@@ -14,11 +15,12 @@ from dmtl._mixed.effect_table import tabulate_effects
 from dmtl._mixed.findings import Findings
 from dmtl._mixed.fit import Fit, Prior
 from dmtl._mixed.own_model import OwnModel
-from dmtl._mixed.own_task import to_classes
+from dmtl._mixed.own_task import ENOUGH_ARRIVED, to_classes
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed.records import Record
 from dmtl.core._inference import Flag, Inference
 from dmtl.core.arrays import Mat
+from dmtl.network.weights import Links
 
 __all__ = ["Conclusions"]
 
@@ -37,7 +39,10 @@ class Conclusions:
         withholding: frozenset[int] = frozenset(),
     ) -> None:
         """``wanted`` are the ranks whose records are kept, ascending; those in ``withholding`` send none."""
+        self._records = records
         self._wanted = wanted
+        self._withholding = withholding
+        self._reduced: list[Conclusions] | None = None
         self._design = design
         self._chosen, self._refused = _choose_records(records, design)
         withheld = withholding.intersection(wanted)
@@ -59,6 +64,28 @@ class Conclusions:
         """Return what the others say about the model of a rank."""
         assert self.fit
         return self.fit.prior_for(self._index.get(rank))
+
+    def leave_out_suspects(self, links: Links) -> list[Conclusions]:
+        """Return the conclusions without some or all of the tasks at a cut of the graph; none if it is not cut.
+
+        If the summary of a task has arrived and that of its neighbour has not, one of the two is faulty. Which one
+        cannot be known, so the suspects are left out by halves and together, as long as enough tasks remain to screen.
+        """
+        if self._reduced is not None:
+            return self._reduced
+        self._reduced = []
+        if self.arrived_share >= ENOUGH_ARRIVED or not self._design.robust:
+            return self._reduced
+        missing = set(self._wanted).difference(self._chosen, self._refused)
+        suspects = [rank for rank in self._chosen if missing.intersection(links.sources_of(rank))]
+        if len(suspects) > ceil(self._expected / 5):  # So many cannot all be liars.
+            return self._reduced
+        for left_out in dict.fromkeys(map(frozenset, (suspects[::2], suspects[1::2], suspects))):
+            if left_out and len(self._chosen) - len(left_out) >= screen.FEWEST_TASKS:
+                records = [record for record in self._records if record.origin not in left_out]
+                reduced = Conclusions(records, self._wanted, self._design, self._withholding)
+                self._reduced += [reduced] if reduced.fit else []
+        return self._reduced
 
     def weight_of(self, rank: int) -> float:
         """Return how much of a rank's summary the screen lets into the fit."""

@@ -69,7 +69,7 @@ class ProcessFlooding(JointRounds):
             factorise_records(records)
             conclusions = Conclusions(records, sorted(kept), self._session.design, self._session.withholding)
             members = [self._members[index] for index in indices]
-            posteriors = self._session.fit_own(conclusions, [member.view.rank for member in members])
+            posteriors = self._session.fit_own(conclusions, [member.view.rank for member in members], passes)
             for index, (algorithm, task, view), posterior in zip(indices, members, posteriors, strict=True):
                 after[index] = algorithm.end_pass(states[index], passes, conclusions, posterior, task, view)
         return after

@@ -80,7 +80,7 @@ class Gossip(Algorithm[State]):
         if passes <= state.passes:
             return state
         conclusions = session.conclude(view.rank, state.store.records, passes)
-        (posterior,) = session.fit_own(conclusions, [view.rank])
+        (posterior,) = session.fit_own(conclusions, [view.rank], passes)
         return self.end_pass(state, passes, conclusions, posterior, task, view)
 
     def end_pass(

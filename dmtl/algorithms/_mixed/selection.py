@@ -5,8 +5,6 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable
 
-import numpy as np
-
 from dmtl._mixed.summary import Design
 from dmtl.network.weights import Links
 
@@ -51,8 +49,8 @@ def find_nearest(
     frontier = [rank]
     distance = 0
     while len(nearest) < count:
-        neighbours = np.concatenate([links.source[links.start[one] : links.start[one + 1]] for one in frontier])
-        frontier = sorted(set(neighbours.tolist()) - reached, key=tie_breaker)[: count - len(nearest)]
+        neighbours = {source for one in frontier for source in links.sources_of(one)}
+        frontier = sorted(neighbours - reached, key=tie_breaker)[: count - len(nearest)]
         if not frontier:
             break
         distance += 1

@@ -13,7 +13,7 @@ from typing import cast
 import numpy as np
 
 from dmtl._mixed.fit import Prior
-from dmtl._mixed.own_model import OwnModel
+from dmtl._mixed.own_model import OwnModel, average_posteriors
 from dmtl._mixed.own_task import ENOUGH_ARRIVED, OwnTask, fit_own_tasks, make_own_tasks, to_classes
 from dmtl.algorithms._mixed.conclusions import Conclusions
 from dmtl.algorithms._mixed.records import Author, Codec, Record, Seal, digest_rows, factorise_records
@@ -164,7 +164,7 @@ class Session:
             frontier = [rank]
             while frontier:
                 one = frontier.pop()
-                new = set(links.source[links.start[one] : links.start[one + 1]].tolist()) - relays - self.droppers
+                new = set(links.sources_of(one)) - relays - self.droppers
                 relays |= new
                 frontier += new
                 if one in self.droppers:  # It hears all that its neighbours hear, which may be known already.
@@ -176,11 +176,12 @@ class Session:
         """Return the records that count for a rank: if many are missing, those of the tasks that are linked to it.
 
         Liars that cut a graph can pass on the records of all other liars, who would then outnumber the honest tasks of
-        a piece. An honest relay sends its own record too, so a task beyond the missing ones was let through by a liar.
+        a component. An honest relay sends its own record too, so a task beyond the missing ones was let through by a
+        liar.
         """
         kept = self.selection.find_kept(rank)
         origins = {record.origin for record in records}
-        if len(origins) > ENOUGH_ARRIVED * (len(kept) - len(kept & self.withholding)) or self.selection.is_sample:
+        if len(origins) / max(len(kept - self.withholding), 1) >= ENOUGH_ARRIVED or self.selection.is_sample:
             return records
         links = self.selection.links
         relays = origins | self.withholding
@@ -188,7 +189,7 @@ class Session:
         frontier = [rank]
         while frontier:
             one = frontier.pop()
-            new = relays.intersection(links.source[links.start[one] : links.start[one + 1]].tolist()) - linked
+            new = relays.intersection(links.sources_of(one)) - linked
             linked |= new
             frontier += new
         return [record for record in records if record.origin in linked]
@@ -207,12 +208,24 @@ class Session:
             del self._conclusions[next(iter(self._conclusions))]
         return conclusions
 
-    def fit_own(self, conclusions: Conclusions, ranks: Sequence[int]) -> Sequence[tuple[Prior, OwnModel] | None]:
-        """Return the prior and the posterior of each of these ranks; None where there is no population."""
+    def fit_own(
+        self, conclusions: Conclusions, ranks: Sequence[int], passes: int
+    ) -> Sequence[tuple[Prior, OwnModel] | None]:
+        """Return the prior and the posterior of each of these ranks; None where there is no population.
+
+        Where the graph is cut, the last of the ``passes`` averages the fits with and without the tasks at the cut.
+        """
         if conclusions.fit is None:
             return [None] * len(ranks)
+        own_tasks = [self.own_tasks[rank] for rank in ranks]
         priors = [conclusions.prior_for(rank) for rank in ranks]
-        posteriors = fit_own_tasks([self.own_tasks[rank] for rank in ranks], priors, conclusions.arrived_share)
+        posteriors = fit_own_tasks(own_tasks, priors, conclusions.arrived_share)
+        if passes == self.schedule.passes and (reduced := conclusions.leave_out_suspects(self.selection.links)):
+            alternatives = [
+                fit_own_tasks(own_tasks, [others.prior_for(rank) for rank in ranks], others.arrived_share)
+                for others in reduced
+            ]
+            posteriors = [average_posteriors(own) for own in zip(posteriors, *alternatives, strict=True)]
         return list(zip(priors, posteriors, strict=True))
 
     def keeps_population(self, rank: int, conclusions: Conclusions) -> bool:

@@ -19,6 +19,8 @@ from dmtl.core._summary import Summary
 from dmtl.network.weights import links_of
 from dmtl.results.checkpoints import checkpoint, flatten, unflatten
 from dmtl.runtime.simulated import run_nodes
+from dmtl.study.kept import built
+from dmtl.study.related import related
 from tests.support.commands import dmtl as command
 from tests.support.mixed import build, draw_rows, inference_of, measure_error, measure_error_alone, run
 from tests.support.runs import check_equal
@@ -159,6 +161,28 @@ def test_ranks_beyond_a_cut_do_not_count_because_only_liars_can_have_relayed_the
     tasks = build(draw_rows(20))
     result = run(tasks, byzantine=dict.fromkeys((2, 7, 12, 17), "forge:aim=mislead"))
     assert np.flatnonzero(inference_of(result, 4).rows).tolist() == [2, 3, 4, 5, 6, 7]
+
+
+def test_the_ranks_between_two_forgers_do_as_well_as_between_silent_ranks():
+    tasks = [built(data) for data in related("groups", 3)]
+    silent, forged = (
+        measure_error(tasks, run(tasks, byzantine=dict.fromkeys(BYZANTINE, attack), seed=3).models, HONEST)
+        for attack in ("sign-flip", "forge:aim=erase")
+    )
+    assert forged < 1.02 * silent
+
+
+def test_liars_gain_nothing_by_withholding_just_enough_summaries_to_be_over_a_quarter_of_the_rest():
+    datasets = draw_rows(20, features=6, spread=0.1)
+    reached = [rank for rank in HONEST if rank < 14]
+    for rank in range(20):
+        datasets[rank].x[:, 0] *= 0.0 if rank in reached else 0.3
+    graph = nx.complete_graph([*reached, *BYZANTINE])
+    graph.add_edges_from((BYZANTINE[0], rank) for rank in HONEST if rank not in reached)
+    tasks = build(datasets)
+    result = run(tasks, graph, byzantine=dict.fromkeys(BYZANTINE, "forge:aim=pull"))
+    assert np.count_nonzero(inference_of(result).rows) == 15
+    assert measure_error(tasks, result.models, reached) < measure_error_alone(tasks, reached)
 
 
 def test_the_same_forgeries_ruin_a_fit_without_the_screen_more():
