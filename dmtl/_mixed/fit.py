@@ -31,6 +31,8 @@ LATENT_VARIANCE = 3.0
 """Stands for the variance of the targets where these are classes or counts."""
 LARGE_TARGETS = 9.0
 """Times the upper quartile of the mean squared targets up to which a task starts with its full weight."""
+SKEWED = 2.0
+"""Times the upper quartile of a column's mean squares at the tasks, which their mean exceeds only if it is skewed."""
 TANGLED = 0.01
 """The share of a column's variance that others must leave, below which its slope needs ten times the usual size."""
 CLEAR = 4.0
@@ -204,7 +206,7 @@ def _standardise(columns: screen.Columns, design: Design) -> Mat:
 
 
 def _rescale_skewed(tasks: Tasks, units: Units, design: Design) -> Mat | None:
-    """Return a map (d, d) that divides a column by its root mean square over the tasks, where that exceeds 1.
+    """Return a map (d, d) that divides each skewed column by its root mean square over the tasks; None if none is.
 
     The slopes of all columns share a prior. On the scale of the typical task, that prior would allow absurd predictions
     at the few tasks where a skewed column is large. A task whose size lies beyond a gap does not count.
@@ -214,10 +216,10 @@ def _rescale_skewed(tasks: Tasks, units: Units, design: Design) -> Mat | None:
     columns = screen.describe_columns(tasks, design)
     is_ordinary = ~units.concerns & ~units.rejected[:, None]
     squares = ((columns.variances + columns.means**2) * is_ordinary).sum(axis=0) / len(is_ordinary)
-    if not (squares > 1).any():
+    if not (squares > SKEWED).any():
         return None
     scales = np.ones(design.features)
-    scales[: len(squares)] = np.sqrt(np.maximum(squares, 1.0))
+    scales[: len(squares)] = np.sqrt(np.where(squares > SKEWED, squares, 1.0))
     return np.diag(np.repeat(1 / scales, design.scores))
 
 
