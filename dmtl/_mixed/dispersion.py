@@ -84,7 +84,9 @@ def _weigh_scores(scores: Vec, informations: Vec, weights: Vec) -> Vec:
     step = float(np.median(scores / informations))
     for _ in range(REWEIGHTINGS):
         z_scores = (scores - informations * step) / np.sqrt(informations)
-        cuts = np.where(z_scores < 0, CUT_BELOW, CUT_ABOVE) * max(1.48 * float(np.median(np.abs(z_scores))), 1.0)
+        cuts = np.where(z_scores < 0, CUT_BELOW, CUT_ABOVE) * max(
+            screen.MAD_TO_SD * float(np.median(np.abs(z_scores))), 1.0
+        )
         lowered: Vec = weights * (cuts / np.maximum(np.abs(z_scores), cuts)) ** 2
         step = float(lowered @ scores / (lowered @ informations + screen.TINY))
     return lowered

@@ -27,6 +27,8 @@ WIDTHS = np.array([0.4, 1.0, 3.0, 10.0, 40.0, 200.0, 2000.0])
 """Factors of the covariance between tasks. A mixture of them gives the population heavy tails."""
 WIDTH_COUNTS = np.array([0.5, 4.0, 0.5, 0.15, 0.05, 0.02, 0.01])
 """The Dirichlet prior of their shares."""
+WIDTH_ITERATIONS = 20
+"""The prior keeps the shares near their start, so they converge within so many steps."""
 LATENT_VARIANCE = 3.0
 """Stands for the variance of the targets where these are classes or counts."""
 LARGE_TARGETS = 9.0
@@ -172,7 +174,7 @@ class Fit:
         log_evidence = -(np.log(variances) + squares / variances).sum(axis=2) / 2
         evidence = np.exp(log_evidence - log_evidence.max(axis=1, keepdims=True))
         shares: Vec = WIDTH_COUNTS / WIDTH_COUNTS.sum()
-        for _ in range(20):
+        for _ in range(WIDTH_ITERATIONS):
             memberships = evidence * shares / (evidence @ shares)[:, None]
             counts = memberships.sum(axis=0) + WIDTH_COUNTS
             shares = counts / counts.sum()

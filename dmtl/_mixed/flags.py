@@ -34,6 +34,8 @@ parameters would expose."""
 MOST_NOISE = 25.0
 """Times the typical residual variance up to which a task's own excuses its deviation."""
 SWAP_CANDIDATES = 6
+SIZE_PRIORITY = 1e3
+"""Among the candidates for a swap, columns of an unusual size come before those with an unusual slope."""
 REPAIRED = 0.05
 """The p-value that a task must reach for a repair to count."""
 TRUSTED = 0.5
@@ -47,6 +49,8 @@ FITTING = 0.005
 """The p-value above which a task informs the scale. Suspects would widen it, and hide in it."""
 LEAST_COLLUDING_RANK = 10
 """In fewer dimensions honest tasks often point the same way by chance."""
+COLLUDING_MISFIT = 2.5
+"""The mean squared residual below which tasks that point the same way are merely a cluster."""
 COLLUDING = 0.3
 """The weight of the screen of collusion below which a task is named, if its mean squared residual is also large."""
 CERTAIN_FACTOR = 5.0
@@ -75,7 +79,7 @@ def flag_tasks(fit: Fit) -> tuple[Indices, Indices]:
         columns[chosen, 0] = -1 if features is None else features[chosen]
 
     # Later reasons are more specific, and replace earlier ones.
-    colludes = (fit.spread_over_all(fit.estimate.collusion, 1.0) < COLLUDING) & (misfit.mean_squares > 2.5)
+    colludes = (fit.spread_over_all(fit.estimate.collusion, 1.0) < COLLUDING) & (misfit.mean_squares > COLLUDING_MISFIT)
     colludes &= fit.tasks.ranks >= LEAST_COLLUDING_RANK
     mark(colludes & (colludes.sum() > 1), Flag.COLLUDING)
     mark(is_outlying, Flag.OUTLYING_LEVEL)
@@ -99,7 +103,7 @@ def flag_tasks(fit: Fit) -> tuple[Indices, Indices]:
     mark(factors.any(axis=1) & (is_outlying | is_displaced | ~fit.used), Flag.FEATURE_UNITS, factors.argmax(axis=1))
     if (flags > 0).any() and not fit.design.groups:
         flagged = np.flatnonzero(flags)
-        pairs = _find_swaps(fit, judge, flagged, (by_feature[:, :slopes] + 1e3 * factors)[flagged])
+        pairs = _find_swaps(fit, judge, flagged, (by_feature[:, :slopes] + SIZE_PRIORITY * factors)[flagged])
         flags[flagged[pairs[:, 0] >= 0]] = Flag.SWAPPED_COLUMNS
         columns[flagged] = np.where(pairs[:, :1] >= 0, pairs, columns[flagged])
     return flags, columns

@@ -21,6 +21,12 @@ __all__ = ["FREE_LEVEL", "Alone", "OwnModel", "average_posteriors", "fit_own_mod
 
 FREE_LEVEL = 30.0
 """Prior variance of the intercept of a task that learns alone, in units of its noise."""
+SAME_WIDTH = 0.3
+"""The logarithm of a factor of the prior's covariance that is too near to 1 to be worth a second search."""
+LEAST_GAIN = 1e-4
+"""Of the log-posterior. A step that gains less is the last, since it moves by a hundredth of a standard error."""
+MOST_HALVINGS = 60
+"""After so many a step is below the rounding of the model."""
 MOST_NEWTON_STEPS = 30
 
 
@@ -109,7 +115,7 @@ def _cooperate_by_laplace(rows: Observations, prior: Prior, design: Design) -> _
     log_evidence += mode.log_evidence - log_evidence[WIDTHS == 1] + np.log(prior.width_shares)
     total = float(np.logaddexp.reduce(log_evidence))
     log_width = float(np.exp(log_evidence - total) @ np.log(WIDTHS))
-    if abs(log_width) < 0.3:
+    if abs(log_width) < SAME_WIDTH:
         return mode._replace(log_evidence=total)
     # The expansion does not hold far from the mode, so the evidence is that of the new one.
     widened = _find_mode(rows, prior.mean, np.exp(log_width) * covariance, prior.mean)
@@ -135,13 +141,13 @@ def _find_mode(rows: Observations, mean: Vec, covariance: Mat, start: Vec) -> _C
         system = np.eye(len(mean)) + quadratic.curvature @ covariance
         step = np.linalg.solve(system, quadratic.linear - quadratic.curvature @ mean) - dual
         gain = 0.0
-        for _ in range(60):
+        for _ in range(MOST_HALVINGS):
             gain = value - objective(dual + step)
             if gain >= 0:
                 dual = dual + step
                 value -= gain
                 break
             step /= 2
-        if gain < 1e-4:
+        if gain < LEAST_GAIN:
             break
     return _Candidate(-value - float(np.linalg.slogdet(system)[1]) / 2, mean + covariance @ dual, covariance)

@@ -45,6 +45,8 @@ LEAST_AXIS = 0.3
 than parameters the first stage can mistake all differences for noise, and axes of its scale would never grow."""
 MEAN_AXIS = 0.3
 """The scale of the axis along the mean: tasks differ in the strength of their common slopes by about this share."""
+AXIS_START = 0.3
+"""The first variance of an axis, over its scale. It is below 1 because the deviations that gave the axis have noise."""
 FREE_AXES = 4
 """Leading axes with a variance of their own; the others share one."""
 MOST_NOISE_DOF = 200.0
@@ -195,7 +197,9 @@ class _Fit:
         self.directions = np.concatenate((slopes[:, :, None], principal), axis=2)
         self.row_directions = self.tasks.x @ self.directions[np.arange(count) % folds]
         kinds = np.minimum(np.arange(1 + axis_count), 1 + FREE_AXES)
-        self.axis_variances = Variances(kinds, np.arange(kinds[-1] + 1), np.ones(kinds[-1] + 1), 0.3, tails=AXIS_TAILS)
+        self.axis_variances = Variances(
+            kinds, np.arange(kinds[-1] + 1), np.ones(kinds[-1] + 1), AXIS_START, tails=AXIS_TAILS
+        )
 
     @property
     def _log_noise_excess(self) -> Vec:

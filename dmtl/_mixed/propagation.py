@@ -25,6 +25,8 @@ DAMPING = 0.7
 MOST_GAIN = 10.0
 """The most log-likelihood that the term of one row may promise. A surprising row has a slope and hardly any curvature,
 so its parabola would promise hundreds, and the variance between tasks would grow to collect them."""
+MOST_NARROWING = 0.9
+"""The largest share of its cavity's variance that one row may remove; at 1 its curvature would be infinite."""
 QUADRATURE_NODES = 24
 RANDOM_NODES = 128
 """Points at which a row of more than two classes is evaluated."""
@@ -88,7 +90,7 @@ def _match_moments(rows: Observations, means: Mat, variances: Block) -> _Terms:
     bends += lacking[:, None, None] * gradients[:, :, None] * gradients[:, None, :]
     roots = _take_roots(bends, LEAST_CURVATURE)
     values, vectors = np.linalg.eigh(roots.mT @ variances @ roots)
-    roots = roots @ vectors / np.sqrt(1 - np.minimum(values, 0.9))[:, None, :]
+    roots = roots @ vectors / np.sqrt(1 - np.minimum(values, MOST_NARROWING))[:, None, :]
     curvatures = roots @ roots.mT
     return _Terms(curvatures, gradients + _apply(curvatures, means + _apply(variances, gradients)))
 

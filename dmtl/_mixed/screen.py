@@ -42,6 +42,8 @@ MAD_TO_SD = 1.48
 """The standard deviation of a normal law over its median absolute deviation."""
 TRIMMED_VARIANCE = 1.3
 """The central four fifths of a normal sample have 1 / (1 + this) of its variance."""
+LEAST_IMPORTANCE = 0.05
+"""A coordinate counts by the share of its variance that is not noise, and by so much even if it is all noise."""
 SINGLE_MARGIN = 1.2
 """Standard deviations beyond the largest of d normal numbers from which on one z-score lowers a weight."""
 CHANCE_COSINE = 1.5
@@ -182,8 +184,7 @@ def weigh_coordinates(z_scores: Mat, noise_shares: Vec) -> Vec:
     the parts of the variances that are due to the noise of rows, which is real even if most tasks happen to be equal.
     """
     count, parameters = z_scores.shape
-    # A coordinate counts by the part that is not noise, and a little even if it is all noise.
-    importance = (1.05 - noise_shares) ** 2
+    importance = (1 + LEAST_IMPORTANCE - noise_shares) ** 2
     importance /= importance.sum()
     dof = 1 / (importance @ importance)
     correction = 1 + TRIMMED_VARIANCE * np.sqrt(importance / importance.max() * importance)

@@ -20,6 +20,12 @@ ABSURD_FACTOR = 1000.0
 """From here on a size needs no gap, which a ladder of liars could fill."""
 GAP = 4.0
 """Times the range of the other tasks by which a task's values must lie outside it."""
+EFFECTIVE_ROWS = 0.2
+"""The share of rows of classes and counts that informs a size; they enter by their curvature, which a few dominate."""
+LEAST_PRESENT = 0.6
+"""The share of the tasks at which a column must vary, so that their median size is typical."""
+QUARTILE_TO_SD = 0.8
+"""Turns the upper quartile of absolute deviations into a little less than the standard deviation of a normal law."""
 REJECTED_FACTOR = 25.0
 """A size that is unusual and so many times the typical one keeps a task out of the fit."""
 
@@ -70,8 +76,7 @@ def find_other_units(tasks: Tasks, design: Design) -> Units:
         within = squares - np.vecdot(tasks.x[:, :, -1], tasks.y) ** 2 / columns.information
         target_variances = np.where(within > 1e-12 * squares, within, 0.0) / tasks.rows
     target_sizes = squares / (tasks.rows if design.has_noise else tasks.ranks)
-    # Rows of classes and counts enter by their curvature, which a few of them may dominate.
-    weighted_rows = tasks.rows if design.has_noise else tasks.rows / 5
+    weighted_rows = tasks.rows if design.has_noise else EFFECTIVE_ROWS * tasks.rows
     return Units(
         _compare(variances, weighted_rows),
         np.maximum(_compare(sizes, weighted_rows), 0.0),
@@ -100,15 +105,17 @@ def _find_beyond(means: Mat, variances: Mat) -> Mask:
 def _compare(variances: Mat, rows: Vec) -> Mat:
     """Return the logarithm of each deviation (n, p) over the median one, where it is unusual. Zeros do not count."""
     factors = np.zeros_like(variances)
-    for column in np.flatnonzero((variances > 0).sum(axis=0) >= max(screen.FEWEST_TASKS, 0.6 * len(variances))):
+    fewest = max(screen.FEWEST_TASKS, LEAST_PRESENT * len(variances))
+    for column in np.flatnonzero((variances > 0).sum(axis=0) >= fewest):
         present = variances[:, column] > 0
         logarithms = np.log(variances[present, column]) / 2
         centred = logarithms - np.median(logarithms)
-        spread = max(screen.MAD_TO_SD * np.median(np.abs(centred)), 0.8 * screen.upper_quartile(np.abs(centred)))
+        distances = np.abs(centred)
+        spread = max(screen.MAD_TO_SD * np.median(distances), QUARTILE_TO_SD * screen.upper_quartile(distances))
         # The deviation of a few rows can be far too small by chance, and hardly far too large.
         dof = np.maximum(rows[present] - 1, 1.0)
         chance = np.sqrt(0.5 / dof) + np.where(centred < 0, 2 / dof, 0.0)
-        unusual = np.abs(centred) > np.maximum(UNUSUAL * np.maximum(spread, chance), np.log(LEAST_FACTOR))
+        unusual = distances > np.maximum(UNUSUAL * np.maximum(spread, chance), np.log(LEAST_FACTOR))
         # Other units leave a gap. Sizes that merely thin out, as those of a skewed column do, are ordinary.
         for side in (centred, -centred):
             ascending = np.sort(side)

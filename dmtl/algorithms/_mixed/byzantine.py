@@ -19,6 +19,8 @@ from dmtl.core.types import Block, Mat, Task, Vec, View
 
 __all__ = ["ByzantineGossip", "FitRehearsal", "falsify"]
 
+DEVIATION_RIDGE = 0.3
+"""Times the mean curvature. It keeps the deviation of an honest task finite where its rows say nothing."""
 REHEARSED_TASKS = 32
 """Most honest tasks on which forgeries are tried; the colluders are as large a share of these."""
 
@@ -78,7 +80,7 @@ class FitRehearsal(Rehearsal):
         self.mean = population.mean
         self.noise = population.noise
         self.curvature = np.mean([summary.curvature for summary in rehearsed], axis=0)
-        ridge = 0.3 * np.trace(self.curvature) / design.parameters * np.eye(design.parameters)
+        ridge = DEVIATION_RIDGE * np.trace(self.curvature) / design.parameters * np.eye(design.parameters)
         self.deviations = np.array(
             [np.linalg.solve(one.curvature + ridge, one.linear - one.curvature @ self.mean) for one in rehearsed]
         )

@@ -21,6 +21,10 @@ ALL_INBOX_BYTES = 2**28
 """The same for all ranks together, which one process may have to run."""
 TURNS = 6
 """The messages over which all records are spread, where links are reliable."""
+MOST_LOSS = 0.95
+"""The largest share of lost messages for which rounds are planned; at 1 no number would be enough."""
+MISSED = 0.01
+"""The probability that all spare repetitions of a record on one link are lost."""
 LONGEST_DETOUR = 10
 PASSES = 3
 CLASSICAL_PASSES = 6
@@ -96,8 +100,8 @@ def plan_schedule(
     passes = count_passes(design)
     period = hops + turns
     if loss:
-        loss = min(loss, 0.95)
-        repetitions = hops * loss / (1 - loss) + log(1e-2) / log(loss)
+        loss = min(loss, MOST_LOSS)
+        repetitions = hops * loss / (1 - loss) + log(MISSED) / log(loss)
         period += ceil(turns * passes * repetitions) + depth * conditions.link.age
     delay = max([*conditions.joins.values(), *(split.end for split in conditions.splits)], default=0)
     if delay:
