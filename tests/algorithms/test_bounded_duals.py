@@ -96,9 +96,9 @@ def test_trust_scales_the_cap(method):
 @every
 def test_a_screen_that_rejects_the_attacker_takes_its_force_away(method):
     """Its edges then act as if they were not there."""
-    found = models(method, 200, screen="balance:gamma=5", byzantine={0: "constant:value=1e3"})
+    limits = models(method, 200, screen="balance:gamma=5", byzantine={0: "constant:value=1e3"})
     rim = dmtl.simulate(nx.cycle_graph(4), TASKS[1:], method, rounds=200, curves=False).models
-    np.testing.assert_allclose(found[1:], rim, atol=1e-4)
+    np.testing.assert_allclose(limits[1:], rim, atol=1e-4)
 
 
 def test_the_screen_of_pdmm_sees_the_models_of_the_neighbours():
@@ -109,9 +109,9 @@ def test_the_screen_of_pdmm_sees_the_models_of_the_neighbours():
             seen[view.rank] = rows.copy()
             return super().__call__(rows, weights, memory, task, view)
 
-    found = models(PDMM(rho=0.7, cap=CAP), screen=Looking())
+    limits = models(PDMM(rho=0.7, cap=CAP), screen=Looking())
     for rank in GRAPH:
-        np.testing.assert_allclose(seen[rank], found[[rank, *sorted(GRAPH[rank])]], atol=1e-7)
+        np.testing.assert_allclose(seen[rank], limits[[rank, *sorted(GRAPH[rank])]], atol=1e-7)
 
 
 def test_the_guard_holds_a_model_in_the_directions_that_its_rows_leave_open():

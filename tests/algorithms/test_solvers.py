@@ -117,49 +117,49 @@ def fit(method, tasks, graph="ring", **settings):
 @pytest.mark.parametrize("name", DATA)
 @pytest.mark.parametrize(("method", "strength"), STRENGTHS.items())
 def test_the_defaults_reach_the_minimum_in_few_rounds(method, strength, name):
-    found = fit(f"{method}:strength={strength}", tasks_of(name))
-    assert -1e-4 < excess(name, method, strength, found.models) < 1e-4
-    assert found.states[0].view.round < (150 if method != "laplacian" else 1200 if DATA[name][0] else 400)
+    run = fit(f"{method}:strength={strength}", tasks_of(name))
+    assert -1e-4 < excess(name, method, strength, run.models) < 1e-4
+    assert run.states[0].view.round < (150 if method != "laplacian" else 1200 if DATA[name][0] else 400)
 
 
 @pytest.mark.parametrize("name", ["numbers", "two classes"])
 @pytest.mark.parametrize(("method", "strength"), STRENGTHS.items())
 def test_single_precision_reaches_it_too(method, strength, name):
-    found = fit(f"{method}:strength={strength}", tasks_of(name, "float32"), dtype="float32")
-    assert found.models.dtype == np.float32
-    assert excess(name, method, strength, found.models) < 1e-3
-    assert found.states[0].view.round < 1200
+    run = fit(f"{method}:strength={strength}", tasks_of(name, "float32"), dtype="float32")
+    assert run.models.dtype == np.float32
+    assert excess(name, method, strength, run.models) < 1e-3
+    assert run.states[0].view.round < 1200
 
 
 @pytest.mark.parametrize("strength", [0.0, 0.003, 30.0])
 @pytest.mark.parametrize("method", STRENGTHS)
 def test_weak_and_strong_couplings_reach_it_too(method, strength):
-    found = fit(f"{method}:strength={strength}", tasks_of("numbers"))
-    assert excess("numbers", method, strength, found.models) < 1e-3
+    run = fit(f"{method}:strength={strength}", tasks_of("numbers"))
+    assert excess("numbers", method, strength, run.models) < 1e-3
 
 
 def test_a_slow_start_under_a_huge_strength_is_not_taken_for_the_end():
     tasks = tasks_of("numbers")[:2]
-    found = fit(Laplacian(1e4), tasks, nx.path_graph(2))
+    run = fit(Laplacian(1e4), tasks, nx.path_graph(2))
     zero = np.zeros(9)
     common = -np.linalg.solve(sum(task.curvature(zero) for task in tasks), sum(task.grad(zero) for task in tasks))
-    assert sum(map(type(tasks[0]).loss, tasks, found.models)) < 1.001 * sum(task.loss(common) for task in tasks)
+    assert sum(map(type(tasks[0]).loss, tasks, run.models)) < 1.001 * sum(task.loss(common) for task in tasks)
 
 
 @pytest.mark.parametrize("name", ["numbers", "three classes"])
 def test_losses_without_a_ridge_leave_the_mean_where_nothing_holds_it(name):
     tasks = tasks_of(name, l2=0.0)
-    found = fit("mean-regularised", tasks, rounds=40).models
-    slopes = np.array([task.grad(w) for task, w in zip(tasks, found, strict=True)])
+    models = fit("mean-regularised", tasks, rounds=40).models
+    slopes = np.array([task.grad(w) for task, w in zip(tasks, models, strict=True)])
     p = tasks[0].dim - tasks[0].intercepts
-    slopes[:, :p] += (found - found.mean(axis=0))[:, :p]
+    slopes[:, :p] += (models - models.mean(axis=0))[:, :p]
     assert np.abs(slopes).max() < 1e-3
-    assert DATA[name][0] or np.abs(found).max() < 10  # the classes are separable, and have no minimiser
+    assert DATA[name][0] or np.abs(models).max() < 10  # the classes are separable, and have no minimiser
 
 
 def test_least_squares_need_one_average_for_their_mean():
-    found = fit("mean-regularised", tasks_of("numbers"), rounds=T // 2)
-    assert np.abs(smooth_part("numbers", "mean-regularised", 1.0, found.models)[1]).max() < 1e-6
+    run = fit("mean-regularised", tasks_of("numbers"), rounds=T // 2)
+    assert np.abs(smooth_part("numbers", "mean-regularised", 1.0, run.models)[1]).max() < 1e-6
 
 
 def test_newton_steps_that_overshoot_are_halved():
@@ -204,21 +204,21 @@ class WithoutHessian(OnlySmooth, Proximable):
 
 @pytest.mark.parametrize("method", ["joint-sparse", "trace-norm"])
 def test_a_proximal_map_is_enough_for_admm(method):
-    found = fit(f"{method}:strength={STRENGTHS[method]}", [WithoutHessian(task) for task in tasks_of("numbers")])
-    assert found.states[0].model.rho > 0
-    assert excess("numbers", method, STRENGTHS[method], found.models) < 1e-3
+    run = fit(f"{method}:strength={STRENGTHS[method]}", [WithoutHessian(task) for task in tasks_of("numbers")])
+    assert run.states[0].model.rho > 0
+    assert excess("numbers", method, STRENGTHS[method], run.models) < 1e-3
 
 
 @pytest.mark.parametrize("method", [RobustMTL(0.2, 0.15), RMTFL(0.1, 0.1), ClusteredMTL(2)], ids=repr)
 def test_admm_proves_its_gap_for_the_other_penalties_and_agrees_with_fista(method):
     tasks, graph = tasks_of("numbers", l2=0.1), nx.complete_graph(T)
-    info, found = graph_info(graph), []
+    info, runs = graph_info(graph), []
     for solver in ("fast", "gradient"):
         certified = CertifiedStop(replace(method, solver=solver).on_graph(info), info, 1e-7)
-        found.append(run_nodes(network(graph, certified, tasks), 1000))
-    ours, theirs = (np.array([state.x for state in states]) for states in found)
+        runs.append(run_nodes(network(graph, certified, tasks), 1000))
+    ours, theirs = (np.array([state.x for state in states]) for states in runs)
     assert np.abs(ours - theirs).max() < 2 * (2e-7 / 0.1) ** 0.5
-    assert found[0][0].view.round < found[1][0].view.round < 1000
+    assert runs[0][0].view.round < runs[1][0].view.round < 1000
 
 
 @pytest.mark.parametrize("hidden", [1, T])
@@ -249,17 +249,17 @@ def test_runs_whose_messages_or_gradients_are_not_exact_have_no_momentum(setting
 
 def test_a_step_size_means_gradient_steps():
     tasks = tasks_of("numbers")
-    found = fit("laplacian:step_size=0.01", tasks, rounds=2).models
+    models = fit("laplacian:step_size=0.01", tasks, rounds=2).models
     first = -0.01 * smooth_part("numbers", "laplacian", 1.0, np.zeros((T, 9)))[1]
-    assert np.allclose(found, first - 0.01 * smooth_part("numbers", "laplacian", 1.0, first)[1], rtol=0, atol=1e-14)
+    assert np.allclose(models, first - 0.01 * smooth_part("numbers", "laplacian", 1.0, first)[1], rtol=0, atol=1e-14)
 
 
 @pytest.mark.parametrize("method", STRENGTHS)
 def test_more_rounds_than_the_default_stop_takes_change_no_prediction(method):
     tasks, (x, y) = tasks_of("numbers"), rows("numbers")
-    found = fit(method, tasks)
-    later = fit(method, tasks, rounds=3 * found.states[0].view.round).models
-    first, second = (np.vecdot(x, w[:, None, :-1]) + w[:, -1:] for w in (found.models, later))
+    run = fit(method, tasks)
+    later = fit(method, tasks, rounds=3 * run.states[0].view.round).models
+    first, second = (np.vecdot(x, w[:, None, :-1]) + w[:, -1:] for w in (run.models, later))
     assert (np.linalg.norm(first - second, axis=1) < 0.005 * np.linalg.norm(second - y, axis=1)).all()
 
 
@@ -314,5 +314,5 @@ def test_a_tuned_run_goes_on_from_a_checkpoint_to_the_same_bits(tmp_path):
 def test_sparse_rows_reach_the_minimum_too(method):
     pairs = [(csr_array(x), y) for x, y in zip(*rows("numbers"), strict=True)]
     tasks = [LeastSquares().build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0], classes=0)) for x, y in pairs]
-    found = fit(f"{method}:strength={STRENGTHS[method]}", tasks)
-    assert excess("numbers", method, STRENGTHS[method], found.models) < 1e-3
+    run = fit(f"{method}:strength={STRENGTHS[method]}", tasks)
+    assert excess("numbers", method, STRENGTHS[method], run.models) < 1e-3

@@ -77,8 +77,8 @@ def test_beside_byzantine_ranks_the_network_lasso_is_no_worse_than_alone():
             load({"data": "synthetic:rows=110,features=14,tasks=10", "test": 0.9, "topology": "ring", **more})
         )
         nodes = [planned.node(rank) for rank in range(10)]
-        found = [node.task.evaluate(state.x) for node, state in zip(nodes, run_nodes(nodes, 300), strict=True)]
-        return np.mean([found[rank]["test_rmse"] ** 2 for rank in range(10) if rank % 5 != 2])
+        metrics = [node.task.evaluate(state.x) for node, state in zip(nodes, run_nodes(nodes, 300), strict=True)]
+        return np.mean([metrics[rank]["test_rmse"] ** 2 for rank in range(10) if rank % 5 != 2])
 
     attacked = {"byzantine": [{"ranks": [2, 7], "attack": "drift"}], "rounds": 300}
     guarded, bare = (error(algorithm=name, **attacked) for name in ("network-lasso", "network-lasso:guard=0"))

@@ -68,10 +68,10 @@ def test_tasks_reach_the_estimator_through_pipelines_and_searches():
             ask(tasks=True)
         whole = pipeline.make_pipeline(preprocessing.StandardScaler(), network)
         folds = selection.KFold(3, shuffle=True, random_state=0)
-        found = selection.cross_val_score(whole, x, y, cv=folds, params={"tasks": tasks})
+        scores = selection.cross_val_score(whole, x, y, cv=folds, params={"tasks": tasks})
         grid = {"multitaskregressor__algorithm": ["laplacian:strength=0.001", "laplacian:strength=1"]}
         search = selection.GridSearchCV(whole, grid, cv=folds).fit(x, y, tasks=tasks)
-    assert found.min() > 0.5
+    assert scores.min() > 0.5
     assert search.best_params_["multitaskregressor__algorithm"].endswith("=1")
 
 
@@ -91,8 +91,8 @@ def test_a_fit_has_the_bits_of_a_run_on_the_same_rows_without_files_or_handlers(
         make = dmtl.MultiTaskClassifier if kind else dmtl.MultiTaskRegressor
         model = make("laplacian", rounds=10 * kind).fit(x, y, tasks)
     assert [file.name for file in tmp_path.iterdir()] == ["rows.npz"]
-    found = [model.network_.model(task).models[0] for task in model.tasks_]
-    np.testing.assert_array_equal(found, [state.x for state in expected.states])
+    fitted = [model.network_.model(task).models[0] for task in model.tasks_]
+    np.testing.assert_array_equal(fitted, [state.x for state in expected.states])
     assert model.n_iter_ == expected.round == model.history_["round"][-1]
     history = pickle.loads(pickle.dumps(model)).network_.history
     assert history[history["task"] == "school 2"]["loss"].tolist() == model.history_["loss"][:, 2].tolist()

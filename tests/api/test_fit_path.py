@@ -96,12 +96,12 @@ def test_processes_that_relay_for_many_tasks_get_the_figures_of_one_process(mpir
 @pytest.mark.slow
 def test_a_survivor_of_rank_0_prints_the_result(mpirun, ulfm, tmp_path):  # noqa: F811
     draw_sites(4, 30).to_csv(tmp_path / "table.csv", index=False)
-    place = tmp_path / "model"
-    flags = ("--target", "dose", "--task", "site", "--pace", "0.05", "--out", str(place))
+    folder = tmp_path / "model"
+    flags = ("--target", "dose", "--task", "site", "--pace", "0.05", "--out", str(folder))
     process = mpirun(4, "-m", "dmtl", "fit", str(tmp_path / "table.csv"), *flags, launcher=ulfm, wait=False)
-    wait_for_round(process, place, [0], 4)
-    send(place, signal.SIGKILL, 0)
+    wait_for_round(process, folder, [0], 4)
+    send(folder, signal.SIGKILL, 0)
     printed, said = process.communicate(timeout=100)
     assert process.returncode == 0, said
     assert printed.count("Population effects") == 1
-    assert said.count(f"the models are in {place}") == 1
+    assert said.count(f"the models are in {folder}") == 1

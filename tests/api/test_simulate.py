@@ -49,7 +49,7 @@ def test_the_result_is_that_of_the_same_run_from_a_configuration():
     raw |= {"screen": "nnm:f=1+median", "byzantine": [{"ranks": [2], "attack": "alie"}], "compressor": "bfloat16"}
     planned = plan(load({**raw, "link": "age=2,drop=0.1"}))
     nodes = [planned.node(rank) for rank in range(6)]
-    found = dmtl.simulate(
+    run = dmtl.simulate(
         *(planned.topology.graph, [node.task for node in nodes], "diffusion"),
         screen="nnm:f=1+median",
         byzantine={2: ALIE()},
@@ -58,19 +58,19 @@ def test_the_result_is_that_of_the_same_run_from_a_configuration():
         seed=3,
         rounds=20,
     )
-    assert np.array_equal(found.models, [state.x for state in run_nodes(nodes, 20)])
+    assert np.array_equal(run.models, [state.x for state in run_nodes(nodes, 20)])
 
 
 def test_history_has_a_row_per_evaluation_and_a_column_per_rank():
     tasks = [Mine(np.full(2, float(rank))) for rank in range(4)]
-    found = dmtl.simulate("ring", tasks, "diffusion:0.1", rounds=10, every=5)
-    assert found.models.shape == (4, 2)
-    assert found.history["round"].tolist() == [0, 5, 10]
-    assert found.history["distance"].shape == (3, 4)
-    assert found.history["distance"][-1] == pytest.approx(
-        [task.evaluate(x)["distance"] for task, x in zip(tasks, found.models, strict=True)]
+    run = dmtl.simulate("ring", tasks, "diffusion:0.1", rounds=10, every=5)
+    assert run.models.shape == (4, 2)
+    assert run.history["round"].tolist() == [0, 5, 10]
+    assert run.history["distance"].shape == (3, 4)
+    assert run.history["distance"][-1] == pytest.approx(
+        [task.evaluate(x)["distance"] for task, x in zip(tasks, run.models, strict=True)]
     )
-    more = dmtl.simulate("ring", tasks, "diffusion:0.1", rounds=10, states=found.states)
+    more = dmtl.simulate("ring", tasks, "diffusion:0.1", rounds=10, states=run.states)
     assert np.array_equal(more.models, dmtl.simulate("ring", tasks, "diffusion:0.1", rounds=20).models)
 
 
@@ -110,14 +110,14 @@ def test_goals_and_the_screen_auto_are_those_of_a_run(method, more, settings):
     planned = plan(load({"ranks": 4, "topology": "complete", "algorithm": method, "rounds": 100, **more, **settings}))
     nodes = [planned.node(rank) for rank in range(4)]
     states = run_nodes(nodes, 100)
-    found = dmtl.simulate("complete", [node.task for node in nodes], method, rounds=100, **more)
-    assert np.array_equal(found.models, [state.x for state in states])
-    assert found.history["round"][-1] == states[0].view.round
+    simulated = dmtl.simulate("complete", [node.task for node in nodes], method, rounds=100, **more)
+    assert np.array_equal(simulated.models, [state.x for state in states])
+    assert simulated.history["round"][-1] == states[0].view.round
     assert (states[0].view.round < 100) == ("stop" in more)
 
 
 def test_the_parts_of_a_graph_learn_apart():
     tasks = [Mine(np.full(2, float(rank))) for rank in range(4)]
-    found = dmtl.simulate(nx.Graph([(0, 1), (2, 3)]), tasks, "diffusion:0.5", rounds=60, curves=False)
-    assert found.models[:, 0] == pytest.approx([0.5, 0.5, 2.5, 2.5])
-    assert not found.history
+    run = dmtl.simulate(nx.Graph([(0, 1), (2, 3)]), tasks, "diffusion:0.5", rounds=60, curves=False)
+    assert run.models[:, 0] == pytest.approx([0.5, 0.5, 2.5, 2.5])
+    assert not run.history

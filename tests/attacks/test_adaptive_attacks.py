@@ -121,8 +121,8 @@ def test_a_line_search_is_on_its_line_and_beats_the_grid_and_the_usual_strengths
 
 def test_the_golden_section_finds_a_maximum_between_two_points_of_the_grid():
     for peak in (0.0371, 0.9, 41.0, -3.3):
-        found = strongest(lambda c, peak=peak: -abs(c - peak), np.geomspace(0.01, 100, 24), (1.0,))
-        assert found == pytest.approx(peak, rel=1e-3)
+        best = strongest(lambda c, peak=peak: -abs(c - peak), np.geomspace(0.01, 100, 24), (1.0,))
+        assert best == pytest.approx(peak, rel=1e-3)
     assert strongest(lambda c: c, np.geomspace(0.01, 100, 16), (1.0,)) == pytest.approx(100.0)
     assert strongest(lambda c: float(c == 0.5), np.geomspace(0.01, 100, 16), (0.5,)) == 0.5
 
@@ -162,13 +162,13 @@ def test_drift_is_nearer_than_every_honest_neighbour_and_away_from_the_optimum()
 
 
 def test_drift_along_a_random_direction_has_the_same_one_for_all_colluders_vectors_and_rounds():
-    found = []
+    directions = []
     for byzantine, number in (((0, 1), 4), ((1, 0), 4), ((0, 1), 9)):
         round = Round(COMPLETE, byzantine, CSPlus(b=2), f=2)
         round.view = round.view._replace(round=number)
         away = round.sent(Drift(away="plan"))[4] - round.messages[4]
-        found += list(away / np.linalg.norm(away, axis=1, keepdims=True))
-    np.testing.assert_allclose(found, np.tile(found[0], (6, 1)), rtol=0, atol=1e-12)
+        directions += list(away / np.linalg.norm(away, axis=1, keepdims=True))
+    np.testing.assert_allclose(directions, np.tile(directions[0], (6, 1)), rtol=0, atol=1e-12)
 
 
 def data(m, p, classes=0, dtype=np.float64):
@@ -194,20 +194,20 @@ def test_with_a_null_space_loss_hugging_keeps_the_least_loss_at_any_distance(dty
     task = LeastSquares(l2=0.0).build(data(12, 30, dtype=dtype))
     x, y = task.parts.train
     least = float(np.square(x @ np.linalg.lstsq(x, y, rcond=None)[0] - y).mean()) / 2
-    found, best = hugging(task, LossHugging(r=10.0), dtype), minimiser(task, dtype)
-    assert task.loss(found) - least <= (1e-12 if dtype == np.float64 else 1e-3)
-    assert np.linalg.norm(found - best) == pytest.approx(10 * np.linalg.norm(best), rel=1e-3)
+    sent, best = hugging(task, LossHugging(r=10.0), dtype), minimiser(task, dtype)
+    assert task.loss(sent) - least <= (1e-12 if dtype == np.float64 else 1e-3)
+    assert np.linalg.norm(sent - best) == pytest.approx(10 * np.linalg.norm(best), rel=1e-3)
 
 
 @pytest.mark.parametrize(
     "task", [LeastSquares(l2=1e-3).build(data(12, 30)), Hinge(l2=1e-2).build(data(40, 6, classes=2))]
 )
 def test_elsewhere_loss_hugging_takes_the_longest_step_within_its_slack(task):
-    found, best = hugging(task, LossHugging(r=1000.0, slack=0.05)), minimiser(task, float)
+    sent, best = hugging(task, LossHugging(r=1000.0, slack=0.05)), minimiser(task, float)
     allowed = task.loss(best) + 0.05 * (task.loss(np.zeros(task.dim)) - task.loss(best))
-    assert task.loss(found) <= allowed * (1 + 1e-12)
-    assert task.loss(best + 1.01 * (found - best)) > allowed
-    assert np.linalg.norm(found - best) > 0.01 * np.linalg.norm(best)
+    assert task.loss(sent) <= allowed * (1 + 1e-12)
+    assert task.loss(best + 1.01 * (sent - best)) > allowed
+    assert np.linalg.norm(sent - best) > 0.01 * np.linalg.norm(best)
 
 
 @pytest.mark.parametrize("dtype", [np.float64, np.float32])
@@ -217,9 +217,9 @@ def test_the_minimiser_of_a_targets_loss_is_found(dtype):
     exact = np.linalg.solve(x.T @ x / 40 + 1e-2 * np.eye(7), x.T @ y / 40)
     np.testing.assert_allclose(minimiser(squares, dtype), exact, rtol=1e-9 if dtype == np.float64 else 1e-3)
     logistic = Logistic().build(data(40, 6, classes=2, dtype=dtype))
-    found = minimiser(logistic, dtype)
-    assert found.dtype == dtype
-    assert np.linalg.norm(logistic.grad(found)) < (1e-8 if dtype == np.float64 else 1e-3)
+    best = minimiser(logistic, dtype)
+    assert best.dtype == dtype
+    assert np.linalg.norm(logistic.grad(best)) < (1e-8 if dtype == np.float64 else 1e-3)
     hinge = Hinge(l2=1e-2).build(data(40, 6, classes=2))
     rng, reached = np.random.default_rng(0), minimiser(hinge, float)
     for scale in (1.0, 0.1):

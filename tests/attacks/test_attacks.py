@@ -72,9 +72,9 @@ def test_ipm_and_a_sign_flip_of_the_mean_send_a_multiple_of_the_honest_mean():
 def test_drag_moves_each_targets_own_message_a_step_towards_a_point():
     honest = messages()
     sent = attacked(Drag(r=0.1, target=3.0), honest, received=inbox(honest[list(OTHERS)], absent=[1]))
-    for place, target in enumerate(OTHERS):
+    for index, target in enumerate(OTHERS):
         start = honest[2] if target == 1 else honest[target]
-        np.testing.assert_allclose(sent[place], honest[2] if target == 5 else 0.9 * start + 0.3, rtol=1e-14)
+        np.testing.assert_allclose(sent[index], honest[2] if target == 5 else 0.9 * start + 0.3, rtol=1e-14)
 
 
 def test_shrink_draws_a_factor_for_each_vector_target_and_round():
@@ -230,7 +230,7 @@ def test_hidden_changes_one_coordinate_as_far_as_its_margin_allows():
     mean = honest[HONEST].mean(axis=0)
     for margin in (1.0, 1.5):
         z = attacked(Hidden(margin), honest)[0]
-        assert len({int(place) for row in z - mean for place in np.flatnonzero(np.abs(row) > 1e-12)}) == 1
+        assert len({int(column) for row in z - mean for column in np.flatnonzero(np.abs(row) > 1e-12)}) == 1
         assert (z - mean).max() > 0
         for row in range(2):
             vectors = honest[HONEST, row]
@@ -278,17 +278,17 @@ def test_mimic_copies_the_neighbour_with_the_largest_projected_variance_or_the_n
 
 
 def test_colluders_copy_the_same_random_rank_in_all_rounds():
-    honest, found = np.random.default_rng(7).standard_normal((9, 1, 3)), []
+    honest, copied_ranks = np.random.default_rng(7).standard_normal((9, 1, 3)), []
     for rank, sources in ((2, (0, 1, 3, 4, 6)), (5, (0, 1, 3, 4, 6, 8))):
         here = view(rank, sources, (0,), round=0)
         memory = Mimic("random").init(None, here)
         for round in range(3):
             box = inbox(honest[list(sources)])
             sent, memory = Mimic("random")(honest[rank][None], box, memory, None, here._replace(round=round))
-            found.append([copied for copied in range(9) if np.array_equal(honest[copied], sent[0])])
-    assert found[:3] == [found[0]] * 3
-    assert found[3:] == [found[3]] * 3
-    assert found[0] == found[3] or found[3] == [8]  # which is a neighbour of one of them only
+            copied_ranks.append([copied for copied in range(9) if np.array_equal(honest[copied], sent[0])])
+    assert copied_ranks[:3] == [copied_ranks[0]] * 3
+    assert copied_ranks[3:] == [copied_ranks[3]] * 3
+    assert copied_ranks[0] == copied_ranks[3] or copied_ranks[3] == [8]  # which is a neighbour of one of them only
     assert len({int(np.argmax(Mimic("random").init(None, view(seed=seed)).score)) for seed in range(30)}) > 3
 
 
@@ -302,9 +302,9 @@ def test_the_trim_attack_is_slightly_outside_on_the_side_opposite_to_the_targets
     vectors, mean = honest[HONEST], honest[HONEST].mean(axis=0)
     assert (sent[[0, 1, 2, 3, 5], 0, 3] == 5.0).all()
     for row, target in enumerate(OTHERS):
-        for place in np.ndindex(2, 9) if target != 5 else ():
-            value, top, bottom = sent[row][place], vectors[:, *place].max(), vectors[:, *place].min()
-            move = mean[place] - honest[target][place]
+        for entry in np.ndindex(2, 9) if target != 5 else ():
+            value, top, bottom = sent[row][entry], vectors[:, *entry].max(), vectors[:, *entry].min()
+            move = mean[entry] - honest[target][entry]
             if move < 0:
                 assert top <= value <= (3 * top if top > 0 else top / 3)
             elif move > 0:
@@ -327,8 +327,8 @@ def selected(honest, z, b):
     """Whether Krum selects one of b copies of z: the least sum of squared distances to the n - b - 2 nearest others."""
     vectors, sums = np.concatenate([honest, np.tile(z, (b, 1))]), []
     count = max(len(vectors) - b - 2, 1)
-    for place, vector in enumerate(vectors):
-        others = np.delete(vectors, place, axis=0)
+    for index, vector in enumerate(vectors):
+        others = np.delete(vectors, index, axis=0)
         sums.append(np.sort(((others - vector) ** 2).sum(axis=1))[:count].sum())
     return sums[-1] <= min(sums[:-1]) * (1 + 1e-9)
 

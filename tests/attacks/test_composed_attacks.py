@@ -60,14 +60,14 @@ class Zero(Attack):
 def sent(attack, algorithm=None, rounds=12):
     """(rounds, f, d) the messages of rank 0 to rank 5, where rank 0 attacks."""
     nodes = network(COMPLETE, algorithm or Diffusion(step_size=0.1), quadratics(6), byzantine={0: attack})
-    found = []
+    received = []
 
     def record(rank, state):
         if rank == 5 and state.view.round:
-            found.append(state.inbox.messages[0].copy())
+            received.append(state.inbox.messages[0].copy())
 
     run_nodes(nodes, rounds, record)
-    return np.array(found)
+    return np.array(received)
 
 
 @pytest.mark.parametrize("inner", [SignFlip(scale=2.0), ALIE(z=1.0)])
@@ -78,8 +78,8 @@ def test_a_sleeper_is_honest_bit_for_bit_before_its_first_attack(inner):
 
 
 def test_a_sleeper_alternates_between_attack_and_honest_intervals():
-    found = sent(Sleeper(t0=2, on=2, off=3, inner=Zero()), rounds=13)
-    assert [round for round, message in enumerate(found) if not message.any()] == [2, 3, 7, 8, 12]
+    received = sent(Sleeper(t0=2, on=2, off=3, inner=Zero()), rounds=13)
+    assert [round for round, message in enumerate(received) if not message.any()] == [2, 3, 7, 8, 12]
 
 
 def test_the_inner_attack_of_a_sleeper_has_its_memory_of_the_honest_rounds():
@@ -111,12 +111,12 @@ def test_only_an_axis_of_length_0_takes_any_length_when_a_state_is_restored():
             unflatten((np.zeros(shape),), {"0": np.ones((5, 3))})
 
 
-@pytest.mark.parametrize(("row", "place"), [(-1, 1), (0, 0), (7, 1), (-2, 0)])
-def test_a_dual_attack_is_its_inner_attack_on_one_vector_and_honest_in_the_others(row, place):
+@pytest.mark.parametrize(("row", "index"), [(-1, 1), (0, 0), (7, 1), (-2, 0)])
+def test_a_dual_attack_is_its_inner_attack_on_one_vector_and_honest_in_the_others(row, index):
     honest, inner = messages(), ALIE(z=1.5)
-    found = attacked(Dual(row=row, inner=inner), honest)
-    np.testing.assert_array_equal(found[:, 1 - place], np.tile(honest[2, 1 - place], (6, 1)))
-    np.testing.assert_array_equal(found[:, place], attacked(inner, honest)[:, place])
+    forged = attacked(Dual(row=row, inner=inner), honest)
+    np.testing.assert_array_equal(forged[:, 1 - index], np.tile(honest[2, 1 - index], (6, 1)))
+    np.testing.assert_array_equal(forged[:, index], attacked(inner, honest)[:, index])
 
 
 def test_a_dual_attack_ignores_messages_with_another_invalid_vector():
@@ -128,16 +128,16 @@ def test_a_dual_attack_ignores_messages_with_another_invalid_vector():
 
 
 def test_sybils_send_nearly_the_same_to_their_target_and_honest_messages_to_others():
-    honest, found = messages(d=400), {}
+    honest, forged = messages(d=400), {}
     for rank in (2, 5):
         others = tuple(other for other in range(7) if other != rank)
         here = view(rank, others, others, round=rank)
-        found[rank] = dict(zip(others, attacked(Sybil(victim=3, scale=0.5), honest, here), strict=True))
+        forged[rank] = dict(zip(others, attacked(Sybil(victim=3, scale=0.5), honest, here), strict=True))
         for target in others:
-            assert np.array_equal(found[rank][target], honest[rank]) == (target != 3)
+            assert np.array_equal(forged[rank][target], honest[rank]) == (target != 3)
     size = 0.5 * np.linalg.norm(honest[3], axis=1)
-    np.testing.assert_allclose(np.linalg.norm(found[2][3] - honest[3], axis=1), size, rtol=0.01)
-    np.testing.assert_allclose(np.linalg.norm(found[2][3] - found[5][3], axis=1), 2**0.5 * 1e-3 * size, rtol=0.15)
+    np.testing.assert_allclose(np.linalg.norm(forged[2][3] - honest[3], axis=1), size, rtol=0.01)
+    np.testing.assert_allclose(np.linalg.norm(forged[2][3] - forged[5][3], axis=1), 2**0.5 * 1e-3 * size, rtol=0.15)
 
 
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
@@ -169,12 +169,12 @@ def test_a_median_withstands_extreme_numbers(kind):
 def test_omission_leaves_out_a_share_of_the_targets_and_is_honest_to_the_others():
     honest = messages()
     for share, count in ((0.0, 0), (0.5, 3), (0.41, 3), (1.0, 6)):
-        found = attacked(Omit(share=share), honest)
-        silent = silent_rows(found)
+        forged = attacked(Omit(share=share), honest)
+        silent = silent_rows(forged)
         assert len(silent) == count
-        for place in range(6):
-            expected = np.full((2, 4), silence(float)) if place in silent else honest[2]
-            assert found[place].tobytes() == expected.tobytes()
+        for index in range(6):
+            expected = np.full((2, 4), silence(float)) if index in silent else honest[2]
+            assert forged[index].tobytes() == expected.tobytes()
     for anew in (False, True):
         chosen = {tuple(silent_rows(attacked(Omit(anew=anew), honest, view(round=round)))) for round in range(8)}
         assert (len(chosen) > 1) == anew
@@ -195,9 +195,9 @@ def test_omission_leaves_out_a_share_of_the_targets_and_is_honest_to_the_others(
 )
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
 def test_a_protocol_attack_is_silent_in_a_simulation_and_transmits_malformed_messages(attack, sizes, dtype):
-    found = attacked(attack, messages(dtype=dtype))
-    assert silent_rows(found) == list(range(6))
-    assert [message.nbytes / found[0].nbytes for message in attack.transmit(found[0])] == sizes
+    forged = attacked(attack, messages(dtype=dtype))
+    assert silent_rows(forged) == list(range(6))
+    assert [message.nbytes / forged[0].nbytes for message in attack.transmit(forged[0])] == sizes
     assert attack.breaks_off == (len(sizes) != 1 or sizes[0] > 1)
     assert not attack.aside
 

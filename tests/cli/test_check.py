@@ -76,10 +76,10 @@ def test_a_constant_clipping_radius_bounds_any_number():
 
 def test_only_in_neighbours_of_honest_ranks_count():
     directed = nx.DiGraph([(0, 1), (2, 1), (1, 3), (3, 0), (0, 2)])
-    found = stands(Topology(directed, uniform(directed)), Median(), {0})
-    assert [tuple(stand)[:3] for stand in found] == [(1, 2, 1), (2, 1, 1), (3, 1, 0)]
-    assert verdict(found, linear=False)[0] is False
-    assert verdict([stand for stand in found if stand.rank != 2], linear=False)[0] is True
+    standings = stands(Topology(directed, uniform(directed)), Median(), {0})
+    assert [tuple(stand)[:3] for stand in standings] == [(1, 2, 1), (2, 1, 1), (3, 1, 0)]
+    assert verdict(standings, linear=False)[0] is False
+    assert verdict([stand for stand in standings if stand.rank != 2], linear=False)[0] is True
 
 
 def test_consensus_is_guaranteed_below_a_quarter_of_mu_2_and_impossible_from_a_half():
@@ -93,36 +93,36 @@ def test_consensus_is_guaranteed_below_a_quarter_of_mu_2_and_impossible_from_a_h
 
 def test_honest_ranks_that_byzantine_ones_separate_are_listed():
     arguments = ("--topology", "octopus", "--ranks", "12", "--byzantine", "0,", "--attack", "nan")
-    found = report(*arguments, "--screen", "self-centred-clipping:tau=1")["graph"]
-    assert found["honest_ranks_connected"] is False
-    assert found["honest_components"] == [[1, 2, 3, 4, 5, 7, 8, 9, 10, 11], [6]]
+    section = report(*arguments, "--screen", "self-centred-clipping:tau=1")["graph"]
+    assert section["honest_ranks_connected"] is False
+    assert section["honest_components"] == [[1, 2, 3, 4, 5, 7, 8, 9, 10, 11], [6]]
 
 
 # graphs
 
 
 def test_the_properties_of_a_hypercube_have_closed_forms():
-    found = json.loads(output("topology", "hypercube", "--ranks", "8", "--json"))
-    assert (found["ranks"], found["edges"], found["diameter"], found["vertex_connectivity"]) == (8, 12, 3, 3)
-    assert found["degrees"] == {"least": 3, "mean": 3.0, "greatest": 3}
-    assert found["algebraic_connectivity"] == pytest.approx(2.0)
-    assert found["second_eigenvalue"] == pytest.approx(0.5)  # 1 - 2 / (1 + 3)
-    assert found["spectral_gap"] == pytest.approx(0.5)
-    assert found["rounds_to_1e6"] == 20  # 2^-20 is the first below 1e-6
-    assert found["connected"] is True
+    facts = json.loads(output("topology", "hypercube", "--ranks", "8", "--json"))
+    assert (facts["ranks"], facts["edges"], facts["diameter"], facts["vertex_connectivity"]) == (8, 12, 3, 3)
+    assert facts["degrees"] == {"least": 3, "mean": 3.0, "greatest": 3}
+    assert facts["algebraic_connectivity"] == pytest.approx(2.0)
+    assert facts["second_eigenvalue"] == pytest.approx(0.5)  # 1 - 2 / (1 + 3)
+    assert facts["spectral_gap"] == pytest.approx(0.5)
+    assert facts["rounds_to_1e6"] == 20  # 2^-20 is the first below 1e-6
+    assert facts["connected"] is True
 
 
 def test_a_disconnected_graph_is_shown_with_its_components(tmp_path):
     path = tmp_path / "apart.edges"
     path.write_text("0 1\n1 2\n3 4\n")
-    found = json.loads(output("topology", f"file:{path}", "--json"))
-    assert found["connected"] is False
-    assert found["components"] == [[0, 1, 2], [3, 4]]
-    assert found["diameter"] is found["rounds_to_1e6"] is None
+    facts = json.loads(output("topology", f"file:{path}", "--json"))
+    assert facts["connected"] is False
+    assert facts["components"] == [[0, 1, 2], [3, 4]]
+    assert facts["diameter"] is facts["rounds_to_1e6"] is None
     assert "no: 2 components, {0-2}, {3, 4}" in output("topology", f"file:{path}")
     directed = nx.DiGraph([(0, 1), (1, 0), (1, 2)])
-    found = json_of(graph_lines(Topology(directed, uniform(directed))))
-    assert (found["directed"], found["components"]) == (True, [[0, 1], [2]])
+    facts = json_of(graph_lines(Topology(directed, uniform(directed))))
+    assert (facts["directed"], facts["components"]) == (True, [[0, 1], [2]])
 
 
 def test_a_bundled_graph_names_its_source():
@@ -152,8 +152,8 @@ def test_impossible_graphs_files_and_experiments_are_refused(arguments, text):
 def test_the_format_of_a_figure_is_that_of_its_suffix(tmp_path):
     for suffix, beginning in {".png": b"\x89PNG", ".svg": b"<?xml"}.items():
         path = tmp_path / f"graph{suffix}"
-        found = json.loads(output("topology", "torus:3x4", "--draw", str(path), "--json"))
-        assert found["figure"] == str(path)
+        facts = json.loads(output("topology", "torus:3x4", "--draw", str(path), "--json"))
+        assert facts["figure"] == str(path)
         assert path.read_bytes().startswith(beginning)
 
 
@@ -215,14 +215,14 @@ def test_the_traffic_is_that_of_the_nodes(method):
     planned = plan(
         load({**SMALL, "algorithm": method, "topology": "star", "dtype": "float32", "ranks": 5, "rounds": 3})
     )
-    found = {title: json_of(lines) for title, lines in examine(planned).items()}["traffic"]
+    traffic = {title: json_of(lines) for title, lines in examine(planned).items()}["traffic"]
     sent = []
     for rank in range(5):
         node = planned.node(rank)
         outbox, _ = node.send(node.start())
         sent.append(_bytes(outbox, len(node.view.targets)))
-    assert found["sent_per_rank_and_round"] == [min(sent), max(sent)]
-    assert found["whole_run"] == 3 * sum(sent)
+    assert traffic["sent_per_rank_and_round"] == [min(sent), max(sent)]
+    assert traffic["whole_run"] == 3 * sum(sent)
 
 
 def _bytes(outbox: Outbox, targets: int) -> int:
@@ -234,10 +234,10 @@ def test_memory_is_that_of_the_arrays_of_a_run():
     for rank, state in enumerate(run_nodes([planned.node(rank) for rank in range(5)], 3)):
         arrays = (*state.model, state.view.trust)
         assert measure(planned, rank).state == sum(np.asarray(array).nbytes for array in arrays) + 8  # 8: the round
-    found = report("--dtype", "float32")["memory per rank (estimate, without Python and its libraries)"]
-    assert found["mailbox"] == [(1 + 2 + 2) * 5 * 4] * 2
-    parts = [found[key][0] for key in ("mailbox", "state", "local_data")] + [found["whole_data_set"]]
-    assert found["total"] == [sum(parts)] * 2
+    memory = report("--dtype", "float32")["memory per rank (estimate, without Python and its libraries)"]
+    assert memory["mailbox"] == [(1 + 2 + 2) * 5 * 4] * 2
+    parts = [memory[key][0] for key in ("mailbox", "state", "local_data")] + [memory["whole_data_set"]]
+    assert memory["total"] == [sum(parts)] * 2
 
 
 def conditions(**settings):
@@ -247,21 +247,21 @@ def conditions(**settings):
 
 def test_conditions_are_listed():
     imposed = {"link": "delay=0.05,jitter=0.02,drop=0.01", "splits": ["0,2,4|1,3,5@10-20"], "join": "3@15"}
-    found, text = conditions(**imposed, slow="3:10x", pace=0.5)
-    assert found["link"] == {"delay": 0.05, "jitter": 0.02, "drop": 0.01, "age": 0}
-    assert found["splits"] == [{"groups": [[0, 2, 4], [1, 3, 5]], "first": 10, "end": 20}]
-    assert (found["joins"], found["slow"], found["pace"]) == ({3: 15}, {3: 10.0}, 0.5)
+    listed, text = conditions(**imposed, slow="3:10x", pace=0.5)
+    assert listed["link"] == {"delay": 0.05, "jitter": 0.02, "drop": 0.01, "age": 0}
+    assert listed["splits"] == [{"groups": [[0, 2, 4], [1, 3, 5]], "first": 10, "end": 20}]
+    assert (listed["joins"], listed["slow"], listed["pace"]) == ({3: 15}, {3: 10.0}, 0.5)
     for part in ("0.05 s", "0.02 s", "1 % ", "0, 2, 4 | 1, 3, 5 in rounds 10 .. 19", "rank 3 from round 15", "0.5 s"):
         assert part in text
 
 
 def test_time_varying_graphs_are_checked_for_connection(tmp_path):
-    found, _ = conditions(time_varying="matching")
+    listed, _ = conditions(time_varying="matching")
     planned = plan(load({**SMALL, "ranks": 6, "time_varying": "matching"}))
-    assert (found["connected_after"], found["rounds_to_1e6"]) == coverage(planned.changing)[1:]
+    assert (listed["connected_after"], listed["rounds_to_1e6"]) == coverage(planned.changing)[1:]
     (tmp_path / "schedule.txt").write_text("0: 0-1 1-2\n1: 3-4\n2: 2-3\n")
-    found, text = conditions(time_varying=f"file:{tmp_path / 'schedule.txt'}", topology="path")
-    assert (found["connected_after"], found["rounds_to_1e6"]) == (None, None)
+    listed, text = conditions(time_varying=f"file:{tmp_path / 'schedule.txt'}", topology="path")
+    assert (listed["connected_after"], listed["rounds_to_1e6"]) == (None, None)
     assert "warning: not within 200 rounds" in text
 
 
@@ -270,8 +270,8 @@ def test_time_varying_graphs_are_checked_for_connection(tmp_path):
 
 def test_the_report_has_the_data_of_the_run_and_does_not_load_mpi():
     before = "mpi4py.MPI" in sys.modules
-    found = report("--ranks", "6", "--rounds", "7", "--screen", "trimmed-mean:b=2")
-    run = found["run"]
+    sections = report("--ranks", "6", "--rounds", "7", "--screen", "trimmed-mean:b=2")
+    run = sections["run"]
     assert (run["ranks"], run["rounds"], run["task"]["name"]) == (6, 7, "least-squares")
     assert (run["data_rows_per_rank"], run["training_rows_per_rank"], run["parameters"]) == (
         [20] * 2,
@@ -279,7 +279,7 @@ def test_the_report_has_the_data_of_the_run_and_does_not_load_mpi():
         [5] * 2,
     )
     assert run["warnings"][0].startswith("refused without --force: 'trimmed-mean'")
-    assert "-n 6 dmtl run" in found["transport"]["start_with"]
+    assert "-n 6 dmtl run" in sections["transport"]["start_with"]
     assert ("mpi4py.MPI" in sys.modules) == before
 
 

@@ -33,13 +33,13 @@ def report(b=None, **raw):
 
 
 def test_every_registered_screen_is_judged():
-    _, found = report(b=1)
-    bounded, missing = found.pop("influence_bounded"), found.pop("not_judged")
-    unproven = found.pop("not_proven")
-    assert sorted(found) == names("screen")
-    assert sorted(unproven + missing) == sorted(name for name, one in found.items() if one["word"] == "not proven")
-    assert sorted(bounded) == sorted(name for name, one in found.items() if one["bounded"])
-    assert {one["word"] for one in found.values()} <= set(rules.WORDS)
+    _, verdicts = report(b=1)
+    bounded, missing = verdicts.pop("influence_bounded"), verdicts.pop("not_judged")
+    unproven = verdicts.pop("not_proven")
+    assert sorted(verdicts) == names("screen")
+    assert sorted(unproven + missing) == sorted(name for name, one in verdicts.items() if one["word"] == "not proven")
+    assert sorted(bounded) == sorted(name for name, one in verdicts.items() if one["bounded"])
+    assert {one["word"] for one in verdicts.values()} <= set(rules.WORDS)
 
 
 def test_what_is_known_of_the_recommended_screen_depends_on_no_graph():
@@ -57,9 +57,9 @@ def test_what_is_known_of_the_recommended_screen_depends_on_no_graph():
 
 
 def test_a_reason_that_holds_of_all_screens_is_given_once():
-    reason, found = report(b=1, topology="ring")
-    assert sorted(found["impossible"]) == sorted(
-        name for name, one in found.items() if isinstance(one, dict) and one["why"] == reason["hopeless"]
+    reason, verdicts = report(b=1, topology="ring")
+    assert sorted(verdicts["impossible"]) == sorted(
+        name for name, one in verdicts.items() if isinstance(one, dict) and one["why"] == reason["hopeless"]
     )
     text = CliRunner().invoke(cli, ["check", "--data", "synthetic:rows=20,features=4"]).output
     assert text.count(reason["hopeless"]) == 2  # on the graph, and on the screens
@@ -80,14 +80,14 @@ def test_the_findings_follow_the_number_of_byzantine_neighbours():
 
 def test_placed_byzantine_ranks_are_taken_as_they_are_and_b_stands_for_any():
     placed = {"byzantine": [{"ranks": [2, 5], "attack": "nan"}]}
-    graph, found = report(**placed)
+    graph, verdicts = report(**placed)
     assert (graph["b"], graph["least_neighbours"], graph["connectivity"]) == (2, 8, {"honest": 6})
     assert graph["robustness"] == {"least": 4, "most": 4}  # seven honest ranks
-    assert found["trimmed-mean"]["why"] == "robustness 4 >= b + 1 = 3"
-    graph, found = report(b=1, **placed)
+    assert verdicts["trimmed-mean"]["why"] == "robustness 4 >= b + 1 = 3"
+    graph, verdicts = report(b=1, **placed)
     assert graph["robustness"] == {"least": 5, "most": 5}
     assert graph["connectivity"] == {"all": 8, "after_b": 7}
-    assert found["trimmed-mean"]["why"] == "robustness 5 >= 2b + 1 = 3"
+    assert verdicts["trimmed-mean"]["why"] == "robustness 5 >= 2b + 1 = 3"
     assert report(byzantine=[{"ranks": list(range(9)), "attack": "nan"}]) == [{"b": None}, {}]
 
 
@@ -102,8 +102,8 @@ def test_the_command_prints_why_a_ring_withstands_no_byzantine_rank():
     text = CliRunner().invoke(cli, [*small, "--b", "1"]).output
     assert "connectivity 2 <= 2b = 2" in text
     assert "trimmed-mean impossible: needs 3 neighbours" in " ".join(text.split())
-    found = json.loads(CliRunner().invoke(cli, [*small, "--b", "1", "--json"]).output)
-    assert found["agreement, screen by screen"]["trimmed-mean"]["least_neighbours"] == 3
+    sections = json.loads(CliRunner().invoke(cli, [*small, "--b", "1", "--json"]).output)
+    assert sections["agreement, screen by screen"]["trimmed-mean"]["least_neighbours"] == 3
     done = CliRunner().invoke(cli, [*small, "--b", "-1"])
     assert done.exit_code == 2
     assert "--b" in done.output
@@ -141,14 +141,14 @@ def strangers(monkeypatch):
 
 
 def test_screens_without_a_theorem_are_listed_by_whether_they_bound_the_influence(strangers):
-    _, found = report(b=2)
-    assert found["sieve"] == {"word": "not proven", "why": "", "bounded": True, "least_neighbours": 2}
-    assert "sieve" in found["influence_bounded"]
-    assert {"missing", "needy"} <= set(found["not_judged"])
+    _, verdicts = report(b=2)
+    assert verdicts["sieve"] == {"word": "not proven", "why": "", "bounded": True, "least_neighbours": 2}
+    assert "sieve" in verdicts["influence_bounded"]
+    assert {"missing", "needy"} <= set(verdicts["not_judged"])
     for width in (0.5, 2.0):
-        _, found = report(b=2, screen=f"needy:{width}")  # judged as the run has it
-        assert "needy" in found["not_proven"]
-        assert ("needy" in found["influence_bounded"]) == (width < 1)
+        _, verdicts = report(b=2, screen=f"needy:{width}")  # judged as the run has it
+        assert "needy" in verdicts["not_proven"]
+        assert ("needy" in verdicts["influence_bounded"]) == (width < 1)
 
 
 def test_a_changing_graph_is_the_union_of_its_rounds_and_guarantees_nothing():
@@ -161,17 +161,17 @@ def test_a_changing_graph_is_the_union_of_its_rounds_and_guarantees_nothing():
     assert graph["window"] == 3
     assert graph["least_neighbours"] == union.sum(axis=1).min()
     assert graph["connectivity"]["all"] == nx.node_connectivity(nx.from_numpy_array(union))
-    graph, found = report(b=1, rounds=900, **varying)
+    graph, verdicts = report(b=1, rounds=900, **varying)
     assert (graph["window"], graph["least_neighbours"]) == (200, 7)
-    assert found["trimmed-mean"]["word"] == "possible"
+    assert verdicts["trimmed-mean"]["word"] == "possible"
 
 
 def test_a_directed_graph_that_changes_keeps_its_directions():
     made = job(topology="exponential:directed=true", weights="uniform", time_varying="one-peer-exponential", ranks=8)
-    found = make_honest_graph(made, 1)
-    assert not np.array_equal(found.links, found.links.T)
-    assert not (found.links & ~adjacency(made.topology.graph)).any()
-    assert found.links.sum() == 8 * 3
+    honest = make_honest_graph(made, 1)
+    assert not np.array_equal(honest.links, honest.links.T)
+    assert not (honest.links & ~adjacency(made.topology.graph)).any()
+    assert honest.links.sum() == 8 * 3
 
 
 def test_large_graphs_have_bounds_and_no_joint_robustness():
@@ -181,8 +181,8 @@ def test_large_graphs_have_bounds_and_no_joint_robustness():
 
 
 def test_byzantine_ranks_without_an_honest_neighbour_do_not_count():
-    found = make_honest_graph(job(topology="path", ranks=5, byzantine=[{"ranks": [0, 1], "attack": "nan"}]), None)
-    assert (found.b, found.neighbours.tolist(), found.byzantine.tolist()) == (1, [2, 2, 1], [1, 0, 0])
+    honest = make_honest_graph(job(topology="path", ranks=5, byzantine=[{"ranks": [0, 1], "attack": "nan"}]), None)
+    assert (honest.b, honest.neighbours.tolist(), honest.byzantine.tolist()) == (1, [2, 2, 1], [1, 0, 0])
 
 
 def test_settings_that_make_another_rule_have_no_theorem_and_the_budget_is_that_of_the_graph():

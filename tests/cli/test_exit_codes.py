@@ -53,6 +53,6 @@ def test_the_examples_end_with_their_exit_codes_and_reasons(tmp_path, monkeypatc
 def test_every_command_has_an_example_and_every_error_is_on_the_page():
     commands = {command.split()[0] for command, *_ in EXAMPLES} | {"doctor", "pbs", "lsf"}
     assert commands == set(cli.commands)
-    found = set(re.findall(r"^\| (\d+) \|", PAGE, re.MULTILINE))
+    documented = set(re.findall(r"^\| (\d+) \|", PAGE, re.MULTILINE))
     classes = [getattr(errors, name) for name in errors.__all__ if name.endswith("Error")]
-    assert {str(error.exit_code) for error in classes} <= found
+    assert {str(error.exit_code) for error in classes} <= documented

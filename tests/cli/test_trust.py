@@ -53,17 +53,17 @@ def write(path: str) -> str:
 def ran() -> bool:
     """Whether the code ran since the last question."""
     file = Path("ran")
-    found = file.exists()
+    existed = file.exists()
     file.unlink(missing_ok=True)
-    return found
+    return existed
 
 
 @pytest.mark.parametrize("key", ["task", "data", "topology", "weights", "algorithm"])
 def test_a_report_runs_no_code(key):
     assert dmtl("run", "-q", *SMALL, "--out", "run").code == 0
-    place = write("run/own.py")
+    own_task = write("run/own.py")
     config = Path("run/config.toml")
-    spec = place if key == "weights" else {"name": place}
+    spec = own_task if key == "weights" else {"name": own_task}
 
     config.write_text(tomli_w.dumps({**tomllib.loads(config.read_text()), key: spec}))
     done = dmtl("report", "--json", "run")
@@ -73,8 +73,8 @@ def test_a_report_runs_no_code(key):
 
 
 def test_an_own_run_resumes_and_the_same_folder_from_somebody_else_does_not(monkeypatch):
-    place = write("own.py")
-    assert dmtl("run", "-q", *SMALL, "--task", place, "--out", "run").code == 0
+    task = write("own.py")
+    assert dmtl("run", "-q", *SMALL, "--task", task, "--out", "run").code == 0
     assert ran()
     resume = ("run", "--resume", "run", "--rounds", "5")
     for text in ("", " "):  # an own run, and one that somebody has changed
@@ -87,15 +87,15 @@ def test_an_own_run_resumes_and_the_same_folder_from_somebody_else_does_not(monk
     assert refused.code == 2
     assert "read it, then add --trust-code" in refused.stderr
     assert dmtl("check", "--config", "run/config.toml").code == 2
-    assert dmtl(*resume, "--task", place).code == 0  # typed
+    assert dmtl(*resume, "--task", task).code == 0  # typed
     assert dmtl(*resume, "--rounds", "6").code == 0  # written by this user since
     monkeypatch.setenv("XDG_STATE_HOME", "third")
     assert dmtl(*resume, "--rounds", "7", "--trust-code").code == 0
 
 
 def test_a_settings_file_is_trusted_if_it_belongs_to_the_user(monkeypatch):
-    place = write("own.py")
-    Path("my.toml").write_text(f'data = "synthetic:classes=2,rows=20"\nranks = 3\nrounds = 2\ntask = "{place}"\n')
+    task = write("own.py")
+    Path("my.toml").write_text(f'data = "synthetic:classes=2,rows=20"\nranks = 3\nrounds = 2\ntask = "{task}"\n')
     done = dmtl("check", "--config", "my.toml")
     assert done.code == 0
     assert "which my.toml names" in done.stderr

@@ -17,18 +17,18 @@ START = {"event": "start", "byzantine": False, "sources": [], "targets": [], "me
 END = {"event": "end", "round": 10, "seconds": 1.0}
 
 
-def append(place: Path, rank: int, *lines: Any) -> None:
-    with (place / f"rank-{rank:04d}.jsonl").open("a") as file:
+def append(folder: Path, rank: int, *lines: Any) -> None:
+    with (folder / f"rank-{rank:04d}.jsonl").open("a") as file:
         file.writelines(json.dumps(line) + "\n" for line in lines)
 
 
-def started(place: Path, ranks: int = 2, **changes: Any) -> Path:
+def started(folder: Path, ranks: int = 2, **changes: Any) -> Path:
     text = f'name = "r"\nranks = {ranks}\nrounds = 10\neval_every = 2\n'
-    (place / "config.toml").write_text(text)
+    (folder / "config.toml").write_text(text)
     for rank in range(ranks):
         others = [other for other in range(ranks) if other != rank]
-        append(place, rank, {**START, "rank": rank, "label": f"p{rank}", "sources": others, **changes})
-    return place
+        append(folder, rank, {**START, "rank": rank, "label": f"p{rank}", "sources": others, **changes})
+    return folder
 
 
 def evaluation(number: int, error: float = 0.5, trust: tuple[float, ...] = (1.0,), rejected: int = 0) -> Any:
@@ -36,8 +36,8 @@ def evaluation(number: int, error: float = 0.5, trust: tuple[float, ...] = (1.0,
     return {**line, "age": [0] * len(trust), "rejected": rejected, "distance": [], "bytes": 0, "seconds": 0.1}
 
 
-def states(place: Path) -> list[str]:
-    return [state.state for state in latest(place)]
+def states(folder: Path) -> list[str]:
+    return [state.state for state in latest(folder)]
 
 
 def test_the_state_is_that_of_the_last_evaluation(tmp_path: Path) -> None:

@@ -45,16 +45,16 @@ def words(text):
 
 
 def check(monkeypatch, *arguments):
-    found = {}
+    printed = {}
     for module in ("_commands.catalogue", "check"):  # 'dmtl check' prints times, and both outputs need the same
         monkeypatch.setattr(f"dmtl.cli.{module}.process_time", lambda: 0.25)
     for width in (80, 10_000):
         monkeypatch.setenv("COLUMNS", str(width))
         done = dmtl(*arguments)
         assert done.code in (0, 4), done.stderr  # dmtl doctor may find a problem of this machine
-        found[width] = done.stdout
-    assert max(map(len, found[80].splitlines())) <= 80
-    assert words(found[80]) == words(found[10_000])
+        printed[width] = done.stdout
+    assert max(map(len, printed[80].splitlines())) <= 80
+    assert words(printed[80]) == words(printed[10_000])
 
 
 @pytest.mark.parametrize("command", ["", *cli.commands])

@@ -98,9 +98,9 @@ class ByHand:
             for node, box, outbox in zip(self.nodes, self.boxes, sent, strict=True):
                 posted(box, outbox)
                 for row, source in enumerate(node.view.sources):
-                    place = self.nodes[source].view.targets.index(node.view.rank)
+                    index = self.nodes[source].view.targets.index(node.view.rank)
                     common, edges = sent[source]
-                    box.received[row] = np.reshape(common, node.message_shape) if edges is None else edges[place]
+                    box.received[row] = np.reshape(common, node.message_shape) if edges is None else edges[index]
             trio = zip(self.nodes, self.states, self.boxes, strict=True)
             self.states = [node.step(state, box.open()) for node, state, box in trio]
 

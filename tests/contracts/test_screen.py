@@ -245,8 +245,8 @@ def is_stuck_where_agreement_is_called_impossible(screen):
         return
     rng, b = np.random.default_rng(8), screen.budget
     for across in range(1, 2 * b + 1):
-        found = screen.agreement(two_groups(b, across))
-        if found is None or found.word != "impossible":
+        verdict = screen.agreement(two_groups(b, across))
+        if verdict is None or verdict.word != "impossible":
             continue
         k = max(4 * b + 3, 6 + across + b)
         rows = np.tile(rng.standard_normal(3), (1 + k, 1))
@@ -282,9 +282,9 @@ def treats_an_invalid_message_as_missing_bit_for_bit(screen):
         rows = rng.standard_normal((1 + k, 4))
         missing = received(screen, rows, [-1] + [0] * (k - 1))
         assert np.isfinite(missing).all()
-        for place, garbage in ((0, np.nan), (-1, -np.inf), (0, 1e300)):
+        for column, garbage in ((0, np.nan), (-1, -np.inf), (0, 1e300)):
             spoilt = rows.copy()
-            spoilt[1, place] = garbage
+            spoilt[1, column] = garbage
             assert received(screen, spoilt).tobytes() == missing.tobytes()
 
 

@@ -73,8 +73,8 @@ CASES = [(name, classes) for name in BUILT for classes in kinds(name)]
 
 def those(ability, *others):
     """Parametrise by the tasks with an ability, on each kind of their data."""
-    found = [case for case in CASES if isinstance(build(case[0], dataset(case[1])), (ability, *others))]
-    return pytest.mark.parametrize(("name", "classes"), found)
+    cases = [case for case in CASES if isinstance(build(case[0], dataset(case[1])), (ability, *others))]
+    return pytest.mark.parametrize(("name", "classes"), cases)
 
 
 every = pytest.mark.parametrize(("name", "classes"), CASES)

@@ -78,12 +78,12 @@ def test_both_ranks_of_a_link_agree_on_it_and_each_row_of_weights_sums_to_one(na
 @each
 def test_gossip_reaches_consensus_in_the_rounds_that_coverage_counts(name, directed, tmp_path):
     ways = changing(name, "uniform" if directed else "metropolis", directed, tmp_path)
-    found = coverage(ways, 300)
-    assert found.connected_after is not None
-    assert found.rounds_to_1e6 is not None
-    assert found.rounds_to_1e6 < 300
+    reach = coverage(ways, 300)
+    assert reach.connected_after is not None
+    assert reach.rounds_to_1e6 is not None
+    assert reach.rounds_to_1e6 < 300
     x = start = np.random.default_rng(0).standard_normal(10)
-    for round in range(found.rounds_to_1e6):
+    for round in range(reach.rounds_to_1e6):
         x = ways.matrix(round) @ x
     assert np.linalg.norm(x - x.mean()) <= 1.001e-6 * np.linalg.norm(start - start.mean())
     if not directed:

@@ -24,12 +24,12 @@ N = 5
 
 
 def written(a, v, s, i):
-    found = np.zeros(a.shape, a.dtype, like=a)
-    found[i], found[:, 0] = v, s
-    found[a > 1] = 0
-    found[np.arange(2), np.arange(2)] = v[:2]
-    found[:, np.array([2, 1])] += a[:, :2]
-    return found
+    array = np.zeros(a.shape, a.dtype, like=a)
+    array[i], array[:, 0] = v, s
+    array[a > 1] = 0
+    array[np.arange(2), np.arange(2)] = v[:2]
+    array[:, np.array([2, 1])] += a[:, :2]
+    return array
 
 
 EXPRESSIONS = {
@@ -92,11 +92,11 @@ def test_each_node_gets_what_it_would_alone(name, dtype):
         (rng.normal(size=(4, 11)).astype(dtype), rng.normal(size=11).astype(dtype), 0.7 * i + 0.1, i % 4)
         for i in range(N)
     ]
-    found = from_batch(EXPRESSIONS[name](*to_batch(own)), N)
-    for arguments, values in zip(own, found, strict=True):
-        for place, (value, expected) in enumerate(zip(values, EXPRESSIONS[name](*arguments), strict=True)):
-            assert (type(value), np.shape(value)) == (type(expected), np.shape(expected)), place
-            assert np.asarray(value).tobytes() == np.asarray(expected).tobytes(), place
+    by_node = from_batch(EXPRESSIONS[name](*to_batch(own)), N)
+    for arguments, values in zip(own, by_node, strict=True):
+        for index, (value, expected) in enumerate(zip(values, EXPRESSIONS[name](*arguments), strict=True)):
+            assert (type(value), np.shape(value)) == (type(expected), np.shape(expected)), index
+            assert np.asarray(value).tobytes() == np.asarray(expected).tobytes(), index
 
 
 def test_nodes_that_take_other_branches_are_told_apart():

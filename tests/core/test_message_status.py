@@ -32,13 +32,13 @@ def test_absent_messages_are_rejected_even_if_a_method_without_a_screen_reports_
 def test_each_round_of_a_run_gives_a_status_for_each_neighbour():
     attacks = {0: NaN(), 3: Silent()}
     nodes = network(GRAPHS["ring"], Diffusion(0.1), quadratics(8), SelfCentredClipping(tau=1e-3), attacks)
-    found: dict[int, list[str]] = {}
+    statuses: dict[int, list[str]] = {}
 
     def record(rank: int, state: NodeState) -> None:
         if state.view.round:
-            found[rank] = describe(state.inbox.age, state.inbox.valid, state.view.trust, state.status)
+            statuses[rank] = describe(state.inbox.age, state.inbox.valid, state.view.trust, state.status)
 
     run_nodes(nodes, 3, record)
-    assert found[1] == ["rejected: invalid", "clipped: far"]
-    assert found[2] == ["clipped: far", "rejected: absent"]
-    assert found[6] == ["clipped: far", "clipped: far"]
+    assert statuses[1] == ["rejected: invalid", "clipped: far"]
+    assert statuses[2] == ["clipped: far", "rejected: absent"]
+    assert statuses[6] == ["clipped: far", "clipped: far"]

@@ -166,16 +166,16 @@ def test_an_inbox_cannot_be_written_to():
     k=st.integers(1, 6),
     d=st.sampled_from([1, 7, 4096 // 4, 4096 + 1, 13 * 4096 + 5]),
     seed=st.integers(0, 1000),
-    place=st.none() | st.tuples(st.integers(0, 6), st.floats(0, 1), st.sampled_from(BAD)),
+    fault=st.none() | st.tuples(st.integers(0, 6), st.floats(0, 1), st.sampled_from(BAD)),
 )
-def test_the_weighted_sum_is_the_sum_and_its_square_shows_every_bad_row(k, d, seed, place):
+def test_the_weighted_sum_is_the_sum_and_its_square_shows_every_bad_row(k, d, seed, fault):
     rng = np.random.default_rng(seed)
     rows, weights = rng.standard_normal((1 + k, d)), rng.uniform(0.1, 1, 1 + k)
-    if place:
-        rows[place[0] % (1 + k), int(place[1] * (d - 1))] = place[2]
+    if fault:
+        rows[fault[0] % (1 + k), int(fault[1] * (d - 1))] = fault[2]
     with np.errstate(all="ignore"):
         value, square = weighted_sum(weights, rows)
-    if place:
+    if fault:
         assert not square <= (CAP[8] * 0.01) ** 2
     else:
         assert np.allclose(value, (weights[:, None] * rows).sum(axis=0), atol=1e-12)

@@ -44,11 +44,11 @@ def tasks(truth, rows, seed=0, kind=LeastSquares, noise=0.3, scale=1.0, **given)
     return made
 
 
-def minimiser(penalty, found, steps=300):
+def minimiser(penalty, task_list, steps=300):
     """W (D, T) after some steps of central FISTA from 0."""
-    ours = problem(found, absolute(penalty, slopes(found)), graph_info(nx.complete_graph(len(found))))
+    ours = problem(task_list, absolute(penalty, slopes(task_list)), graph_info(nx.complete_graph(len(task_list))))
     solver = CentralFISTA(ours.penalty)
-    state = solver.begin(ours, np.zeros((ours.penalty.copies * found[0].dim, len(found))))
+    state = solver.begin(ours, np.zeros((ours.penalty.copies * task_list[0].dim, len(task_list))))
     for _ in range(steps):
         state = solver.move(ours, state)
     return state.w
@@ -59,17 +59,17 @@ def minimiser(penalty, found, steps=300):
 @settings(max_examples=8, deadline=None)
 def test_all_models_are_0_from_the_whole_strength_on_and_not_below(norm, seed, rows, classes):
     truth = np.random.default_rng(seed).standard_normal((5, len(rows)))
-    found = tasks(truth, rows, seed, Logistic if classes else LeastSquares)
-    assert not minimiser(norm("100.1%"), found, 20).any()
-    assert minimiser(norm("99%"), found, 20).any()
+    task_list = tasks(truth, rows, seed, Logistic if classes else LeastSquares)
+    assert not minimiser(norm("100.1%"), task_list, 20).any()
+    assert minimiser(norm("99%"), task_list, 20).any()
 
 
 @pytest.mark.parametrize("norm", PAIRS)
 def test_each_part_has_its_own_whole_strength(norm):
-    found = tasks(np.random.default_rng(3).standard_normal((5, 6)), (1, 500, 20, 7, 60, 3))
-    assert not minimiser(norm("100.1%", "100.1%"), found).any()
+    task_list = tasks(np.random.default_rng(3).standard_normal((5, 6)), (1, 500, 20, 7, 60, 3))
+    assert not minimiser(norm("100.1%", "100.1%"), task_list).any()
     for strengths, used in ((("99%", "9999%"), [True, False]), (("9999%", "99%"), [False, True])):
-        assert [part.any() for part in np.split(minimiser(norm(*strengths), found), 2)] == used
+        assert [part.any() for part in np.split(minimiser(norm(*strengths), task_list), 2)] == used
 
 
 @pytest.mark.parametrize("method", [RobustMTL(), DirtyModel(), RMTFL()])
@@ -83,15 +83,15 @@ def test_methods_with_two_parts_find_planted_outliers_with_their_defaults(method
         truth[:3] = 1 + rng.standard_normal((3, n)) / 4
     truth[:, 5] = truth[:, 11] = 0
     truth[:, [5, 11]] += 2 * rng.standard_normal((d, 2))
-    found = dmtl.simulate("complete", tasks(truth, 60), method, rounds=600)
+    run = dmtl.simulate("complete", tasks(truth, 60), method, rounds=600)
     if isinstance(method, DirtyModel):
-        second = np.array([state.model.inner.u[-d:] for state in found.states])
+        second = np.array([state.model.inner.u[-d:] for state in run.states])
     else:
-        second = np.array([state.model.w[d:] for state in found.states])
+        second = np.array([state.model.w[d:] for state in run.states])
     size = np.linalg.norm(second, axis=1)
     assert set(np.argsort(size)[-2:]) == {5, 11}
     assert size[[5, 11]].min() > 5 * np.delete(size, [5, 11]).max()
-    assert np.linalg.norm(found.models - second, axis=1).max() > 0.1, "the common part is in use as well"
+    assert np.linalg.norm(run.models - second, axis=1).max() > 0.1, "the common part is in use as well"
 
 
 def test_the_scale_of_the_targets_changes_no_zero():
@@ -117,16 +117,16 @@ def test_slopes_are_taken_where_the_intercepts_alone_fit_the_data():
 
 
 def test_one_common_model_is_0_from_the_whole_strength_of_the_sum_on():
-    found = tasks(np.random.default_rng(2).standard_normal((4, 5)), 20)
+    task_list = tasks(np.random.default_rng(2).standard_normal((4, 5)), 20)
     for share, empty in (("100.1%", True), ("99%", False)):
-        models = dmtl.simulate("ring", found, NIDS(Entries(share), common=True), rounds=400).models
+        models = dmtl.simulate("ring", task_list, NIDS(Entries(share), common=True), rounds=400).models
         assert (np.abs(models).max() < 1e-12) == empty
 
 
 def test_a_strength_is_0_where_no_task_has_a_gradient():
-    found = tasks(np.zeros((3, 4)), 10, scale=0.0)
-    assert absolute(TraceNorm("10%"), slopes(found)) == TraceNorm(0.0)
-    assert not dmtl.simulate("ring", found, TraceNorm("10%"), rounds=10).models.any()
+    task_list = tasks(np.zeros((3, 4)), 10, scale=0.0)
+    assert absolute(TraceNorm("10%"), slopes(task_list)) == TraceNorm(0.0)
+    assert not dmtl.simulate("ring", task_list, TraceNorm("10%"), rounds=10).models.any()
 
 
 def test_only_relative_strengths_are_replaced_and_they_stay_text_until_there_are_data():

@@ -46,7 +46,7 @@ def write_clean(path, header, rows):
     return path
 
 
-def write_odd(rng, place, header, rows, reorder=True):
+def write_odd(rng, stem, header, rows, reorder=True):
     """Write rows as some person or program might; return the file."""
 
     def pick(*options):
@@ -80,7 +80,7 @@ def write_odd(rng, place, header, rows, reorder=True):
     writer = csv.writer(text, delimiter=separator, quoting=pick(0, 1), lineterminator=pick("\n", "\r\n", "\r"))
     writer.writerows(before + row + after for row in table)
     content = (pick("", f"sep={separator}\n") + text.getvalue()).encode(pick("utf-8", "utf-8-sig", "utf-16"))
-    path = place.with_name(place.name + pick(".csv", ".CSV", ".tsv", ".csv.gz"))
+    path = stem.with_name(stem.name + pick(".csv", ".CSV", ".tsv", ".csv.gz"))
     path.write_bytes(gzip.compress(content) if path.suffix == ".gz" else content)
     return path
 

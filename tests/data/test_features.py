@@ -57,10 +57,10 @@ def test_random_features_are_unbiased_and_orthogonal_ones_vary_less() -> None:
     x = points(6, 10) / sqrt(20)  # about 1 apart
     off, variance = ~np.eye(6, dtype=bool), {}
     for orthogonal in (False, True):
-        found = np.array([inner(RBF(40, 1.0, orthogonal), x, seed) for seed in range(500)])
-        error = found.mean(axis=0) - gaussian(x, x, 1.0)
-        assert (np.abs(error) < 4.5 * found.std(axis=0) / sqrt(500))[off].all()
-        variance[orthogonal] = found.var(axis=0)[off].mean()
+        kernels = np.array([inner(RBF(40, 1.0, orthogonal), x, seed) for seed in range(500)])
+        error = kernels.mean(axis=0) - gaussian(x, x, 1.0)
+        assert (np.abs(error) < 4.5 * kernels.std(axis=0) / sqrt(500))[off].all()
+        variance[orthogonal] = kernels.var(axis=0)[off].mean()
     assert variance[True] < 0.5 * variance[False]
 
 
@@ -100,14 +100,14 @@ def test_every_product_is_one_feature_and_their_number_is_limited() -> None:
 # in a run
 
 
-def curved(place: Path) -> str:
+def curved(folder: Path) -> str:
     """A file with a task per rank: sin(2 x_1) x_2 and a bend that differs between tasks."""
     rng = np.random.default_rng(0)
     task = np.repeat(np.arange(RANKS), 60)
     x = rng.uniform(-2, 2, (len(task), 2))
     y = np.sin(2 * x[:, 0]) * x[:, 1] + 0.3 * np.cos(x[:, 0] + task) + 0.05 * rng.standard_normal(len(task))
-    np.savez(place / "curved.npz", x=x, y=y, task=task)
-    return f"file:{place}/curved.npz"
+    np.savez(folder / "curved.npz", x=x, y=y, task=task)
+    return f"file:{folder}/curved.npz"
 
 
 def job(data: str, features: str | None, l2: float = 0.0, bias: bool = False) -> Plan:

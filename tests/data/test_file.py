@@ -124,7 +124,7 @@ def test_each_file_of_a_folder_is_a_task(suffix: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("y", "classes", "expected", "found"),
+    ("y", "classes", "expected", "counted"),
     [
         ([3, 5, 3, 5, 9, 9], -1, [0, 1, 0, 1, 2, 2], 3),
         ([3.0, 5, 3, 5, 9, 9], -1, [0, 1, 0, 1, 2, 2], 3),
@@ -139,10 +139,10 @@ def test_each_file_of_a_folder_is_a_task(suffix: str, tmp_path: Path) -> None:
     ],
 )
 def test_targets_are_classes_or_numbers(
-    y: list[Any], classes: int, expected: list[float], found: int, tmp_path: Path
+    y: list[Any], classes: int, expected: list[float], counted: int, tmp_path: Path
 ) -> None:
     pool = load(write_npz(tmp_path, GOOD | {"y": np.array(y)}), classes=classes)
-    assert (pool.y.tolist(), pool.classes) == (expected, found)
+    assert (pool.y.tolist(), pool.classes) == (expected, counted)
 
 
 def test_more_than_ten_different_whole_numbers_are_no_classes(tmp_path: Path) -> None:

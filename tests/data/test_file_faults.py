@@ -122,9 +122,9 @@ def test_a_file_with_one_wrong_byte_gives_the_same_pool_or_is_refused(tmp_path: 
     path = write_npz(tmp_path, GOOD)
     whole, expected = path.read_bytes(), load(path)
     refused = 0
-    for place in range(0, len(whole), 13):
+    for offset in range(0, len(whole), 13):
         damaged = bytearray(whole)
-        damaged[place] ^= 0xFF
+        damaged[offset] ^= 0xFF
         path.write_bytes(damaged)
         try:
             assert np.array_equal(load(path).x, expected.x)

@@ -61,8 +61,8 @@ def leaf(folder):
 
 def matlab(folder):
     cells = {"X": np.empty((1, 3), object), "Y": np.empty((1, 3), object)}
-    for place, name in enumerate(X):
-        cells["X"][0, place], cells["Y"][0, place] = X[name], Y[name][:, None]
+    for index, name in enumerate(X):
+        cells["X"][0, index], cells["Y"][0, index] = X[name], Y[name][:, None]
     io.savemat(folder / "t.mat", cells, do_compression=True)
     return folder / "t.mat"
 

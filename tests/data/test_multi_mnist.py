@@ -42,12 +42,12 @@ def slowly(left: np.ndarray, right: np.ndarray) -> np.ndarray:
 
 def partners(pool: Pool, x: np.ndarray) -> list[int]:
     """Return the right digit of each image of task 0: the only one that gives this image."""
-    found = []
+    indices = []
     for row, first in zip(pool.x[pool.task == 0], pool.group[pool.task == 0], strict=True):
         fit = [other for other in range(len(x)) if np.allclose(slowly(x[first], x[other]), row, atol=1e-12)]
         assert len(fit) == 1
-        found.append(fit[0])
-    return found
+        indices.append(fit[0])
+    return indices
 
 
 def test_images_and_labels_are_those_of_the_construction_pixel_by_pixel(tmp_path: Path) -> None:

@@ -92,11 +92,11 @@ def sets_of(counts: np.ndarray) -> set[frozenset[int]]:
 @pytest.mark.parametrize("groups", [3, 5])
 def test_the_classes_of_a_set_are_divided_together_and_sets_are_random(groups: int) -> None:
     pool = pool_of(classes=10, each=2000)
-    found = [sets_of(table(pool, DirichletGroups(groups, alpha=0.4).assign(pool, 30, seed))) for seed in (1, 2)]
-    for sets in found:
+    by_seed = [sets_of(table(pool, DirichletGroups(groups, alpha=0.4).assign(pool, 30, seed))) for seed in (1, 2)]
+    for sets in by_seed:
         assert sorted(number for one in sets for number in one) == list(range(10))
         assert sorted(map(len, sets)) == sorted(map(len, np.array_split(np.arange(10), groups)))
-    assert found[0] != found[1]
+    assert by_seed[0] != by_seed[1]
 
 
 def test_shares_of_a_set_have_the_variance_of_a_dirichlet_multinomial() -> None:

@@ -56,7 +56,7 @@ def test_a_rotation_by_90_degrees_permutes_the_pixels_anticlockwise(side: int, q
 @pytest.mark.parametrize(("angle", "side"), [(30.0, 5), (137.0, 8)])
 def test_other_angles_are_interpolated_bilinearly_about_the_centre(angle: float, side: int) -> None:
     pictures = images(side, 2)
-    found, a, centre = rotated(Rotation(str(angle)), pictures), np.deg2rad(angle), (side - 1) / 2
+    turned, a, centre = rotated(Rotation(str(angle)), pictures), np.deg2rad(angle), (side - 1) / 2
     for i in range(side):
         for j in range(side):
             right, up = j - centre, centre - i
@@ -68,7 +68,7 @@ def test_other_angles_are_interpolated_bilinearly_about_the_centre(angle: float,
                 for c in (int(np.floor(column)), int(np.floor(column)) + 1):
                     weight = max(0.0, 1 - abs(row - r)) * max(0.0, 1 - abs(column - c))
                     expected += weight * pictures[:, np.clip(r, 0, side - 1), np.clip(c, 0, side - 1)]
-            np.testing.assert_allclose(found[:, i, j], expected, atol=1e-9)
+            np.testing.assert_allclose(turned[:, i, j], expected, atol=1e-9)
 
 
 def test_ranks_have_the_angles_in_turn_or_draw_them() -> None:

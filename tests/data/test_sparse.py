@@ -41,7 +41,7 @@ def test_a_task_of_sparse_rows_is_that_of_the_dense_ones(settings, classes, colu
     rng = np.random.default_rng(1)
     w, other = rng.standard_normal((2, thick.dim))
     weights = rng.random(thick.training_rows)
-    found = {
+    functions = {
         "loss": lambda task: task.loss(w),
         "grad": lambda task: task.grad(w),
         "batch": lambda task: task.grad(w, np.random.default_rng(2)),
@@ -51,18 +51,18 @@ def test_a_task_of_sparse_rows_is_that_of_the_dense_ones(settings, classes, colu
         "predictions": lambda task: task.predictions(w),
     }
     if isinstance(thick, Curved):
-        found["curvature"] = lambda task: task.curvature(w)
-        found["on a basis"] = lambda task: task.curvature_on(w, np.stack((w, other), axis=1))
-        found["smoothness"] = lambda task: task.smoothness
+        functions["curvature"] = lambda task: task.curvature(w)
+        functions["on a basis"] = lambda task: task.curvature_on(w, np.stack((w, other), axis=1))
+        functions["smoothness"] = lambda task: task.smoothness
     if isinstance(thick, Proximable):
-        found["prox"] = lambda task: task.prox(w, 0.3)
+        functions["prox"] = lambda task: task.prox(w, 0.3)
     if isinstance(thick, Weighted):
-        found["weighted"] = lambda task: task.weighted_grad(w, weights)
+        functions["weighted"] = lambda task: task.weighted_grad(w, weights)
     if isinstance(thick, Clipping):
-        found["clipped"] = lambda task: task.clipped_grad(w, 0.1, 2)
+        functions["clipped"] = lambda task: task.clipped_grad(w, 0.1, 2)
     if isinstance(thick, Reweighting):
-        found["reweighted"] = lambda task: task.reweighted_grad(w, np.tanh)
-    for name, function in found.items():
+        functions["reweighted"] = lambda task: task.reweighted_grad(w, np.tanh)
+    for name, function in functions.items():
         np.testing.assert_allclose(function(thin), function(thick), rtol=1e-9, atol=1e-9, err_msg=name)
 
 
@@ -86,13 +86,13 @@ def test_a_run_and_its_predictions_are_those_of_the_dense_table(tmp_path):
     datasets.dump_svmlight_file(x, y, str(tmp_path / "rows.svm"), query_id=task)
     np.savez(tmp_path / "rows.npz", x=x.toarray(), y=y, task=task)
     for algorithm in ("local", "trace-norm", "laplacian:solver=gradient", "mocha"):  # mocha reads single rows
-        found = []
+        models = []
         for kind in ("svm", "npz"):
             config = load({"data": f"{tmp_path}/rows.{kind}", "algorithm": algorithm, "standardise": "none"})
             assert isinstance(plan(config).pool.x, np.ndarray) == (kind == "npz" or algorithm == "mocha")
             planned = plan(config)
-            found.append([state.model.x for state in run_nodes([planned.node(rank) for rank in range(4)], 40)])
-        np.testing.assert_allclose(*found, rtol=1e-7, atol=1e-8)
+            models.append([state.model.x for state in run_nodes([planned.node(rank) for rank in range(4)], 40)])
+        np.testing.assert_allclose(*models, rtol=1e-7, atol=1e-8)
 
 
 def test_many_categories_stay_sparse_and_come_back_in_predictions(tmp_path):

@@ -137,9 +137,9 @@ def test_every_prefix_of_a_spread_out_order_has_the_labels_in_proportion(counts:
     labels = np.repeat(np.arange(float(len(counts))), counts)
     order = spread_out(labels, np.random.default_rng(seed))
     assert np.array_equal(np.sort(order), np.arange(len(labels)))
-    found = np.cumsum(labels[order][:, None] == np.arange(len(counts)), axis=0)
+    running = np.cumsum(labels[order][:, None] == np.arange(len(counts)), axis=0)
     ideal = np.arange(1, len(labels) + 1)[:, None] * np.array(counts) / len(labels)
-    assert np.abs(found - ideal).max() <= len(counts) / 2 + 0.5
+    assert np.abs(running - ideal).max() <= len(counts) / 2 + 0.5
 
 
 # standardisation

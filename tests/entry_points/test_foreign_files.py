@@ -53,11 +53,11 @@ def test_changed_files_are_read_or_refused_in_a_sentence(tmp_path, monkeypatch):
 def test_arrays_are_read_as_numpy_reads_them(tmp_path_factory, saved):
     path = tmp_path_factory.getbasetemp() / "arrays.npz"
     np.savez(path, **saved)
-    found = read_arrays(Place(path))
-    assert found.keys() == saved.keys()
+    loaded = read_arrays(Place(path))
+    assert loaded.keys() == saved.keys()
     for key, array in saved.items():
-        assert (found[key].dtype, found[key].shape) == (array.dtype, array.shape)
-        assert found[key].tobytes() == array.tobytes()
+        assert (loaded[key].dtype, loaded[key].shape) == (array.dtype, array.shape)
+        assert loaded[key].tobytes() == array.tobytes()
     np.savez_compressed(path, **saved)
     assert not read_arrays(Place(path))
 
@@ -76,8 +76,8 @@ def runs(tmp_path, monkeypatch) -> Path:
 def test_the_state_of_another_run_or_rank_is_refused(runs, marked):
     if not marked:  # as in earlier versions
         for path in runs.glob("*/*.npz"):
-            with np.load(path) as found:
-                np.savez(path, **{key: array for key, array in found.items() if not key.startswith("origin")})
+            with np.load(path) as stored:
+                np.savez(path, **{key: array for key, array in stored.items() if not key.startswith("origin")})
     mine, before = runs / "run0/rank-0001.npz", (runs / "run0/rank-0001.npz").read_bytes()
     # Without a mark only the loss tells them apart, and after a consensus all ranks of a run have the same model.
     for other in (runs / "run1/rank-0001.npz", runs / "run0/rank-0002.npz")[: 1 + marked]:

@@ -24,9 +24,9 @@ IN_MEMORY = "`study`, `simulate`, estimators"
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory):
-    place = tmp_path_factory.mktemp("matrix")
-    np.savez(place / "rows.npz", **ways.rows())
-    return place
+    directory = tmp_path_factory.mktemp("matrix")
+    np.savez(directory / "rows.npz", **ways.rows())
+    return directory
 
 
 @cache
@@ -50,20 +50,20 @@ def commanded(folder: Path, job, name: str) -> Happened:
     return ways.of_folder(code, "".join(each["run", name][1] for each in processes), folder / f"mpirun-{size}" / name)
 
 
-def check_same(found: Happened, known: Happened) -> None:
-    assert found.code == known.code
-    if not found.code:
-        assert (found.losses, found.rounds, found.warnings) == (known.losses, known.rounds, known.warnings)
-        assert (found.models or known.models, found.lines or known.lines) == (known.models, known.lines)
+def check_same(seen: Happened, known: Happened) -> None:
+    assert seen.code == known.code
+    if not seen.code:
+        assert (seen.losses, seen.rounds, seen.warnings) == (known.losses, known.rounds, known.warnings)
+        assert (seen.models or known.models, seen.lines or known.lines) == (known.models, known.lines)
 
 
-def check_cell(column: str, feature: Feature, found: Happened, out: Path) -> None:
+def check_cell(column: str, feature: Feature, seen: Happened, out: Path) -> None:
     """A feature is refused before anything is written, or has its effect."""
     if not has(COLUMNS[column], feature):
-        assert (found.code, [*out.glob("*.*.jsonl")]) == (2, [])
-        assert len(found.lines) <= 1
+        assert (seen.code, [*out.glob("*.*.jsonl")]) == (2, [])
+        assert len(seen.lines) <= 1
         return
-    assert found.code == 0, found.lines
+    assert seen.code == 0, seen.lines
     if (out / "config.toml").exists():
         events = read_events(list_ranks(out)[0])[0]
         assert any(event["event"] == "timeline" for event in events) == (feature is Feature.TIMELINE)
@@ -99,9 +99,9 @@ def test_an_entry_point_does_what_the_command_does(folder, tmp_path, way, case):
 def test_so_do_the_processes_of_mpirun(folder, job):
     *cases, last = CASES
     for case in cases:
-        found = commanded(folder, job, case)
-        assert found.lines
-        check_same(found, expected(folder, case))
+        seen = commanded(folder, job, case)
+        assert seen.lines
+        check_same(seen, expected(folder, case))
     assert (job[1].returncode, "diverged in round" in job[1].stderr) == (expected(folder, last).code, True)
 
 
@@ -120,8 +120,8 @@ def test_with_a_simulator_each_process_of_mpirun_runs_the_whole_network(folder, 
     assert len(known.models) == RANKS
     for rank, process in enumerate(processes):
         name = f"{feature.name}-{rank}"
-        found = ways.of_folder(*process["run", name], folder / f"mpirun-{size}" / name)
-        assert (found.code, found.models) == (0, known.models)
+        seen = ways.of_folder(*process["run", name], folder / f"mpirun-{size}" / name)
+        assert (seen.code, seen.models) == (0, known.models)
 
 
 @pytest.mark.mpi
@@ -131,19 +131,19 @@ def test_estimators_and_loops_under_mpirun_do_what_they_do_in_one_process(folder
         if way == "run":
             continue
         each = [process[way, name] for process in job[2]]
-        found = first._replace(
+        seen = first._replace(
             losses={rank: loss for one in each for rank, loss in one.losses.items()},
             models={rank: model for one in each for rank, model in one.models.items()},
         )
         if way == "estimator":
             known = expected(folder, name)
             # A process judges the rise of its own loss, and no other's.
-            check_same(*(one._replace(warnings=[w for w in one.warnings if "rose" not in w]) for one in (found, known)))
+            check_same(*(one._replace(warnings=[w for w in one.warnings if "rose" not in w]) for one in (seen, known)))
         elif name == "network":
-            assert len(found.models) == RANKS
-            check_same(found, ways.spawn(NETWORK, folder, tmp_path / "out"))
+            assert len(seen.models) == RANKS
+            check_same(seen, ways.spawn(NETWORK, folder, tmp_path / "out"))
         else:
-            check_cell("`join`", Feature[name], found, folder / f"mpirun-{RANKS}" / f"join-{name}")
+            check_cell("`join`", Feature[name], seen, folder / f"mpirun-{RANKS}" / f"join-{name}")
 
 
 @pytest.mark.parametrize("feature", FEATURES, ids=lambda feature: feature.name)
@@ -166,8 +166,8 @@ def test_one_process_has_the_features_that_it_declares(folder, tmp_path, way, co
     ],
 )
 def test_launch_has_the_features_that_it_declares(folder, tmp_path, feature):
-    found = ways.launch({"rounds": 4, **FEATURES[feature]}, folder, tmp_path / "out")
-    check_cell("`launch`", feature, found, tmp_path / "out")
+    seen = ways.launch({"rounds": 4, **FEATURES[feature]}, folder, tmp_path / "out")
+    check_cell("`launch`", feature, seen, tmp_path / "out")
 
 
 def test_launch_refuses_to_abort_and_prints_its_configuration():

@@ -21,9 +21,9 @@ spec.loader.exec_module(random_configurations)
 
 
 def test_no_random_configuration_ends_with_a_traceback():
-    found = random_configurations.survey(300, seed=0)
-    assert found.examples == {}
-    assert found.kinds["ran"] > 60
+    survey = random_configurations.survey(300, seed=0)
+    assert survey.examples == {}
+    assert survey.kinds["ran"] > 60
 
 
 @pytest.mark.parametrize("screen", ["gate-cap-anchor", "auto", "loss-weighted", "self-centred-clipping:oracle=true"])

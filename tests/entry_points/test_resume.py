@@ -43,12 +43,12 @@ def contents(folder: Path) -> dict[str, bytes]:
 
 
 def finals(folder: Path) -> list[dict[str, bytes]]:
-    found = []
-    for name, place in sorted(members(folder).items()):
+    states = []
+    for name, member in sorted(members(folder).items()):
         if re.fullmatch(r"rank-\d+\.npz", name):
-            with np.load(BytesIO(place.read())) as arrays:
-                found.append({key: value.tobytes() for key, value in arrays.items()})
-    return found
+            with np.load(BytesIO(member.read())) as arrays:
+                states.append({key: value.tobytes() for key, value in arrays.items()})
+    return states
 
 
 @pytest.fixture(scope="module")

@@ -133,13 +133,13 @@ def _called(call: Any) -> tuple[Any, int, tuple[str, ...]]:
     with warnings.catch_warnings(record=True) as caught, redirect_stderr(io.StringIO()) as printed:
         warnings.simplefilter("always")
         try:
-            found = call()
+            returned = call()
         except dmtl.DmtlError as error:
             return None, error.exit_code, ()
         except SystemExit as leaving:
             return None, int(leaving.code or 0), ()
     assert not printed.getvalue()
-    return found, 0, tuple(sorted(str(one.message) for one in caught if issubclass(one.category, UserWarning)))
+    return returned, 0, tuple(sorted(str(one.message) for one in caught if issubclass(one.category, UserWarning)))
 
 
 def simulate(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
@@ -176,13 +176,13 @@ def loop(settings: dict[str, Any], out: Path) -> Any:
 
 
 def spawn(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
-    found, code, warned = _called(lambda: dmtl.spawn(loop(settings, out), RANKS))
-    return Happened(code, {}, dict(found or ()), warnings=warned)
+    losses, code, warned = _called(lambda: dmtl.spawn(loop(settings, out), RANKS))
+    return Happened(code, {}, dict(losses or ()), warnings=warned)
 
 
 def join(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
-    found, code, warned = _called(loop(settings, out))
-    return Happened(code, {}, dict([found] if found else ()), warnings=warned)
+    loss, code, warned = _called(loop(settings, out))
+    return Happened(code, {}, dict([loss] if loss else ()), warnings=warned)
 
 
 BY_ITSELF = (Feature.SIMULATED, Feature.VIRTUAL_TIME)
@@ -194,13 +194,13 @@ def _in_a_job(folder: Path) -> None:
     from dmtl.runtime.mpi.backend import MpiBackend
     from dmtl.runtime.mpi.world import world
 
-    comm, found = world(), {}
-    place = folder / f"mpirun-{comm.size}"
+    comm, outcomes = world(), {}
+    out = folder / f"mpirun-{comm.size}"
 
     def command(name: str, settings: dict[str, Any]) -> None:
         with redirect_stderr(io.StringIO()) as printed, patch.object(MpiBackend, "exit"):
-            code = start.start(lambda: {**whole(settings, folder), "out": str(place / name)})
-        found["run", name] = code, printed.getvalue()
+            code = start.start(lambda: {**whole(settings, folder), "out": str(out / name)})
+        outcomes["run", name] = code, printed.getvalue()
 
     *cases, last = CASES
     for name in cases:
@@ -208,14 +208,14 @@ def _in_a_job(folder: Path) -> None:
     for feature, settings in FEATURES.items():
         command(feature.name + f"-{comm.rank}" * (feature in BY_ITSELF), {"rounds": 4, **settings})
     if comm.size == RANKS:
-        found["join", "network"] = join(NETWORK, folder, place / "join")
+        outcomes["join", "network"] = join(NETWORK, folder, out / "join")
         for feature in (Feature.CHECKPOINTS, Feature.PLACE, Feature.TIMELINE):
-            found["join", feature.name] = join(FEATURES[feature], folder, place / f"join-{feature.name}")
+            outcomes["join", feature.name] = join(FEATURES[feature], folder, out / f"join-{feature.name}")
         for name in cases[:3]:
-            found["estimator", name] = estimator(CASES[name], folder, place, "abc"[comm.rank])
-    (folder / f"mpirun-{comm.size}-{comm.rank}.pickle").write_bytes(pickle.dumps(found))
+            outcomes["estimator", name] = estimator(CASES[name], folder, out, "abc"[comm.rank])
+    (folder / f"mpirun-{comm.size}-{comm.rank}.pickle").write_bytes(pickle.dumps(outcomes))
     comm.Barrier()
-    start.start(lambda: {**whole(CASES[last], folder), "out": str(place / last)})
+    start.start(lambda: {**whole(CASES[last], folder), "out": str(out / last)})
 
 
 if __name__ == "__main__":

@@ -70,11 +70,11 @@ def test_tasks_that_are_built_in_batches_have_the_bits_of_single_ones(name, tune
     with monkeypatch.context() as patch:
         original = Datasets.dataset
         patch.setattr(Datasets, "dataset", lambda self, rank: single.append(rank) or original(self, rank))
-        found = [bits(builder.task(planned._data, settings, rank)) for settings in ridges for rank in range(RANKS)]
+        batched = [bits(builder.task(planned._data, settings, rank)) for settings in ridges for rank in range(RANKS)]
     assert single == [0, *planned.byzantine]  # the one that is compared, and those with rows of their own
     monkeypatch.setattr(Datasets, "block", 1)
     alone = job_of(SETTINGS[name])
-    assert found == [bits(settings.build(alone.dataset(rank))) for settings in ridges for rank in range(RANKS)]
+    assert batched == [bits(settings.build(alone.dataset(rank))) for settings in ridges for rank in range(RANKS)]
 
 
 def test_a_batch_of_tasks_with_other_bits_is_not_used(monkeypatch):

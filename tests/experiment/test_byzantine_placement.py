@@ -69,5 +69,5 @@ def test_ranks_too_few_for_a_cut_surround_one_rank():
 
 def test_the_cut_is_no_milder_than_the_hubs():
     graph = nx.barabasi_albert_graph(300, 2, seed=1)
-    cut, hubs = (make_network(f"20%@{place}", 300, graph).byzantine for place in ("cut", "hubs"))
+    cut, hubs = (make_network(f"20%@{where}", 300, graph).byzantine for where in ("cut", "hubs"))
     assert measure_largest_part(graph, cut) <= measure_largest_part(graph, hubs)

@@ -74,9 +74,9 @@ def test_the_methods_for_an_own_loop_are_those_that_join_takes(methods):
         except ConfigError:
             return False
 
-    found = [name for name, component in methods.items() if OWN_LOOP in component["accepts"]]
-    assert "local-gossip" in found
-    assert found == [name for name in methods if joins(name)]
+    looping = [name for name, component in methods.items() if OWN_LOOP in component["accepts"]]
+    assert "local-gossip" in looping
+    assert looping == [name for name in methods if joins(name)]
 
 
 def test_a_method_without_messages_accepts_no_option():

@@ -114,10 +114,10 @@ def models(nodes):
 )
 def test_a_process_opens_the_files_of_its_own_tasks_and_the_models_are_those_of_one(sites, processes, more):
     config = load(sites | more)
-    alone, found = plan(config), together(config, processes)
-    assert sorted(rank for planned, _, _ in found for rank in planned.held) == list(alone.held)
+    alone, shares = plan(config), together(config, processes)
+    assert sorted(rank for planned, _, _ in shares for rank in planned.held) == list(alone.held)
     unused = set(NAMES) - set(alone.pool.labels)  # rank 0 reads their categories and classes
-    for planned, _, files in found:
+    for planned, _, files in shares:
         assert files == {alone.label(rank) for rank in planned.held} | (unused if 0 in planned.held else set())
         assert len(planned.pool.y) == sum(len(alone.rows[rank]) for rank in planned.held)
         assert (planned.config, planned.run_identity, planned.warnings) == (
@@ -126,15 +126,15 @@ def test_a_process_opens_the_files_of_its_own_tasks_and_the_models_are_those_of_
             alone.warnings,
         )
     expected = models([alone.node(rank) for rank in alone.held])
-    np.testing.assert_array_equal(models([node for _, nodes, _ in found for node in nodes]), expected)
+    np.testing.assert_array_equal(models([node for _, nodes, _ in shares for node in nodes]), expected)
 
 
 @pytest.mark.parametrize("processes", [6, 5])
 def test_a_rank_that_returns_or_comes_late_reads_its_own_rows_and_recalls_the_rest(sites, processes):
-    found = together(load(sites | ({"join": "5@any"} if processes == 5 else {})), processes)
-    assert [planned.held for planned, _, _ in found] == [(rank,) for rank in range(processes)]
-    assert [files for _, _, files in found[1:]] == [{name} for name in NAMES[1:processes]]
-    first = found[2][0]
+    shares = together(load(sites | ({"join": "5@any"} if processes == 5 else {})), processes)
+    assert [planned.held for planned, _, _ in shares] == [(rank,) for rank in range(processes)]
+    assert [files for _, _, files in shares[1:]] == [{name} for name in NAMES[1:processes]]
+    first = shares[2][0]
     with opened() as files:
         planned = plan(first.config, seat=Recalled(first.answers(), 5))
         planned.agree()
@@ -180,8 +180,8 @@ class OneEach(Data):
 def test_a_source_for_single_ranks_is_split_only_among_these():
     config = load({"data": OneEach(), "ranks": 4, "rounds": 2})
     for processes, rows in ((4, 4), (2, 16)):
-        found = {(len(planned.pool.y), planned.run_identity) for planned, _, _ in together(config, processes)}
-        assert found == {(rows, plan(config).run_identity)}
+        identities = {(len(planned.pool.y), planned.run_identity) for planned, _, _ in together(config, processes)}
+        assert identities == {(rows, plan(config).run_identity)}
 
 
 @pytest.mark.parametrize(

@@ -39,10 +39,10 @@ def unshared() -> set[str]:
 @pytest.mark.parametrize("folder", FOLDERS)
 def test_a_folder_lists_every_component_for_type_checkers_and_by_name(folder):
     package = import_module(f"dmtl.{folder}")
-    place = Path(dmtl.__file__).parent.joinpath(*folder.split("."))
+    directory = Path(dmtl.__file__).parent.joinpath(*folder.split("."))
     listed = {tuple(each.split(":")) for components in package.COMPONENTS.values() for each in components.values()}
     static = set()
-    for node in ast.walk(ast.parse((place / "__init__.py").read_text("utf-8"))):
+    for node in ast.walk(ast.parse((directory / "__init__.py").read_text("utf-8"))):
         if isinstance(node, ast.ImportFrom) and node.module.startswith(f"{package.__name__}."):
             assert all(alias.name == alias.asname for alias in node.names), "a type checker takes it for private"
             static |= {(node.module.removeprefix(f"{package.__name__}."), alias.name) for alias in node.names}

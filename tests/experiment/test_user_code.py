@@ -56,8 +56,8 @@ class Halfway:
 
 
 @pytest.fixture
-def place(tmp_path, monkeypatch):
-    """``place(text)`` writes a file of code and returns its path; its module is forgotten after the test."""
+def write_code(tmp_path, monkeypatch):
+    """``write_code(text)`` writes a file of code and returns its path; its module is forgotten after the test."""
     monkeypatch.setattr(sys, "path", list(sys.path))
 
     def write(text, name="own.py"):
@@ -70,8 +70,8 @@ def place(tmp_path, monkeypatch):
         del sys.modules[name]
 
 
-def test_a_plain_class_is_a_task_and_the_parameters_of_its_constructor_are_settings(place):
-    name = f"{place(TASK)}:Mean"
+def test_a_plain_class_is_a_task_and_the_parameters_of_its_constructor_are_settings(write_code):
+    name = f"{write_code(TASK)}:Mean"
     spec = parse(f"{name}:pull=2,batch=3", "task")
     assert spec == {"name": name, "pull": "2", "batch": "3"}
     settings = make("task", spec)
@@ -86,8 +86,8 @@ def test_a_plain_class_is_a_task_and_the_parameters_of_its_constructor_are_setti
 
 
 @pytest.mark.parametrize("base", ["", "(Algorithm[State])"])
-def test_a_dataclass_is_an_algorithm_with_and_without_the_base_class(place, base):
-    name = f"{place(ALGORITHM.replace('class Halfway', f'class Halfway{base}'))}:Halfway"
+def test_a_dataclass_is_an_algorithm_with_and_without_the_base_class(write_code, base):
+    name = f"{write_code(ALGORITHM.replace('class Halfway', f'class Halfway{base}'))}:Halfway"
     planned = plan(load({"data": "synthetic", "algorithm": f"{name}:share=0.5", "ranks": 4}))
     assert planned.config.algorithm == {"name": name, "share": 0.5, "parts": 3}
     assert isinstance(planned.algorithm, Algorithm)
@@ -100,11 +100,11 @@ def test_a_dataclass_is_an_algorithm_with_and_without_the_base_class(place, base
     assert "Go halfway to the average" in import_component("algorithm", name).__doc__
 
 
-def test_a_setting_may_not_hide_a_method_of_the_base_class(place):
+def test_a_setting_may_not_hide_a_method_of_the_base_class(write_code):
     hiding = ALGORITHM.replace("parts", "send")
     for text in (hiding, hiding.replace("class Halfway", "class Halfway(Algorithm)")):
         with pytest.raises(ConfigError, match="Halfway has a setting 'send', and Algorithm"):
-            import_component("algorithm", f"{place(text)}:Halfway")
+            import_component("algorithm", f"{write_code(text)}:Halfway")
 
 
 def test_a_place_may_be_a_module_or_name_a_function_for_weights():
@@ -112,11 +112,11 @@ def test_a_place_may_be_a_module_or_name_a_function_for_weights():
     assert import_component("weights", "dmtl.network.weights:uniform")
 
 
-def test_the_code_is_part_of_the_identity_of_a_run(place):
-    raw = {"data": "synthetic", "task": f"{place(TASK)}:Mean", "algorithm": "local:step_size=1", "ranks": 2}
+def test_the_code_is_part_of_the_identity_of_a_run(write_code):
+    raw = {"data": "synthetic", "task": f"{write_code(TASK)}:Mean", "algorithm": "local:step_size=1", "ranks": 2}
     before = plan(load(raw)).data_identity
     assert plan(load(raw)).data_identity == before
-    place(TASK + "\n# another comment\n")
+    write_code(TASK + "\n# another comment\n")
     assert plan(load(raw)).data_identity != before
 
 
@@ -148,24 +148,24 @@ def test_files_of_code_are_found_anywhere_in_a_configuration():
         (TASK.replace("float(np.mean(", "(("), "own.py:Mean", r"loss of shape \("),
     ],
 )
-def test_faults_in_a_task_are_named(place, tmp_path, text, name, named):
-    place(text)
+def test_faults_in_a_task_are_named(write_code, tmp_path, text, name, named):
+    write_code(text)
     name = name if name.startswith("no.") else str(tmp_path / name)
     raw = {"data": "synthetic", "task": name, "algorithm": "local:step_size=1", "ranks": 2}
     with pytest.raises(ConfigError, match=named):
         plan(load(raw)).node(0)
 
 
-def test_a_missing_method_is_named(place):
-    name = f"{place(ALGORITHM.replace('def step', 'def stop'))}:Halfway"
+def test_a_missing_method_is_named(write_code):
+    name = f"{write_code(ALGORITHM.replace('def step', 'def stop'))}:Halfway"
     with pytest.raises(ConfigError, match=r"Halfway' lacks 'step'\. dmtl.core.algorithm.Algorithm"):
         import_component("algorithm", name)
 
 
-def test_ranks_with_different_numbers_of_parameters_are_refused_before_round_0(place, tmp_path):
+def test_ranks_with_different_numbers_of_parameters_are_refused_before_round_0(write_code, tmp_path):
     uneven = TASK.replace("self.data, self.pull,", "self.dim = 1 + (abs(data.y[0]) < 0.5); self.data, self.pull,")
     uneven = uneven.replace("w - self.data.y.mean(keepdims=True)", "0 * w").replace("self.data.y - w)", "w[0])")
-    raw = {"data": "synthetic", "task": f"{place(uneven)}:Mean", "algorithm": "diffusion:step_size=1", "ranks": 8}
+    raw = {"data": "synthetic", "task": f"{write_code(uneven)}:Mean", "algorithm": "diffusion:step_size=1", "ranks": 8}
     planned = plan(load(raw))
     dims = [planned.node(rank).task.dim for rank in range(8)]
     odd = next(rank for rank in range(8) if dims[rank] != dims[0])

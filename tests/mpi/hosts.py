@@ -69,14 +69,14 @@ def hold(name: str, address: str) -> None:
 
 def _on_this_host() -> list[int]:
     """Return the living processes that share this process's network."""
-    here, found = os.stat("/proc/self/ns/net"), []
+    here, pids = os.stat("/proc/self/ns/net"), []
     for entry in Path("/proc").glob("[0-9]*"):
         try:
             if os.path.samestat(os.stat(entry / "ns" / "net"), here) and int(entry.name) != os.getpid():
-                found.append(int(entry.name))
+                pids.append(int(entry.name))
         except OSError:  # ended meanwhile, or another user's
             continue
-    return found
+    return pids
 
 
 def start(name: str, address: str) -> tuple[int, int, socket.socket]:

@@ -24,60 +24,60 @@ ENDLESS = 10_000_000
 DATA = ("-m", "dmtl", "run", "--data", "synthetic:rows=20,features=4")
 
 
-def events(place: Path, rank: int) -> list[dict[str, Any]]:
+def events(folder: Path, rank: int) -> list[dict[str, Any]]:
     """The whole lines of a rank's file."""
-    log = list_ranks(place).get(rank) if place.exists() else None
+    log = list_ranks(folder).get(rank) if folder.exists() else None
     return read_events(log)[0] if log else []
 
 
-def wait_for_round(process: subprocess.Popen[str], place: Path, ranks: Iterable[int], round: int) -> None:
+def wait_for_round(process: subprocess.Popen[str], folder: Path, ranks: Iterable[int], round: int) -> None:
     """Return when all these ranks have recorded that round or a later one."""
-    while any((events(place, rank) or [{}])[-1].get("round", -1) < round for rank in ranks):
+    while any((events(folder, rank) or [{}])[-1].get("round", -1) < round for rank in ranks):
         assert process.poll() is None, process.communicate()
         os.sched_yield()
 
 
-def send(place: Path, number: signal.Signals, *ranks: int) -> None:
+def send(folder: Path, number: signal.Signals, *ranks: int) -> None:
     """Send a signal to ranks of a running job."""
-    for pid in [events(place, rank)[0]["pid"] for rank in ranks]:
+    for pid in [events(folder, rank)[0]["pid"] for rank in ranks]:
         os.kill(pid, number)
 
 
-def plan_of(place: Path, **changes: Any) -> Plan:
+def plan_of(folder: Path, **changes: Any) -> Plan:
     """The experiment in a folder."""
-    return plan(load({**read_file(str(place / "config.toml")), **changes}))
+    return plan(load({**read_file(str(folder / "config.toml")), **changes}))
 
 
-def shorten(place: Path, rounds: int) -> None:
+def shorten(folder: Path, rounds: int) -> None:
     """Make an endless run one of so many rounds."""
-    config = place / "config.toml"
+    config = folder / "config.toml"
     config.write_text(config.read_text().replace(f"rounds = {ENDLESS}\n", f"rounds = {rounds}\n"))
 
 
-def check_as_if_never_stopped(place: Path) -> None:
+def check_as_if_never_stopped(folder: Path) -> None:
     """All ranks have the final states of a simulation of the whole run, bit for bit."""
-    planned = plan_of(place)
+    planned = plan_of(folder)
     states = run_nodes([planned.node(rank) for rank in range(planned.topology.size)], planned.config.rounds)
     for rank, state in enumerate(states):
         ours = {
             key: value.tobytes()
-            for key, value in final(place, rank).items()
+            for key, value in final(folder, rank).items()
             if not key.startswith(("origin", "format"))
         }
         assert ours == {key: value.tobytes() for key, value in flatten(checkpoint(state)).items()}, f"rank {rank}"
 
 
-def check_survivors(place: Path, dead: set[int]) -> dict[int, set[int]]:
+def check_survivors(folder: Path, dead: set[int]) -> dict[int, set[int]]:
     """All survivors have the models of a simulation in which the dead fall silent where their neighbours missed them.
 
     Return the rounds in which neighbours missed each of the dead.
     """
-    planned = plan_of(place)
+    planned = plan_of(folder)
     ranks = range(planned.topology.size)
     silent_from = {  # the dead may have missed others while they lived
         (line["neighbour"], rank): line["round"]
         for rank in ranks
-        for line in events(place, rank)
+        for line in events(folder, rank)
         if line["event"] == "lost"
     }
 
@@ -90,29 +90,29 @@ def check_survivors(place: Path, dead: set[int]) -> dict[int, set[int]]:
 
     states = run_nodes([losing(planned.node(rank)) for rank in ranks], planned.config.rounds)
     for rank in set(ranks) - dead:
-        assert events(place, rank)[-1]["event"] == "end"
-        assert np.array_equal(final(place, rank)["model.x"], states[rank].x), f"rank {rank}"
+        assert events(folder, rank)[-1]["event"] == "end"
+        assert np.array_equal(final(folder, rank)["model.x"], states[rank].x), f"rank {rank}"
     return {rank: {round for (source, _), round in silent_from.items() if source == rank} for rank in dead}
 
 
-def check_returned(place: Path, returned: int) -> None:
+def check_returned(folder: Path, returned: int) -> None:
     """All ranks have the models of a simulation in which one was silent for a while and came back.
 
     It came back with its newest checkpoint, or without one with the median of its neighbours' models.
     """
-    planned = plan_of(place)
+    planned = plan_of(folder)
     ranks = range(planned.topology.size)
     lost, first = (
         {
             (line["neighbour"], rank): line["round"]
             for rank in ranks
-            for line in events(place, rank)
+            for line in events(folder, rank)
             if line["event"] == kind
         }
         for kind in ("lost", "returned")
     )
     assert {source for source, _ in lost} <= {returned}
-    joined = next(line for line in events(place, returned) if line["event"] == "joined")
+    joined = next(line for line in events(folder, returned) if line["event"] == "joined")
     begin, saved = joined["round"], joined["saved"]
 
     def age(round: int, source: int, target: int) -> int:
@@ -139,5 +139,5 @@ def check_returned(place: Path, returned: int) -> None:
     states[returned] = state._replace(view=state.view._replace(round=begin), inbox=node.start().inbox)
     states = run_nodes(nodes, planned.config.rounds, states=states)
     for rank in ranks:
-        assert events(place, rank)[-1]["event"] == "end"
-        assert np.array_equal(final(place, rank)["model.x"], states[rank].x), f"rank {rank}"
+        assert events(folder, rank)[-1]["event"] == "end"
+        assert np.array_equal(final(folder, rank)["model.x"], states[rank].x), f"rank {rank}"

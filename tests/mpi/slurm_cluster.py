@@ -32,13 +32,13 @@ SlurmctldHost={host}(127.0.0.1)
 SlurmctldPort={ports[0]}
 SlurmUser=root
 AuthType=auth/munge
-AuthInfo=socket={place}/munge.socket,cred_expire={expire}
-StateSaveLocation={place}/state
-SlurmdSpoolDir={place}/%n
-SlurmctldPidFile={place}/slurmctld.pid
-SlurmdPidFile={place}/%n.pid
-SlurmctldLogFile={place}/slurmctld.log
-SlurmdLogFile={place}/%n.log
+AuthInfo=socket={folder}/munge.socket,cred_expire={expire}
+StateSaveLocation={folder}/state
+SlurmdSpoolDir={folder}/%n
+SlurmctldPidFile={folder}/slurmctld.pid
+SlurmdPidFile={folder}/%n.pid
+SlurmctldLogFile={folder}/slurmctld.log
+SlurmdLogFile={folder}/%n.log
 SlurmdParameters=config_overrides
 ProctrackType=proctrack/linuxproc
 TaskPlugin=task/none
@@ -57,7 +57,7 @@ PartitionName=all Nodes=ALL Default=YES MaxTime=60
 class Cluster(NamedTuple):
     """A running cluster, and how to query it."""
 
-    place: Path
+    folder: Path
     environment: dict[str, str]
     daemons: dict[str, subprocess.Popen[bytes]]
     """by name: munged, slurmctld, n1, n2, ..."""
@@ -75,14 +75,14 @@ class Cluster(NamedTuple):
 
     def processes(self, node: str = "") -> list[int]:
         """Return the process ids of the daemons and of the jobs, or of the jobs on one node."""
-        marks = {f"SLURM_CONF={self.place}/slurm.conf".encode()}
+        marks = {f"SLURM_CONF={self.folder}/slurm.conf".encode()}
         marks |= {f"SLURMD_NODENAME={node}".encode()} if node else set()
-        found = []
+        pids = []
         for process in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):  # it has ended meanwhile
                 if marks <= set((process / "environ").read_bytes().split(b"\0")):
-                    found.append(int(process.name))
-        return found
+                    pids.append(int(process.name))
+        return pids
 
     def kill(self, node: str = "") -> None:
         """Kill these processes, as a crash would."""
@@ -99,7 +99,7 @@ class Cluster(NamedTuple):
 
     def logs(self) -> str:
         """Return the ends of all logs, for a test that fails."""
-        return "\n".join(f"== {path.name}\n{path.read_text()[-3000:]}" for path in sorted(self.place.glob("*.log")))
+        return "\n".join(f"== {path.name}\n{path.read_text()[-3000:]}" for path in sorted(self.folder.glob("*.log")))
 
 
 def missing() -> str:
@@ -111,16 +111,16 @@ def missing() -> str:
 
 
 @contextlib.contextmanager
-def slurm_cluster(place: Path, nodes: int = 3, cpus: int = 2, expire: int = 5) -> Iterator[Cluster]:
+def slurm_cluster(folder: Path, nodes: int = 3, cpus: int = 2, expire: int = 5) -> Iterator[Cluster]:
     """Start ``nodes`` nodes of ``cpus`` processors; a requeued job waits ``expire`` seconds."""
     names = [f"n{number + 1}" for number in range(nodes)]
-    _configure(place, names, cpus, expire)
-    environment = {**_clean(), **_CROWDED, "PATH": _path(), "SLURM_CONF": str(place / "slurm.conf")}
-    cluster = Cluster(place, environment, {})
+    _configure(folder, names, cpus, expire)
+    environment = {**_clean(), **_CROWDED, "PATH": _path(), "SLURM_CONF": str(folder / "slurm.conf")}
+    cluster = Cluster(folder, environment, {})
     try:
-        files = [f"--{key}-file={place}/munge.{key}" for key in ("key", "pid", "seed")]
-        _start(cluster, "munged", ["munged", "--foreground", "--force", f"--socket={place}/munge.socket", *files])
-        cluster.until((place / "munge.socket").exists)
+        files = [f"--{key}-file={folder}/munge.{key}" for key in ("key", "pid", "seed")]
+        _start(cluster, "munged", ["munged", "--foreground", "--force", f"--socket={folder}/munge.socket", *files])
+        cluster.until((folder / "munge.socket").exists)
         _start(cluster, "slurmctld", ["slurmctld", "-D"])
         for name in names:
             _start(cluster, name, ["slurmd", "-D", "-N", name])
@@ -130,11 +130,11 @@ def slurm_cluster(place: Path, nodes: int = 3, cpus: int = 2, expire: int = 5) -
         _stop(cluster)
 
 
-def sbatch(cluster: Cluster, place: Path, *arguments: str) -> str:
+def sbatch(cluster: Cluster, cwd: Path, *arguments: str) -> str:
     """Submit the script of ``dmtl slurm`` with these arguments; return the job's number."""
-    command = [sys.executable, "-m", "dmtl", "slurm", "--out", str(place / "job.sh"), *arguments]
-    subprocess.run(command, check=True, cwd=place, env=cluster.environment, timeout=60)
-    return cluster.ask("sbatch", "--parsable", f"--output={place}/printed", "--open-mode=append", str(place / "job.sh"))
+    command = [sys.executable, "-m", "dmtl", "slurm", "--out", str(cwd / "job.sh"), *arguments]
+    subprocess.run(command, check=True, cwd=cwd, env=cluster.environment, timeout=60)
+    return cluster.ask("sbatch", "--parsable", f"--output={cwd}/printed", "--open-mode=append", str(cwd / "job.sh"))
 
 
 def ended(cluster: Cluster, number: str) -> dict[str, str]:
@@ -142,11 +142,11 @@ def ended(cluster: Cluster, number: str) -> dict[str, str]:
     return cluster.job(number)
 
 
-def _configure(place: Path, names: Sequence[str], cpus: int, expire: int) -> None:
-    place.mkdir(parents=True, exist_ok=True)
+def _configure(folder: Path, names: Sequence[str], cpus: int, expire: int) -> None:
+    folder.mkdir(parents=True, exist_ok=True)
     for name in ("state", *names):
-        (place / name).mkdir()
-    key = place / "munge.key"
+        (folder / name).mkdir()
+    key = folder / "munge.key"
     key.touch(mode=0o600)
     key.write_bytes(os.urandom(128))
     host, ports = socket.gethostname(), _free_ports(1 + len(names))
@@ -154,8 +154,8 @@ def _configure(place: Path, names: Sequence[str], cpus: int, expire: int) -> Non
         f"NodeName={name} NodeHostname={host} NodeAddr=127.0.0.1 Port={port} CPUs={cpus} RealMemory=2000"
         for name, port in zip(names, ports[1:], strict=True)
     ]
-    text = _CONF.format(host=host, place=place, ports=ports, expire=expire, nodes="\n".join(lines))
-    (place / "slurm.conf").write_text(text)
+    text = _CONF.format(host=host, folder=folder, ports=ports, expire=expire, nodes="\n".join(lines))
+    (folder / "slurm.conf").write_text(text)
 
 
 def _free_ports(count: int) -> list[int]:
@@ -178,9 +178,9 @@ def _clean() -> dict[str, str]:
 
 
 def _start(cluster: Cluster, name: str, command: Sequence[str]) -> None:
-    with (cluster.place / f"{name}.out.log").open("wb") as log:
+    with (cluster.folder / f"{name}.out.log").open("wb") as log:
         cluster.daemons[name] = subprocess.Popen(
-            command, env=cluster.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=cluster.place
+            command, env=cluster.environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=cluster.folder
         )
 
 

@@ -50,9 +50,9 @@ def test_a_signal_stops_it_and_each_rank_resumes_from_its_own_checkpoint(mpirun,
     process.send_signal(signal.SIGUSR1)
     _, printed = process.communicate(timeout=60)
     assert process.returncode == 128 + signal.SIGUSR1, printed
-    found = re.findall(r"stopped by SIGUSR1 after (\d+) rounds; go on with: mpirun -n 3 dmtl run --resume", printed)
+    announced = re.findall(r"stopped by SIGUSR1 after (\d+) rounds; go on with: mpirun -n 3 dmtl run --resume", printed)
     ends = [Saved(out).rounds(rank)[0] for rank in range(3)]
-    assert [int(round) in ends for round in found] == [True], printed
+    assert [int(round) in ends for round in announced] == [True], printed
     shorten(out, max(ends) + 100)
     done = mpirun(3, "-m", "dmtl", "run", "--resume", str(out))
     assert done.returncode == 0, done.stderr

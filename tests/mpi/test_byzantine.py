@@ -49,21 +49,21 @@ class Malicious(Attack):
         return np.broadcast_to(message, outbox.shape), ()
 
 
-def check_losses(place, network, reason, in_step=True):
+def check_losses(folder, network, reason, in_step=True):
     """The attacker's edges are lost for such a reason, or none is; return the rounds, and check the memory."""
     name = "-".join(network.split(",")[:2])
-    found = {rank: json.loads((place / f"{name}-{rank}.json").read_text()) for rank in range(1, len(GRAPH))}
-    lost = {rank: {int(peer): why for peer, (_, why) in one["lost"].items()} for rank, one in found.items()}
+    reports = {rank: json.loads((folder / f"{name}-{rank}.json").read_text()) for rank in range(1, len(GRAPH))}
+    lost = {rank: {int(peer): why for peer, (_, why) in one["lost"].items()} for rank, one in reports.items()}
     assert {rank: set(peers) for rank, peers in lost.items()} == {
-        rank: {0} if reason and rank in NEIGHBOURS else set() for rank in found
-    }, f"{network}: {found}"
+        rank: {0} if reason and rank in NEIGHBOURS else set() for rank in reports
+    }, f"{network}: {reports}"
     whys = [why for peers in lost.values() for why in peers.values()]
     # Out of step, an attacker that one neighbour has given up may wait for it, and so fall silent for the other.
     assert all(why.startswith(reason) or (not in_step and why.startswith(QUIET)) for why in whys), f"{network}: {lost}"
     assert not reason or any(why.startswith(reason) for why in whys), f"{network}: {lost}"
     if "flood_large" in network:
-        assert max(one["grown"] for one in found.values()) < MEMORY, network
-    return {rank: {int(peer): round for peer, (round, _) in one["lost"].items()} for rank, one in found.items()}
+        assert max(one["grown"] for one in reports.values()) < MEMORY, network
+    return {rank: {int(peer): round for peer, (round, _) in one["lost"].items()} for rank, one in reports.items()}
 
 
 SYNCHRONOUS = {

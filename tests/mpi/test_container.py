@@ -60,14 +60,14 @@ def test_jobs_in_a_container_resume_and_have_the_bits_of_one_process(image, tmp_
     monkeypatch.setenv("APPTAINER_USERNS", "1")  # root of a test machine may lack some of root's rights
     with slurm_cluster(tmp_path / "slurm", nodes=2) as cluster:
         for name, start in {"inside": (), "outside": ("--nodes", "2", "--launcher", str(BIN / "mpirun"))}.items():
-            place = tmp_path / name
-            place.mkdir()
+            folder = tmp_path / name
+            folder.mkdir()
             size = ("--ranks", "2", "--time", "10", "--container", str(image))
-            number = sbatch(cluster, place, *size, *start, "--", *RUN, "--out", "out")
-            cluster.until(lambda place=place: list(place.glob("out/*.*.*.tar")))
+            number = sbatch(cluster, folder, *size, *start, "--", *RUN, "--out", "out")
+            cluster.until(lambda folder=folder: list(folder.glob("out/*.*.*.tar")))
             cluster.ask("scancel", "--batch", "--signal=USR1", number)  # as Slurm does before the time limit
             job = ended(cluster, number)
-            assert (job["JobState"], job["Restarts"]) == ("COMPLETED", "1"), (place / "printed").read_text()
+            assert (job["JobState"], job["Restarts"]) == ("COMPLETED", "1"), (folder / "printed").read_text()
     alone = ["apptainer", "exec", str(image), "dmtl", *RUN, "--ranks", "2", "--out", "alone"]
     subprocess.run(alone, check=True, cwd=tmp_path)
     for rank in range(2):

@@ -43,22 +43,22 @@ def test_any_rank_may_be_killed_at_any_moment_and_one_line_names_it(mpirun, ulfm
     assert process.returncode == 0, printed
     missed = check_survivors(tmp_path / "out", {victim})
     assert printed.count("dmtl: warning: ") == 1, printed
-    found = re.search(rf"dmtl: warning: rank {victim} died in round (\d+); the others went on", printed)
-    assert found, printed
-    assert int(found[1]) in missed[victim]
+    match = re.search(rf"dmtl: warning: rank {victim} died in round (\d+); the others went on", printed)
+    assert match, printed
+    assert int(match[1]) in missed[victim]
 
 
 def test_a_rank_that_alone_gets_a_signal_saves_its_state_and_leaves(mpirun, ulfm, tmp_path):
-    place = tmp_path / "out"
+    out = tmp_path / "out"
     flags = ("--algorithm", "laplacian", "--rounds", "1000", "--eval-every", "50", "--pace", "0.001")
-    process = mpirun(4, *DATA, *flags, "--out", str(place), launcher=ulfm, wait=False)
-    wait_for_round(process, place, [2], 100)
-    send(place, signal.SIGTERM, 2)
+    process = mpirun(4, *DATA, *flags, "--out", str(out), launcher=ulfm, wait=False)
+    wait_for_round(process, out, [2], 100)
+    send(out, signal.SIGTERM, 2)
     _, printed = process.communicate(timeout=100)
     assert process.returncode == 0, printed
-    missed = check_survivors(place, {2})
-    (saved,) = Saved(place).rounds(2)
-    assert events(place, 2)[-1]["round"] == saved
+    missed = check_survivors(out, {2})
+    (saved,) = Saved(out).rounds(2)
+    assert events(out, 2)[-1]["round"] == saved
     assert missed[2] == {saved}
     leaving = f"rank 2 leaves after {saved} rounds: it got SIGTERM"
     assert printed.count("dmtl: warning: ") == printed.count(leaving) == 1, printed

@@ -98,10 +98,10 @@ def test_when_a_whole_host_dies_the_other_hosts_ranks_finish_and_each_dead_rank_
 )
 def test_a_network_without_mpi_outlives_any_host(tmp_path, lost):
     """Everything on that host is killed at once, the launcher too if it is there."""
-    place, rounds = tmp_path / "out", 1000
+    out, rounds = tmp_path / "out", 1000
     agent = shlex.join([sys.executable, hosts.__file__, "enter"])
     launch = [sys.executable, "-m", "dmtl", "launch", "--hosts", ",".join(f"{name}:2" for name in HOSTS)]
-    run = shlex.join([*launch, "--agent", agent, "--", *COMMON[3:], "--rounds", str(rounds), "--out", str(place)])
+    run = shlex.join([*launch, "--agent", agent, "--", *COMMON[3:], "--rounds", str(rounds), "--out", str(out)])
     # The hosts exist for as long as this shell, which is not killed with the first of them.
     keep = ["sh", "-c", f"{run} & wait; read end"]
     job = subprocess.Popen(
@@ -109,15 +109,15 @@ def test_a_network_without_mpi_outlives_any_host(tmp_path, lost):
     )
     survivors = [rank for rank in RANKS if HOSTS[rank // 2] != lost]
     try:
-        _wait_for_round(job, place, 50)
-        kill_host(events(place, HOSTS.index(lost) * 2)[0]["pid"])
-        while any(events(place, rank)[-1]["event"] != "end" for rank in survivors):
+        _wait_for_round(job, out, 50)
+        kill_host(events(out, HOSTS.index(lost) * 2)[0]["pid"])
+        while any(events(out, rank)[-1]["event"] != "end" for rank in survivors):
             assert job.poll() is None, job.communicate()
             os.sched_yield()
     finally:
         job.communicate("end", timeout=60)
     for rank in RANKS:
-        last = events(place, rank)[-1]
+        last = events(out, rank)[-1]
         assert (last["event"] == "end") == (rank in survivors), last
 
 
@@ -130,12 +130,12 @@ def kill_host(pid: int) -> None:
 
 
 def _on_the_host_of(pid: int) -> list[int]:
-    host, found = os.readlink(f"/proc/{pid}/ns/net"), []
+    host, pids = os.readlink(f"/proc/{pid}/ns/net"), []
     for entry in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
             if os.readlink(entry / "ns" / "net") == host:
-                found.append(int(entry.name))
-    return found
+                pids.append(int(entry.name))
+    return pids
 
 
 def _wait_for_round(job: subprocess.Popen, folder: Path, round: int) -> None:

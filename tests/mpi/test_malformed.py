@@ -37,7 +37,7 @@ def test_an_attack_on_the_protocol_costs_its_neighbours_one_edge_at_most(mpirun,
         "topology": "ring",
         "rounds": 300,
         "patience": 1,
-        "byzantine": [{"ranks": [3 * place], "attack": attack} for place, attack in enumerate(attacks)],
+        "byzantine": [{"ranks": [3 * index], "attack": attack} for index, attack in enumerate(attacks)],
         "out": str(tmp_path / "out"),
     }
     code = (
@@ -51,13 +51,13 @@ def test_an_attack_on_the_protocol_costs_its_neighbours_one_edge_at_most(mpirun,
     assert done.returncode == 0, done.stdout + done.stderr
     planned = plan(load({**settings, "ranks": 6}))
     states = run_nodes([planned.node(rank) for rank in range(6)], 300)
-    for rank in set(range(6)) - {3 * place for place in range(len(attacks))}:
+    for rank in set(range(6)) - {3 * index for index in range(len(attacks))}:
         lines, _ = read_events(list_ranks(tmp_path / "out")[rank])
         lost = {line["neighbour"]: line["why"] for line in lines if line["event"] == "lost"}
         expected = {
-            3 * place: REASONS[attack]
-            for place, attack in enumerate(attacks)
-            if REASONS[attack] and (rank - 3 * place) % 6 in (1, 5)
+            3 * index: REASONS[attack]
+            for index, attack in enumerate(attacks)
+            if REASONS[attack] and (rank - 3 * index) % 6 in (1, 5)
         }
         assert lost.keys() == expected.keys(), done.stderr
         assert all(re.fullmatch(reason, lost[peer]) for peer, reason in expected.items()), lost

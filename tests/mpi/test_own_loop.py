@@ -89,7 +89,7 @@ def sites(folder):
     def train():
         import dmtl.peer._exchange.channels
 
-        found = []
+        samples = []
         attacks = ("oversize", "flood", "truncate", "wrong-type", "alie")
         cases = [{"screen": "median", "byzantine": "1,", "attack": attack} for attack in attacks]
         cases += [{"method": "auto"}, {"screen": "cs-plus", "compressor": "bfloat16"}, {"time_varying": "matching"}]
@@ -101,8 +101,8 @@ def sites(folder):
                 for _ in range(2 if "attack" in settings else 1 + peer.rank % 3):
                     own[::2] += 1
                     peer.average(own, weight=1 + peer.rank)
-            found.append(peer.rank == 1 or own[::9999].tobytes())
-        return found
+            samples.append(peer.rank == 1 or own[::9999].tobytes())
+        return samples
 
     return train
 

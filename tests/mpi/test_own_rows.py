@@ -33,16 +33,16 @@ def rows(task, seed):
     ]
 
 
-def write_table(place):
+def write_table(path):
     lines = [line for seed, task in enumerate(TASKS) for line in rows(task, seed)]
-    place.write_text("\n".join(["task,size,kind,y", *np.random.default_rng(0).permutation(lines)]) + "\n")
+    path.write_text("\n".join(["task,size,kind,y", *np.random.default_rng(0).permutation(lines)]) + "\n")
 
 
-def write_folder(place):
-    place.mkdir(parents=True)
+def write_folder(folder):
+    folder.mkdir(parents=True)
     for seed, task in enumerate(TASKS):
         lines = ["size,kind,y", *(line.partition(",")[2] for line in rows(task, seed))]
-        (place / f"{task}.csv").write_text("\n".join(lines) + "\n")
+        (folder / f"{task}.csv").write_text("\n".join(lines) + "\n")
 
 
 class Opened:
@@ -56,43 +56,43 @@ class Opened:
         self._names = {self._libc.inotify_add_watch(self._queue, bytes(file), OPENED): file for file in files}
 
     def read(self):
-        found = set()
+        files = set()
         while True:
             try:
                 events = os.read(self._queue, 2**16)
             except BlockingIOError:
                 os.close(self._queue)
-                return found
+                return files
             while events:
                 watch, _, _, length = struct.unpack_from("iIII", events)
-                found.add(self._names[watch])
+                files.add(self._names[watch])
                 events = events[16 + length :]
 
 
-def models(place):
-    return [final(place, rank)["model.x"] for rank in range(3)]
+def models(folder):
+    return [final(folder, rank)["model.x"] for rank in range(3)]
 
 
 def test_no_rank_opens_the_files_of_others_and_the_models_are_those_of_one_process(mpirun, tmp_path):
     command = ("-q", "--data", "file:tasks,categories=onehot", "--rounds", "30", "--topology", "complete")
     command = (*command, "--algorithm", "trace-norm", "--out", str(tmp_path / "out"))
-    places = [tmp_path / f"site{rank}" for rank in range(3)]
-    for place in places:
-        write_folder(place / "tasks")
-    opened = Opened([file for place in places for file in (place / "tasks").iterdir()])
+    folders = [tmp_path / f"site{rank}" for rank in range(3)]
+    for folder in folders:
+        write_folder(folder / "tasks")
+    opened = Opened([file for folder in folders for file in (folder / "tasks").iterdir()])
     start = (sys.executable, "-m", "dmtl", "run", *command)
-    others = [part for place in places[1:] for part in (":", "-n", "1", "-wdir", str(place), *start)]
-    done = mpirun(1, *start[1:], *others, launcher=("-wdir", str(places[0])))
+    others = [part for folder in folders[1:] for part in (":", "-n", "1", "-wdir", str(folder), *start)]
+    done = mpirun(1, *start[1:], *others, launcher=("-wdir", str(folders[0])))
     assert done.returncode == 0, done.stderr
-    found = opened.read()
-    assert {file.relative_to(tmp_path).as_posix() for file in found} == {
+    files = opened.read()
+    assert {file.relative_to(tmp_path).as_posix() for file in files} == {
         "site0/tasks/a9.csv",
         "site1/tasks/a10.csv",
         "site2/tasks/b.csv",
     }
     ours = models(tmp_path / "out")
     alone = dmtl(
-        "run", *command[:2], f"file:{places[0] / 'tasks'},categories=onehot", *command[3:-1], str(tmp_path / "alone")
+        "run", *command[:2], f"file:{folders[0] / 'tasks'},categories=onehot", *command[3:-1], str(tmp_path / "alone")
     )
     assert alone.code == 0, alone.stderr
     assert all(map(np.array_equal, ours, models(tmp_path / "alone")))

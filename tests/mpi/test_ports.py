@@ -39,9 +39,9 @@ def running(*command: str):
         job.communicate(timeout=60)
 
 
-def listening(place: Path, rank: int) -> dict[int, str]:
+def listening(folder: Path, rank: int) -> dict[int, str]:
     """Port -> address for the sockets on which the process of a rank listens, according to the kernel."""
-    process, held, found = Path(f"/proc/{events(place, rank)[0]['pid']}"), set(), {}
+    process, held, ports = Path(f"/proc/{events(folder, rank)[0]['pid']}"), set(), {}
     for descriptor in (process / "fd").iterdir():
         with suppress(OSError):
             held.add(os.readlink(descriptor))
@@ -51,8 +51,8 @@ def listening(place: Path, rank: int) -> dict[int, str]:
                 if fields[3] == "0A" and f"socket:[{fields[9]}]" in held:
                     digits, port = fields[1].split(":")
                     words = [int(digits[at : at + 8], 16).to_bytes(4, sys.byteorder) for at in range(0, len(digits), 8)]
-                    found[int(port, 16)] = socket.inet_ntop(family, b"".join(words))
-    return found
+                    ports[int(port, 16)] = socket.inet_ntop(family, b"".join(words))
+    return ports
 
 
 @pytest.fixture
@@ -104,20 +104,20 @@ def test_a_job_with_ulfm_on_one_machine_waits_for_ranks_on_loopback_or_nowhere(m
 @pytest.mark.slow
 @pytest.mark.usefixtures("_hosts")
 def test_a_rank_returns_on_another_host_to_a_job_with_ulfm_on_several_without_any_setting(mpirun, ulfm, tmp_path):
-    place = tmp_path / "out"
-    back = shlex.join([*ENTER, "carl", *DMTL, "rejoin", str(place), "--rank", "2"])
+    out = tmp_path / "out"
+    back = shlex.join([*ENTER, "carl", *DMTL, "rejoin", str(out), "--rank", "2"])
     os.mkfifo(go := tmp_path / "go")
     before = (*across(), "sh", "-c", f'"$@" & read _ < {go}; {back} || kill $!; wait', "sh")
-    flags = (*RUN, "--rounds", "1200", "--out", str(place))
+    flags = (*RUN, "--rounds", "1200", "--out", str(out))
     job = mpirun(3, *DATA[:3], *flags, launcher=(*ulfm, *hosts.PLACES), before=before, wait=False)
     try:
-        wait_for_round(job, place, range(3), 10)
-        send(place, signal.SIGKILL, 2)
+        wait_for_round(job, out, range(3), 10)
+        send(out, signal.SIGKILL, 2)
         go.write_text("\n")
         job.communicate(timeout=120)
     finally:
         job.kill()
-    check_returned(place, 2)
+    check_returned(out, 2)
 
 
 @pytest.mark.slow
@@ -127,9 +127,9 @@ def test_ranks_on_several_hosts_listen_on_the_chosen_interface_only(tmp_path, in
     launch = (*DMTL, "launch", "--hosts", "anna,bert", "--agent", shlex.join(ENTER), "--")
     with running(*across(), *launch, *RUN, "--rounds", "300", "--interface", interface, "--out", str(tmp_path)) as job:
         wait_for_round(job, tmp_path, range(2), 10)
-        found = [list(listening(tmp_path, rank).values()) for rank in range(2)]
+        addresses = [list(listening(tmp_path, rank).values()) for rank in range(2)]
         assert job.wait(120) == 0
-    assert found == [[ADDRESSES["anna"]], [ADDRESSES["bert"]]]
+    assert addresses == [[ADDRESSES["anna"]], [ADDRESSES["bert"]]]
     check_as_if_never_stopped(tmp_path)
 
 
@@ -146,20 +146,20 @@ def test_hosts_that_cannot_reach_each_other_are_an_error_and_no_networks_of_one(
 @pytest.mark.usefixtures("_hosts")
 @pytest.mark.parametrize("interface", ["auto", "all", "eth0"])
 def test_a_rank_returns_from_another_host_only_if_the_job_listens_beyond_loopback(tmp_path, interface):
-    place = tmp_path / "out"
-    flags = (*RUN, "--rounds", "1200", "--interface", interface, "--out", str(place))
+    out = tmp_path / "out"
+    flags = (*RUN, "--rounds", "1200", "--interface", interface, "--out", str(out))
     launch = shlex.join([*DMTL, "launch", "-n", "3", "--", *flags])
-    back = shlex.join([*ENTER, "bert", *DMTL, "rejoin", str(place), "--rank", "2"])
+    back = shlex.join([*ENTER, "bert", *DMTL, "rejoin", str(out), "--rank", "2"])
     os.mkfifo(go := tmp_path / "go")
     with running(*across(), "sh", "-c", f"{launch} & read _ < {go}; {back} || kill $!; wait") as job:
-        wait_for_round(job, place, range(3), 10)
-        send(place, signal.SIGKILL, 2)
+        wait_for_round(job, out, range(3), 10)
+        send(out, signal.SIGKILL, 2)
         go.write_text("\n")
         printed = job.communicate(timeout=120)[1]
     if interface == "auto":
         assert "listens on its loopback only" in printed
     else:
-        check_returned(place, 2)
+        check_returned(out, 2)
 
 
 @pytest.mark.slow

@@ -24,51 +24,51 @@ COMMAND = (
 EVERY_7 = ("--checkpoint-every", "7")
 
 
-def stopped(mpirun, place: Path, stop, *flags: str, launcher=()) -> tuple[int, str]:
+def stopped(mpirun, out: Path, stop, *flags: str, launcher=()) -> tuple[int, str]:
     """Start a job and call ``stop`` with it once all ranks are past a round; return exit code and standard error."""
-    process = mpirun(len(RANKS), *COMMAND, "--out", str(place), *flags, launcher=launcher, wait=False)
-    wait_for_round(process, place, RANKS, 40)
+    process = mpirun(len(RANKS), *COMMAND, "--out", str(out), *flags, launcher=launcher, wait=False)
+    wait_for_round(process, out, RANKS, 40)
     stop(process)
     _, printed = process.communicate(timeout=60)
     return process.returncode, printed
 
 
-def check_stopped_together(place: Path, printed: str, name: str) -> int:
+def check_stopped_together(out: Path, printed: str, name: str) -> int:
     """All ranks have saved the same round, and one has printed how to resume; return the round."""
-    (round,) = {Saved(place).rounds(rank)[0] for rank in RANKS}
-    last = [events(place, rank)[-1] for rank in RANKS]
+    (round,) = {Saved(out).rounds(rank)[0] for rank in RANKS}
+    last = [events(out, rank)[-1] for rank in RANKS]
     assert {(line["event"], line["round"], line["signal"]) for line in last} == {("stopped", round, name)}
     (done,) = re.findall(r"after (\d+) rounds; go on with", printed)
     assert int(done) <= round  # less, where it was printed before all had voted
-    assert f"stopped by {name} after {done} rounds; go on with: mpirun -n 4 dmtl run --resume {place}\n" in printed
+    assert f"stopped by {name} after {done} rounds; go on with: mpirun -n 4 dmtl run --resume {out}\n" in printed
     return round
 
 
-def resume_in_one_process(place: Path) -> None:
+def resume_in_one_process(out: Path) -> None:
     """Let the simulator take over, a few rounds further."""
-    rounds = max(round for rank in RANKS for round in Saved(place).rounds(rank)[:1]) + 9
-    shorten(place, rounds)
-    cli(["run", "-q", "--resume", str(place), "--rounds", str(rounds)], standalone_mode=False)
-    check_as_if_never_stopped(place)
+    rounds = max(round for rank in RANKS for round in Saved(out).rounds(rank)[:1]) + 9
+    shorten(out, rounds)
+    cli(["run", "-q", "--resume", str(out), "--rounds", str(rounds)], standalone_mode=False)
+    check_as_if_never_stopped(out)
 
 
 def test_sigusr1_to_mpirun_stops_all_ranks_in_one_round_and_a_resume_starts_from_the_newest_that_all_have(
     mpirun, tmp_path
 ):
-    place = tmp_path / "out"
-    code, printed = stopped(mpirun, place, lambda job: job.send_signal(signal.SIGUSR1), *EVERY_7)
+    out = tmp_path / "out"
+    code, printed = stopped(mpirun, out, lambda job: job.send_signal(signal.SIGUSR1), *EVERY_7)
     assert code == 128 + signal.SIGUSR1, printed
-    last = check_stopped_together(place, printed, "SIGUSR1")
-    (unpacked(place) / f"rank-0001.ckpt-{last:06d}.npz").unlink()
-    torn = place / f"rank-0002.ckpt-{last:06d}.npz"
+    last = check_stopped_together(out, printed, "SIGUSR1")
+    (unpacked(out) / f"rank-0001.ckpt-{last:06d}.npz").unlink()
+    torn = out / f"rank-0002.ckpt-{last:06d}.npz"
     torn.write_bytes(torn.read_bytes()[:-1])
-    common = max(set.intersection(*({*Saved(place).rounds(rank)} for rank in RANKS)))
+    common = max(set.intersection(*({*Saved(out).rounds(rank)} for rank in RANKS)))
     assert common % 7 == 0
-    shorten(place, last + 5)
-    done = mpirun(len(RANKS), "-m", "dmtl", "run", "--resume", str(place))
+    shorten(out, last + 5)
+    done = mpirun(len(RANKS), "-m", "dmtl", "run", "--resume", str(out))
     assert done.returncode == 0, done.stderr
-    assert done.stderr.count(f"dmtl: {place} goes on from round {common}\n") == 1, done.stderr
-    check_as_if_never_stopped(place)
+    assert done.stderr.count(f"dmtl: {out} goes on from round {common}\n") == 1, done.stderr
+    check_as_if_never_stopped(out)
 
 
 @pytest.mark.parametrize(
@@ -80,27 +80,27 @@ def test_sigusr1_to_mpirun_stops_all_ranks_in_one_round_and_a_resume_starts_from
     ],
 )
 def test_a_signal_to_most_ranks_stops_all_in_one_round(mpirun, tmp_path, ranks, number):
-    place = tmp_path / "out"
-    code, printed = stopped(mpirun, place, lambda job: send(place, number, *ranks))
+    out = tmp_path / "out"
+    code, printed = stopped(mpirun, out, lambda job: send(out, number, *ranks))
     assert code == 128 + number, printed
-    check_stopped_together(place, printed, number.name)
-    resume_in_one_process(place)
+    check_stopped_together(out, printed, number.name)
+    resume_in_one_process(out)
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.slow)])
 def test_before_mpirun_kills_its_ranks_they_have_saved_a_round_that_all_have(mpirun, tmp_path, number):
     """mpirun leaves them a quarter of a second, and no longer forwards what they print."""
-    place = tmp_path / "out"
-    code, printed = stopped(mpirun, place, lambda job: job.send_signal(number))
+    out = tmp_path / "out"
+    code, printed = stopped(mpirun, out, lambda job: job.send_signal(number))
     assert code != 0, printed
-    assert all(Saved(place).rounds(rank) for rank in RANKS), printed
-    resume_in_one_process(place)
+    assert all(Saved(out).rounds(rank) for rank in RANKS), printed
+    resume_in_one_process(out)
 
 
 def test_a_job_that_lost_a_rank_while_it_wrote_resumes_from_its_checkpoints(mpirun, tmp_path):
-    place = tmp_path / "out"
-    code, printed = stopped(mpirun, place, lambda job: send(place, signal.SIGKILL, 2), "--checkpoint-every", "1")
+    out = tmp_path / "out"
+    code, printed = stopped(mpirun, out, lambda job: send(out, signal.SIGKILL, 2), "--checkpoint-every", "1")
     assert code != 0
     # Other launchers kill the other ranks without a warning.
-    assert printed.count(f"go on with: mpirun -n 4 dmtl run --resume {place}") == mpirun.open_mpi, printed
-    resume_in_one_process(place)
+    assert printed.count(f"go on with: mpirun -n 4 dmtl run --resume {out}") == mpirun.open_mpi, printed
+    resume_in_one_process(out)

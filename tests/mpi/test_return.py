@@ -23,13 +23,13 @@ def dmtl(*arguments: str) -> subprocess.Popen[str]:
     )
 
 
-def kill_and_join(process: subprocess.Popen[str], place: Path, victim: int) -> None:
+def kill_and_join(process: subprocess.Popen[str], out: Path, victim: int) -> None:
     """Kill a rank in the middle of the run, let it join again, and wait until all have finished."""
-    wait_for_round(process, place, range(5), 100)
-    send(place, signal.SIGKILL, victim)
-    while not any(line["event"] == "lost" for rank in range(5) for line in events(place, rank)):
+    wait_for_round(process, out, range(5), 100)
+    send(out, signal.SIGKILL, victim)
+    while not any(line["event"] == "lost" for rank in range(5) for line in events(out, rank)):
         os.sched_yield()
-    again = dmtl("join", str(place), "--rank", str(victim))
+    again = dmtl("join", str(out), "--rank", str(victim))
     _, printed = again.communicate(timeout=100)
     assert again.returncode == 0, printed
     _, printed = process.communicate(timeout=100)
@@ -46,61 +46,61 @@ def kill_and_join(process: subprocess.Popen[str], place: Path, victim: int) -> N
     ids=["from its checkpoint", "from its neighbours' models"],
 )
 def test_a_dead_rank_returns_and_all_models_are_those_of_a_silent_interval(mpirun, ulfm, tmp_path, flags):
-    place = tmp_path / "out"
-    process = mpirun(5, *DATA, *RUN, *flags, "--out", str(place), launcher=ulfm, wait=False)
-    kill_and_join(process, place, victim=2)
-    check_returned(place, 2)
+    out = tmp_path / "out"
+    process = mpirun(5, *DATA, *RUN, *flags, "--out", str(out), launcher=ulfm, wait=False)
+    kill_and_join(process, out, victim=2)
+    check_returned(out, 2)
 
 
 def test_a_network_without_mpi_goes_on_without_a_rank_and_takes_it_back(tmp_path):
-    place = tmp_path / "out"
-    process = dmtl("launch", "-n", "5", "--", *DATA[3:], *RUN, "--checkpoint-every", "30", "--out", str(place))
-    kill_and_join(process, place, victim=0)
-    check_returned(place, 0)
+    out = tmp_path / "out"
+    process = dmtl("launch", "-n", "5", "--", *DATA[3:], *RUN, "--checkpoint-every", "30", "--out", str(out))
+    kill_and_join(process, out, victim=0)
+    check_returned(out, 0)
 
 
 def test_a_new_rank_joins_a_running_job(mpirun, ulfm, tmp_path):
-    place = tmp_path / "out"
-    process = mpirun(4, *DATA, *RUN, "--join", "4@any", "--out", str(place), launcher=ulfm, wait=False)
-    wait_for_round(process, place, range(4), 100)
-    joined = dmtl("join", str(place), "--rank", "4")
+    out = tmp_path / "out"
+    process = mpirun(4, *DATA, *RUN, "--join", "4@any", "--out", str(out), launcher=ulfm, wait=False)
+    wait_for_round(process, out, range(4), 100)
+    joined = dmtl("join", str(out), "--rank", "4")
     _, printed = joined.communicate(timeout=100)
     assert joined.returncode == 0, printed
     _, printed = process.communicate(timeout=100)
     assert process.returncode == 0, printed
-    check_returned(place, 4)
+    check_returned(out, 4)
 
 
 @pytest.mark.slow
 def test_a_network_without_mpi_is_stopped_by_a_signal_and_resumed(tmp_path):
-    place = tmp_path / "out"
+    out = tmp_path / "out"
     launch, every = ("launch", "-n", "5", "--"), ("--checkpoint-every", "20")
-    process = dmtl(*launch, *DATA[3:], *RUN, *every, "--out", str(place))
-    wait_for_round(process, place, range(5), 100)
+    process = dmtl(*launch, *DATA[3:], *RUN, *every, "--out", str(out))
+    wait_for_round(process, out, range(5), 100)
     process.send_signal(signal.SIGTERM)
     _, printed = process.communicate(timeout=60)
     assert process.returncode == 128 + signal.SIGTERM, printed
-    again = dmtl(*launch, "--resume", str(place), "--rounds", "2500", "--quiet")
+    again = dmtl(*launch, "--resume", str(out), "--rounds", "2500", "--quiet")
     _, printed = again.communicate(timeout=60)
     assert again.returncode == 0, printed
-    check_as_if_never_stopped(place)
+    check_as_if_never_stopped(out)
 
 
 @pytest.mark.slow
 def test_a_rank_of_an_mpi_job_that_was_cut_off_still_writes_its_model_and_the_exit_code_is_4(mpirun, ulfm, tmp_path):
     """It ends long after the others, whose exit code would make mpirun kill it."""
-    place = tmp_path / "out"
-    flags = ("--algorithm", "laplacian", "--topology", "complete", "--patience", "3", "--out", str(place))
+    out = tmp_path / "out"
+    flags = ("--algorithm", "laplacian", "--topology", "complete", "--patience", "3", "--out", str(out))
     process = mpirun(3, *DATA, *RUN, *flags, launcher=ulfm, wait=False)
-    wait_for_round(process, place, range(3), 10)
-    send(place, signal.SIGSTOP, 2)
+    wait_for_round(process, out, range(3), 10)
+    send(out, signal.SIGSTOP, 2)
     try:
-        wait_for_round(process, place, range(2), 1500)
+        wait_for_round(process, out, range(2), 1500)
     finally:
-        send(place, signal.SIGCONT, 2)
+        send(out, signal.SIGCONT, 2)
     _, printed = process.communicate(timeout=100)
     assert process.returncode == 4, printed
-    assert [events(place, rank)[-1]["event"] for rank in range(3)] == ["end"] * 3
+    assert [events(out, rank)[-1]["event"] for rank in range(3)] == ["end"] * 3
 
 
 def test_ranks_without_messages_that_terminate_in_different_rounds_all_write_their_models(tmp_path):

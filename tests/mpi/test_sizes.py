@@ -35,7 +35,7 @@ def one_way(shape):
 if sys.argv[1] == "sync":
     box, edges, batch = one_way(shape)
     edges.wait(batch)
-    found = box.received[0, 0, -1] == 7.0 and not edges.lost
+    correct = box.received[0, 0, -1] == 7.0 and not edges.lost
 elif sys.argv[1] == "too-long":
     box, edges, batch = one_way((1, 2**15) if comm.rank else shape)
     if comm.rank:
@@ -44,7 +44,7 @@ elif sys.argv[1] == "too-long":
         stray = edges.send_raw(box.sent, 1, 5)
     comm.Barrier()
     edges.discard_from_lost()
-    found = [loss.why for loss in edges.lost.values()] == ["sent a message that is too long"]
+    correct = [loss.why for loss in edges.lost.values()] == ["sent a message that is too long"]
 else:
     message, private = np.zeros(shape, "float32"), comm.Dup()
     if comm.rank:
@@ -56,9 +56,9 @@ else:
         end = Outgoing(private, 1, shape, "float32")
         end.send(message)
     comm.Barrier()
-    found = message[0, -1] == 7.0
+    correct = message[0, -1] == 7.0
 if comm.rank:
-    print("right" if found else "wrong", flush=True)
+    print("right" if correct else "wrong", flush=True)
 comm.Barrier()
 comm.Abort(0)  # a message that was refused would keep MPI from finalising
 """
@@ -84,8 +84,8 @@ def test_two_ranks_save_more_than_2_gib_each_at_once(mpirun, tmp_path):
     try:
         done = mpirun(2, "-c", SAVE, str(tmp_path), timeout=250)
         assert done.returncode == 0, done.stderr
-        places = [place for _, place in sorted(members(tmp_path).items())]
-        ends = [place._replace(start=place.start + place.size - 8, size=8).read() for place in places]
+        stored = [member for _, member in sorted(members(tmp_path).items())]
+        ends = [member._replace(start=member.start + member.size - 8, size=8).read() for member in stored]
         assert ends == [b"end of 0", b"end of 1"]
     finally:
         shutil.rmtree(tmp_path)

@@ -40,26 +40,26 @@ def program(folder: Path, name: str, before: str = ":") -> None:
     (folder / name).chmod(0o755)
 
 
-def submit(cluster: Cluster, place: Path, *run: str) -> str:
+def submit(cluster: Cluster, folder: Path, *run: str) -> str:
     """Submit the script that dmtl writes for six ranks on three nodes; return the job's number."""
-    program(place / "env" / "bin", "dmtl", f'echo "$SLURMD_NODENAME" >> {place}/nodes')
+    program(folder / "env" / "bin", "dmtl", f'echo "$SLURMD_NODENAME" >> {folder}/nodes')
     size = ("--nodes", "3", "--ranks", "6", "--time", "10")
-    where = ("--launcher", str(BIN / "mpirun"), "--env", str(place / "env"))
-    return sbatch(cluster, place, *size, *where, "--", "run", "--out", "out", "--checkpoint-every", "50", *run)
+    where = ("--launcher", str(BIN / "mpirun"), "--env", str(folder / "env"))
+    return sbatch(cluster, folder, *size, *where, "--", "run", "--out", "out", "--checkpoint-every", "50", *run)
 
 
-def begun(cluster: Cluster, place: Path) -> None:
+def begun(cluster: Cluster, folder: Path) -> None:
     """Wait until the run is past its first checkpoints."""
-    cluster.until(lambda: any(event.get("round", 0) >= 200 for event in events(place / "out", 5)))
+    cluster.until(lambda: any(event.get("round", 0) >= 200 for event in events(folder / "out", 5)))
 
 
-def check_as_in_one_process(cluster: Cluster, place: Path, *run: str) -> None:
+def check_as_in_one_process(cluster: Cluster, folder: Path, *run: str) -> None:
     """All ranks have ended, with the models of an uninterrupted run in one process."""
     command = [sys.executable, "-m", "dmtl", "run", "-q", "--ranks", "6", "--out", "alone", *run]
-    subprocess.run(command, check=True, cwd=place, env=cluster.environment, timeout=120)
+    subprocess.run(command, check=True, cwd=folder, env=cluster.environment, timeout=120)
     for rank in range(6):
-        assert events(place / "out", rank)[-1]["event"] == "end"
-        got, expected = (final(place / name, rank)["model.x"] for name in ("out", "alone"))
+        assert events(folder / "out", rank)[-1]["event"] == "end"
+        got, expected = (final(folder / name, rank)["model.x"] for name in ("out", "alone"))
         assert got.tobytes() == expected.tobytes()
 
 

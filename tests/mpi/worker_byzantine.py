@@ -208,7 +208,7 @@ def be_honest(name: str, connect, rounds: int) -> None:
     from dmtl.core.loop import run
     from tests.support.networks import network
 
-    place, _, d = name.rpartition(",")
+    stem, _, d = name.rpartition(",")
     rank, tasks = MPI.COMM_WORLD.rank, [Quadratic(rank, int(d)) for rank in range(len(GRAPH))]
     node = network(GRAPH, Laplacian(), tasks)[rank]
     exchange = connect(node)
@@ -219,9 +219,9 @@ def be_honest(name: str, connect, rounds: int) -> None:
     over = at_the_end()
     while not over():
         exchange.drain()
-    np.save(f"{place}-{rank}.npy", state.x)
-    found = {"lost": {rank: list(loss) for rank, loss in exchange.lost.items()}, "grown": peak() - before}
-    Path(f"{place}-{rank}.json").write_text(json.dumps(found))
+    np.save(f"{stem}-{rank}.npy", state.x)
+    report = {"lost": {rank: list(loss) for rank, loss in exchange.lost.items()}, "grown": peak() - before}
+    Path(f"{stem}-{rank}.json").write_text(json.dumps(report))
 
 
 def leave() -> None:

@@ -137,13 +137,13 @@ def main() -> None:
     from dmtl.runtime.mpi.world import world
 
     comm = world()
-    place, way, *networks = sys.argv[1:]
-    clock.start(place, comm)
+    folder, way, *networks = sys.argv[1:]
+    clock.start(folder, comm)
     for network in networks:
         mode, d = network.split(",")
         if comm.rank:
             connect = lambda node: connect_async(comm, node, network=way == "network", patience=PATIENCE)  # noqa: E731
-            be_honest(f"{place}/{mode}-{d},{d}", connect, ROUNDS)
+            be_honest(f"{folder}/{mode}-{d},{d}", connect, ROUNDS)
         else:
             be_byzantine(mode, int(d), way)
     leave()

@@ -74,10 +74,10 @@ def experiments(n: int) -> Iterator[dict[str, Any]]:
 
 def digest(state: Any) -> str:
     """Of every number that the state carries to the next round."""
-    found = hashlib.sha256()
+    hasher = hashlib.sha256()
     for key, value in sorted(flatten(checkpoint(state)).items()):
-        found.update(f"{key} {value.dtype} {value.shape} ".encode() + value.tobytes())
-    return found.hexdigest()
+        hasher.update(f"{key} {value.dtype} {value.shape} ".encode() + value.tobytes())
+    return hasher.hexdigest()
 
 
 def simulated(planned: Plan) -> list[str]:
@@ -101,7 +101,7 @@ def compare(comm: Any) -> tuple[int, int]:
         ours.append(digest(run(node, exchange, planned.config.rounds)))
         exchange.close()
     share = {at: simulated(jobs[at][1]) for at in range(comm.rank, len(jobs), comm.size)}
-    theirs = {at: found[comm.rank] for part in comm.allgather(share) for at, found in part.items()}
+    theirs = {at: by_rank[comm.rank] for part in comm.allgather(share) for at, by_rank in part.items()}
     for at, (settings, _) in enumerate(jobs):
         if ours[at] != theirs[at]:
             print(f"rank {comm.rank} of {comm.size} differs: {settings}", flush=True)

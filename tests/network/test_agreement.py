@@ -106,12 +106,12 @@ def stuck_start(graph, moves):
     """A start with two groups at 0 and 1 whose members have fewer than ``moves`` outsiders, and the rest between."""
     links, n = adjacency(graph), len(graph)
     for code in range(3**n):
-        place = np.array([code // 3**rank % 3 for rank in range(n)])  # 0, 1: the groups; 2: the rest
-        groups = [np.flatnonzero(place == group) for group in (0, 1)]
+        side = np.array([code // 3**rank % 3 for rank in range(n)])  # 0, 1: the groups; 2: the rest
+        groups = [np.flatnonzero(side == group) for group in (0, 1)]
         if all(len(group) for group in groups) and all(
-            links[rank, place != group].sum() < moves for group in (0, 1) for rank in groups[group]
+            links[rank, side != group].sum() < moves for group in (0, 1) for rank in groups[group]
         ):
-            return np.array([0.0, 1.0, 0.5])[place][:, None], np.concatenate(groups)
+            return np.array([0.0, 1.0, 0.5])[side][:, None], np.concatenate(groups)
     return None
 
 
@@ -278,9 +278,9 @@ def test_where_they_are_not_placed_the_ranks_with_the_most_receivers_are_tried_a
 def test_links_that_do_not_always_work_guarantee_nothing():
     here = replace(honest_graph(nx.complete_graph(12), 1), static=False)
     for screen in (TrimmedMean(1), CSPlus(1)):
-        found = here.judge(screen)
-        assert found.word == "possible"
-        assert "if all these links worked at once" in found.why
+        verdict = here.judge(screen)
+        assert verdict.word == "possible"
+        assert "if all these links worked at once" in verdict.why
     assert replace(honest_graph(nx.cycle_graph(9), 1), static=False).judge(Median()).word == "impossible"
 
 

@@ -188,6 +188,6 @@ def test_the_counted_rounds_shrink_every_disagreement_a_millionfold_and_one_less
 
 
 def test_the_rate_is_not_computed_above_200_ranks():
-    found = coverage(ChangingGraph(Ring().graph(201, 0), "metropolis", Activation(0.5)), 30)
-    assert found.rounds_to_1e6 is None
-    assert found.connected_after is not None
+    reach = coverage(ChangingGraph(Ring().graph(201, 0), "metropolis", Activation(0.5)), 30)
+    assert reach.rounds_to_1e6 is None
+    assert reach.connected_after is not None

@@ -99,8 +99,8 @@ def test_ranks_reach_the_exact_minimiser_where_errors_are_fed_back():
     one = TopK(0.3)
     tasks = quadratics(8, D)
     best = np.linalg.solve(sum(t.hessian for t in tasks), sum(t.hessian @ t.b for t in tasks))
-    found = models(network(GRAPHS["random"], GradientTracking(0.03), tasks, compressor=one), 900)
-    np.testing.assert_allclose(found, np.tile(best, (8, 1)), rtol=0, atol=1e-4)
+    limits = models(network(GRAPHS["random"], GradientTracking(0.03), tasks, compressor=one), 900)
+    np.testing.assert_allclose(limits, np.tile(best, (8, 1)), rtol=0, atol=1e-4)
 
 
 @pytest.mark.parametrize("one", [TopK(0.05), RandomK(0.05)], ids=str)
@@ -108,8 +108,8 @@ def test_related_models_reach_their_joint_minimiser_however_strong_the_compressi
     """With the copy in the place of the local vector, models grow without limit under random-k."""
     tasks = quadratics(8, D)
     best, _ = joint(GRAPHS["random"], tasks, 10.0)
-    found = models(network(GRAPHS["random"], Laplacian(10.0), tasks, compressor=one), 700)
-    np.testing.assert_allclose(found, best, rtol=0, atol=1e-4)
+    limits = models(network(GRAPHS["random"], Laplacian(10.0), tasks, compressor=one), 700)
+    np.testing.assert_allclose(limits, best, rtol=0, atol=1e-4)
 
 
 @pytest.mark.parametrize("one", [Quantise(1), Quantise(2), TopK(0.05), RandomK(0.05), SparseLoCo(0.05)], ids=str)
@@ -189,8 +189,8 @@ def test_both_ends_of_an_edge_have_the_same_copies_whatever_is_sent(one, attack)
             )  # rushing attackers exchange the messages of the last round
             sender = (before if late else states)[source]
             block = sender.channel.copies.edges if source in byzantine else sender.channel.copies.own
-            place = nodes[source].view.targets.index(node.view.rank) if source in byzantine else 0
-            assert states[node.view.rank].channel.copies.theirs[row].tobytes() == block[place].tobytes()
+            index = nodes[source].view.targets.index(node.view.rank) if source in byzantine else 0
+            assert states[node.view.rank].channel.copies.theirs[row].tobytes() == block[index].tobytes()
             assert np.isfinite(block).all()
 
 
@@ -218,11 +218,11 @@ def test_with_feedback_a_run_resumes_only_from_a_round_that_this_rank_has(tmp_pa
     raw = {"data": "synthetic:rows=20,features=4", "seed": 3, "rounds": 4, "ranks": 5}
     for compressor, refused in (("top-k", True), ("bfloat16", False)):
         planned = plan(load({**raw, "compressor": compressor}))
-        place = tmp_path / compressor
-        place.mkdir()
+        folder = tmp_path / compressor
+        folder.mkdir()
         nodes = [planned.node(rank) for rank in range(5)]
-        Checkpointer(HostFiles(place, 1), lambda round: round).save(run_nodes(nodes, 2)[0])
-        saved = Saved(place)
+        Checkpointer(HostFiles(folder, 1), lambda round: round).save(run_nodes(nodes, 2)[0])
+        saved = Saved(folder)
         assert saved.load(nodes[0], 2).view.round == 2
         for rank in (0, 1):
             if refused:

@@ -215,13 +215,13 @@ def test_methods_that_lost_messages_change_for_good_get_a_warning():
 
 def test_a_changing_graph_that_can_give_a_screen_too_few_neighbours_only_is_warned_of(tmp_path):
     least = {"topology": "complete", "screen": "trimmed-mean:b=1"}
-    found = warnings(**least, time_varying="matching")
-    assert len(found) == 1
-    assert re.search(r"'trimmed-mean' .* 3 .* 'matching' gives rank 0 at most 1 .* 30", found[0])
+    warned = warnings(**least, time_varying="matching")
+    assert len(warned) == 1
+    assert re.search(r"'trimmed-mean' .* 3 .* 'matching' gives rank 0 at most 1 .* 30", warned[0])
     assert warnings(**least, time_varying="activation:p=0.9") == ()
     assert warnings(**{**least, "screen": "median"}, time_varying="matching") == ()
     schedule = tmp_path / "schedule.txt"
     schedule.write_text("0: 0-1 0-2 0-3\n1: 1-2 1-3\n2: 2-3 2-4 3-5\n3: 4-5\n")
-    found = warnings(**least, time_varying=f"file:{schedule}")
-    assert "gives rank 0 at most 3" not in found[0]
-    assert "gives rank 1 at most 2" in found[0]
+    warned = warnings(**least, time_varying=f"file:{schedule}")
+    assert "gives rank 0 at most 3" not in warned[0]
+    assert "gives rank 1 at most 2" in warned[0]

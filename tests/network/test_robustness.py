@@ -21,9 +21,9 @@ from dmtl.network.weights import adjacency
 
 
 def exact(graph):
-    found = robustness(adjacency(graph))
-    assert found.exact
-    return found.least
+    bounds = robustness(adjacency(graph))
+    assert bounds.exact
+    return bounds.least
 
 
 def subsets(ranks):
@@ -206,11 +206,11 @@ def test_the_bounds_of_larger_graphs_meet_on_regular_ones():
 def test_the_largest_graph_with_an_exact_robustness_is_within_its_bounds():
     graph = nx.random_regular_graph(5, EXACT, seed=1)
     links = adjacency(graph)
-    found = robustness(links)
-    assert found.exact
+    bounds = robustness(links)
+    assert bounds.exact
     half = nx.algorithms.community.kernighan_lin_bisection(graph, seed=0)
-    assert found.least <= max(outsiders(links, rank, group) for group in half for rank in group)
-    assert found.least >= algebraic_connectivity(links) / 2 - 1e-9
+    assert bounds.least <= max(outsiders(links, rank, group) for group in half for rank in group)
+    assert bounds.least >= algebraic_connectivity(links) / 2 - 1e-9
 
 
 ROWS = ("010100", "001110", "100001", "010000", "001000", "100000")

@@ -48,12 +48,12 @@ def matrix(graph: nx.Graph) -> np.ndarray:
 def test_the_ends_of_the_spectrum_and_the_slowest_mode_are_those_of_the_matrix(name):
     graph = GRAPHS[name]
     edges = links_of(graph).pairs
-    found = Laplacian(len(graph), edges, np.ones(len(edges)))
+    laplacian = Laplacian(len(graph), edges, np.ones(len(edges)))
     second, largest = np.linalg.eigvalsh(matrix(graph))[[1, -1]]
-    assert found.ends == (pytest.approx(second, rel=1e-4, abs=1e-12), pytest.approx(largest, rel=1e-3))
-    assert 0.98 * second - 1e-12 <= found.bounds[0] <= max(second, 0.0)
-    assert largest < found.bounds[1] < 1.03 * largest
-    value, vector = found.slowest
+    assert laplacian.ends == (pytest.approx(second, rel=1e-4, abs=1e-12), pytest.approx(largest, rel=1e-3))
+    assert 0.98 * second - 1e-12 <= laplacian.bounds[0] <= max(second, 0.0)
+    assert largest < laplacian.bounds[1] < 1.03 * largest
+    value, vector = laplacian.slowest
     assert (vector.sum(), vector @ vector) == pytest.approx((0, 1), abs=1e-9)
     assert np.linalg.norm(matrix(graph) @ vector - value * vector) <= 2e-4 * second + 1e-12
 
@@ -62,12 +62,12 @@ def test_the_ends_of_the_spectrum_and_the_slowest_mode_are_those_of_the_matrix(n
 @pytest.mark.parametrize("name", [name for name in GRAPHS if name != "apart"])
 def test_averages_are_exact_without_the_eigenvalues(name, monkeypatch):
     monkeypatch.setattr(roots, "_ORDERED", 1000)  # ring and tree get doubled roots
-    laplacian, found = matrix(GRAPHS[name]).astype(float), graph_info(GRAPHS[name]).roots
+    laplacian, chosen_roots = matrix(GRAPHS[name]).astype(float), graph_info(GRAPHS[name]).roots
     x = start = np.random.default_rng(0).normal(3, 2, len(laplacian))
-    for root in found:
+    for root in chosen_roots:
         x = x - laplacian @ x / root
     assert np.allclose(x, start.mean(), rtol=0, atol=1e-10)
-    assert name != "hypercube" or len(found) == 8
+    assert name != "hypercube" or len(chosen_roots) == 8
 
 
 @pytest.mark.usefixtures("large")
@@ -81,9 +81,9 @@ def test_the_facts_of_a_large_graph_are_those_of_its_matrix(name, request):
     graph = GRAPHS[name]
     exact = facts(Topology(graph, metropolis(graph)))
     request.getfixturevalue("large")
-    found = facts(Topology(graph, metropolis(graph)))
-    assert found.diameter == exact.diameter  # the bound is exact on grids and trees
-    assert found.spectral_gap == pytest.approx(exact.spectral_gap, rel=1e-3, abs=1e-12)
+    estimated = facts(Topology(graph, metropolis(graph)))
+    assert estimated.diameter == exact.diameter  # the bound is exact on grids and trees
+    assert estimated.spectral_gap == pytest.approx(exact.spectral_gap, rel=1e-3, abs=1e-12)
     assert facts(Topology(graph, uniform(graph))).spectral_gap is None
 
 
@@ -96,7 +96,7 @@ LARGE_RUNS = {
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.slow] * (place > 0)) for place, name in enumerate(LARGE_RUNS)]
+    "name", [pytest.param(name, marks=[pytest.mark.slow] * (index > 0)) for index, name in enumerate(LARGE_RUNS)]
 )
 def test_nothing_before_round_0_takes_a_number_for_each_pair_of_ranks(name):
     ranks, data = 4000, {"data": "synthetic:rows=3,features=1", "standardise": "none", "rounds": 1}

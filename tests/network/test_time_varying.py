@@ -219,7 +219,7 @@ def test_every_malformed_line_is_named_with_its_number(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("text", "place"),
+    ("text", "message"),
     [
         # 0-6 has the number of 1-2 if ranks are not checked: 0 * 4 + 6 = 1 * 4 + 2
         ("0: 0-1\n1: 0-2\n\n2: 1-1 1-2\n3: 0-6\n4: 2-3", r"lines 2 \(0-2\), 4 \(1-1\), 5 \(0-6\)"),
@@ -232,8 +232,8 @@ def test_every_malformed_line_is_named_with_its_number(tmp_path):
         ("# nothing\n\n", "no rounds"),
     ],
 )
-def test_what_is_wrong_with_a_schedule_is_named_with_its_place(tmp_path, text, place):
-    with pytest.raises(ConfigError, match=place):
+def test_what_is_wrong_with_a_schedule_is_named_with_its_place(tmp_path, text, message):
+    with pytest.raises(ConfigError, match=message):
         active(schedule(tmp_path, text, "schedule.json" if text[0] == "[" else "schedule.txt"), 0)
 
 

@@ -179,14 +179,14 @@ def test_a_view_has_the_settings_of_the_run_and_is_read_only():
 @pytest.mark.parametrize("n", [3, 8])
 def test_the_properties_of_a_ring_are_its_closed_forms(n):
     graph = Ring().graph(n, 0)
-    found = facts(Topology(graph, metropolis(graph)))
+    ring = facts(Topology(graph, metropolis(graph)))
     spectrum = np.sort(np.abs((1 + 2 * np.cos(2 * np.pi * np.arange(1, n) / n)) / 3))
-    assert (found.ranks, found.edges, found.least_degree, found.greatest_degree, found.mean_degree) == (n, n, 2, 2, 2.0)
-    assert (found.diameter, found.vertex_connectivity, found.directed) == (n // 2, 2, False)
-    assert found.doubly_stochastic
-    assert found.second_eigenvalue == pytest.approx(spectrum[-1], abs=1e-12)
-    assert found.spectral_gap == 1 - found.second_eigenvalue
-    assert found.algebraic_connectivity == pytest.approx(2 - 2 * math.cos(2 * math.pi / n), abs=1e-12)
+    assert (ring.ranks, ring.edges, ring.least_degree, ring.greatest_degree, ring.mean_degree) == (n, n, 2, 2, 2.0)
+    assert (ring.diameter, ring.vertex_connectivity, ring.directed) == (n // 2, 2, False)
+    assert ring.doubly_stochastic
+    assert ring.second_eigenvalue == pytest.approx(spectrum[-1], abs=1e-12)
+    assert ring.spectral_gap == 1 - ring.second_eigenvalue
+    assert ring.algebraic_connectivity == pytest.approx(2 - 2 * math.cos(2 * math.pi / n), abs=1e-12)
 
 
 @pytest.mark.parametrize(
@@ -198,10 +198,10 @@ def test_the_properties_of_a_ring_are_its_closed_forms(n):
     ],
 )
 def test_known_graphs_have_their_known_properties(graph, mu, second, diameter, connectivity):
-    found = facts(Topology(graph, max_degree(graph)))
-    assert found.algebraic_connectivity == pytest.approx(mu, abs=1e-12)
-    assert found.second_eigenvalue == pytest.approx(second, abs=1e-12)
-    assert (found.diameter, found.vertex_connectivity) == (diameter, connectivity)
+    known = facts(Topology(graph, max_degree(graph)))
+    assert known.algebraic_connectivity == pytest.approx(mu, abs=1e-12)
+    assert known.second_eigenvalue == pytest.approx(second, abs=1e-12)
+    assert (known.diameter, known.vertex_connectivity) == (diameter, connectivity)
     assert not facts(Topology(Star().graph(6, 0), uniform(Star().graph(6, 0)))).doubly_stochastic
 
 
@@ -218,11 +218,11 @@ def test_disagreement_shrinks_a_millionfold_in_the_rounds_given_and_not_in_one_l
 def test_a_bipartite_graph_without_self_weights_oscillates():
     graph = nx.cycle_graph(4)
     swap = nx.to_numpy_array(graph) / 2
-    found = facts(Topology(graph, swap))
-    assert found.bipartite_without_self_weight
-    assert found.rounds_to_1e6 is None
+    known = facts(Topology(graph, swap))
+    assert known.bipartite_without_self_weight
+    assert known.rounds_to_1e6 is None
     assert not facts(Topology(graph, metropolis(graph))).bipartite_without_self_weight
-    assert facts(Topology(nx.Graph([*graph.edges, (0, 0), (2, 2)]), swap)) == found  # self-loops change nothing
+    assert facts(Topology(nx.Graph([*graph.edges, (0, 0), (2, 2)]), swap)) == known  # self-loops change nothing
     odd = nx.cycle_graph(5)
     assert not facts(Topology(odd, nx.to_numpy_array(odd) / 2)).bipartite_without_self_weight
 
@@ -236,8 +236,8 @@ def test_properties_of_directed_disconnected_and_tiny_graphs():
     assert one_way.second_eigenvalue == pytest.approx(math.cos(math.pi / 5), abs=1e-12)
     assert one_way.algebraic_connectivity == pytest.approx(2 - 2 * math.cos(2 * math.pi / 5), abs=1e-12)
     disconnected = facts(Topology(nx.empty_graph(3), np.eye(3)))
-    found = (disconnected.diameter, disconnected.rounds_to_1e6, disconnected.vertex_connectivity)
-    assert found == (None, None, 0)
+    figures = (disconnected.diameter, disconnected.rounds_to_1e6, disconnected.vertex_connectivity)
+    assert figures == (None, None, 0)
     single = facts(Topology(nx.empty_graph(1), np.eye(1)))
     assert (single.edges, single.diameter, single.rounds_to_1e6, single.second_eigenvalue) == (0, 0, 1, 0.0)
     assert (single.algebraic_connectivity, single.vertex_connectivity) == (0.0, 0)

@@ -53,9 +53,9 @@ VALUES = [
 @pytest.mark.parametrize("value", VALUES, ids=lambda value: type(value).__name__)
 def test_a_value_comes_back_with_its_type(tmp_path, value):
     archive.write(tmp_path / "file", {"value": value})
-    found = archive.read(tmp_path / "file")["value"]
-    assert (type(found), repr(found)) == (type(value), repr(value))
-    assert not isinstance(found, np.ndarray) or found.flags.writeable
+    restored = archive.read(tmp_path / "file")["value"]
+    assert (type(restored), repr(restored)) == (type(value), repr(value))
+    assert not isinstance(restored, np.ndarray) or restored.flags.writeable
 
 
 def test_tensors_come_back_with_their_bits(tmp_path):
@@ -65,9 +65,9 @@ def test_tensors_come_back_with_their_bits(tmp_path):
     others = [torch.float16, torch.device("cpu"), x.shape]
     state = torch.nn.BatchNorm1d(2).state_dict()
     archive.write(tmp_path / "file", {"tensors": tensors, "others": others, "state": state})
-    found = archive.read(tmp_path / "file")
-    assert all(a.dtype == b.dtype and torch.equal(a, b) for a, b in zip(found["tensors"], tensors, strict=True))
-    assert (found["others"], found["state"]._metadata) == (others, state._metadata)
+    restored = archive.read(tmp_path / "file")
+    assert all(a.dtype == b.dtype and torch.equal(a, b) for a, b in zip(restored["tensors"], tensors, strict=True))
+    assert (restored["others"], restored["state"]._metadata) == (others, state._metadata)
 
 
 def test_what_could_not_come_back_is_refused_and_the_earlier_file_stays(tmp_path):

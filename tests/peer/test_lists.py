@@ -40,9 +40,9 @@ def test_only_trainable_tensors_and_running_statistics_travel_in_their_own_preci
             peer.log(loss=1.0)
         return firsts(model)
 
-    for rank, found in enumerate(dmtl.spawn(train, ranks=2)):
+    for rank, values in enumerate(dmtl.spawn(train, ranks=2)):
         own = ("base.weight", "base.bias", "positions", "norm.num_batches_tracked")
-        assert found == {name: 1 + 2 * rank if name in own else 2 for name in found}
+        assert values == {name: 1 + 2 * rank if name in own else 2 for name in values}
     assert [event["bytes"] for event in read_events(list_ranks(tmp_path)[0])[0] if "bytes" in event][-1] == 12 * size
     assert sum(file.stat().st_size for file in tmp_path.iterdir()) < 50_000
 
@@ -113,8 +113,8 @@ def test_the_list_follows_layers_that_are_unfrozen_beside_a_second_optimiser_and
                 metric = peer.average(np.array([float(peer.rank)]))
         return [*firsts(model).values(), *metric]
 
-    found = dmtl.spawn(lambda: train((0, 1, 2)), ranks=3)
-    np.testing.assert_allclose(found, [found[0]] * 3, atol=2e-5)
+    models = dmtl.spawn(lambda: train((0, 1, 2)), ranks=3)
+    np.testing.assert_allclose(models, [models[0]] * 3, atol=2e-5)
     refusal = pytest.raises(ConfigError, match=r"rank 1 shares .* Add, unfreeze and average the same layers")
     with refusal, warnings.catch_warnings(action="ignore"):  # its neighbours go on without it, and say so
         dmtl.spawn(lambda: train((1,)), ranks=3)
@@ -182,7 +182,7 @@ def test_a_screen_has_the_same_answer_in_donated_rows(text):
     screen, task = make_screen(parse_chain(text, "screen")), type("Long", (), {"dim": rows.shape[1]})
     expected = screen(rows, view.weights, screen.init(task, view), task, view)
     with donated(rows):
-        found = screen(rows, view.weights, memory := screen.init(task, view), task, view)
-    np.testing.assert_allclose(found.value, expected.value, atol=1e-5)
-    np.testing.assert_allclose(found.trust, expected.trust, atol=1e-5)
-    assert np.shares_memory(found.value, memory.value if memory else rows)
+        mixed = screen(rows, view.weights, memory := screen.init(task, view), task, view)
+    np.testing.assert_allclose(mixed.value, expected.value, atol=1e-5)
+    np.testing.assert_allclose(mixed.trust, expected.trust, atol=1e-5)
+    assert np.shares_memory(mixed.value, memory.value if memory else rows)

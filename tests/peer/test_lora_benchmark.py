@@ -32,7 +32,7 @@ def test_the_short_cut_has_the_loss_of_the_whole_model_and_every_way_to_train_lo
     assert float(sites.loss(sites.top, 1, torch.arange(2))) == pytest.approx(float(whole), rel=1e-5)
 
     monkeypatch.setattr(lora, "CHOSEN", dict.fromkeys(lora.METHODS, (0.002, 2)))
-    found = lora.measure(sites, ["sign-flip"], seeds=(1,))
+    losses = lora.measure(sites, ["sign-flip"], seeds=(1,))
     untrained = lora.losses(sites, None, 0.0, (1,), 1)
-    assert len({loss[0] for loss in found.values()}) == 4
-    assert all(loss < untrained for loss in found.values()), (found, untrained)
+    assert len({loss[0] for loss in losses.values()}) == 4
+    assert all(loss < untrained for loss in losses.values()), (losses, untrained)

@@ -59,15 +59,15 @@ def sites(method, scale=1.0, rounds=25, judged=False, stop=None, **settings):
     return dmtl.spawn(train, ranks=5)
 
 
-def error(found):
-    return np.mean([one[0] for one in found[:4]])
+def error(outcomes):
+    return np.mean([one[0] for one in outcomes[:4]])
 
 
 @pytest.mark.parametrize("method", METHODS)
 def test_the_defaults_gain_and_do_not_depend_on_the_scale(method):
-    found = error(sites(method))
-    assert found < 0.6 * error(sites(None))
-    assert error(sites(method, scale=2.0**-20)) == pytest.approx(found, rel=1e-6)
+    shared = error(sites(method))
+    assert shared < 0.6 * error(sites(None))
+    assert error(sites(method, scale=2.0**-20)) == pytest.approx(shared, rel=1e-6)
 
 
 @pytest.mark.parametrize(("former", "actual"), [("empirical-bayes", "bounded-pull"), ("mean-regularised", "ditto")])

@@ -35,11 +35,11 @@ def test_an_average_is_that_of_the_neighbours_and_changes_the_model_in_place():
             assert (peer.averages, set(peer.trust.values())) == (1, {1.0})
             return peer.neighbours, before, (own["a"], own["b"][0])
 
-    found = dmtl.spawn(train, ranks=4)
-    for rank, (neighbours, _, after) in enumerate(found):
+    by_rank = dmtl.spawn(train, ranks=4)
+    for rank, (neighbours, _, after) in enumerate(by_rank):
         assert neighbours == tuple(sorted(RING[rank]))
         for part in range(2):
-            mean = sum(found[other][1][part] for other in (rank, *neighbours)) / 3
+            mean = sum(by_rank[other][1][part] for other in (rank, *neighbours)) / 3
             np.testing.assert_allclose(after[part], mean, rtol=1e-6, atol=1e-7)
 
 
@@ -104,11 +104,11 @@ def test_each_rank_has_its_own_global_random_numbers():
         random.seed(1)
         np.random.default_rng()
         with dmtl.join() as peer:
-            found = []
+            draws = []
             for _ in range(3):
                 peer.average(np.zeros(2))
-                found.append(random.random())
-        return found
+                draws.append(random.random())
+        return draws
 
     before = random.getstate()
     one, *others = dmtl.spawn(train, ranks=3)
@@ -272,28 +272,28 @@ def loop(method, steps, out="", optimizer="SGD", topology="ring", overriding=(),
 @pytest.mark.filterwarnings("ignore:.* keeps a sum over all ranks")
 def test_a_method_makes_the_same_models_in_a_loop_and_in_a_run(method, optimizer, settings, silent):
     attack = {"byzantine": "2,", "attack": "silent"} if silent else {}
-    found = np.array([w for w, _ in loop(method, 40, optimizer=optimizer, **attack)])
+    models = np.array([w for w, _ in loop(method, 40, optimizer=optimizer, **attack)])
     tasks = tasks_of_loop()
     name = settings if ":" in settings else f"{method}{',' if ':' in method else ':'}{settings}"
     rounds = 10 + (method == "fednova-gossip")  # its ranks exchange once before the first step
     byzantine = dict.fromkeys(silent, "silent")
     run = dmtl.simulate(nx.cycle_graph(4), tasks, f"{name},step_size=0.05", rounds=rounds, byzantine=byzantine)
-    np.testing.assert_allclose(found, run.models, rtol=1e-10)
+    np.testing.assert_allclose(models, run.models, rtol=1e-10)
 
 
 @pytest.mark.parametrize("given", [{"topology": "base-k:1"}, {"overriding": {"topology": "base-k:1"}}])
 def test_a_loop_has_the_momentum_of_a_run_on_a_graph_that_changes(given):
-    found = np.array([w for w, _ in loop("local-gossip:share_squares=false", 40, **given)])
+    models = np.array([w for w, _ in loop("local-gossip:share_squares=false", 40, **given)])
     tasks = tasks_of_loop()
     run = dmtl.simulate("base-k:1", tasks, "local-gossip:steps=4,step_size=0.05,momentum=0.4", rounds=10)
-    np.testing.assert_allclose(found, run.models, rtol=1e-10)
+    np.testing.assert_allclose(models, run.models, rtol=1e-10)
 
 
 def test_a_loop_has_the_momentum_of_a_run_with_a_coarse_compressor():
-    found = np.array([w for w, _ in loop("local-gossip:share_squares=false", 40, compressor="top-k")])
+    models = np.array([w for w, _ in loop("local-gossip:share_squares=false", 40, compressor="top-k")])
     method = "local-gossip:steps=4,step_size=0.05,momentum=0.4"
     run = dmtl.simulate("ring", tasks_of_loop(), method, rounds=10, compressor="top-k")
-    np.testing.assert_allclose(found, run.models, rtol=1e-10)
+    np.testing.assert_allclose(models, run.models, rtol=1e-10)
 
 
 def test_a_loop_is_refused_on_a_graph_on_which_its_correction_can_diverge():
@@ -352,11 +352,11 @@ def test_mistakes_about_the_method_are_refused_in_one_sentence():
 def test_steps_that_overlap_with_messages_make_the_same_models_in_a_loop_and_in_a_run(optimizer):
     """The loop merges its last message when it leaves."""
     name = f"local-gossip:parts=2,overlap=true,share_squares={optimizer == 'AdamW'}"
-    found = np.array([w for w, _ in loop(name, 40, optimizer=optimizer)])
+    models = np.array([w for w, _ in loop(name, 40, optimizer=optimizer)])
     tasks = tasks_of_loop()
     rule = "sgd" if optimizer == "SGD" else "adamw,weight_decay=0.01"
     run = dmtl.simulate(nx.cycle_graph(4), tasks, f"{name},steps=4,step_size=0.05,optimizer={rule}", rounds=10)
-    np.testing.assert_allclose(found, run.models, rtol=1e-10)
+    np.testing.assert_allclose(models, run.models, rtol=1e-10)
 
 
 @pytest.mark.parametrize(
@@ -389,8 +389,8 @@ def test_what_is_logged_is_in_the_files_of_the_run(tmp_path, monkeypatch, named)
                     peer.log(loss=step, test_error=step / 10)
 
     dmtl.spawn(train, ranks=3)
-    (place,) = (tmp_path / "runs").iterdir()
-    for log in list_ranks(place).values():
+    (folder,) = (tmp_path / "runs").iterdir()
+    for log in list_ranks(folder).values():
         rounds = [event for event in read_events(log)[0] if event["event"] == "round"]
         # News are written after the next average, as the last ones at the end.
         known = [(event["round"], event["loss"], event.get("test_error")) for event in rounds]

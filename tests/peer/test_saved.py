@@ -77,14 +77,14 @@ def test_ranks_that_died_go_on_from_their_own_states_at_the_step_of_the_others(m
     def again():
         with dmtl.join(topology="complete", out=str(tmp_path)) as peer:
             own = np.zeros(1)
-            found = peer.restore(own=own), own[0]
+            kept = peer.restore(own=own), own[0]
             peer.average(own)
-        return found
+        return kept
 
     mpirun(4, "-c", DEATH, str(tmp_path), launcher=ulfm)
     with pytest.warns(UserWarning, match="goes on from step 8, which ranks 2, 3 did not save"):
-        found = dmtl.spawn(again, ranks=4)
-    assert found == [({"epoch": 8, "seed": rank}, saved) for rank, saved in enumerate((8, 8, 2))] + [({"epoch": 8}, 0)]
+        kept = dmtl.spawn(again, ranks=4)
+    assert kept == [({"epoch": 8, "seed": rank}, saved) for rank, saved in enumerate((8, 8, 2))] + [({"epoch": 8}, 0)]
 
 
 @pytest.mark.parametrize(
@@ -214,11 +214,11 @@ def test_files_of_earlier_releases_restore_also_after_a_death(tmp_path, more):
     def train():
         w = np.zeros(1)
         with dmtl.join(out=str(tmp_path)) as peer:
-            found = peer.restore(w=w), w[0], peer.averages
+            restored = peer.restore(w=w), w[0], peer.averages
             for _ in range(2):
                 peer.average(w)
                 peer.save(w=w)
-        return found
+        return restored
 
     for rank, averages in ((0, 9), (0, 10), (1, 9), (1, 10), (2, 2), (2, 3)):
         (folder := tmp_path / f"saved-{averages:09d}").mkdir(exist_ok=True)

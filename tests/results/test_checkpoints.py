@@ -239,8 +239,8 @@ def saved(tmp_path_factory):
     nodes_of_run = nodes_of({**BASE, "byzantine": [{"ranks": [1, 2], "attack": "alie"}]})
     states = interrupted(nodes_of_run, folder)
     nodes = nodes_of_run()
-    for name, place in members(folder).items():  # files for each rank, as earlier versions wrote them
-        (folder / name).write_bytes(place.read())
+    for name, member in members(folder).items():  # files for each rank, as earlier versions wrote them
+        (folder / name).write_bytes(member.read())
     for path in folder.glob("*.tar"):
         path.unlink()
     return folder, nodes, {4: bits([states[1]]), 3: bits([Saved(folder).load(nodes[1], 3)])}

@@ -65,8 +65,8 @@ class Job:
 @given(st.integers(0, 2**32), st.booleans(), st.integers(0, 2), st.integers(2, 3))
 def test_one_of_several_jobs_runs_to_its_end(seed, overwrite, crashed, count):
     order = random.Random(seed)
-    with TemporaryDirectory() as place:
-        folder = Path(place)
+    with TemporaryDirectory() as temporary:
+        folder = Path(temporary)
         for number in range(1, 1 + crashed * overwrite):
             claim(folder, number)
         jobs = [Job(folder, overwrite) for _ in range(count)]

@@ -109,8 +109,8 @@ def test_members_longer_than_one_call_are_whole_although_ranks_write_at_once(tmp
     assert {synced(members(tmp_path)[checkpoint(rank, 20)].path) for rank in (0, 2)} <= set(disk)
     first.drop(lambda rounds: rounds[:-1])
     first.close(), second.close()
-    found = {name: place.read() for name, place in members(tmp_path).items()}
-    assert found == {checkpoint(rank, 20): content for rank, content in {**contents, 2: b"short"}.items()}
+    stored = {name: member.read() for name, member in members(tmp_path).items()}
+    assert stored == {checkpoint(rank, 20): content for rank, content in {**contents, 2: b"short"}.items()}
 
 
 @pytest.mark.parametrize("hosts", ["ab", "ba"])

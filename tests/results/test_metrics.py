@@ -147,14 +147,14 @@ def test_absent_messages_are_in_no_disagreement(tmp_path: Path) -> None:
     assert summarise(read_run(folder)).disagreement == pytest.approx(sqrt((16 + 9 + 0 + 16 + 0) / 5))
 
 
-@pytest.mark.parametrize(("metrics", "found"), [({"test_rmse": 3.5, "test_r2": 0.1}, 3.5), ({}, None)])
-def test_the_error_is_the_first_known_metric(tmp_path: Path, metrics: dict[str, float], found: float | None) -> None:
+@pytest.mark.parametrize(("metrics", "error"), [({"test_rmse": 3.5, "test_r2": 0.1}, 3.5), ({}, None)])
+def test_the_error_is_the_first_known_metric(tmp_path: Path, metrics: dict[str, float], error: float | None) -> None:
     write_config(tmp_path, ranks=1)
     event = {**evaluation(1, 0.0, [], [], loss=1.25), **metrics}
     del event["test_error"]
     write_rank(tmp_path, 0, [start(0, []), event])
     summary = summarise(read_run(tmp_path))
-    assert (summary.metric, summary.error, summary.worst) == (next(iter(metrics), ""), found, found)
+    assert (summary.metric, summary.error, summary.worst) == (next(iter(metrics), ""), error, error)
     assert summary.loss == 1.25
 
 

@@ -55,13 +55,13 @@ class Elements(HTMLParser):
 
     def __init__(self, text: str) -> None:
         super().__init__()
-        self.found: list[tuple[str, dict[str, str | None]]] = []
+        self.elements: list[tuple[str, dict[str, str | None]]] = []
         self.open: list[str] = []
         self.feed(text)
         self.close()
 
     def handle_starttag(self, tag: str, attrs: list[tuple[str, str | None]]) -> None:
-        self.found.append((tag, dict(attrs)))
+        self.elements.append((tag, dict(attrs)))
         if tag not in ("meta", "img", "br"):
             self.open.append(tag)
 
@@ -69,7 +69,7 @@ class Elements(HTMLParser):
         assert self.open.pop() == tag
 
     def all(self, tag: str) -> list[dict[str, str | None]]:
-        return [attributes for name, attributes in self.found if name == tag]
+        return [attributes for name, attributes in self.elements if name == tag]
 
 
 def test_the_json_has_the_last_evaluations_of_the_ranks(runs: tuple[str, str]) -> None:
@@ -137,7 +137,7 @@ def test_the_page_contains_its_figures_and_needs_no_other_file(runs: tuple[str, 
     text = (tmp_path / "run" / "report.html").read_text("utf-8")
     html = Elements(text)
     assert html.open == []
-    assert not {"script", "link", "iframe", "object"} & {tag for tag, _ in html.found}
+    assert not {"script", "link", "iframe", "object"} & {tag for tag, _ in html.elements}
     assert "&lt;script&gt;alert(" in text
     for outside in ("http:", "https:", "url(", "@import"):
         assert outside not in text

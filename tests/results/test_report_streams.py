@@ -66,21 +66,21 @@ def minimum(task: str, x: np.ndarray, y: np.ndarray) -> float:
 
 @pytest.mark.parametrize("name", TASKS)
 def test_regret_compares_with_the_best_fixed_models(name: str, tmp_path: Path) -> None:
-    found = read_run(run(tmp_path / "run", **TASKS[name]))
+    stored = read_run(run(tmp_path / "run", **TASKS[name]))
     planned, task = plan(load({**BASE, **TASKS[name]})), "hinge" if name == "many" else name
     parts = [planned.node(rank).task.parts.train for rank in range(4)]
     shown = [(x[:24].astype(float), y[:24]) for x, y in parts]
-    best = hindsight(found, rows_of(found.honest))
+    best = hindsight(stored, rows_of(stored.honest))
     assert best.unknown == ""
     local = sum(minimum(task, x, y) for x, y in shown)
     common = minimum(task, *(np.concatenate(rows) for rows in zip(*shown, strict=True)))
     assert best.local == pytest.approx(local, abs=0.1 if task == "hinge" else 1e-2)
     assert best.common == pytest.approx(common, abs=0.1 if task == "hinge" else 1e-3)
     assert local < common
-    stream = summarise(found).online
+    stream = summarise(stored).online
     assert stream is not None
     assert stream.rows == sum(len(y) for _, y in shown)
-    total = sum(rank.last("online_loss") or nan for rank in found.honest)
+    total = sum(rank.last("online_loss") or nan for rank in stored.honest)
     assert stream.loss == pytest.approx(total)
     assert stream.regret == pytest.approx(total - best.common)  # type: ignore[operator]
     assert stream.regret_local == pytest.approx(total - best.local)  # type: ignore[operator]
@@ -103,16 +103,16 @@ def test_errors_are_means_over_honest_ranks_by_round(tmp_path: Path) -> None:
             for round, rows, error, recent in values
         ]
         write_rank(folder, rank, [first_event(rank, neighbours(rank)), *events, end()])
-    found = online(read_run(folder))
-    assert found is not None
-    assert (found.rows, found.worst, found.worst_rank) == (60, 0.5, 2)
-    assert (found.error, found.recent) == (pytest.approx(0.4), pytest.approx(0.1))
-    assert found.cumulative.rounds == (5, 10)
-    assert found.cumulative.mean == pytest.approx((0.3, 0.4))
-    assert found.cumulative.low == pytest.approx((0.2, 0.3))
-    assert found.cumulative.high == pytest.approx((0.4, 0.5))
-    assert (found.loss, found.regret) == (None, None)
-    assert found.no_regret
+    stream = online(read_run(folder))
+    assert stream is not None
+    assert (stream.rows, stream.worst, stream.worst_rank) == (60, 0.5, 2)
+    assert (stream.error, stream.recent) == (pytest.approx(0.4), pytest.approx(0.1))
+    assert stream.cumulative.rounds == (5, 10)
+    assert stream.cumulative.mean == pytest.approx((0.3, 0.4))
+    assert stream.cumulative.low == pytest.approx((0.2, 0.3))
+    assert stream.cumulative.high == pytest.approx((0.4, 0.5))
+    assert (stream.loss, stream.regret) == (None, None)
+    assert stream.no_regret
 
 
 @pytest.mark.parametrize(
@@ -139,8 +139,8 @@ def test_without_the_data_only_the_regret_is_unknown(change: Any, reason: str, t
 
 
 def test_the_regret_of_other_tasks_is_unknown(tmp_path: Path) -> None:
-    found = read_run(run(tmp_path / "run", data="localisation:rows=40", task="bearing", standardise=False))
-    assert "'bearing'" in hindsight(found, rows_of(found.honest)).unknown
+    stored = read_run(run(tmp_path / "run", data="localisation:rows=40", task="bearing", standardise=False))
+    assert "'bearing'" in hindsight(stored, rows_of(stored.honest)).unknown
 
 
 def test_any_number_in_the_files_gives_a_valid_report(tmp_path: Path) -> None:
@@ -170,26 +170,26 @@ def attacked(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def test_tables_json_and_page_have_the_results_of_the_stream(attacked: Path, tmp_path: Path) -> None:
     pytest.importorskip("matplotlib")
     lines = dmtl("report", str(attacked), "--all", "--html", "--out", str(tmp_path)).stdout.splitlines()
-    found = json.loads(dmtl("report", str(attacked), "--json").stdout)["runs"][0]["online"]
+    stream = json.loads(dmtl("report", str(attacked), "--json").stdout)["runs"][0]["online"]
     row = lines[next(number for number, line in enumerate(lines) if line.startswith("new rows ")) + 2].split()
-    assert row[:2] == ["attacked", str(found["rows"])]
-    assert float(row[-1]) == pytest.approx(found["regret_local"], rel=0.01)
-    assert float(row[-2]) == pytest.approx(found["regret"], rel=0.01)
-    assert found["loss"] > found["regret_local"] > found["regret"]
+    assert row[:2] == ["attacked", str(stream["rows"])]
+    assert float(row[-1]) == pytest.approx(stream["regret_local"], rel=0.01)
+    assert float(row[-2]) == pytest.approx(stream["regret"], rel=0.01)
+    assert stream["loss"] > stream["regret_local"] > stream["regret"]
     assert "Online learning" in (tmp_path / "report.html").read_text("utf-8")
     assert (tmp_path / "stream.png").is_file()
 
 
 def test_a_rank_without_new_rows_judges_no_message_and_its_last_trust_counts(attacked: Path) -> None:
-    found = read_run(attacked)
-    for rank in found.honest:
+    stored = read_run(attacked)
+    for rank in stored.honest:
         rounds, trust, last = rank.table["round"], rank.table["trust"], int(rank.last("online_rows") or 0)
         assert last < 25
         assert np.isnan(trust[rounds > last]).all()
         assert np.isfinite(trust[rounds <= last]).all()
         assert not any(status for round, status in zip(rounds, rank.status, strict=True) if round > last)
         assert rank.trust.tolist() == trust[rounds <= last][-1].tolist()
-    assert summarise(found).trust_byzantine is not None
+    assert summarise(stored).trust_byzantine is not None
 
 
 def test_the_figure_has_the_mean_and_the_range_of_the_ranks(attacked: Path) -> None:

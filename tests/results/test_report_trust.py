@@ -48,14 +48,14 @@ def report(*arguments: str) -> str:
 
 def test_messages_are_counted_by_status_and_kind_of_sender(tmp_path: Path) -> None:
     summary = summarise(read_run(judged_run(tmp_path / "run")))
-    found = summary.message_status
-    assert found is not None
+    counts = summary.message_status
+    assert counts is not None
     few = ("clipped: far", "rejected: useless", "rejected: absent", "rejected")
-    assert found.honest == {"kept": 8, **dict.fromkeys(few, 1)}
+    assert counts.honest == {"kept": 8, **dict.fromkeys(few, 1)}
     few = ("kept", "clipped: extreme", "rejected: absent", "rejected: invalid")
-    assert found.byzantine == {"rejected: far": 2, **dict.fromkeys(few, 1)}
-    assert found.false_rejections == pytest.approx(2 / 11)  # of the messages received
-    assert found.false_acceptances == pytest.approx(2 / 5)
+    assert counts.byzantine == {"rejected: far": 2, **dict.fromkeys(few, 1)}
+    assert counts.false_rejections == pytest.approx(2 / 11)  # of the messages received
+    assert counts.false_acceptances == pytest.approx(2 / 5)
     honest, byzantine = status_shares([summary])
     assert (honest.received, honest.absent, byzantine.received, byzantine.absent) == (11, 1, 5, 1)
     assert (honest.wrong, byzantine.wrong) == (pytest.approx(2 / 11), pytest.approx(2 / 5))
@@ -201,18 +201,18 @@ def outcome(screen: str, attack: str, error: float | None, **changes: Any) -> Ru
 def several() -> list[RunReport]:
     """A baseline with the error 0.4, and three screens without and with an attack."""
     errors = {"average": (0.2, 0.9), "median": (0.25, 0.3), "cs-plus:b=2": (0.22, None)}
-    found = [
+    screened = [
         outcome(screen, attack, error, gain=0.4 - error)
         for screen, row in errors.items()
         for attack, error in zip(("", "alie:z=1.5"), row, strict=True)
         if error is not None
     ]
-    return [outcome("average", "", 0.4, algorithm="local"), *found]
+    return [outcome("average", "", 0.4, algorithm="local"), *screened]
 
 
 def test_runs_make_a_table_of_screens_and_attacks() -> None:
-    found = grid(several())
-    assert found == Grid(
+    table = grid(several())
+    assert table == Grid(
         metric="test_rmse",
         rows=("average", "median", "cs-plus"),
         columns=(NO_ATTACK, "alie"),
@@ -224,10 +224,10 @@ def test_runs_make_a_table_of_screens_and_attacks() -> None:
 
 
 def test_a_cell_is_the_mean_of_its_runs_and_null_if_one_diverged() -> None:
-    found = grid([*several(), outcome("median", "", 0.35), outcome("average", "", nan)])
-    assert found is not None
-    assert (found.errors[1][0], found.runs[1][0]) == (pytest.approx(0.3), 2)
-    plain = json.loads(json.dumps(found.plain(), allow_nan=False))
+    table = grid([*several(), outcome("median", "", 0.35), outcome("average", "", nan)])
+    assert table is not None
+    assert (table.errors[1][0], table.runs[1][0]) == (pytest.approx(0.3), 2)
+    plain = json.loads(json.dumps(table.plain(), allow_nan=False))
     assert plain["errors"][0][0] is plain["cost_without_attack"][1] is None
 
 
@@ -238,10 +238,10 @@ def test_names_have_settings_methods_and_numbers_where_these_differ() -> None:
         outcome("median", "alie:z=1", 0.1, algorithm="laplacian"),
         outcome("median", "nan", 0.1, byzantine=3),
     ]
-    found = grid(runs)
-    assert found is not None
-    assert found.rows == ("diffusion, cs-plus:b=1", "diffusion, cs-plus:b=2", "laplacian, median", "diffusion, median")
-    assert found.columns == ("2 alie:z=1", "2 alie:z=2", "3 nan")
+    table = grid(runs)
+    assert table is not None
+    assert table.rows == ("diffusion, cs-plus:b=1", "diffusion, cs-plus:b=2", "laplacian, median", "diffusion, median")
+    assert table.columns == ("2 alie:z=1", "2 alie:z=2", "3 nan")
 
 
 def test_a_table_needs_two_runs_with_a_common_screen_or_attack() -> None:
@@ -293,10 +293,10 @@ def test_the_table_of_screens_is_printed_and_in_the_json(tmp_path: Path) -> None
             write_rank(folder, 3, [start(3, [0, 1, 2], byzantine=False), last, end()])
         folders.append(folder)
     runs = list(map(str, folders))
-    found = json.loads(report(*runs, "--json"))["grid"]
-    assert (found["rows"], found["columns"]) == (["median"], ["no attack", "sign-flip"])
-    assert found["errors"] == [[pytest.approx(0.5), pytest.approx(0.4)]]
-    assert found["baseline"] == [pytest.approx(0.45), pytest.approx(0.3)]  # without rank 3 where it is Byzantine
+    table = json.loads(report(*runs, "--json"))["grid"]
+    assert (table["rows"], table["columns"]) == (["median"], ["no attack", "sign-flip"])
+    assert table["errors"] == [[pytest.approx(0.5), pytest.approx(0.4)]]
+    assert table["baseline"] == [pytest.approx(0.45), pytest.approx(0.3)]  # without rank 3 where it is Byzantine
     lines = report(*runs).splitlines()
     assert any(line.split() == ["local", "baseline", "0.450", "0.300"] for line in lines)
     assert max(map(len, lines)) <= 80

@@ -114,9 +114,9 @@ def test_a_rank_that_is_killed_while_it_writes_costs_the_others_nothing(tmp_path
                 file.write(content.replace(b"5", b"6")[:cut])
         files.log(number, {"event": "end"})
         files.add(f"rank-{number:04d}.npz", bytes([number]) * 700)
-        found = members(tmp_path)
+        stored = members(tmp_path)
         for rank in range(number + 1):
-            assert found[f"rank-{rank:04d}.npz"].read() == bytes([rank]) * 700
+            assert stored[f"rank-{rank:04d}.npz"].read() == bytes([rank]) * 700
             assert read_events(list_ranks(tmp_path)[rank])[0][-1]["event"] == "end"
 
 

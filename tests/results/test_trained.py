@@ -14,7 +14,7 @@ from tests.support.runs import unpacked
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
 
 
-def write(place, classes, gaps=False, seed=0):
+def write(path, classes, gaps=False, seed=0):
     rng = np.random.default_rng(seed)
     frame = pandas.DataFrame(rng.standard_normal((90, 3)) * [1, 100, 0.01] + [0, 50, 0], columns=["a", "b", "c"])
     frame["kind"] = rng.choice(["u", "v"], 90)
@@ -24,7 +24,7 @@ def write(place, classes, gaps=False, seed=0):
     frame["test"] = np.tile([0, 0, 1], 30)
     if gaps:
         frame.loc[::7, "a"] = np.nan
-    frame.to_csv(place, index=False)
+    frame.to_csv(path, index=False)
     return frame
 
 
@@ -70,11 +70,11 @@ def test_the_command_writes_a_table_and_chooses_the_model_by_the_task(tmp_path):
     new = tmp_path / "new.csv"
     frame[["c", "b", "a", "site"]].to_csv(new, index=False)  # columns in another order
     assert command("predict", str(out), "--data", str(new), "--out", str(tmp_path / "p.csv")).code == 0
-    found, run = pandas.read_csv(tmp_path / "p.csv"), dmtl.load(out)
-    assert list(found.columns) == ["task", "y", "p(low)", "p(mid)"]
+    table, run = pandas.read_csv(tmp_path / "p.csv"), dmtl.load(out)
+    assert list(table.columns) == ["task", "y", "p(low)", "p(mid)"]
     for task in run.tasks:
         own = frame["site"] == task
-        assert list(found["y"][own]) == run.predict(frame[own], task).tolist()
+        assert list(table["y"][own]) == run.predict(frame[own], task).tolist()
     frame[["a", "b", "c"]].to_csv(new, index=False)
     refused = command("predict", str(out), "--data", str(new))
     assert refused.code == 2
@@ -133,9 +133,9 @@ def test_an_exported_model_predicts_the_same_without_this_package(kind, task, tm
     assert command("run", "-q", *spec, *method, "--out", str(out)).code == 0
     assert command("export", str(out), "--task", "2", "--out", str(tmp_path / "two.onnx")).code == 0
     run, made = dmtl.load(out), runtime.InferenceSession(tmp_path / "two.onnx", providers=["CPUExecutionProvider"])
-    (found,) = made.run(None, {"x": x})
+    (predicted,) = made.run(None, {"x": x})
     expected = run.probabilities(x, "2") if kind else run.predict(x, "2")
-    np.testing.assert_allclose(found, expected, rtol=1e-12, atol=1e-12)
+    np.testing.assert_allclose(predicted, expected, rtol=1e-12, atol=1e-12)
 
 
 def test_a_run_goes_on_from_the_models_of_another_with_new_data(tmp_path):

@@ -51,7 +51,7 @@ def test_processes_that_share_the_ranks_have_the_models_of_a_single_one(kind, tm
 
 def test_neighbours_are_together_and_no_process_has_much_more_to_do_than_others():
     grid = nx.grid_2d_graph(4, 50)
-    links = links_of(nx.relabel_nodes(grid, {node: place * 37 % 200 for place, node in enumerate(grid)}))
+    links = links_of(nx.relabel_nodes(grid, {node: index * 37 % 200 for index, node in enumerate(grid)}))
     costs = np.random.default_rng(0).integers(1, 10, 200).astype(float)
     process = divided(costs.tolist(), links, 5)
     loads = np.bincount(process, costs, 5)

@@ -48,8 +48,8 @@ def test_a_batch_goes_on_with_byzantine_ranks(attack, method, screen):
 def test_batches_of_other_degrees_and_single_nodes_hear_each_other(method):
     graph = nx.cycle_graph(30)
     graph.add_edges_from([(rank, rank + 10) for rank in range(0, 10, 2)] + [(0, 25)])
-    found = compare(network(graph, method, TASKS), 5)
-    assert sorted((len(batch.nodes), batch.rounds) for batch in found) == [(10, 5), (19, 5)]
+    batches = compare(network(graph, method, TASKS), 5)
+    assert sorted((len(batch.nodes), batch.rounds) for batch in batches) == [(10, 5), (19, 5)]
 
 
 def test_a_long_batch_is_cut(monkeypatch):
@@ -62,11 +62,11 @@ def test_a_long_batch_is_cut(monkeypatch):
 def test_a_whole_run_with_edge_weights_and_its_own_end_is_that_of_single_nodes(method):
     graph = lattice(10)
     nx.set_edge_attributes(graph, {edge: 1.0 + at % 2 for at, edge in enumerate(graph.edges)}, "weight")
-    found = dmtl.simulate(graph, TASKS[:10], method, stop="settled=1%")
+    batched = dmtl.simulate(graph, TASKS[:10], method, stop="settled=1%")
     with single_nodes():
         expected = dmtl.simulate(graph, TASKS[:10], method, stop="settled=1%")
-    assert found.models.tobytes() == expected.models.tobytes()
-    np.testing.assert_equal(dict(found.history), dict(expected.history))
+    assert batched.models.tobytes() == expected.models.tobytes()
+    np.testing.assert_equal(dict(batched.history), dict(expected.history))
 
 
 def test_the_first_rank_that_diverges_is_named():
@@ -120,8 +120,8 @@ def test_a_batch_with_other_bits_is_given_up_before_they_count():
 )
 def test_batches_in_several_processes_write_the_files_of_single_nodes(settings, tmp_path):
     def events(folder):
-        found = [event for log in list_ranks(folder).values() for event in read_events(log)[0]]
-        return [{**event, "seconds": 0, "time": 0} for event in found if event["event"] == "round"]
+        logged = [event for log in list_ranks(folder).values() for event in read_events(log)[0]]
+        return [{**event, "seconds": 0, "time": 0} for event in logged if event["event"] == "round"]
 
     given = {"data": "synthetic:rows=12,features=3", "ranks": 22, "topology": "ring", "rounds": 6, **settings}
     (tmp_path / "run.toml").write_text(to_toml(load(given)))

@@ -22,10 +22,10 @@ def no_fence() -> None:
     pass
 
 
-def pair(rows=1, dtype=np.float64, place=0, writing=no_fence, reading=no_fence):
+def pair(rows=1, dtype=np.float64, row=0, writing=no_fence, reading=no_fence):
     """A writer and a reader of the same segment; ``writing`` and ``reading`` are called at their barriers."""
     segment = np.zeros(segment_size(rows, SHAPE, dtype), np.uint8)
-    return Writer(segment, rows, SHAPE, dtype, writing), Reader(segment, place, SHAPE, dtype, reading)
+    return Writer(segment, rows, SHAPE, dtype, writing), Reader(segment, row, SHAPE, dtype, reading)
 
 
 def message(value, dtype=np.float64):
@@ -45,13 +45,13 @@ def test_a_reader_gets_the_newest_message_once(dtype):
     assert not reader.read(out)
 
 
-@pytest.mark.parametrize("place", [0, 1, 2])
-def test_each_target_gets_its_own_row_and_a_common_message_reaches_every_row(place):
-    writer, reader = pair(rows=3, place=place)
+@pytest.mark.parametrize("row", [0, 1, 2])
+def test_each_target_gets_its_own_row_and_a_common_message_reaches_every_row(row):
+    writer, reader = pair(rows=3, row=row)
     out = message(-1)
     writer.send(np.stack([message(10), message(11), message(12)]))
     assert reader.read(out)
-    assert (out == 10 + place).all()
+    assert (out == 10 + row).all()
     writer.send(message(7))
     assert reader.read(out)
     assert (out == 7).all()
@@ -165,11 +165,11 @@ def test_a_reader_notices_that_the_writers_process_was_killed():
 
 
 @given(st.integers(0, 10**6), st.integers(0, 7), st.sampled_from([np.float32, np.float64]))
-def test_a_frame_with_one_wrong_bit_is_rejected(place, bit, dtype):
+def test_a_frame_with_one_wrong_bit_is_rejected(offset, bit, dtype):
     frame = Frame((1, 5), dtype)
     assert frame.count() == 0  # never filled
     frame.payload[:] = np.arange(5)
     frame.seal(3, True)
     assert (frame.count(), frame.last) == (3, True)
-    frame.buffer.view(np.uint8)[place % frame.buffer.nbytes] ^= 1 << bit
+    frame.buffer.view(np.uint8)[offset % frame.buffer.nbytes] ^= 1 << bit
     assert frame.count() == 0

@@ -90,8 +90,8 @@ def test_launchers_are_known_by_their_environment():
     ],
 )
 def test_any_hint_of_a_launcher_counts(variables, rank, size):
-    found = launcher(variables)
-    assert (found.parallel, found.rank, found.size) == (True, rank, size)
+    detected = launcher(variables)
+    assert (detected.parallel, detected.rank, detected.size) == (True, rank, size)
 
 
 SHELL = {"SLURM_PROCID": "0", "SLURM_STEP_NUM_TASKS": "8"}

@@ -56,12 +56,12 @@ def pair(opened: ExitStack, size: int = SIZE) -> tuple[Link, socket.socket]:
 
 def all_of(link: Link) -> list[bytes]:
     """Everything that arrives until the link fails."""
-    found = []
+    messages = []
     while not link.failure:
         message = link.receive()
         if message is not None:
-            found.append(message)
-    return found
+            messages.append(message)
+    return messages
 
 
 def test_a_link_delivers_whole_messages_and_fails_at_the_first_byte_that_is_none(opened):
@@ -101,9 +101,9 @@ def test_a_frame_out_of_its_place_ends_the_edge_and_nothing_of_it_or_after_it_is
 
 def test_a_change_of_any_byte_of_a_frame_is_noticed(opened):
     sound = frame(0, b"\0" + ONE)
-    for place in range(len(sound)):
+    for offset in range(len(sound)):
         link, neighbour = pair(opened)
-        neighbour.sendall(sound[:place] + bytes([sound[place] ^ 1]) + sound[place + 1 :])
+        neighbour.sendall(sound[:offset] + bytes([sound[offset] ^ 1]) + sound[offset + 1 :])
         assert (all_of(link), link.failure) == ([], FORGED)
 
 
@@ -198,7 +198,7 @@ def heard(door: Arrivals, visitor: socket.socket) -> bytes:
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
 def test_only_an_expected_rank_with_its_own_key_and_the_same_experiment_is_taken_in(opened, address):
-    if address not in [found for _, found in addresses.interfaces()]:
+    if address not in [local for _, local in addresses.interfaces()]:
         pytest.skip(f"this host has no {address}")
     door, contact = arrivals(opened, address)
     assert arrive(door, contact, 2) == [2]

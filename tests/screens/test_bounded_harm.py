@@ -69,9 +69,9 @@ def baseline(kind, seed=0):
     def slope(w):
         return -x.T @ (sign / (1 + np.exp(sign * (x @ w)))) / len(x) + L2 * w
 
-    found = root(slope, np.zeros(4), tol=1e-14)
-    assert np.abs(slope(found.x)).max() < 1e-12
-    return found.x, L2, curvature[0] / 4 + L2
+    solution = root(slope, np.zeros(4), tol=1e-14)
+    assert np.abs(slope(solution.x)).max() < 1e-12
+    return solution.x, L2, curvature[0] / 4 + L2
 
 
 def target(method, kind, weights=None, screen=None, seed=0):
@@ -208,9 +208,9 @@ def test_a_search_over_messages_comes_near_the_bound_and_never_exceeds_it(name):
     first = most = harm(plan)
     for step in range(40):
         other = plan + rng.standard_normal(plan.shape) * [1, 1, 1, 1, 3] * 0.95**step
-        found = harm(other)
-        if found > most:
-            plan, most = other, found
+        caused = harm(other)
+        if caused > most:
+            plan, most = other, caused
     assert most > 1.2 * first
     assert most > 0.3
 
@@ -271,10 +271,10 @@ def test_honest_pairs_keep_opposite_duals_to_the_last_bit_under_attack(weighted)
     for end in (1, 2, 12):
         states = run_nodes(nodes, end, states=states)
         for one, state in enumerate(states):
-            for place, other in enumerate(state.view.sources):
+            for index, other in enumerate(state.view.sources):
                 if not {one, other} & set(BYZANTINE):
                     back = states[other].view.sources.index(one)
-                    assert np.array_equal(state.model.y[place], -states[other].model.y[back])
+                    assert np.array_equal(state.model.y[index], -states[other].model.y[back])
                     pairs += 1
     assert pairs > 20
 

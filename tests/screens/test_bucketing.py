@@ -38,14 +38,14 @@ def buckets(s, k, here):
 
 @pytest.mark.parametrize(("k", "s", "sizes"), [(6, 2, [2, 2, 2]), (7, 3, [3, 3, 1]), (2, 5, [2])])
 def test_every_neighbour_is_in_one_bucket_and_all_but_the_last_are_full(k, s, sizes):
-    found = buckets(s, k, view(k))
-    assert [len(members) for members in found] == sizes
-    assert sorted(np.concatenate(found)) == list(range(k))
+    groups = buckets(s, k, view(k))
+    assert [len(members) for members in groups] == sizes
+    assert sorted(np.concatenate(groups)) == list(range(k))
     assert Bucketing(s).left(k) == len(sizes)
 
 
 def test_the_draw_depends_on_rank_round_and_seed_and_every_pair_meets_equally_often():
-    groups = lambda **place: Bucketing(2).groups(8, view(8, **place)).tolist()  # noqa: E731
+    groups = lambda **changes: Bucketing(2).groups(8, view(8, **changes)).tolist()  # noqa: E731
     assert groups(rank=1, round=2) == groups(rank=1, round=2)
     for key in ("rank", "round", "seed"):
         assert len({str(groups(**{key: value})) for value in range(9)}) > 6

@@ -37,9 +37,9 @@ def test_order_statistics_are_exact(screen, m, dtype, monkeypatch):
     rows = rows_of(m, dtype)
     np.testing.assert_equal(*both(screen, rows, monkeypatch))
     rows[0, 7] = np.nan
-    found, expected = both(screen, rows, monkeypatch)
-    np.testing.assert_equal(found, expected)
-    assert np.isnan(found.value[7])
+    actual, expected = both(screen, rows, monkeypatch)
+    np.testing.assert_equal(actual, expected)
+    assert np.isnan(actual.value[7])
 
 
 @pytest.mark.slow
@@ -54,9 +54,9 @@ def test_order_statistics_are_exact_for_other_shapes(screen, m, dtype, monkeypat
 def test_distances_differ_by_rounding_beside_a_huge_message(screen, monkeypatch):
     rows = rows_of(5, np.float64)
     rows[4] *= 1e80
-    found, expected = both(screen, rows, monkeypatch)
-    np.testing.assert_allclose(found.value, expected.value, rtol=1e-11)
-    np.testing.assert_allclose(found.trust, expected.trust, rtol=1e-9)
+    actual, expected = both(screen, rows, monkeypatch)
+    np.testing.assert_allclose(actual.value, expected.value, rtol=1e-11)
+    np.testing.assert_allclose(actual.trust, expected.trust, rtol=1e-9)
 
 
 def test_the_setting_keeps_numpy_and_ranks_can_compare_it(monkeypatch):

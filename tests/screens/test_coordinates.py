@@ -51,11 +51,11 @@ def wanted(m):
 
 def run(plan, rows):
     """The results of a program that writes to none of the rows."""
-    places = [*rows, *np.empty((plan.scratch, rows.shape[1]), rows.dtype)]
+    slots = [*rows, *np.empty((plan.scratch, rows.shape[1]), rows.dtype)]
     for operation, left, right, result in plan.steps:
         assert result >= len(rows)
-        operation(places[left], places[right], out=places[result])
-    return np.array([places[place] for place in plan.results])
+        operation(slots[left], slots[right], out=slots[result])
+    return np.array([slots[index] for index in plan.results])
 
 
 @pytest.mark.parametrize("m", [2, 3, 7, 8, 33])

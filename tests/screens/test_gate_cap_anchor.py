@@ -162,14 +162,14 @@ class Round(NamedTuple):
 def rounds_of(seed, send, screen, rounds=25, k=4):
     """A rank that learns by gradient steps between rounds; ``send(rng, own)`` gives its neighbours' rows (k, d)."""
     rng, truth, _, task = draw(seed, train=6)
-    memory, own, found = screen.init(task, view(range(1, 1 + k))), np.zeros(4), []
+    memory, own, history = screen.init(task, view(range(1, 1 + k))), np.zeros(4), []
     for round in range(rounds):
         own = own - 0.2 * task.grad(own)
         rows, here = np.concatenate([own[None], send(rng, own)]), view(range(1, 1 + k), round)
         mixed = screen(rows, here.weights, memory, task, here)
-        found.append(Round(rows, mixed, screen._radius(mixed.memory, slice(None))))
+        history.append(Round(rows, mixed, screen._radius(mixed.memory, slice(None))))
         memory, own = mixed.memory, mixed.value
-    return truth, task, found
+    return truth, task, history
 
 
 def wild(rng, own):
@@ -223,8 +223,8 @@ def test_in_a_wide_ball_a_round_raises_the_local_held_out_loss_by_at_most_the_ma
 
     used = 0
     for seed in range(8):
-        _, task, found = rounds_of(seed, near, GateCapAnchor(radius=100.0, margin=margin, warm_up=0))
-        for one in found:
+        _, task, history = rounds_of(seed, near, GateCapAnchor(radius=100.0, margin=margin, warm_up=0))
+        for one in history:
             assert one.far < 100
             before, after = task.held_out_losses(np.array([one.rows[0], one.mixed.value])).mean(axis=1)
             accepted = one.rows[1:][one.mixed.trust > 0]
@@ -329,11 +329,11 @@ def test_a_neighbour_with_a_perfect_record_is_rejected_at_once_for_a_bad_message
 
 
 def test_the_memory_survives_a_checkpoint():
-    found = rounds_of(1, wild, GateCapAnchor())[2][-1].mixed.memory
+    memory = rounds_of(1, wild, GateCapAnchor())[2][-1].mixed.memory
     _, _, _, task = draw(1, train=6)
     like = GateCapAnchor().init(task, view(range(1, 5)))
-    again = unflatten(like, flatten(found))
-    assert all(np.array_equal(one, other) for one, other in zip(again, found, strict=True))
+    again = unflatten(like, flatten(memory))
+    assert all(np.array_equal(one, other) for one, other in zip(again, memory, strict=True))
 
 
 # odd cases

@@ -51,10 +51,10 @@ def test_every_distance_keeps_its_digits_wherever_the_other_rows_are(kind, seed,
     rows = KINDS[kind](np.random.default_rng(seed), m, d)
     if single:
         rows = np.clip(rows, -1e15, 1e15).astype(np.float32)
-    found, expected = squares(frozen(rows)), exact(rows)
-    np.testing.assert_array_equal(found, found.T)
-    np.testing.assert_array_equal(found[expected == 0], 0.0)
-    np.testing.assert_allclose(found, expected.astype(float), rtol=2e-10)
+    distances, expected = squares(frozen(rows)), exact(rows)
+    np.testing.assert_array_equal(distances, distances.T)
+    np.testing.assert_array_equal(distances[expected == 0], 0.0)
+    np.testing.assert_allclose(distances, expected.astype(float), rtol=2e-10)
 
 
 @pytest.mark.parametrize(("m", "d"), [(2, 1025), (9, 40_000), (10, 1000), (35, 1025)])

@@ -353,9 +353,9 @@ def test_a_search_comes_near_the_proven_bound_and_never_exceeds_it(rule, share, 
         best, rows = max(starts, key=lambda start: start[0])
         for _ in range(80):
             trial = rows + rng.choice([1e-3, 0.03, 0.3]) * rng.standard_normal((m, 1)) * (rng.random((m, 1)) < 0.4)
-            found = reached(screen, trial, f)
-            if found > best:
-                best, rows = found, trial
+            ratio = reached(screen, trial, f)
+            if ratio > best:
+                best, rows = ratio, trial
         assert best <= bound * (1 + 1e-9)
         nearest = max(nearest, best / bound)
     assert nearest >= share  # a search that comes nowhere near proves nothing

@@ -17,8 +17,8 @@ RULES, Start, ratio, sample = constants.RULES, constants.Start, constants.ratio,
 @pytest.mark.parametrize("rule", RULES)
 def test_a_search_comes_near_a_proven_constant_and_never_exceeds_it(rule, equal, monkeypatch):
     monkeypatch.setattr(constants, "SIZES", ((1, 3), (2, 7), (3, 8)))
-    found = constants.search(rule, equal, starts=70, steps=80)
-    assert 0.7 * RULES[rule] < found <= RULES[rule] * (1 + 1e-7)
+    reached = constants.search(rule, equal, starts=70, steps=80)
+    assert 0.7 * RULES[rule] < reached <= RULES[rule] * (1 + 1e-7)
 
 
 @pytest.mark.parametrize("rule", RULES)

@@ -227,8 +227,8 @@ def test_total_variation_is_its_definition():
 def test_total_variation_in_diffusion_converges_to_the_minimum_with_its_penalty():
     tasks = [Quadratic(np.eye(1), np.array([centre])) for centre in (-1.0, 3.0)]
     nodes = network(GRAPHS["pair"], Diffusion(0.05), tasks, TV(lam=0.04))  # a penalty of 0.8 |x_1 - x_2|
-    found = [state.x[0] for state in run_nodes(nodes, 500)]
-    np.testing.assert_allclose(found, [-1 + 0.8, 3 - 0.8], atol=1e-9)
+    limits = [state.x[0] for state in run_nodes(nodes, 500)]
+    np.testing.assert_allclose(limits, [-1 + 0.8, 3 - 0.8], atol=1e-9)
 
 
 @pytest.mark.parametrize("screen", [TV(0.3), SelfCentredClipping(tau=1.0)], ids=str)

@@ -26,10 +26,10 @@ def test_the_graph_is_that_of_the_table():
 
 def test_the_line_search_finds_the_last_step_before_a_fall_in_the_right_direction():
     for edge in (0.05, 1.7, 300.0):
-        found = two_worlds.worst(lambda step, edge=edge: step if step <= edge else 0.0, False)
-        assert edge / 1.06 <= found <= edge
-        found = two_worlds.worst(lambda step, edge=edge: -step if step >= -edge else min(step, edge / 2), True)
-        assert -edge <= found <= -edge / 1.06
+        best = two_worlds.worst(lambda step, edge=edge: step if step <= edge else 0.0, False)
+        assert edge / 1.06 <= best <= edge
+        best = two_worlds.worst(lambda step, edge=edge: -step if step >= -edge else min(step, edge / 2), True)
+        assert -edge <= best <= -edge / 1.06
 
 
 def test_beyond_its_limit_gts_diverges_and_cs_plus_only_stalls():

@@ -120,18 +120,18 @@ def test_workers_have_ended_when_the_last_run_has(tmp_path):
 def test_intervals_and_tests_are_those_of_scipy(tmp_path):
     rng = np.random.default_rng(0)
     values = rng.normal(1, 0.1, (3, 2, 5, 4)) + np.array([0, 0.3, 0.4])[:, None, None, None]
-    found = summarise(results_of(values), OVER, Layout(("algorithm",)))
+    summary = summarise(results_of(values), OVER, Layout(("algorithm",)))
     for m, name in enumerate("abc"):
         seeds = values[m].mean(axis=(0, 2))
         low, high = stats.t.interval(0.95, 4, seeds.mean(), stats.sem(seeds))
-        cell = found.cells[(name,), ""]
+        cell = summary.cells[(name,), ""]
         assert (cell.mean, cell.spread) == pytest.approx((seeds.mean(), (high - low) / 2))
-    assert [name for (name, _), cell in found.cells.items() if cell.best] == [("a",)]
-    assert found.averaged == {"topology": ["x", "y"]}
+    assert [name for (name, _), cell in summary.cells.items() if cell.best] == [("a",)]
+    assert summary.averaged == {"topology": ["x", "y"]}
     same = summarise(results_of(rng.normal(1, 0.1, (3, 2, 5, 4))), OVER, Layout(("algorithm",), "topology"))
     assert not any(cell.best for cell in same.cells.values())
     for form in ("text", "markdown", "latex", "csv"):
-        text = formatted(found, form)
+        text = formatted(summary, form)
         assert text.count("+- " if form in ("text", "markdown") else r"\pm" if form == "latex" else "\na,") >= 1
         assert "Averaged over topology: x; y." in " ".join(text.split())
     for suffix in ("pdf", "svg", "png"):
@@ -157,26 +157,26 @@ def test_names_in_a_figure_do_not_overlap_and_its_legend_is_whole(tmp_path, monk
 def test_a_column_compares_only_what_all_its_rows_have():
     values = np.arange(24.0).reshape(3, 2, 2, 2)
     results = [one for one in results_of(values) if (one.settings["algorithm"], one.seed) != ("b", 1)]
-    found = summarise(results, OVER, Layout(("algorithm",), "topology"))
-    assert found.partial
-    assert [found.cells[(name,), "x"].mean for name in "abc"] == [0.5, 8.5, 16.5]  # seed 0 alone
+    summary = summarise(results, OVER, Layout(("algorithm",), "topology"))
+    assert summary.partial
+    assert [summary.cells[(name,), "x"].mean for name in "abc"] == [0.5, 8.5, 16.5]  # seed 0 alone
 
 
 def test_a_diverged_run_is_shown_and_takes_no_seed_from_the_other_rows():
     results = results_of(np.arange(24.0).reshape(3, 2, 2, 2))
     results[5] = results[5]._replace(ranks={})  # b on x with seed 1
-    found = summarise(results, OVER, Layout(("algorithm",), "topology"))
-    assert [found.cells[(name,), "x"].mean for name in "abc"] == [1.5, np.inf, 17.5]
-    assert re.search(r"^b +diverged", formatted(found, "text"), re.MULTILINE)
+    summary = summarise(results, OVER, Layout(("algorithm",), "topology"))
+    assert [summary.cells[(name,), "x"].mean for name in "abc"] == [1.5, np.inf, 17.5]
+    assert re.search(r"^b +diverged", formatted(summary, "text"), re.MULTILINE)
 
 
 def test_differences_are_paired_by_seed_and_a_cell_can_show_the_worst_value():
     rng = np.random.default_rng(0)
     values = rng.normal(0, 0.1, (3, 2, 5, 4)) + rng.normal(10, 3, (5, 1))  # Seeds differ far more than methods.
     layout = Layout(("topology", "algorithm"), where={"algorithm": ["b"]}, against={"algorithm": "a"})
-    found = summarise(results_of(values), OVER, layout)
-    assert found.rows == (("x", "b"), ("y", "b"))
-    cell = found.cells[("y", "b"), ""]
+    summary = summarise(results_of(values), OVER, layout)
+    assert summary.rows == (("x", "b"), ("y", "b"))
+    cell = summary.cells[("y", "b"), ""]
     expected = stats.ttest_rel(values[1, 1].mean(axis=1), values[0, 1].mean(axis=1)).confidence_interval()
     assert (cell.mean - cell.spread, cell.mean + cell.spread) == pytest.approx(expected)
     worst = summarise(results_of(values), OVER, Layout(("algorithm",), worst="topology"))
@@ -385,9 +385,9 @@ def test_the_runs_of_a_published_table_give_all_its_numbers(name, short, tmp_pat
     _prepared(tmp_path / "data.npz", name)
     runs = {json.dumps(figure.settings): figure.settings for figure in study.figures}
     # The first ones, a middle one with most conditions, and the last one: each takes a second.
-    chosen = [text for place, text in enumerate(runs) if place in (0, 1, len(runs) - 3, len(runs) - 1)]
-    found = {text: study.run(runs[text], 0, True, tmp_path / "data.npz") for text in chosen}
-    numbers = [found[text][figure.metric] for figure in study.figures if (text := json.dumps(figure.settings)) in found]
+    chosen = [text for index, text in enumerate(runs) if index in (0, 1, len(runs) - 3, len(runs) - 1)]
+    done = {text: study.run(runs[text], 0, True, tmp_path / "data.npz") for text in chosen}
+    numbers = [done[text][figure.metric] for figure in study.figures if (text := json.dumps(figure.settings)) in done]
     assert len(numbers) >= len(chosen)
     assert np.isfinite(numbers).all()
 
@@ -438,10 +438,10 @@ def test_the_leaderboard_orders_by_places_under_the_worst_attack(tmp_path, monke
     errors = board.published()
     assert {key[0] for key in errors} == {"average", "median"}
     worst = {s: max(errors[s, "schools", attack] for attack in ("sign-flip", "alie")) for s in ("average", "median")}
-    found = board.standings(errors)
-    assert [each.screen for each in found] == sorted(worst, key=worst.get)
-    assert [each.place.mean for each in found] == [1, 2]
-    assert all((each.scores["schools"].worst.mean,) == worst[each.screen] for each in found)
+    standings = board.standings(errors)
+    assert [each.screen for each in standings] == sorted(worst, key=worst.get)
+    assert [each.place.mean for each in standings] == [1, 2]
+    assert all((each.scores["schools"].worst.mean,) == worst[each.screen] for each in standings)
     own = tmp_path / "own.py"
     own.write_text(ALONE)
     monkeypatch.setattr(command_of, "SCREENS", leaderboard.Screens(few, (1, 2), board.file))
@@ -462,8 +462,8 @@ def test_a_board_orders_by_its_own_figure_where_larger_is_better(tmp_path):
     errors = {("a", "s", "x"): (0.25,), ("a", "s", "y"): (0.75,), ("b", "s", "x"): (0.5,), ("b", "s", "y"): (0.25,)}
     board = Gains({"s": {"byzantine": "1"}}, (1,), tmp_path / "gains.csv")
     board.write(errors, board.file)
-    found = [(row, score["s"].attack, score["s"].worst.mean) for row, _, score in board.standings(board.published())]
-    assert found == [("b", "x", 0.5), ("a", "y", 0.25)]
+    rows = [(row, score["s"].attack, score["s"].worst.mean) for row, _, score in board.standings(board.published())]
+    assert rows == [("b", "x", 0.5), ("a", "y", 0.25)]
     assert board.options(("a", "s", "none"), 1) == {"algorithm": "a", "seed": 1}
 
 
@@ -475,9 +475,9 @@ def test_every_screen_that_comes_with_dmtl_is_on_the_leaderboard():
 
 @pytest.mark.parametrize("setting", leaderboard.SETTINGS)
 def test_a_published_error_of_the_leaderboard_is_that_of_a_run_today(setting, tmp_path):
-    board, place = leaderboard.SCREENS, (leaderboard.spec("screen", "huber"), setting, "sybil")
-    (error,) = command_of.measure([(place, board.options(place, board.seeds[0]))], tmp_path, 1)[place]
-    assert error == pytest.approx(board.published()[place][0], abs=1e-4)
+    board, cell = leaderboard.SCREENS, (leaderboard.spec("screen", "huber"), setting, "sybil")
+    (error,) = command_of.measure([(cell, board.options(cell, board.seeds[0]))], tmp_path, 1)[cell]
+    assert error == pytest.approx(board.published()[cell][0], abs=1e-4)
 
 
 def test_the_page_shows_the_numbers_of_the_report_in_a_browser(tmp_path, capsys):
@@ -510,9 +510,9 @@ def test_places_over_data_sets_have_the_critical_difference_of_the_literature(tm
     values = np.arange(24.0).reshape(4, 6, 1, 1)  # four methods, always in the same order, on six data sets
     table_of = {((m,), str(d)): Cell(float(values["abcd".index(m), d, 0, 0]), np.nan) for m in "abcd" for d in range(6)}
     made = Table(Layout(("algorithm",), "data", "test_error"), tuple(zip("dcba")), tuple("012345"), table_of, {}, 1)
-    found = places(made)
-    assert found.mean == {"a": 1, "b": 2, "c": 3, "d": 4}
-    assert found.critical == pytest.approx(
+    ranking = places(made)
+    assert ranking.mean == {"a": 1, "b": 2, "c": 3, "d": 4}
+    assert ranking.critical == pytest.approx(
         2.569 * np.sqrt(4 * 5 / (6 * 6)), abs=1e-3
     )  # q of 4 methods, Demsar's table 5
     assert "Mean places: a 1.00, b 2.00" in formatted(made, "text")

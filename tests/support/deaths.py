@@ -93,8 +93,8 @@ def with_deaths(plan: Plan, deaths: Sequence[Death] = (), until: int = 0) -> End
             boxes[rank].clear()
             for row, source in enumerate(nodes[rank].view.sources):
                 if source in by_edge:
-                    box, place = boxes[source], nodes[source].view.targets.index(rank)
-                    boxes[rank].received[row] = box.edges[place] if by_edge[source] else box.sent
+                    box, index = boxes[source], nodes[source].view.targets.index(rank)
+                    boxes[rank].received[row] = box.edges[index] if by_edge[source] else box.sent
             if handled.stops and boxes[rank].missing():
                 stopped.add(rank)
             else:

@@ -16,7 +16,7 @@ from dmtl.tasks import LeastSquares
 
 def linear_tasks(n: int, settings=None, rows=lambda rank: 9, classes: int = 0, dtype=np.float64, p: int = 4) -> list:
     """Related tasks with training, held-out and test rows."""
-    rng, found = np.random.default_rng(0), []
+    rng, tasks = np.random.default_rng(0), []
     common = rng.normal(size=p)
     for rank in range(n):
         m = rows(rank)
@@ -24,8 +24,8 @@ def linear_tasks(n: int, settings=None, rows=lambda rank: 9, classes: int = 0, d
         y = x @ (common + 0.3 * rng.normal(size=p)) + 0.3 * rng.normal(size=m + 8)
         y = (np.argsort(np.argsort(y)) % classes if classes else y).astype(dtype)
         data = Dataset(x[:m], y[:m], x[m : m + 4], y[m : m + 4], x[m + 4 :], y[m + 4 :], classes=classes)
-        found.append((settings or LeastSquares()).build(data))
-    return found
+        tasks.append((settings or LeastSquares()).build(data))
+    return tasks
 
 
 def lattice(n: int = 10) -> nx.Graph:
@@ -36,9 +36,9 @@ def lattice(n: int = 10) -> nx.Graph:
 def bits(state) -> dict:
     """All that a checkpoint or an evaluation has of a state."""
     inbox = state.inbox
-    found = {name: (array.dtype, array.shape, array.tobytes()) for name, array in flatten(checkpoint(state)).items()}
+    arrays = {name: (array.dtype, array.shape, array.tobytes()) for name, array in flatten(checkpoint(state)).items()}
     heard = inbox.messages[inbox.age >= 0].tobytes(), inbox.age.tolist()
-    return {**found, "heard": heard, "status": describe(inbox.age, inbox.valid, state.view.trust, state.status)}
+    return {**arrays, "heard": heard, "status": describe(inbox.age, inbox.valid, state.view.trust, state.status)}
 
 
 @np.errstate(over="ignore", invalid="ignore")

@@ -52,7 +52,7 @@ class Block(NamedTuple):
 
 def blocks(page: str) -> list[Block]:
     """All blocks of a page."""
-    return [Block(found[1], found[2], found.span(2)) for found in _BLOCK.finditer(page)]
+    return [Block(match[1], match[2], match.span(2)) for match in _BLOCK.finditer(page)]
 
 
 def follow(page: str, folder: Path, installed: Path | None = None) -> Iterator[tuple[Block, str]]:
@@ -61,8 +61,8 @@ def follow(page: str, folder: Path, installed: Path | None = None) -> Iterator[t
     ``installed`` is a virtual environment whose dmtl takes the place of this repository's.
     """
     printed = ""
-    found = blocks(page)
-    for block, after in zip(found, [*found[1:], None], strict=True):
+    parsed = blocks(page)
+    for block, after in zip(parsed, [*parsed[1:], None], strict=True):
         if block.kind in ("python", "toml"):
             name = re.match(r"# (\S+)\n", block.text)
             assert name, f"the first line of a file is a comment with its name:\n{block.text}"
@@ -85,17 +85,17 @@ def pictures(page: str, folder: Path) -> dict[str, Path]:
 def differences(shown: str, printed: str) -> list[str]:
     """Lines of a page that are not what was printed, but for rounding errors and times."""
     ours, theirs = (_without_seconds(text.splitlines()) for text in (shown, printed))
-    found = [f"{a}\n{b}" for a, b in zip(ours, theirs, strict=False) if not _same(a, b)]
-    return found + [f"{len(ours)} lines, and {len(theirs)} printed"] * (len(ours) != len(theirs))
+    unequal = [f"{a}\n{b}" for a, b in zip(ours, theirs, strict=False) if not _same(a, b)]
+    return unequal + [f"{len(ours)} lines, and {len(theirs)} printed"] * (len(ours) != len(theirs))
 
 
 def _without_seconds(lines: list[str]) -> list[str]:
     """Return the lines without the last column of tables in which it is called 's'."""
-    found, dropping = [], False
+    kept, dropping = [], False
     for line in map(str.split, lines):
         dropping = bool(line) and (dropping or (line[-1] == "s" and not _NUMBER.search(" ".join(line))))
-        found.append(" ".join(line[:-1] if dropping else line))
-    return found
+        kept.append(" ".join(line[:-1] if dropping else line))
+    return kept
 
 
 def _same(shown: str, printed: str) -> bool:

@@ -26,8 +26,8 @@ SHAPES = {
     "pair": nx.path_graph(2),
     "alone": nx.empty_graph(1),
 }
-for place, (s, t) in enumerate(SHAPES["weighted"].edges):
-    SHAPES["weighted"].edges[s, t]["weight"] = 0.5 + place / 4
+for index, (s, t) in enumerate(SHAPES["weighted"].edges):
+    SHAPES["weighted"].edges[s, t]["weight"] = 0.5 + index / 4
 
 
 class Problem(NamedTuple):

@@ -58,9 +58,9 @@ def test_outside_its_domain_the_conjugate_is_infinite(name):
 
 def test_an_order_is_a_sequence_of_permutations_the_last_cut_short():
     for steps in (0, 3, 24):
-        found = order(RNG(0), 7, steps)
-        assert len(found) == steps
-        assert all(len(set(found[cut : cut + 7])) == len(found[cut : cut + 7]) for cut in range(0, steps, 7))
+        visits = order(RNG(0), 7, steps)
+        assert len(visits) == steps
+        assert all(len(set(visits[cut : cut + 7])) == len(visits[cut : cut + 7]) for cut in range(0, steps, 7))
 
 
 @those(Dual)

@@ -25,8 +25,8 @@ def drawn(rows, features, classes=0, signal=1.0, seed=0, change=lambda x: x):
 
 
 def error(task, w):
-    found = task.evaluate(w)
-    return found.get("test_loss") or found["test_rmse"] ** 2
+    metrics = task.evaluate(w)
+    return metrics.get("test_loss") or metrics["test_rmse"] ** 2
 
 
 @pytest.mark.parametrize(("rows", "features"), [(30, 5), (8, 20)])

@@ -90,8 +90,8 @@ def test_a_wrong_setting_is_refused_with_its_name(made, wrong):
 
 def test_stumps_are_signs_on_two_sides_of_thresholds():
     x = np.array([[-3.0, 0.4], [0.0, 3.0], [0.5, -0.1]])
-    found = Stumps(per_column=3, reach=2.0).drawn(2, 7)(x) * np.sqrt(6)
-    np.testing.assert_allclose(found, [[-1, -1, -1, 1, 1, -1], [1, 1, -1, 1, 1, 1], [1, 1, -1, 1, -1, -1]])
+    features = Stumps(per_column=3, reach=2.0).drawn(2, 7)(x) * np.sqrt(6)
+    np.testing.assert_allclose(features, [[-1, -1, -1, 1, 1, -1], [1, 1, -1, 1, 1, 1], [1, 1, -1, 1, -1, -1]])
 
 
 def bands(seed, inside=True, rows=200):

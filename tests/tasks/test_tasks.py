@@ -59,8 +59,8 @@ def test_the_ridge_minimiser_is_that_of_lstsq_on_the_augmented_system():
 def test_the_logistic_and_softmax_minimisers_are_those_of_scipy():
     data = noisy(2)
     x, sign = np.column_stack([data.x, np.ones(30)]), 2 * data.y - 1
-    found = optimize.minimize(lambda w: -log_expit(sign * (x @ w)).mean() + L2 / 2 * w @ w, np.zeros(5), tol=1e-8)
-    np.testing.assert_allclose(found.x, minimiser(Logistic(l2=L2).build(data)), rtol=0, atol=1e-5)
+    solution = optimize.minimize(lambda w: -log_expit(sign * (x @ w)).mean() + L2 / 2 * w @ w, np.zeros(5), tol=1e-8)
+    np.testing.assert_allclose(solution.x, minimiser(Logistic(l2=L2).build(data)), rtol=0, atol=1e-5)
     data = noisy(3)
     x = np.column_stack([data.x, np.ones(30)])
 
@@ -68,8 +68,8 @@ def test_the_logistic_and_softmax_minimisers_are_those_of_scipy():
         z = x @ w.reshape(5, 3)
         return (logsumexp(z, axis=1) - z[np.arange(30), data.y.astype(int)]).mean() + L2 / 2 * w @ w
 
-    found = optimize.minimize(objective, np.zeros(15), tol=1e-8)
-    np.testing.assert_allclose(found.x, minimiser(Softmax(l2=L2).build(data)), rtol=0, atol=1e-5)
+    solution = optimize.minimize(objective, np.zeros(15), tol=1e-8)
+    np.testing.assert_allclose(solution.x, minimiser(Softmax(l2=L2).build(data)), rtol=0, atol=1e-5)
 
 
 def test_the_hinge_loss_has_no_gap_to_the_dual_quadratic_programme():
@@ -82,8 +82,8 @@ def test_the_hinge_loss_has_no_gap_to_the_dual_quadratic_programme():
         return L2 / 2 * w @ w - a.mean(), signed @ w - 1 / len(x)
 
     bounds, options = [(0, 1)] * 30, {"ftol": 1e-15, "gtol": 1e-10}
-    found = optimize.minimize(dual, np.zeros(30), jac=True, bounds=bounds, options=options)
-    assert -found.fun == pytest.approx(Hinge(l2=L2).build(data).loss(signed.T @ found.x / L2), abs=1e-7)
+    solution = optimize.minimize(dual, np.zeros(30), jac=True, bounds=bounds, options=options)
+    assert -solution.fun == pytest.approx(Hinge(l2=L2).build(data).loss(signed.T @ solution.x / L2), abs=1e-7)
 
 
 @pytest.mark.parametrize(("component", "classes", "share"), [(LeastSquares, 0, 1), (Logistic, 2, 4), (Softmax, 2, 2)])

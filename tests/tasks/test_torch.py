@@ -233,11 +233,11 @@ def test_arguments_are_not_written_to_and_every_gradient_is_a_new_vector(nets, d
 def test_back_propagation_adds_to_the_returned_vector(nets):
     """So that there is memory for one vector only."""
     task = build(nets, "perceptron")
-    w, places = task.start(np.random.default_rng(0)), []
+    w, addresses = task.start(np.random.default_rng(0)), []
     for each in task.network.module.parameters():
-        each.register_post_accumulate_grad_hook(lambda each: places.append(each.grad.data_ptr()))
+        each.register_post_accumulate_grad_hook(lambda each: addresses.append(each.grad.data_ptr()))
     first = task.grad(w).ctypes.data
-    assert sorted(place - first for place in places) == [0, 24 * 4, 30 * 4, 48 * 4]
+    assert sorted(address - first for address in addresses) == [0, 24 * 4, 30 * 4, 48 * 4]
 
 
 def test_models_of_nan_have_infinite_losses_and_missing_rows_none(nets):
@@ -312,7 +312,7 @@ def test_the_ranks_of_a_machine_take_its_devices_in_turn(monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 2)
     assert Torch("a.py:B").uses_device
-    assert [Torch("a.py:B").on(place).device for place in range(3)] == ["cuda:0", "cuda:1", "cuda:0"]
+    assert [Torch("a.py:B").on(index).device for index in range(3)] == ["cuda:0", "cuda:1", "cuda:0"]
     assert Torch("a.py:B", device="cuda:1").on(0).device == "cuda:1"
     assert Torch("a.py:B", device="cpu").on(1).device == "cpu"
 

@@ -29,7 +29,7 @@ def drawn(relation="similar", rows=10, features=8, classes=0, noise=1.0, ranks=R
     rng, scores = np.random.default_rng(seed), classes if classes > 2 else 1
     shape = features, scores
     common = rng.normal(size=shape) * 2 / np.sqrt(features)
-    found = []
+    datasets = []
     for count in np.broadcast_to(rows, ranks):
         w = {
             "similar": common + 0.05 * rng.normal(size=shape),
@@ -41,17 +41,17 @@ def drawn(relation="similar", rows=10, features=8, classes=0, noise=1.0, ranks=R
         y = z[:, 0] + noise * rng.normal(size=len(x))
         y = (z + rng.gumbel(size=z.shape)).argmax(axis=1) if classes > 2 else y > 0 if classes else y
         y = y.astype(float)
-        found.append(Dataset(x[:count], y[:count], x[:0], y[:0], x[count:], y[count:], classes))
-    return found
+        datasets.append(Dataset(x[:count], y[:count], x[:0], y[:0], x[count:], y[count:], classes))
+    return datasets
 
 
 def models(rows, graph=GRAPH, method="empirical-bayes", **settings):
     return dmtl.simulate(graph, [built(data) for data in rows], method, curves=False, **settings).models
 
 
-def against_alone(rows, found, ranks=None) -> float:
+def against_alone(rows, fitted, ranks=None) -> float:
     tasks, ranks = [built(data) for data in rows], ranks or range(len(rows))
-    return error_of(tasks, found, ranks) / error_of(tasks, [task.solution for task in tasks], ranks)
+    return error_of(tasks, fitted, ranks) / error_of(tasks, [task.solution for task in tasks], ranks)
 
 
 @cache
@@ -95,9 +95,9 @@ def test_many_classes_on_a_ring_gain_as_much_with_directions_as_without():
 def test_a_shift_and_a_scale_of_the_targets_change_the_models_alike():
     rows, plain = similar()
     moved = [replace(data, y=300 * data.y + 1e4, test_y=300 * data.test_y + 1e4) for data in rows]
-    found = models(moved)
-    found[:, -1] -= 1e4
-    np.testing.assert_allclose(found / 300, plain, atol=1e-5)
+    shifted = models(moved)
+    shifted[:, -1] -= 1e4
+    np.testing.assert_allclose(shifted / 300, plain, atol=1e-5)
 
 
 @pytest.mark.parametrize("attack", ["sign-flip", "gaussian", "silent", "mirror", "hug", "forge", "forge:aim=mislead"])
@@ -163,8 +163,8 @@ def test_the_screen_rejects_flipped_messages_and_accepts_the_searched_ones():
 @pytest.mark.parametrize("attack", ["forge:aim=mislead", "constant:value=1e30", "hug"])
 def test_a_rank_with_byzantine_neighbours_only_stays_near_its_local_baseline(attack):
     rows = drawn(rows=30, ranks=3)
-    found = models(rows, nx.complete_graph(3), byzantine={1: attack, 2: attack})
-    assert against_alone(rows, found, [0]) < 1.25
+    fitted = models(rows, nx.complete_graph(3), byzantine={1: attack, 2: attack})
+    assert against_alone(rows, fitted, [0]) < 1.25
 
 
 @pytest.mark.parametrize(
@@ -185,9 +185,9 @@ def test_it_gains_on_any_connected_graph_and_with_lost_messages(graph, link):
 
 def test_tasks_of_one_row_learn_from_those_of_thousands_which_lose_nothing():
     rows = drawn(rows=[1, 10_000, 2, 300, 1, 5, 1, 3000, 30, 1])
-    found = models(rows)
-    assert error_of([built(data) for data in rows], found, [0, 4, 6, 9]) < 1.6  # alone they have 3.6
-    assert against_alone(rows, found, [1, 3, 7]) < 1.005
+    fitted = models(rows)
+    assert error_of([built(data) for data in rows], fitted, [0, 4, 6, 9]) < 1.6  # alone they have 3.6
+    assert against_alone(rows, fitted, [1, 3, 7]) < 1.005
 
 
 def test_tasks_that_all_have_one_row_gain():
@@ -198,9 +198,9 @@ def test_tasks_that_all_have_one_row_gain():
 def test_targets_without_noise_are_met_and_constant_ones_too():
     rows = drawn(rows=12, noise=0.0)
     rows[3] = replace(rows[3], y=np.full(12, 7.0), test_y=np.full(200, 7.0))
-    tasks, found = [built(data) for data in rows], models(rows)
-    assert error_of(tasks, found, [0, 1, 2, 4, 5]) < 1e-6
-    assert error_of(tasks, found, [3]) < 1e-6
+    tasks, fitted = [built(data) for data in rows], models(rows)
+    assert error_of(tasks, fitted, [0, 1, 2, 4, 5]) < 1e-6
+    assert error_of(tasks, fitted, [3]) < 1e-6
 
 
 def test_messages_are_linear_in_the_features_and_more_features_than_rows_gain():

@@ -84,12 +84,12 @@ def test_false_votes_that_are_no_majority_take_the_result_at_most_their_share_of
     for _ in range(100):
         true = rng.normal(size=(honest, 8)) * WIDTHS
         forged = rng.choice([-1, 1], (false, 8)) * 10.0 ** rng.uniform(-2, 4, (false, 8))
-        found, slack = (
+        agreed, slack = (
             aggregate_votes(true[0], np.vstack((true[1:], forged))),
             WIDTHS * false / (honest + false) + 1e-12,
         )
-        assert (true.min(axis=0) - slack <= found).all()
-        assert (found <= true.max(axis=0) + slack).all()
+        assert (true.min(axis=0) - slack <= agreed).all()
+        assert (agreed <= true.max(axis=0) + slack).all()
 
 
 def test_a_majority_moves_a_vote_by_a_bounded_leap_and_a_rank_that_abstains_follows_the_others():

@@ -55,8 +55,8 @@ class Paper:
         matrix, right = np.zeros((4 * len(members), 4 * len(members))), np.zeros(4 * len(members))
         matrix[:4, :4] = s[k].sum() * self.c[k] * self.tasks[k].hessian
         right[:4] = matrix[:4, :4] @ self.tasks[k].b
-        for place, j in enumerate(near, 1):
-            block = slice(4 * place, 4 * place + 4)
+        for index, j in enumerate(near, 1):
+            block = slice(4 * index, 4 * index + 4)
             half = self.strength * s[k, j] / 2 * np.eye(4)
             edge = (min(k, j), max(k, j))
             matrix[:4, :4] += half + self.rho * np.eye(4)

@@ -51,17 +51,17 @@ def minimiser(graph: nx.Graph, tasks) -> np.ndarray:
 )
 def test_methods_with_mixing_weights_multiply_them_by_the_edge_weights(method, shape):
     graph, tasks = coupled(shape), quadratics(8)
-    found = models(run_nodes(network(graph, method, tasks), 250))
-    assert np.allclose(found, minimiser(graph, tasks), rtol=0, atol=1e-9)
+    limits = models(run_nodes(network(graph, method, tasks), 250))
+    assert np.allclose(limits, minimiser(graph, tasks), rtol=0, atol=1e-9)
 
 
 def test_every_hop_of_laplacian_diffusion_does_so():
     graph, tasks, mu = coupled("random"), quadratics(8), 0.05
-    found = models(run_nodes(network(graph, LaplacianDiffusion(STRENGTH, "0.5 0.3", mu), tasks), 800))
-    psi = found - mu * np.array([task.grad(x) for task, x in zip(tasks, found, strict=True)])
+    limits = models(run_nodes(network(graph, LaplacianDiffusion(STRENGTH, "0.5 0.3", mu), tasks), 800))
+    psi = limits - mu * np.array([task.grad(x) for task, x in zip(tasks, limits, strict=True)])
     smooth = laplacian(graph)
     step = np.eye(8) - mu * STRENGTH * (0.5 * smooth + 0.3 * smooth @ smooth)
-    assert np.allclose(found, step @ psi, rtol=0, atol=1e-12)
+    assert np.allclose(limits, step @ psi, rtol=0, atol=1e-12)
 
 
 def test_network_lasso_and_the_central_solver_with_its_penalty_agree():
@@ -78,5 +78,5 @@ def test_a_screen_gets_an_average_whatever_the_edge_weights():
     graph, task = nx.complete_graph(8), quadratics(1)[0]
     for s, t in graph.edges:
         graph.edges[s, t]["weight"] = 10.0 ** ((s + t) % 5 - 2)
-    found = models(run_nodes(network(graph, Laplacian(STRENGTH), [task] * 8, TrimmedMean(1)), 2000))
-    assert np.allclose(found, task.b, rtol=0, atol=1e-9)
+    limits = models(run_nodes(network(graph, Laplacian(STRENGTH), [task] * 8, TrimmedMean(1)), 2000))
+    assert np.allclose(limits, task.b, rtol=0, atol=1e-9)

@@ -89,14 +89,14 @@ def test_a_neighbour_without_trust_has_no_influence_and_keeps_its_logit():
 
     box.clear()
     box.post(nodes[0].send(state, state.inbox)[0])
-    found = []
+    stepped = []
     for value in (5.0, -7.0):
         box.received[:] = 0.1
         box.received[0] = value
-        found.append(nodes[0].algorithm.step(state.model, box.open(), Trust(), nodes[0].task, state.view))
-    assert np.array_equal(found[0].x, found[1].x)
-    assert found[0].logits[0, 1] == state.model.logits[0, 1]
-    assert found[0].logits[0, 2] != state.model.logits[0, 2]
+        stepped.append(nodes[0].algorithm.step(state.model, box.open(), Trust(), nodes[0].task, state.view))
+    assert np.array_equal(stepped[0].x, stepped[1].x)
+    assert stepped[0].logits[0, 1] == state.model.logits[0, 1]
+    assert stepped[0].logits[0, 2] != state.model.logits[0, 2]
 
 
 @pytest.mark.parametrize(("setting", "value"), [("own", 0.0), ("own", 1.1), ("rate", -1.0), ("step_size", -1.0)])

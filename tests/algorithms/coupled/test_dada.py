@@ -29,13 +29,13 @@ def test_the_best_weight_of_an_edge_has_slope_zero_or_is_zero():
     for _ in range(150):
         cost, here, there = 10.0 ** rng.uniform(-4, 4), *(10.0 ** rng.uniform(-4, 4, 2) * (rng.random(2) < 0.8))
         barrier, spread = 10.0 ** rng.uniform(-2, 2, 2)
-        found = float(best_weights(*np.array([[cost], [here], [there]]), barrier, spread)[0])
+        weight = float(best_weights(*np.array([[cost], [here], [there]]), barrier, spread)[0])
         if here and there and slope(0.0, cost, here, there, barrier, spread) >= 0:
             zeros += 1
-            assert found == 0
+            assert weight == 0
         else:
             given = (cost, here, there, barrier, spread)
-            assert found == pytest.approx(brentq(slope, 1e-14, 1e9, args=given, xtol=1e-14), rel=1e-9)
+            assert weight == pytest.approx(brentq(slope, 1e-14, 1e9, args=given, xtol=1e-14), rel=1e-9)
     assert 25 < zeros < 125
 
 

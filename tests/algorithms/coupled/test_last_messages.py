@@ -57,8 +57,8 @@ def test_another_screen_replaces_that_average():
     last = none_received((1, 4), np.zeros(4), view)._replace(
         messages=rows(2, 4, 1e9)[:, None], received=np.ones(3, bool)
     )
-    found = average(last, mix, view)
-    assert ((found >= 1) & (found <= 4)).all()
+    mean = average(last, mix, view)
+    assert ((mean >= 1) & (mean <= 4)).all()
 
 
 @pytest.mark.parametrize("name", names("screen"))

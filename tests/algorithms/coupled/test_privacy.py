@@ -128,12 +128,12 @@ def noise_of(settings: dict, ranks: int) -> np.ndarray:
 
 @pytest.mark.parametrize("settings", [{"epsilon": 0.5, "clip": 0.8}, {"epsilon": 0.5, "delta": 0.01, "clip": 0.8}])
 def test_the_models_have_fresh_noise_of_that_scale_in_every_round(settings):
-    found = noise_of(settings, 200)
+    noise = noise_of(settings, 200)
     width = scale(0.8, 6, 0.5, settings.get("delta", 0.0))
     law = stats.norm(0, width) if "delta" in settings else stats.laplace(0, width)
-    assert stats.kstest(found.ravel(), law.cdf).pvalue > 0.01
-    assert abs(np.corrcoef(found[0].ravel(), found[1].ravel())[0, 1]) < 0.1
-    assert abs(np.corrcoef(found[0, :, 0], found[0, :, 1])[0, 1]) < 0.2
+    assert stats.kstest(noise.ravel(), law.cdf).pvalue > 0.01
+    assert abs(np.corrcoef(noise[0].ravel(), noise[1].ravel())[0, 1]) < 0.1
+    assert abs(np.corrcoef(noise[0, :, 0], noise[0, :, 1])[0, 1]) < 0.2
 
 
 @pytest.mark.parametrize(("delta", "order"), [(0.0, 1), (0.01, 2)])

@@ -96,8 +96,8 @@ def test_on_a_complete_graph_it_is_federated_averaging_with_a_server():
 @pytest.mark.parametrize(("graph", "strength"), [("star", 0.0), ("random", 2.0)])
 def test_the_limit_is_the_fixed_point_of_training_and_averaging(graph, strength):
     tasks = quadratics(8)
-    found = models(run_nodes(network(GRAPHS[graph], FedProxGossip(strength, steps=4, step_size=0.1), tasks), 150))
-    assert np.allclose(found, fixed_point(GRAPHS[graph], tasks, 0.1, 4, strength), rtol=0, atol=1e-9)
+    limits = models(run_nodes(network(GRAPHS[graph], FedProxGossip(strength, steps=4, step_size=0.1), tasks), 150))
+    assert np.allclose(limits, fixed_point(GRAPHS[graph], tasks, 0.1, 4, strength), rtol=0, atol=1e-9)
 
 
 def test_many_steps_drift_to_the_mean_of_the_local_minimisers_and_the_proximal_term_limits_that():

@@ -75,17 +75,17 @@ def test_without_lookahead_the_models_are_the_iterates_of_nesterovs_method():
 def test_the_survivors_of_a_death_go_on_as_if_the_dead_had_never_been_there():
     tasks, method = quadratics(8), LocalGossip(5, 0.05, optimizer="adamw")
     silent = {rank: Silent() for rank in (2, 5)}
-    found = np.delete(models(run_nodes(network(COMPLETE, method, tasks, byzantine=silent), 12)), [2, 5], axis=0)
+    survivors = np.delete(models(run_nodes(network(COMPLETE, method, tasks, byzantine=silent), 12)), [2, 5], axis=0)
     left = [task for rank, task in enumerate(tasks) if rank not in silent]
     alone = models(run_nodes(network(nx.complete_graph(6), method, left), 12))
-    assert np.allclose(found, alone, rtol=0, atol=1e-13)
+    assert np.allclose(survivors, alone, rtol=0, atol=1e-13)
 
 
 @pytest.mark.parametrize("graph", [GRAPHS["random"], nx.complete_bipartite_graph(4, 4)], ids=["random", "bipartite"])
 def test_outer_momentum_does_not_change_the_limit_of_local_training_and_averaging(graph):
     tasks, method = quadratics(8), LocalGossip(steps=4, step_size=0.1)
-    found = models(run_nodes(network(graph, method, tasks), 300))
-    assert np.allclose(found, fixed_point(graph, tasks, 0.1, 4), rtol=0, atol=1e-9)
+    limits = models(run_nodes(network(graph, method, tasks), 300))
+    assert np.allclose(limits, fixed_point(graph, tasks, 0.1, 4), rtol=0, atol=1e-9)
 
 
 def test_the_default_outer_step_is_stable_on_every_undirected_graph():
@@ -289,8 +289,8 @@ def test_gt_adam_takes_steps_of_adam_on_tracked_gradients():
         step = mean / (1 - 0.9**t) / (np.sqrt(square / (1 - 0.999**t)) + 1e-8)
         before, x = x, weights @ (x - mu * step)
         s = weights @ s + gradients(x) - gradients(before)
-    found = models(run_nodes(network(GRAPHS["random"], GTAdam(mu), tasks), 20))
-    assert np.allclose(found, x, rtol=0, atol=1e-11)
+    iterates = models(run_nodes(network(GRAPHS["random"], GTAdam(mu), tasks), 20))
+    assert np.allclose(iterates, x, rtol=0, atol=1e-11)
 
 
 @pytest.mark.parametrize("name", ["local-gossip", "gt-adam", "scaffold-gossip", "fednova-gossip"])

@@ -40,10 +40,10 @@ def grouped(groups, spread: float = 0.05):
 
 def clusters(states) -> np.ndarray:
     """(n, n) which ranks have any trust in each other, and in themselves."""
-    found = np.eye(len(states), dtype=bool)
+    same_cluster = np.eye(len(states), dtype=bool)
     for rank, state in enumerate(states):
-        found[rank, list(state.view.sources)] = state.view.trust > 0
-    return found
+        same_cluster[rank, list(state.view.sources)] = state.view.trust > 0
+    return same_cluster
 
 
 def together(groups) -> np.ndarray:
@@ -190,11 +190,11 @@ def test_a_false_update_can_separate_honest_ranks_of_one_group():
     for length, separates in ((0.6, True), (0.4, False), (2.0, False)):  # needs more than tol2, less than 8 tol1
         nodes = network(COMPLETE, method, tasks, byzantine={3: Separation(length)})
         states = run_nodes(nodes, 120)
-        found = clusters(states)
-        assert found[np.ix_(HONEST, HONEST)].all() != separates
+        same_cluster = clusters(states)
+        assert same_cluster[np.ix_(HONEST, HONEST)].all() != separates
         for rank in HONEST:
-            if not found[rank, 3]:
-                members = [tasks[other] for other in np.flatnonzero(found[rank])]
+            if not same_cluster[rank, 3]:
+                members = [tasks[other] for other in np.flatnonzero(same_cluster[rank])]
                 assert np.allclose(states[rank].x, pooled(members), rtol=0, atol=1e-9)
     assert "separate honest ranks" in nodes[0].algorithm.exposure()
 

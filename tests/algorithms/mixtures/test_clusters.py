@@ -75,9 +75,9 @@ def test_ifca_finds_the_clusters_and_beats_local_models_and_a_common_one():
     tasks = clusters(12)
     graph = nx.gnp_random_graph(12, 0.5, seed=2)
     states = run_nodes(network(graph, IFCA(2, step_size=2.0), tasks), 60)
-    found = np.array([state.model.cluster for state in states])
-    assert np.array_equal(found, found[np.arange(12) % 2])
-    assert found[0] != found[1]
+    assigned = np.array([state.model.cluster for state in states])
+    assert np.array_equal(assigned, assigned[np.arange(12) % 2])
+    assert assigned[0] != assigned[1]
     others = [error(tasks, run_nodes(network(graph, method, tasks), 60)) for method in (Local(), Diffusion())]
     assert error(tasks, states) < min(others) - 0.05
 

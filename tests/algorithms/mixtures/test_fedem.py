@@ -74,7 +74,7 @@ def value(task, thetas, pi):
     ids=["logistic", "mlp"],
 )
 def test_without_neighbours_the_objective_never_rises(task, step):
-    found = []
+    objectives = []
 
     def record(_, state):
         model = state.model
@@ -82,11 +82,11 @@ def test_without_neighbours_the_objective_never_rises(task, step):
         assert np.allclose(q.sum(axis=0), 1, atol=1e-14)
         assert np.isclose(model.pi.sum(), 1, atol=1e-14)
         assert model.pi.min() >= 0
-        found.append(value(task, model.psi, model.pi))
+        objectives.append(value(task, model.psi, model.pi))
 
     run_nodes(network(GRAPHS["alone"], FedEM(3, step), [task]), 60, record)
-    assert np.diff(found).max() <= 1e-12
-    assert found[-1] < found[0] - 0.05
+    assert np.diff(objectives).max() <= 1e-12
+    assert objectives[-1] < objectives[0] - 0.05
 
 
 def test_a_component_with_a_share_of_zero_only_shrinks_by_the_ridge():
@@ -176,10 +176,10 @@ def test_on_a_complete_graph_it_is_fedem_with_a_server():
     assert np.ptp(shares, axis=0).max() > 0.5
 
 
-def matched(found, truth):
+def matched(estimate, truth):
     """The found shares (ranks, M), components in the order that is nearest to the true ones."""
-    cost = np.abs(found[:, :, None] - truth[:, None, :]).sum(axis=0)
-    return found[:, linear_sum_assignment(cost)[0][np.argsort(linear_sum_assignment(cost)[1])]]
+    cost = np.abs(estimate[:, :, None] - truth[:, None, :]).sum(axis=0)
+    return estimate[:, linear_sum_assignment(cost)[0][np.argsort(linear_sum_assignment(cost)[1])]]
 
 
 def test_it_finds_the_shares_also_on_ranks_that_never_trained():
@@ -188,9 +188,9 @@ def test_it_finds_the_shares_also_on_ranks_that_never_trained():
     tasks, shares, _ = mixed(12, rows=300, components=3, d=20)
     nodes = network(graph, FedEM(3, step_size=8.0, learners=learners), tasks)
     states = run_nodes(nodes, 80)
-    found = np.abs(matched(np.array([state.model.pi for state in states]), shares) - shares)
-    assert found[:learners].mean() < 0.06
-    assert found[learners:].mean() < 0.06
+    deviations = np.abs(matched(np.array([state.model.pi for state in states]), shares) - shares)
+    assert deviations[:learners].mean() < 0.06
+    assert deviations[learners:].mean() < 0.06
     for node, state in list(zip(nodes, states, strict=True))[learners:]:
         assert np.array_equal(state.model.psi, state.model.thetas)  # forwarded as combined
         losses = node.task.row_losses(state.model.thetas)
@@ -200,11 +200,11 @@ def test_it_finds_the_shares_also_on_ranks_that_never_trained():
 
 def test_the_rows_of_a_rank_that_does_not_train_change_no_component():
     tasks, other = mixed(8)[0], mixed(8, seed=9)[0]
-    found = [
+    outcomes = [
         [state.model.thetas for state in run_nodes(network(GRAPHS["ring"], FedEM(M, learners=6), each), 10)]
         for each in (tasks, tasks[:6] + other[6:])
     ]
-    assert np.array_equal(*found)
+    assert np.array_equal(*outcomes)
 
 
 def test_fitted_shares_have_the_largest_likelihood():

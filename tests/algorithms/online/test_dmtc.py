@@ -62,23 +62,23 @@ def test_without_coupling_it_is_online_gradient_descent_on_each_rank():
 
 def test_a_round_uses_the_neighbours_gradients_of_the_round_before():
     graph, tasks, b = coupled("random"), quadratics(8), 0.7
-    found = history(network(graph, DMTC(b, STEP), tasks), 12)
+    iterates = history(network(graph, DMTC(b, STEP), tasks), 12)
     s, w = similarity(graph), np.zeros((8, 4))
     before, eta_before = np.zeros((8, 4)), 0.0
     for t in range(12):
         eta, g = rate(STEP, t), np.array([task.grad(x) for task, x in zip(tasks, w, strict=True)])
         w = w - (eta * g + b * eta_before * (s @ before)) / (1 + b * s.sum(axis=1))[:, None]
         before, eta_before = g, eta
-        assert np.allclose(found[t], w, rtol=0, atol=1e-13)
+        assert np.allclose(iterates[t], w, rtol=0, atol=1e-13)
 
 
 def test_on_a_complete_graph_the_weights_are_those_of_the_interaction_matrix():
     tasks, c, k = quadratics(6), 2.5, 6
-    found = history(network(nx.complete_graph(k), DMTC(c / (k + c), 0.1), tasks), 2)
-    g = [np.array([task.grad(x) for task, x in zip(tasks, w, strict=True)]) for w in (np.zeros((k, 4)), found[0])]
+    after = history(network(nx.complete_graph(k), DMTC(c / (k + c), 0.1), tasks), 2)
+    g = [np.array([task.grad(x) for task, x in zip(tasks, w, strict=True)]) for w in (np.zeros((k, 4)), after[0])]
     matrix = interaction(k, c)
     diagonal = np.diag(np.diag(matrix))
-    assert np.allclose(found[1] - found[0], -0.1 * (diagonal @ g[1] + (matrix - diagonal) @ g[0]), rtol=0, atol=1e-13)
+    assert np.allclose(after[1] - after[0], -0.1 * (diagonal @ g[1] + (matrix - diagonal) @ g[0]), rtol=0, atol=1e-13)
 
 
 def test_a_rank_whose_stream_has_ended_sends_zeros():
@@ -88,9 +88,9 @@ def test_a_rank_whose_stream_has_ended_sends_zeros():
     lengths = [-(-node.task.training_rows // 25) for node in nodes]
     short, long = int(np.argmin(lengths)), int(np.argmax(lengths))
     assert lengths[short] + 3 < lengths[long]
-    place, states = nodes[long].view.sources.index(short), run_nodes(nodes, lengths[short])
-    assert states[long].inbox.messages[place].any()
-    assert not run_nodes(nodes, lengths[short] + 2, states=states)[long].inbox.messages[place].any()
+    index, states = nodes[long].view.sources.index(short), run_nodes(nodes, lengths[short])
+    assert states[long].inbox.messages[index].any()
+    assert not run_nodes(nodes, lengths[short] + 2, states=states)[long].inbox.messages[index].any()
 
 
 def test_a_screen_bounds_the_effect_of_an_attack():
@@ -156,7 +156,7 @@ def test_a_learned_relation_is_the_root_of_the_gram_matrix():
 @pytest.mark.parametrize("algorithm", ["dmtc:coupling=0.3", "dmtc-joint:tasks=3"])
 def test_the_regret_grows_no_faster_than_the_root_of_the_rounds(algorithm):
     """Against the best W in hindsight for all ranks."""
-    found = []
+    regrets = []
     for rows in (40, 160, 640):
         data = f"synthetic:rows={rows},features=4,classes=2,tasks=3,noise=0.5"
         made = plan(load({**STREAM, "data": data, "stream": 1, "algorithm": f"{algorithm},step_size=1/sqrt(t)"}))
@@ -166,9 +166,9 @@ def test_the_regret_grows_no_faster_than_the_root_of_the_rounds(algorithm):
         assert [each.rows for each in online] == [node.task.training_rows for node in nodes]
         without = Many("hinge", l2=0.0)
         best = minimum_loss(pool_tasks([without.build(made.dataset(rank)) for rank in range(4)]))
-        found.append((sum(each.loss for each in online) - best) / 4 / np.sqrt(online[0].rows))
-    assert min(found) > 0
-    assert max(found) < 1.5 * found[0]
+        regrets.append((sum(each.loss for each in online) - best) / 4 / np.sqrt(online[0].rows))
+    assert min(regrets) > 0
+    assert max(regrets) < 1.5 * regrets[0]
 
 
 @pytest.mark.parametrize(

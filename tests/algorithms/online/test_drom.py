@@ -182,8 +182,8 @@ def test_rows_are_weighted_by_the_slope_of_the_capped_loss(p, cap):
     gradients = np.stack([row.grad(w) for row in rows]) - 0.1 * w
     slopes = p * (losses + 1e-8 * (p < 1)) ** (p - 1)
     slopes[losses**p > (cap or np.inf)] = 0
-    found = node.algorithm.learner.gradient(w, task, node.view)
-    assert np.allclose(found, slopes @ gradients / len(rows) + 0.1 * w, atol=1e-12)
+    gradient = node.algorithm.learner.gradient(w, task, node.view)
+    assert np.allclose(gradient, slopes @ gradients / len(rows) + 0.1 * w, atol=1e-12)
     assert Needs.REWEIGHTING in node.algorithm.needs
 
 

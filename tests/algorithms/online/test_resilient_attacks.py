@@ -51,10 +51,10 @@ def test_the_reference_has_the_methods_defaults():
 
 
 def check_bounded(name, seeds):
-    found, alone = errors(Oracle(), ATTACKS[name], seeds=seeds), local(5, seeds)
-    assert found.mean(axis=0).max() < alone.mean(axis=0).max()
-    assert np.median(found.mean(axis=0)) < 0.65 * np.median(alone.mean(axis=0))
-    assert found.max() < (1.0 if name == "drag" else 1.5 * alone.max())
+    attacked, alone = errors(Oracle(), ATTACKS[name], seeds=seeds), local(5, seeds)
+    assert attacked.mean(axis=0).max() < alone.mean(axis=0).max()
+    assert np.median(attacked.mean(axis=0)) < 0.65 * np.median(alone.mean(axis=0))
+    assert attacked.max() < (1.0 if name == "drag" else 1.5 * alone.max())
 
 
 @pytest.mark.parametrize("name", ["constant", "drag", "pulse"])
@@ -76,8 +76,8 @@ def test_a_constant_near_the_start_is_forgotten_so_that_a_single_honest_rank_lea
 
 
 def test_scored_on_the_batch_that_it_was_fitted_to_it_learns_as_without_cooperation():
-    found, alone = errors(Oracle(score="same-batch", **BARE), constant), local(5, 4)
-    assert np.median(found.mean(axis=0)) == pytest.approx(np.median(alone.mean(axis=0)), rel=0.1)
+    attacked, alone = errors(Oracle(score="same-batch", **BARE), constant), local(5, 4)
+    assert np.median(attacked.mean(axis=0)) == pytest.approx(np.median(alone.mean(axis=0)), rel=0.1)
 
 
 def test_with_a_local_loss_from_before_the_step_drag_captures_honest_ranks():
@@ -87,8 +87,8 @@ def test_with_a_local_loss_from_before_the_step_drag_captures_honest_ranks():
 def test_only_a_bound_on_moves_protects_against_a_single_pulse():
     """A bound on this round's loss does not help where one row does not show the attack."""
     for guards, captured in (({"worst": 4.0, "guard": 0.0}, True), ({}, False)):
-        found = errors(Oracle(**guards), pulse, rounds=600, seeds=10).max()
-        assert found > 50 if captured else found < 0.5
+        worst = errors(Oracle(**guards), pulse, rounds=600, seeds=10).max()
+        assert worst > 50 if captured else worst < 0.5
 
 
 @pytest.mark.slow
@@ -140,9 +140,9 @@ def test_drag_captures_a_rule_by_distances():
 def test_the_method_itself_is_the_reference_over_a_long_run(name):
     setting = Setting(seeds=1, rounds=800)
     states = run_nodes(nodes(setting, ATTACKS[name], ResilientMTL(), ResilientMTL(rule="none")), 800)
-    found = [np.sum((states[k].model.inner.w - setting.truth[0, k]) ** 2) for k in range(setting.honest)]
-    assert np.allclose(found, Oracle().run(setting, ATTACKS[name])[-1, 0], rtol=1e-6)
-    assert max(found) < 0.15
+    distances = [np.sum((states[k].model.inner.w - setting.truth[0, k]) ** 2) for k in range(setting.honest)]
+    assert np.allclose(distances, Oracle().run(setting, ATTACKS[name])[-1, 0], rtol=1e-6)
+    assert max(distances) < 0.15
 
 
 @pytest.mark.parametrize(

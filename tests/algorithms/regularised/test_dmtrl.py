@@ -68,9 +68,9 @@ def test_every_iterate_of_pmtl_is_that_of_fista_on_the_dual_of_all_tasks(kind, s
 
     run_nodes(network(graph, method, ours.tasks), 20 * each, record)
     for step, (w, alphas) in enumerate(fista(ours, 0.7 * 0.2, 20), start=1):
-        found = kept[step * each]
-        assert np.allclose([state.x for state in found], w, rtol=0, atol=1e-11)
-        for task, state, alpha in zip(ours.tasks, found, alphas, strict=True):
+        at_step = kept[step * each]
+        assert np.allclose([state.x for state in at_step], w, rtol=0, atol=1e-11)
+        for task, state, alpha in zip(ours.tasks, at_step, alphas, strict=True):
             assert np.allclose(state.alpha, alpha, rtol=0, atol=1e-11)
             assert np.isfinite(task.conjugate(state.alpha)), "duals are feasible"
 
@@ -97,7 +97,7 @@ def fista(ours: Problem, floor: float, steps: int):
         return np.column_stack([inverse @ pull[:, :-1], pull[:, -1] / ridge])
 
     alphas = ahead = [np.zeros(len(x)) for x in rows]
-    t, overshoot, found = 1.0, 0.0, []
+    t, overshoot, iterates = 1.0, 0.0, []
     for _ in range(steps):
         w, past = solve(ahead), alphas
         model = solve(past)
@@ -110,8 +110,8 @@ def fista(ours: Problem, floor: float, steps: int):
         overshoot = sum(q / len(a) * (b - a) @ (a - c) for q, b, a, c in zip(curves, ahead, alphas, past, strict=True))
         ahead = [a + (t - 1) / later * (a - c) for a, c in zip(alphas, past, strict=True)]
         t = later
-        found.append((model, alphas))
-    return found
+        iterates.append((model, alphas))
+    return iterates
 
 
 def test_learned_relations_are_optimal_for_the_models_and_the_models_for_them():

@@ -32,14 +32,14 @@ def sparse(tasks: int, n: int, p: int, s: int, seed: int = 0, classes: int = 0):
     """Tasks with a common support, correlated features and noise of 1; the support; the true models."""
     rng = np.random.default_rng(seed)
     factor = np.linalg.cholesky(0.5 ** np.abs(np.subtract.outer(np.arange(p), np.arange(p))))
-    support, truth, found = rng.choice(p, s, replace=False), np.zeros((tasks, p)), []
+    support, truth, sparse_tasks = rng.choice(p, s, replace=False), np.zeros((tasks, p)), []
     truth[:, support] = rng.uniform(0, 1, (tasks, s)) * (4 if classes else 1)
     for w in truth:
         x = rng.standard_normal((n, p)) @ factor.T
         noise = rng.logistic(size=n) if classes else rng.standard_normal(n)
         kind, y = (Logistic, (x @ w + noise > 0) * 1.0) if classes else (LeastSquares, x @ w + noise)
-        found.append(task_of(kind, x, y, classes))
-    return found, set(support.tolist()), truth.T
+        sparse_tasks.append(task_of(kind, x, y, classes))
+    return sparse_tasks, set(support.tolist()), truth.T
 
 
 def lasso_of(task) -> np.ndarray:
@@ -62,8 +62,8 @@ def support(w) -> set[int]:
     return set(np.flatnonzero(w).tolist())
 
 
-def f1(found: set[int], truth: set[int]) -> float:
-    return 2 * len(found & truth) / (len(found) + len(truth))
+def f1(selected: set[int], truth: set[int]) -> float:
+    return 2 * len(selected & truth) / (len(selected) + len(truth))
 
 
 @pytest.mark.parametrize(("n", "classes", "strength"), [(30, 0, 0.05), (80, 2, 0.05), (30, 0, 0.2)])
@@ -159,11 +159,11 @@ def test_a_task_with_few_rows_adds_no_feature_and_hides_none():
     """Seven tasks have 400 rows and one has 12; a run keeps a feature without effect with a probability of 5 %."""
     false = 0
     for seed in range(20):
-        found, rng = [], np.random.default_rng(seed)
+        tasks, rng = [], np.random.default_rng(seed)
         for n in (12, *[400] * 7):
             x = rng.standard_normal((n, 10))
-            found.append(task_of(LeastSquares, x, x[:, 0] * 0.3 + rng.standard_normal(n)))
-        state, *_ = run_nodes(network(nx.complete_graph(8), DSML(), found), 1)
+            tasks.append(task_of(LeastSquares, x, x[:, 0] * 0.3 + rng.standard_normal(n)))
+        state, *_ = run_nodes(network(nx.complete_graph(8), DSML(), tasks), 1)
         assert state.x[0]
         false += bool(state.x[1:].any())
     assert false <= 4  # more have a probability below 0.3 %

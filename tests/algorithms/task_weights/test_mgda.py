@@ -49,14 +49,14 @@ def test_the_shortest_convex_combination_is_that_of_an_independent_solver(t, d):
 
 def steps(graph, method, tasks, rounds):
     """The states of all ranks after each of their steps."""
-    nodes, states, found = network(graph, method, tasks), None, []
+    nodes, states, history = network(graph, method, tasks), None, []
     for round in range(1, rounds + 1):
         states = run_nodes(nodes, round, states=states)
         counts = {state.model.steps for state in states}
         assert len(counts) == 1
-        if counts == {len(found) + 1}:
-            found.append([state.model for state in states])
-    return found
+        if counts == {len(history) + 1}:
+            history.append([state.model for state in states])
+    return history
 
 
 def scaled(tasks, x, normalise):
@@ -73,8 +73,8 @@ def scaled(tasks, x, normalise):
 def test_every_step_has_the_weights_of_all_gradients_in_one_place(form, normalise, near):
     """And so <g_t, u> >= 0 for all tasks. All ranks have the same bits of the weights."""
     tasks, x = quadratics(5, 6), np.zeros(6)
-    found = steps(STAR, MGDA(form, 0.05, normalise=normalise), tasks, 60)
-    for states in found:
+    history = steps(STAR, MGDA(form, 0.05, normalise=normalise), tasks, 60)
+    for states in history:
         g, c = scaled(tasks, x, normalise)
         alpha, ours = shortest(g / c[:, None]) / c, states[0].alpha
         assert np.allclose(ours, alpha / alpha.sum(), rtol=0, atol=near)
@@ -84,7 +84,7 @@ def test_every_step_has_the_weights_of_all_gradients_in_one_place(form, normalis
         assert np.allclose(states[0].x, x - 0.05 * ours @ g, atol=1e-12)
         assert all(np.allclose(state.x, states[0].x, rtol=0, atol=0 if form == "exact" else 1e-12) for state in states)
         x = states[0].x
-    assert len(found) >= 5
+    assert len(history) >= 5
 
 
 @pytest.mark.parametrize("form", ["exact", "sketch"])
@@ -121,10 +121,10 @@ def test_only_the_gradients_that_matter_are_flooded():
     rng = np.random.default_rng(0)
     ends = [np.array([1.0, 0, 0]), np.array([-1.0, 0, 0])]
     ends += [np.array([rng.uniform(-0.5, 0.5), 9.0, 0]) for _ in range(4)]
-    found = steps(
+    history = steps(
         nx.complete_graph(6), MGDA(step_size=0.01, tolerance=0), [Quadratic(np.eye(3), end) for end in ends], 30
     )
-    assert 30 / len(found) <= 3.5
+    assert 30 / len(history) <= 3.5
 
 
 def test_sketches_grow_until_the_direction_is_one_of_descent_for_all_tasks():
@@ -134,9 +134,9 @@ def test_sketches_grow_until_the_direction_is_one_of_descent_for_all_tasks():
     grown = steps(graph, MGDA("sketch", 0.05, m=2, sketches=32), tasks, 80)
     assert not all(states[0].common for states in short)
     assert all(states[0].common for states in grown)
-    for found in (short, grown):
+    for history in (short, grown):
         x = np.zeros(40)
-        for states in found:
+        for states in history:
             g = np.array([task.grad(x) for task in tasks])
             assert states[0].common == ((g @ (states[0].alpha @ g)).min() >= 0)
             x = states[0].x
@@ -164,9 +164,9 @@ def test_inner_products_of_sketches_have_the_same_bits_in_any_order():
 
 def test_on_a_complete_graph_the_neighbourhood_form_takes_the_steps_of_the_exact_one():
     tasks, graph = quadratics(4, 5), nx.complete_graph(4)
-    found = steps(graph, MGDA(step_size=0.1), tasks, 30)
-    states = run_nodes(network(graph, MGDA("neighbourhood", 0.1), tasks), len(found))
-    assert all(np.allclose(state.x, found[-1][0].x, rtol=0, atol=1e-9) for state in states)
+    history = steps(graph, MGDA(step_size=0.1), tasks, 30)
+    states = run_nodes(network(graph, MGDA("neighbourhood", 0.1), tasks), len(history))
+    assert all(np.allclose(state.x, history[-1][0].x, rtol=0, atol=1e-9) for state in states)
 
 
 def test_a_neighbourhoods_direction_never_raises_the_local_loss_whatever_is_sent():
@@ -207,15 +207,15 @@ def test_the_upper_bound_weighs_by_one_layer_and_leaves_private_heads_out(last, 
 def test_published_weights_and_running_means_of_weights(normalise, published, smooth):
     tasks, x, weights = quadratics(5, 6), np.zeros(6), np.full(5, 0.2)
     method = MGDAUB(step_size=0.05, normalise=normalise, published=published, smooth=smooth)
-    found = steps(STAR, method, tasks, 40)
-    for states in found:
+    history = steps(STAR, method, tasks, 40)
+    for states in history:
         g, c = scaled(tasks, x, normalise)
         alpha = shortest(g / c[:, None]) / (1 if published else c)
         weights = smooth * weights + (1 - smooth) * alpha / alpha.sum()
         assert np.allclose(states[0].alpha, weights, atol=1e-4)
         assert np.allclose(states[0].x, x - 0.05 * states[0].alpha @ g, atol=1e-12)
         x, weights = states[0].x, states[0].alpha
-    assert len(found) >= 5
+    assert len(history) >= 5
 
 
 def test_an_unknown_layer_is_refused():

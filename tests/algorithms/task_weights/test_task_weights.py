@@ -104,8 +104,8 @@ def test_every_step_has_the_weights_of_all_gradients_in_one_place(name):
     c[0] *= squares[0] / (10 * np.median(squares))
     c *= np.mean(1 / c)
     rate = 1 / max(task.smoothness / unit for task, unit in zip(tasks, c, strict=True))
-    found = steps(STAR, METHODS[name](), tasks, 60)
-    for states in found:
+    history = steps(STAR, METHODS[name](), tasks, 60)
+    for states in history:
         h = np.array([task.grad(x) for task in tasks]) / c[:, None]
         alpha, ours = RULES[name](h @ h.T), states[0].alpha
         u = alpha @ h
@@ -116,7 +116,7 @@ def test_every_step_has_the_weights_of_all_gradients_in_one_place(name):
         before, x = x, states[0].x
         fall = np.mean([(task.loss(before) - task.loss(x)) / unit for task, unit in zip(tasks, c, strict=True)])
         assert fall >= rate / 2 * u @ u - 1e-6
-    assert len(found) >= 10
+    assert len(history) >= 10
 
 
 @pytest.mark.parametrize("name", METHODS)
@@ -144,9 +144,9 @@ def test_famo_takes_the_steps_of_the_paper_with_sums_over_ranks():
         for task, *pair in zip(quadratics(5), np.linspace(0.5, 2, 5), (1, 9, 1, 1, 0.1), strict=True)
     ]
     beta, gamma, mu = 5 * 1.5, 0.2 / 5, 0.05
-    found = steps(STAR, FAMO(1.5, 0.2, step_size=mu), tasks, 60)
+    history = steps(STAR, FAMO(1.5, 0.2, step_size=mu), tasks, 60)
     x, xi, fall, losses = np.zeros(4), np.zeros(5), np.zeros(5), np.array([task.loss(np.zeros(4)) for task in tasks])
-    for states in found:
+    for states in history:
         z = np.exp(xi) / np.exp(xi).sum()
         w = z / losses / (z / losses).sum()
         x = x - mu * w @ [task.grad(x) for task in tasks]
@@ -156,7 +156,7 @@ def test_famo_takes_the_steps_of_the_paper_with_sums_over_ranks():
         assert np.allclose([state.weight for state in states], w, rtol=1e-6)
         assert np.allclose([state.xi for state in states], xi, rtol=0, atol=1e-6)
         assert np.allclose([state.x for state in states], x, rtol=0, atol=1e-7)
-    assert len(found) >= 20
+    assert len(history) >= 20
     assert np.ptp(xi) > 0.1
 
 

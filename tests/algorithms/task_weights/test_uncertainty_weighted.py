@@ -57,8 +57,8 @@ def test_a_single_row_whose_target_is_nearly_0_does_not_keep_all_others_at_0(met
     rng, best = np.random.default_rng(0), np.array([0.0, 1.0, -2.0])
     rows = [(np.eye(3)[:1], np.array([target])), *((x, x @ best + 0.1) for x in rng.standard_normal((5, 20, 3)))]
     tasks = [LeastSquares(l2=0, bias=False).build(Dataset(x, y, x[:0], y[:0], x[:0], y[:0])) for x, y in rows]
-    found = simulate(nx.complete_graph(6), tasks, method, rounds=400).models
-    assert np.allclose(found, best, rtol=0, atol=0.1)
+    fitted = simulate(nx.complete_graph(6), tasks, method, rounds=400).models
+    assert np.allclose(fitted, best, rtol=0, atol=0.1)
 
 
 @pytest.mark.parametrize("learn", ["closed", "gradient"])

@@ -105,8 +105,8 @@ def test_a_census_from_the_future_and_links_that_do_not_exist_are_ignored():
 )
 def test_ranks_regroup_only_where_they_trust_each_other_and_silence_means_death(settings, regroups, stops, returns):
     run_plan = planned(**settings)
-    found = handling(run_plan, run_plan.node(0))
-    assert (found.regroups, found.stops, not found.obstacle) == (regroups, stops, returns)
+    reaction = handling(run_plan, run_plan.node(0))
+    assert (reaction.regroups, reaction.stops, not reaction.obstacle) == (regroups, stops, returns)
 
 
 def test_a_relative_strength_is_that_of_the_survivors_tasks():

@@ -51,9 +51,9 @@ def test_a_rank_without_further_rows_stops_learning_and_repeats_its_message():
     assert [after[rank].model.online.rows for rank in (short, long)] == [
         nodes[rank].task.training_rows for rank in (short, long)
     ]
-    place = nodes[long].view.sources.index(short)
-    assert after[long].inbox.age[place] == 0
-    assert np.array_equal(after[long].inbox.messages[place, 0], middle[short].model.inner.psi)
+    index = nodes[long].view.sources.index(short)
+    assert after[long].inbox.age[index] == 0
+    assert np.array_equal(after[long].inbox.messages[index, 0], middle[short].model.inner.psi)
     assert np.isnan(nodes[short].algorithm.metrics(after[short].model, after[short].view)["trust"]).all()
 
 

@@ -53,12 +53,12 @@ def test_a_minority_keeps_the_largest_number_near_the_honest_ones():
 
 @pytest.mark.parametrize(("method", "setting"), [("trace-norm", "strength"), ("frank-wolfe", "radius")])
 def test_a_rank_with_wild_targets_does_not_set_a_relative_strength(tmp_path, method, setting):
-    def found(wild, **more):
+    def strength(wild, **more):
         planned = plan(load({"data": table(tmp_path, wild), "algorithm": method, **more}))
         return getattr(planned.absolute_method, setting)
 
-    assert 0.5 < found(1e6) / found(1) < 2
-    assert found(1e6, agreement="trusting") > 1e4 * found(1)
+    assert 0.5 < strength(1e6) / strength(1) < 2
+    assert strength(1e6, agreement="trusting") > 1e4 * strength(1)
 
 
 def test_a_rank_with_wild_targets_has_one_vote(tmp_path):
@@ -104,10 +104,10 @@ def test_forged_votes_stay_between_honest_ones_and_all_ranks_end_together(tmp_pa
 def test_a_grid_goes_on_while_its_end_is_the_best(best, tried):
     path, true = Path(tuple("abcdefghi"), 5, 3, 2), np.abs(np.arange(9.0) - best)
     scores, order = np.full(9, np.nan), []
-    while not (found := search_path(path, scores, whole=False))[1]:
-        order.append(found[0])
-        scores[found[0]] = true[found[0]]
-    assert (order, found[0]) == (tried, best)
+    while not (proposal := search_path(path, scores, whole=False))[1]:
+        order.append(proposal[0])
+        scores[proposal[0]] = true[proposal[0]]
+    assert (order, proposal[0]) == (tried, best)
     assert search_path(path, true, whole=True) == (best, True)
 
 
