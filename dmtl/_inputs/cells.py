@@ -44,7 +44,7 @@ _WORDS = {
     **dict.fromkeys(("NA", "None", "NAN", "?", ".", "-", "--", "\u2013", "\u2014"), Kind.GAP_OR_NAME),
     **dict.fromkeys(("true", "True", "TRUE", "false", "False", "FALSE"), Kind.TRUTH),
 }
-_ASCII = {0xFF01 + place: 0x21 + place for place in range(0x19)} | {0x2212: "-", 0x2013: "-", 0x2019: "'"}
+_ASCII = {0xFF01 + offset: 0x21 + offset for offset in range(0x19)} | {0x2212: "-", 0x2013: "-", 0x2019: "'"}
 """digits and signs of full width, and those of typesetters"""
 
 

@@ -43,13 +43,13 @@ def model_files(folder: Path, rank: int | None = None) -> Mapping[int, bytes]:
         raise ResultsError(f"{needs}: start in the folder in which it was started ({error})") from error
     if (digest := first_start(folder).get("identity")) and not has_data(planned, digest):
         raise ResultsError(f"{needs}, and these have changed. Bring back the files that it read.")
-    return {one: _model_file(planned, Saved(folder), one, place) for one, place in ended.items()}
+    return {one: _model_file(planned, Saved(folder), one, member) for one, member in ended.items()}
 
 
-def _model_file(planned: Plan, saved: Saved, rank: int, place: Place) -> bytes:
-    node, arrays = planned.node(rank), read_arrays(place)
+def _model_file(planned: Plan, saved: Saved, rank: int, member: Place) -> bytes:
+    node, arrays = planned.node(rank), read_arrays(member)
     if "model.x" not in arrays or "round" not in arrays or arrays["round"].tolist() not in saved.rounds(rank):
-        raise ResultsError(f"{place} is damaged. Bring back the file of rank {rank}.")
+        raise ResultsError(f"{member} is damaged. Bring back the file of rank {rank}.")
     models, shares = node.algorithm.predictors(saved.load(node, int(arrays["round"]), planned).model)
     # A method that has started anew may have left the stored model.
     return pack_predictors(planned, node, models if len(models) > 1 else np.array([arrays["model.x"]]), shares)

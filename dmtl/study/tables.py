@@ -37,7 +37,7 @@ def legend(table: Table, escaped: Callable[[str], str] = texts.visible) -> str:
         sentences.append(f"{ALONE}: the same ranks, each without the others.")
     if compares_data(table):
         ranking = places(table)
-        order = ", ".join(f"{escaped(name)} {place:.2f}" for name, place in ranking.mean.items())
+        order = ", ".join(f"{escaped(name)} {mean_rank:.2f}" for name, mean_rank in ranking.mean.items())
         sentences.append(f"Mean places: {order}; differences below {ranking.critical:.2f} may be chance (Nemenyi).")
     if table.partial:
         sentences.append("Runs that a row of a column lacks are left out of its other rows.")

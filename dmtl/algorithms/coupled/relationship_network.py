@@ -22,7 +22,7 @@ __all__ = ["OnGraph", "RelationshipNetwork", "State"]
 NEEDS = Needs.FRESH | Needs.UNDIRECTED | Needs.UNSCREENED | Needs.STATIC
 
 
-class Place(NamedTuple):
+class MatrixLayer(NamedTuple):
     """A layer as a matrix."""
 
     where: slice
@@ -130,9 +130,9 @@ class OnGraph(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with S1 = S2 = I; the first period has no moments."""
-        places, length = _places(task), self._chunk_length(task)
-        left = tuple(np.eye(place.rows) for place in places)
-        right = tuple(np.eye(place.columns) for place in places)
+        layers, length = _list_layers(task), self._chunk_length(task)
+        left = tuple(np.eye(layer.rows) for layer in layers)
+        right = tuple(np.eye(layer.columns) for layer in layers)
         moments = np.zeros(length * self._chunk_count, x0.dtype)
         return State(x0, left, right, moments, moments[:length], 0, -1)
 
@@ -143,13 +143,13 @@ class OnGraph(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a step of the model and a round of the moments; at the end of a period, update the metric."""
         valid, messages = inbox.valid, inbox.messages[:, 0]
-        models, places = messages[:, : task.dim], _places(task)
+        models, layers = messages[:, : task.dim], _list_layers(task)
         weights = (view.weights[1:] * view.couplings)[valid]
-        moved = self._moved(state, models[valid], weights, places, task, view)
+        moved = self._moved(state, models[valid], weights, layers, task, view)
         state = self._averaged(state, messages[:, task.dim :], valid)
         if state.age >= max(self.settings.period, self._chunk_count * len(self.info.roots)):
-            state = self._learnt(state, places)
-            local = self._moments(state, models[valid], weights, places)
+            state = self._learnt(state, layers)
+            local = self._moments(state, models[valid], weights, layers)
             moments = np.zeros_like(state.moments)
             moments[: len(local)] = local
             state = state._replace(moments=moments, mean=moments[: len(state.mean)], age=0)
@@ -161,16 +161,16 @@ class OnGraph(Algorithm[State]):
         return max(1, self.settings.period // max(1, len(self.info.roots)))
 
     def _chunk_length(self, task: Task) -> int:
-        sizes = (max(place.rows, place.columns) for place in _places(task))
+        sizes = (max(layer.rows, layer.columns) for layer in _list_layers(task))
         return -(-sum(size * (size + 1) // 2 for size in sizes) // self._chunk_count)
 
-    def _moved(self, state: State, models: Mat, weights: Vec, places: list[Place], task: Task, view: View) -> Vec:
+    def _moved(self, state: State, models: Mat, weights: Vec, layers: list[MatrixLayer], task: Task, view: View) -> Vec:
         """Return the model after a gradient step."""
         x, delta, strength = state.x, self.settings.delta, self.settings.strength
         difference = weights.sum() * x - weights @ models + x.dtype.type(delta) * x
         pull = np.empty_like(x)
-        for place, left, right in zip(places, state.left, state.right, strict=True):
-            pull[place.where] = (left @ place.matrix(difference) @ right).ravel()
+        for layer, left, right in zip(layers, state.left, state.right, strict=True):
+            pull[layer.where] = (left @ layer.matrix(difference) @ right).ravel()
         mu = step_size(self.step_size, view.round, task, strength * (2 * largest(view) + delta))
         moved: Vec = x - x.dtype.type(mu) * (task.grad(x, view.batch()) + x.dtype.type(strength) * pull)
         return moved
@@ -189,25 +189,25 @@ class OnGraph(Algorithm[State]):
         fresh = moments[(number + 1) * size : (number + 2) * size]
         return state._replace(moments=moments, mean=fresh if len(fresh) else mean.x, age=state.age + 1)
 
-    def _moments(self, state: State, models: Mat, weights: Vec, places: list[Place]) -> Vec:
+    def _moments(self, state: State, models: Mat, weights: Vec, layers: list[MatrixLayer]) -> Vec:
         """Return this rank's term of A for S1 or S2, whichever is next: the upper triangles of all layers."""
         triangles, rows_next = [], state.turns % 2 == 0
-        for place, left, right in zip(places, state.left, state.right, strict=True):
-            local, metric = place.matrix(state.x).astype(np.float64), right if rows_next else left
+        for layer, left, right in zip(layers, state.left, state.right, strict=True):
+            local, metric = layer.matrix(state.x).astype(np.float64), right if rows_next else left
             terms = [(self.settings.delta, local)]
-            terms += [(w / 2, local - place.matrix(model)) for w, model in zip(weights, models, strict=True)]
+            terms += [(w / 2, local - layer.matrix(model)) for w, model in zip(weights, models, strict=True)]
             parts = [weight * (v if rows_next else v.T) @ metric @ (v.T if rows_next else v) for weight, v in terms]
             total = np.sum(parts, axis=0)
             triangles.append(total[np.triu_indices(len(total))])
         return np.concatenate(triangles)
 
-    def _learnt(self, state: State, places: list[Place]) -> State:
+    def _learnt(self, state: State, layers: list[MatrixLayer]) -> State:
         """Update S1 or S2 of all layers from the average of all ranks' moments."""
         if state.turns < 0:
             return state._replace(turns=0)
         rows, metrics, at = state.turns % 2 == 0, [], 0
-        for place in places:
-            size = place.rows if rows else place.columns
+        for layer in layers:
+            size = layer.rows if rows else layer.columns
             upper, at = state.moments[at : at + size * (size + 1) // 2], at + size * (size + 1) // 2
             matrix = np.zeros((size, size))
             matrix[np.triu_indices(size)] = upper
@@ -227,7 +227,7 @@ def precision(a: Mat, eps: float) -> Mat:
     return inverse
 
 
-def _places(task: Task) -> list[Place]:
+def _list_layers(task: Task) -> list[MatrixLayer]:
     """Return the layers as matrices."""
     layers = task.layers.values() or [Layer(slice(0, task.dim), (task.dim, 1))]
-    return [Place(layer.where, prod(layer.shape[:-1]), layer.shape[-1]) for layer in layers]
+    return [MatrixLayer(layer.where, prod(layer.shape[:-1]), layer.shape[-1]) for layer in layers]

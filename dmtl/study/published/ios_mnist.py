@@ -134,7 +134,7 @@ class HonestMean(Screen):
         return Mixed(rows[1:][honest].mean(axis=0), np.ones(len(rows) - 1))
 
 
-class Place(NamedTuple):
+class Network(NamedTuple):
     """A graph and its Byzantine ranks."""
 
     graph: nx.Graph
@@ -148,9 +148,9 @@ class Place(NamedTuple):
         """Return the number of Byzantine neighbours of a rank."""
         return sum(other in self.byzantine for other in self.graph[rank])
 
-    def without_byzantine(self) -> Place:
+    def without_byzantine(self) -> Network:
         """Return the graph of the honest ranks, which the published runs without an attack use."""
-        return Place(nx.convert_node_labels_to_integers(self.graph.subgraph(self.honest())), ())
+        return Network(nx.convert_node_labels_to_integers(self.graph.subgraph(self.honest())), ())
 
 
 def budget(name: str, byzantine: int) -> dict[str, Any]:
@@ -159,37 +159,37 @@ def budget(name: str, byzantine: int) -> dict[str, Any]:
 
 
 @cache
-def _place(name: str) -> Place:
+def _make_network(name: str) -> Network:
     """Return a published graph with its Byzantine ranks, drawn by the published seeds of Python's generator."""
     if name == "octopus":
-        return Place(find("topology", name)().graph(12, 0), (6, 7))
+        return Network(find("topology", name)().graph(12, 0), (6, 7))
     if name == "two-castles":
-        return Place(find("topology", name)().graph(12, 0), tuple(sorted(random.Random(40).sample(range(12), 2))))
+        return Network(find("topology", name)().graph(12, 0), tuple(sorted(random.Random(40).sample(range(12), 2))))
     draw = random.Random(300)
     graph = nx.fast_gnp_random_graph(12, 0.7, seed=draw)
     while not nx.is_connected(graph):
         graph = nx.fast_gnp_random_graph(12, 0.7, seed=draw)
-    return Place(graph, tuple(sorted(draw.sample(range(12), 2))))
+    return Network(graph, tuple(sorted(draw.sample(range(12), 2))))
 
 
-def _screen(name: str, split: str, place: Place, rank: int, rounds: int) -> Screen:
+def _screen(name: str, split: str, network: Network, rank: int, rounds: int) -> Screen:
     """Return a screen with the published settings, which include the number of Byzantine neighbours of this rank."""
-    given = budget(name, place.neighbours(rank))
+    given = budget(name, network.neighbours(rank))
     if name in ("centred-clipping", "self-centred-clipping"):
         given = {"tau": TAU[split]}
     if name == "tv":  # the published force falls with the step size; that of dmtl is constant: take the last one
-        weight = 1 / (1 + float(np.mean([degree for _, degree in place.graph.degree])))
+        weight = 1 / (1 + float(np.mean([degree for _, degree in network.graph.degree])))
         given["lam"] = PENALTY[split] * STEP / math.sqrt(rounds) / (2 * weight)
     made: Screen = make("screen", {"name": name, **given})
     return made
 
 
-def _attack(name: str, place: Place) -> Attack:
+def _attack(name: str, network: Network) -> Attack:
     """Return an attack with the published settings."""
     given = dict(ATTACKS[name])
     if name == "alie":  # published: mu + z s, z from the neighbourhood of the victim
-        victims = [rank for rank in place.honest() if place.neighbours(rank)]
-        given["z"] = -median(_z(place.graph.degree[rank], place.neighbours(rank)) for rank in victims)
+        victims = [rank for rank in network.honest() if network.neighbours(rank)]
+        given["z"] = -median(_z(network.graph.degree[rank], network.neighbours(rank)) for rank in victims)
     made: Attack = make("attack", {"name": name, **given})
     return made
 
@@ -225,10 +225,10 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
     tasks, data = _tasks(path, given["split"])
     if given["rule"] == "local":
         return {"accuracy": _accuracy(_alone(tasks, seed, rounds), data)}
-    place = _place(given["graph"])
+    network = _make_network(given["graph"])
     if given["attack"] == "none":
-        place = place.without_byzantine()
-    nodes = _nodes(given, place, tasks, seed, rounds)
+        network = network.without_byzantine()
+    nodes = _nodes(given, network, tasks, seed, rounds)
     accuracies: list[float] = []
     models: dict[int, Vec] = {}
     every = rounds // 20
@@ -236,27 +236,27 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
     def record(rank: int, state: NodeState) -> None:
         models[rank] = state.x
         if rank == len(nodes) - 1 and state.view.round > rounds - 2 * every:
-            accuracies.append(_accuracy([models[honest] for honest in place.honest()], data))
+            accuracies.append(_accuracy([models[honest] for honest in network.honest()], data))
 
     run_nodes(nodes, rounds, record, every, states=[node.start(np.zeros(7850)) for node in nodes])
     return {"accuracy": float(np.mean(accuracies))}
 
 
-def _nodes(given: Mapping[str, Any], place: Place, honest: Sequence[Task], seed: int, rounds: int) -> list[Node]:
+def _nodes(given: Mapping[str, Any], network: Network, honest: Sequence[Task], seed: int, rounds: int) -> list[Node]:
     """Return the nodes of all ranks."""
-    topology = Topology(place.graph, find("weights", "metropolis")(place.graph))
-    tasks: dict[int, Task] = dict.fromkeys(place.byzantine, NoData(7850))
-    tasks |= zip(place.honest(), honest, strict=True)
+    topology = Topology(network.graph, find("weights", "metropolis")(network.graph))
+    tasks: dict[int, Task] = dict.fromkeys(network.byzantine, NoData(7850))
+    tasks |= zip(network.honest(), honest, strict=True)
     made = []
-    for rank in place.graph:
-        view = topology.view(rank, seed, True, place.byzantine if rank in place.byzantine else ())
-        if rank in place.byzantine:
+    for rank in network.graph:
+        view = topology.view(rank, seed, True, network.byzantine if rank in network.byzantine else ())
+        if rank in network.byzantine:
             mean = HonestMean()
-            known = Knowledge(rank, topology, METHOD, mean, place.byzantine, tasks.__getitem__)
-            malicious = informed(_attack(given["attack"], place), known)
+            known = Knowledge(rank, topology, METHOD, mean, network.byzantine, tasks.__getitem__)
+            malicious = informed(_attack(given["attack"], network), known)
             made.append(Node(view, tasks[rank], METHOD, mean, malicious, dtype=np.float32))
         else:
-            rule = _screen(given["rule"], given["split"], place, rank, rounds)
+            rule = _screen(given["rule"], given["split"], network, rank, rounds)
             made.append(Node(view, tasks[rank], METHOD, rule, dtype=np.float32))
     return made
 
