@@ -124,7 +124,7 @@ def properties(page: Page) -> list[tuple[str, str]]:
         needs = _read_attribute(page.component, "needs")
         if isinstance(needs, Needs):
             needs = "\n".join(text for flag, text in NEEDS.items() if flag in needs) or "nothing"
-        return [*([] if is_place(page.name) else _standing(page)), ("needs", needs)]
+        return [*([] if is_place(page.name) else _describe_standing(page)), ("needs", needs)]
     if page.kind == "attack":
         knowledge, rushing = (_read_attribute(page.component, name) for name in ("knowledge", "rushing"))
         if isinstance(rushing, bool):
@@ -133,7 +133,7 @@ def properties(page: Page) -> list[tuple[str, str]]:
     return _capacity(page) if page.kind in ("screen", "pre-screen") else []
 
 
-def _standing(page: Page) -> list[tuple[str, str]]:
+def _describe_standing(page: Page) -> list[tuple[str, str]]:
     """Return the family of a method, and with its default settings what it accepts and does after a death."""
     family = family_of(page.kind, page.name)
     rows = [("family", f"{family}; recommended" if is_recommended(page.kind, page.name) else family)]

@@ -34,7 +34,7 @@ def program(rows: int, first: int, ranks: tuple[int, ...], summed: range) -> Pro
     m = rows - first
     # an imaginary smallest line shifts the pairs by one, which saves steps for the median of an even number
     shifted = [(i, j) for i, j in _pairwise(list(range(-1, m))) if i >= 0]
-    networks = (_pairwise(list(range(m))), shifted, _peeling(list(range(m))))
+    networks = (_pairwise(list(range(m))), shifted, _peel_extremes(list(range(m))))
     return min((_cut(rows, first, ranks, summed, pairs) for pairs in networks), key=lambda plan: len(plan.steps))
 
 
@@ -48,7 +48,7 @@ def _cut(rows: int, first: int, ranks: tuple[int, ...], summed: range, pairs: li
     wanted = [line[rank] for rank in ranks]
     if summed:
         wanted.append(_chain(made, rows, [*range(first), *_summands(made, rows, {line[rank] for rank in summed})]))
-    return _placed(made, rows, wanted)
+    return _assign_slots(made, rows, wanted)
 
 
 def _summands(made: list[_Made], rows: int, values: set[int]) -> list[int]:
@@ -71,7 +71,7 @@ def _chain(made: list[_Made], rows: int, values: list[int]) -> int:
     return total
 
 
-def _placed(made: list[_Made], rows: int, wanted: list[int]) -> Program:
+def _assign_slots(made: list[_Made], rows: int, wanted: list[int]) -> Program:
     """Drop unused values, and give a value the place of one that is no longer needed."""
     last = dict.fromkeys(wanted, rows + len(made))
     for value in range(rows + len(made) - 1, rows - 1, -1):
@@ -109,7 +109,7 @@ def _pairwise(lines: list[int]) -> list[tuple[int, int]]:
     return pairs
 
 
-def _peeling(lines: list[int]) -> list[tuple[int, int]]:
+def _peel_extremes(lines: list[int]) -> list[tuple[int, int]]:
     """Return comparators (low, high) that find the smallest and the largest line, then those of the rest, and so on.
 
     For few order statistics at either end, fewer of them remain than of a network that divides the lines.

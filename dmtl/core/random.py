@@ -55,7 +55,7 @@ def streams(seed: int, purpose: Purpose, ranks: Sequence[int]) -> Iterator[np.ra
     first is compared with numpy's own result, and if they differ numpy hashes all of them.
     """
     if len(ranks) > 1:
-        states = _hashed(seed, (np.array(ranks, np.uint32), *np.array([[purpose], [0]], np.uint32)))
+        states = _hash_keys(seed, (np.array(ranks, np.uint32), *np.array([[purpose], [0]], np.uint32)))
         first = np.random.SeedSequence(seed, spawn_key=(ranks[0], int(purpose), 0))
         if np.array_equal(states[0], first.generate_state(4, np.uint64)):
             return (np.random.Generator(np.random.PCG64(_Hashed(state))) for state in states)  # type: ignore[arg-type]
@@ -72,7 +72,7 @@ class _Hashed(ISeedSequence):
         return self._state
 
 
-def _hashed(seed: int, key: Sequence[Any]) -> NDArray[np.uint64]:
+def _hash_keys(seed: int, key: Sequence[Any]) -> NDArray[np.uint64]:
     """Return the states (n, 4) that ``SeedSequence`` gives for a seed below 2^128 and n keys.
 
     Each word of ``key`` has the shape (n,) or (1,). The algorithm is O'Neill's seed_seq_fe with a pool of four words,

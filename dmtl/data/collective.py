@@ -54,7 +54,7 @@ class Collective(ABC):
         """
         if topic not in self._known:
             self._known[topic] = self.exchange(topic, msgspec.msgpack.encode(fact()))
-        return _decoded(topic, self._known[topic], kind)
+        return _decode_answers(topic, self._known[topic], kind)
 
     def broadcast(self, topic: str, what: str, fact: Callable[[], T], silent: T, kind: type[T]) -> T:
         """Return what two processes have worked out for all, so that no other loads the libraries for it.
@@ -91,12 +91,12 @@ class OwnRanks:
         """
         if topic not in self._known:
             own = msgspec.msgpack.encode([msgspec.msgpack.encode(fact(rank)) for rank in self.ranks])
-            parts = _decoded(topic, self._collective.exchange(topic, own), list[bytes])
+            parts = _decode_answers(topic, self._collective.exchange(topic, own), list[bytes])
             if [len(part) for part in parts] != np.bincount(self.process).tolist():
                 raise ConfigError(f"the processes differ in the number of ranks. {_SAME}")
             waiting = [iter(part) for part in parts]
             self._known[topic] = [next(waiting[process]) for process in self.process.tolist()]
-        return _decoded(topic, self._known[topic], kind)
+        return _decode_answers(topic, self._known[topic], kind)
 
     def ask_numbers(self, topic: str, fact: Callable[[int], Sequence[Vec]]) -> list[list[Vec]]:
         """Return arrays of all ranks, as many and as long on each; raise ConfigError for others."""
@@ -161,7 +161,7 @@ class Recalled(Collective):
         return fact()
 
 
-def _decoded(topic: str, answers: Sequence[bytes], kind: type[T]) -> list[T]:
+def _decode_answers(topic: str, answers: Sequence[bytes], kind: type[T]) -> list[T]:
     decoded = list[T]()
     for rank, content in enumerate(answers):
         try:

@@ -55,7 +55,7 @@ class Localisation(Data):
     def load(self, ranks: int, seed: int) -> Pool:
         check_size("localisation", ranks, self.rows + self.test, 4)
         positions, targets, noisy = self.places(ranks, seed), self.targets(ranks, seed), self._noisy(ranks, seed)
-        drawn = [self._measured(k, positions[k], targets[k], bool(noisy[k]), seed) for k in range(ranks)]
+        drawn = [self._measure(k, positions[k], targets[k], bool(noisy[k]), seed) for k in range(ranks)]
         each = self.rows + self.test
         return Pool(
             x=np.concatenate([x for x, _ in drawn]),
@@ -81,7 +81,7 @@ class Localisation(Data):
         noisy: Mask = order < round(self.noisy * ranks)
         return noisy
 
-    def _measured(self, rank: int, x: Vec, target: Vec, noisy: bool, seed: int) -> tuple[Mat, Vec]:
+    def _measure(self, rank: int, x: Vec, target: Vec, noisy: bool, seed: int) -> tuple[Mat, Vec]:
         """Draw the rows (m, 4) and distances (m,) of one rank."""
         rng = stream(seed, Purpose.DATA, rank)
         bearing_noise, distance_noise = rng.uniform(0.01, 0.02), rng.uniform(0.1, 0.2)

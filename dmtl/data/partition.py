@@ -53,7 +53,7 @@ def _collect(groups: list[Rows], shares: Sequence[Rows]) -> list[Rows]:
     return [np.sort(np.concatenate([groups[g] for g in share])) for share in shares]
 
 
-def _owned(owner: Rows, ranks: int) -> list[Rows]:
+def _group_by_owner(owner: Rows, ranks: int) -> list[Rows]:
     """Return the numbers of each rank's groups from the rank of each group."""
     return np.split(np.argsort(owner, kind="stable"), np.cumsum(np.bincount(owner, minlength=ranks))[:-1])
 
@@ -90,7 +90,7 @@ class Natural(Partition):
 
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
         check_count(pool.task_count, ranks)
-        shares = _owned(pool.task, ranks)
+        shares = _group_by_owner(pool.task, ranks)
         for rank, rows in enumerate(shares):
             if not len(rows):
                 raise ConfigError(f"task {rank} of the data has no rows. Number the tasks without a gap.")
@@ -149,13 +149,13 @@ class Shards(Partition):
         return _collect(groups, [np.concatenate([shards[s] for s in chosen]) for chosen in drawn])
 
 
-def _drawn(name: str, alpha: float, least: int, groups: list[Rows], ranks: int, draw: Callable[[], Rows]) -> list[Rows]:
+def _draw(name: str, alpha: float, least: int, groups: list[Rows], ranks: int, draw: Callable[[], Rows]) -> list[Rows]:
     """Draw the rank of each group until every rank has ``least`` rows; raise ConfigError after ``DRAWS`` draws."""
     sizes = np.array([len(rows) for rows in groups])
     for _ in range(DRAWS):
         owner = draw()
         if np.bincount(owner, weights=sizes, minlength=ranks).min() >= least:
-            return _collect(groups, _owned(owner, ranks))
+            return _collect(groups, _group_by_owner(owner, ranks))
     raise ConfigError(
         f"partition {name!r} with alpha={alpha} gives one of {ranks} ranks fewer than least={least} rows in each of "
         f"{DRAWS} draws. Raise alpha, lower least, or start fewer ranks."
@@ -195,7 +195,7 @@ class Dirichlet(Partition):
                 owner[members] = np.searchsorted(cuts, np.arange(len(members)), side="right")
             return owner
 
-        return _drawn("dirichlet", self.alpha, self.least, groups, ranks, draw)
+        return _draw("dirichlet", self.alpha, self.least, groups, ranks, draw)
 
 
 @dataclass(frozen=True, slots=True)
@@ -249,7 +249,7 @@ class DirichletGroups(Partition):
                 owner[members] = np.repeat(np.arange(ranks), counts)
             return owner
 
-        return _drawn("dirichlet-groups", self.alpha, self.least, groups, ranks, draw)
+        return _draw("dirichlet-groups", self.alpha, self.least, groups, ranks, draw)
 
 
 @dataclass(frozen=True, slots=True)
@@ -295,4 +295,4 @@ class QuantitySkew(Partition):
         wanted: Vec = loads + part * (len(pool.y) - loads.sum())
         for group in order[next_group:]:
             give(group, wanted - loads)
-        return _collect(groups, _owned(owner, ranks))
+        return _collect(groups, _group_by_owner(owner, ranks))

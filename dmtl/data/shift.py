@@ -68,7 +68,7 @@ class Rotation(Shift):
                 f"shift 'rotation' needs square images, and the data have {columns} features, which is no square. "
                 f"Use the shift 'noise', or leave it out."
             )
-        return mapped(data, partial(_rotated, self.angle(rank, seed)))
+        return mapped(data, partial(_rotate, self.angle(rank, seed)))
 
 
 def _is_number(text: str) -> bool:
@@ -78,7 +78,7 @@ def _is_number(text: str) -> bool:
         return False
 
 
-def _rotated(angle: float, x: Mat) -> Mat:
+def _rotate(angle: float, x: Mat) -> Mat:
     side = isqrt(x.shape[1])
     images = x.reshape(len(x), side, side)
     if angle % 90 == 0:

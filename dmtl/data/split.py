@@ -56,17 +56,17 @@ def _turns(code: Rows, shuffled: Rows) -> tuple[Rows, Rows]:
     counts = np.bincount(code)
     by_code = shuffled[code[shuffled].argsort(kind="stable")]
     turn = np.empty(len(code), dtype=np.int64)
-    turn[by_code] = _places(counts)
+    turn[by_code] = _number_within(counts)
     return turn, counts[code]
 
 
-def _places(counts: Rows) -> Rows:
+def _number_within(counts: Rows) -> Rows:
     """Return 0, 1 .. for each of some stretches of these lengths, one after the other."""
     positions: Rows = np.arange(counts.sum()) - (counts.cumsum() - counts).repeat(counts)
     return positions
 
 
-def _shuffled(counts: Rows, rngs: Sequence[np.random.Generator]) -> Rows:
+def _shuffle(counts: Rows, rngs: Sequence[np.random.Generator]) -> Rows:
     """Return an order in which each stretch of these lengths is shuffled by its own generator."""
     orders = np.concatenate([rng.permutation(count) for rng, count in zip(rngs, counts.tolist(), strict=True)])
     order: Rows = orders + (counts.cumsum() - counts).repeat(counts)
@@ -83,10 +83,10 @@ def spread_out(labels: Vec, rng: np.random.Generator, reserve: bool = False) -> 
 
 def _spread_out(code: Rows, counts: Rows, rngs: Sequence[np.random.Generator], reserve: bool) -> Rows:
     """Return ``spread_out`` of each stretch of these lengths; no two have a code in common."""
-    turn, count = _turns(code, _shuffled(counts, rngs))
+    turn, count = _turns(code, _shuffle(counts, rngs))
     last = (turn == count - 1) & reserve
     stretch = np.arange(len(counts)).repeat(counts)
-    return np.lexsort((_shuffled(counts, rngs), (turn + 0.5) / count, last, stretch))
+    return np.lexsort((_shuffle(counts, rngs), (turn + 0.5) / count, last, stretch))
 
 
 def share(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank: int) -> Dataset:
@@ -222,11 +222,11 @@ def _parts(
     tested = np.maximum(1, np.minimum(_whole(fractions[0], count), spare)) * drawn
     tested = np.maximum(0, np.minimum(tested, count - 1))
     held = np.maximum(0, np.minimum(_whole(fractions[1], count - tested), spare - tested))
-    position = _places(count)
+    position = _number_within(count)
     part[order[position < (tested + held).repeat(count)]] = HELD_OUT
     part[order[position < tested.repeat(count)]] = TEST
     learn = np.flatnonzero(part == FIRST_HALF)
-    turn, _ = _turns(code[learn], _shuffled(count - tested - held, rngs))
+    turn, _ = _turns(code[learn], _shuffle(count - tested - held, rngs))
     # The odd groups of the classes go to the two halves in turn.
     part[learn[(turn + label[learn]) % 2 == 1]] = SECOND_HALF
     return part[member]

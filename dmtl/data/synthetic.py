@@ -84,7 +84,7 @@ class Synthetic(Data):
         count = self.tasks or ranks
         check_size("synthetic", max(count * self.rows, self.rank, self.clusters), self.features)
         common = stream(seed, Purpose.DATA)
-        shared = [self._shared(common) for _ in range(2 if self.drift else 1)]
+        shared = [self._draw_shared(common) for _ in range(2 if self.drift else 1)]
         w, x = np.empty((count, self.features)), np.empty((count, self.rows, self.features))
         y = np.empty((count, self.rows))
         for t, rng in enumerate(streams(seed, Purpose.DATA, range(count))):
@@ -116,7 +116,7 @@ class Synthetic(Data):
             ones ^= rng.random(self.rows) < self.flips
         return w, x, ones.astype(np.float64)
 
-    def _shared(self, common: np.random.Generator) -> Mat:
+    def _draw_shared(self, common: np.random.Generator) -> Mat:
         """Draw what all tasks have in common: the centres (clusters, p), or a basis (rank, p)."""
         if self.shape == "clustered":
             return common.standard_normal((self.clusters, self.features))

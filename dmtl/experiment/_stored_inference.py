@@ -155,16 +155,16 @@ def population_arrays(inference: Inference | Population) -> dict[str, NDArray[An
 def read_own(arrays: Mapping[str, Any], size: int) -> OwnPosterior | None:
     """Return the posterior of a model of ``size`` parameters, if there is one; raise ValueError if it is damaged."""
     if "own.factor" in arrays:
-        factor = _checked(arrays, "own", {"factor": (size * (size + 1) // 2,)})["factor"]
+        factor = _read_fields(arrays, "own", {"factor": (size * (size + 1) // 2,)})["factor"]
         arrays = {**arrays, "own.covariance": _expand_factor(factor, size)}
     if "own.covariance" not in arrays:
         return None
-    own = OwnPosterior(**_checked(arrays, "own", {"covariance": (size, size), "noise": (), "freedom": ()}))
+    own = OwnPosterior(**_read_fields(arrays, "own", {"covariance": (size, size), "noise": (), "freedom": ()}))
     if own.noise < 0 or own.freedom <= 0:
         raise ValueError("its residual variance is negative or has no degrees of freedom")
     if "own.verdict" not in arrays:
         return own
-    rows, weight, flag, first, second = _checked(arrays, "own", {"verdict": (len(Verdict._fields),)})[
+    rows, weight, flag, first, second = _read_fields(arrays, "own", {"verdict": (len(Verdict._fields),)})[
         "verdict"
     ].tolist()
     return own._replace(verdict=Verdict(int(rows), weight, Flag(flag), int(first), int(second)))
@@ -184,13 +184,13 @@ def read_population(arrays: Mapping[str, Any], size: int, names: Sequence[str]) 
     if "population.effect_table" in arrays:  # since format 5
         shapes |= {"effect_table": (len(arrays["population.effect_table"]), len(EffectRow._fields)), "converged": ()}
     shapes |= {name: () for name in ("dispersion", "is_sandwich") if f"population.{name}" in arrays}
-    population = Population(**_checked(arrays, "population", shapes), names=tuple(names))
+    population = Population(**_read_fields(arrays, "population", shapes), names=tuple(names))
     if min(population.noise, population.dispersion) < 0 or not np.isin(population.flags, list(Flag)).all():
         raise ValueError("its population has a negative variance or an unknown flag")
     return population
 
 
-def _checked(arrays: Mapping[str, Any], prefix: str, shapes: Mapping[str, tuple[int, ...]]) -> dict[str, Any]:
+def _read_fields(arrays: Mapping[str, Any], prefix: str, shapes: Mapping[str, tuple[int, ...]]) -> dict[str, Any]:
     """Return the arrays with these shapes by their field names, and a number where the shape is empty."""
     fields = dict[str, Any]()
     for name, shape in shapes.items():

@@ -62,7 +62,7 @@ def entry_points(group: str) -> metadata.EntryPoints:
 
 
 @cache
-def _installed(kind: str) -> dict[str, metadata.EntryPoint]:
+def _discover(kind: str) -> dict[str, metadata.EntryPoint]:
     """Return the components of one kind that other packages add. Raises ConfigError if a name is taken."""
     by_name: dict[str, metadata.EntryPoint] = {}
     for point in entry_points(group=f"dmtl.{kind.removesuffix('s')}s".replace("-", "_")):
@@ -79,7 +79,7 @@ def names(kind: str) -> list[str]:
     """Return all names of one kind, built-in and third-party, in alphabetical order."""
     if kind not in BUILTIN:
         raise unknown("kind", kind, BUILTIN)
-    return sorted({*BUILTIN[kind], *_installed(kind)})
+    return sorted({*BUILTIN[kind], *_discover(kind)})
 
 
 def where(kind: str, name: str) -> str:
@@ -90,14 +90,14 @@ def where(kind: str, name: str) -> str:
         return BUILTIN[kind][name]
     if name not in names(kind):
         raise unknown(kind, name, names(kind))
-    return _installed(kind)[name].value
+    return _discover(kind)[name].value
 
 
 def named(kind: str, path: str) -> str:
     """Return the registered name of the component at an import path, or the path itself if it has none."""
     # 'auto' may mean another component in a later release, so a stored run has the component's own name.
     built_in = (name for name in sorted(BUILTIN[kind]) if BUILTIN[kind][name] == path and name != "auto")
-    return next(built_in, "") or next((name for name, point in _installed(kind).items() if point.value == path), path)
+    return next(built_in, "") or next((name for name, point in _discover(kind).items() if point.value == path), path)
 
 
 def find(kind: str, name: str) -> Any:

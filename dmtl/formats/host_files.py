@@ -229,7 +229,7 @@ def _head(name: str, size: int, when: int) -> bytes:
     """Return the header of a member; ``tarfile`` takes ten times as long, and most differ in the name alone."""
     text = name.encode()
     if len(text) > _NAME_BYTES:
-        return _made_head(name, size, when)
+        return _make_head(name, size, when)
     blank, checksum = _blank_head(size, when)
     return b"%b%b%06o%b" % (text, blank[len(text) : _CHECKSUM.start], checksum + sum(text), blank[_CHECKSUM.stop :])
 
@@ -237,11 +237,11 @@ def _head(name: str, size: int, when: int) -> bytes:
 @lru_cache(maxsize=64)
 def _blank_head(size: int, when: int) -> tuple[bytes, int]:
     """Return the header of a member without a name, and its checksum: the sum of its bytes."""
-    blank = _made_head("", size, when)
+    blank = _make_head("", size, when)
     return blank, int(blank[_CHECKSUM], 8)
 
 
-def _made_head(name: str, size: int, when: int) -> bytes:
+def _make_head(name: str, size: int, when: int) -> bytes:
     header = tarfile.TarInfo(name)
     header.size, header.mtime = size, when
     return header.tobuf(tarfile.GNU_FORMAT)

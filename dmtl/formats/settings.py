@@ -65,7 +65,7 @@ def completed(raw: Mapping[str, Any], number: int) -> dict[str, Any]:
     settings = map_specs(raw, _of_format_1) if number == 1 else dict(raw)
     for later in range(number + 1, FORMAT + 1):
         added = SETTINGS.get(later, {})
-        settings = map_specs({**added.get("config", {}), **settings}, partial(_completed, added))
+        settings = map_specs({**added.get("config", {}), **settings}, partial(_complete_spec, added))
     return settings
 
 
@@ -88,7 +88,7 @@ def _of_format_1(kind: str, spec: dict[str, Any]) -> dict[str, Any]:
     return spec
 
 
-def _completed(added: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]) -> dict[str, Any]:
+def _complete_spec(added: Mapping[str, Mapping[str, Any]], kind: str, spec: dict[str, Any]) -> dict[str, Any]:
     return spec | {key: value for key, value in added.get(f"{kind} {spec['name']}", {}).items() if key not in spec}
 
 

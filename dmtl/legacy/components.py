@@ -58,7 +58,7 @@ class _Former(NamedTuple):
     """returns the class from which such a component now inherits"""
 
 
-def _certified() -> type[Any]:
+def _import_certified() -> type[Any]:
     from dmtl.algorithms.wrappers.certified import Certified
 
     return Certified
@@ -90,7 +90,7 @@ _FORMER: Mapping[str, tuple[_Former, ...]] = {
         _Former({"over": 1, "bound": 1}, {"done": _to("over"), "optimality_gap": _to("bound")}),
         _Former({"tell": 2}, {"metrics": _to("tell")}),
         _Former({"shown": 2}, {"message_task": _to("shown")}),
-        _Former({"vouched": 1, "certificate": 3, "lacks": 1}, {"certified_model": _to("vouched")}, _certified),
+        _Former({"vouched": 1, "certificate": 3, "lacks": 1}, {"certified_model": _to("vouched")}, _import_certified),
         _Former({"charted": 1}, {"on_graph": _on_graph}, _graph_method),
         _Former({"gathered": 2}, {"with_tasks": _with_tasks}, _central_method),
     ),
@@ -122,7 +122,7 @@ def adopted_object(kind: str, component: Any) -> Any:
     if isinstance(component, _BASES[kind]):
         return component
     warn(f"{type(component).__name__} as an object without a base class", f"dmtl.core.types.{_BASES[kind].__name__}")
-    cls = _based(adopted_class(kind, type(component)), _BASES[kind])
+    cls = _add_base(adopted_class(kind, type(component)), _BASES[kind])
     twin: Any = object.__new__(cls)
     for name, member in inspect.getmembers_static(type(component), inspect.ismemberdescriptor):
         if hasattr(component, name):
@@ -133,7 +133,7 @@ def adopted_object(kind: str, component: Any) -> Any:
 
 
 @cache
-def _based(cls: type[Any], base: type[Any]) -> type[Any]:
+def _add_base(cls: type[Any], base: type[Any]) -> type[Any]:
     return cls if issubclass(cls, base) else _subclass(cls, [base], {})
 
 
@@ -155,11 +155,11 @@ def _adapter(kind: str, given_class: type[Any]) -> tuple[type[Any], list[tuple[s
         bases.append(_omniscient())
         warnings.append((f"{given_class.__name__}.informed without a base class", "a subclass of Omniscient"))
     if kind == "task" and not issubclass(given_class, TaskSettings):
-        members["build"] = _adopting(inspect.getattr_static(given_class, "build"))
+        members["build"] = _wrap_build(inspect.getattr_static(given_class, "build"))
     return _subclass(given_class, bases, members) if members else given_class, warnings
 
 
-def _adopting(build: Any) -> Callable[..., Any]:
+def _wrap_build(build: Any) -> Callable[..., Any]:
     def adopting(self: Any, data: Any) -> Any:
         return adopted_task(build.__get__(self, type(self))(data))
 

@@ -163,7 +163,7 @@ class HonestGraph:
 
     def outvoting(self) -> Finding | None:
         """Judge a rule that keeps the local vector where at most b neighbours differ from all others."""
-        return self._stuck(self.b + 1)
+        return self._find_stuck_sets(self.b + 1)
 
     def trimming(self) -> Finding:
         """Judge a rule that drops the b largest and the b smallest values of the neighbours and never the local one.
@@ -175,7 +175,7 @@ class HonestGraph:
         Byzantine ranks that send different messages to different ranks.
         """
         need, sum_ = self.b + 1 + self.lost, f"{'' if self.placed else '2'}b + 1"
-        if stuck := self._stuck(self.b + 1):
+        if stuck := self._find_stuck_sets(self.b + 1):
             return stuck
         word = "guaranteed" if self.robust.least >= need else "possible"
         relation = ">=" if word == "guaranteed" else "not known to reach" if self.robust.most >= need else "<"
@@ -235,7 +235,7 @@ class HonestGraph:
         """
         if not self.b:
             return self._plain()
-        if stuck := self._stuck(moves):
+        if stuck := self._find_stuck_sets(moves):
             return stuck
         if load < allowance:
             return Finding("guaranteed", f"{name} = {load:g} < {allowance:.3g}, the limit for mu_2 and these weights")
@@ -251,7 +251,7 @@ class HonestGraph:
             return Finding("guaranteed", "no rank is Byzantine, and the graph is connected")
         return Finding("possible", "no rank is Byzantine, but a weight is 0, or the graph may not be connected")
 
-    def _stuck(self, moves: int) -> Finding | None:
+    def _find_stuck_sets(self, moves: int) -> Finding | None:
         """Return a finding where two sets exist without a member that receives from ``moves`` outsiders."""
         most = self.robust.most
         if most >= moves:

@@ -65,7 +65,7 @@ class Topology:
 
     def __init__(self, graph: Graph, weights: Mixing | Matrix) -> None:
         self.given = graph
-        self.mixing = weights if isinstance(weights, Mixing) else _mixing(graph, weights)
+        self.mixing = weights if isinstance(weights, Mixing) else _make_mixing(graph, weights)
         self._outgoing = self.mixing.links.reversed()
 
     @cached_property
@@ -167,13 +167,13 @@ class Topology:
             rank=rank,
             sources=sources,
             targets=targets,
-            weights=_frozen(self.mixing.row(rank)),
-            out_weights=_frozen(self._shares(rank, targets)),
-            couplings=_frozen(couplings_of(self.given, [(source, rank) for source in sources])),
+            weights=_freeze(self.mixing.row(rank)),
+            out_weights=_freeze(self._shares(rank, targets)),
+            couplings=_freeze(couplings_of(self.given, [(source, rank) for source in sources])),
             seed=seed,
             stochastic=stochastic,
             colluders=colluders,
-            trust=_frozen(np.ones(len(sources))),
+            trust=_freeze(np.ones(len(sources))),
             round=0,
         )
 
@@ -194,7 +194,7 @@ def as_networkx(graph: Graph) -> nx.Graph | nx.DiGraph:
     return from_edges(graph.size, graph.pairs.tolist(), graph.directed) if isinstance(graph, Links) else graph
 
 
-def _mixing(graph: Graph, matrix: Matrix) -> Mixing:
+def _make_mixing(graph: Graph, matrix: Matrix) -> Mixing:
     """Return the weights in a matrix (n, n); raise ConfigError if they do not fit the graph."""
     links = links_of(graph)
     if matrix.shape != (links.size, links.size):
@@ -215,7 +215,7 @@ def _neighbours(links: Links, rank: int) -> tuple[int, ...]:
     return tuple(links.source[start:end].tolist())
 
 
-def _frozen(values: Any) -> Matrix:
+def _freeze(values: Any) -> Matrix:
     array = np.array(values, dtype=np.float64)
     array.setflags(write=False)
     return array

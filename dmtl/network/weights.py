@@ -90,7 +90,7 @@ class Links(NamedTuple):
 
     def reversed(self) -> Links:
         """Return the links in the other direction; the same if each goes both ways."""
-        return _ordered(self.source, self.target, self.size, True) if self.directed else self
+        return _order_links(self.source, self.target, self.size, True) if self.directed else self
 
 
 class Mixing(NamedTuple):
@@ -179,10 +179,10 @@ def linked(pairs: Ranks, n: int, directed: bool) -> Links:
     source, target = pairs[pairs[:, 0] != pairs[:, 1]].T
     if not directed:
         source, target = np.concatenate((source, target)), np.concatenate((target, source))
-    return _ordered(target, source, n, directed)
+    return _order_links(target, source, n, directed)
 
 
-def _ordered(target: Ranks, source: Ranks, n: int, directed: bool) -> Links:
+def _order_links(target: Ranks, source: Ranks, n: int, directed: bool) -> Links:
     """Return links by target and then by source, each once."""
     each = distinct(target * n + source)
     start = np.concatenate(([0], np.cumsum(np.bincount(each // n, minlength=n))))
@@ -234,7 +234,7 @@ def metropolis(links: Links) -> Vec:
     Doubly stochastic with positive self weights, computed from the two degrees of each link. Undirected graphs only.
     Reference: Xiao, Boyd and Lall, IPSN, 2005.
     """
-    degree = _undirected(links, "metropolis").degree
+    degree = _check_undirected(links, "metropolis").degree
     return 1.0 / (1.0 + np.maximum(degree[links.target], degree[links.source]))
 
 
@@ -256,7 +256,7 @@ def max_degree(links: Links) -> Vec:
     Doubly stochastic with positive self weights. Undirected graphs only.
     Reference: Xiao and Boyd, Systems & Control Letters, 2004.
     """
-    degree = _undirected(links, "max-degree").degree
+    degree = _check_undirected(links, "max-degree").degree
     return np.full(len(links.source), 1.0 / (1.0 + degree.max()))
 
 
@@ -271,7 +271,7 @@ def laplacian(links: Links) -> Vec:
     affected.
     Reference: Xiao and Boyd, Systems & Control Letters, 2004.
     """
-    n, degree = links.size, _undirected(links, "laplacian").degree
+    n, degree = links.size, _check_undirected(links, "laplacian").degree
     if not degree.any():
         return np.zeros(0)
     spectrum = Laplacian(n, links.pairs, np.ones(len(links.source) // 2))
@@ -288,7 +288,7 @@ def suited(name: str, graph: Graph) -> str:
     return "uniform" if directed else "metropolis"
 
 
-def _undirected(links: Links, name: str) -> Links:
+def _check_undirected(links: Links, name: str) -> Links:
     """Return the links of an undirected graph; raise ConfigError for a directed one."""
     if links.directed:
         raise ConfigError(f"the weights '{name}' need an undirected graph, got a directed one. Use 'uniform'.")

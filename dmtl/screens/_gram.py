@@ -46,7 +46,7 @@ def gram(rows: Mat, which: NDArray[np.intp] | None = None, plain: bool = False) 
     total, scratch = np.zeros((n, n), like=rows), np.empty((n, min(rows.shape[1], width)), like=rows)
     for start in range(0, rows.shape[1], width):
         tile = rows[:, start : start + width]
-        part = _widened(tile if which is None else tile[which], scratch, plain)
+        part = _widen(tile if which is None else tile[which], scratch, plain)
         total[0, 0] += part[0] @ part[0]
         for low in range(1, n, _BLOCK):
             high = min(low + _BLOCK, n)
@@ -56,7 +56,7 @@ def gram(rows: Mat, which: NDArray[np.intp] | None = None, plain: bool = False) 
     return symmetric
 
 
-def _widened(tile: Mat, scratch: NDArray[np.float64], plain: bool) -> NDArray[np.float64]:
+def _widen(tile: Mat, scratch: NDArray[np.float64], plain: bool) -> NDArray[np.float64]:
     """Return a tile in float64, minus its first row unless ``plain``."""
     if tile.dtype == np.float64 and plain:
         return tile.astype(np.float64, copy=False)

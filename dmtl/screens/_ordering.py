@@ -125,11 +125,11 @@ class Tally:
         """Count and return where a tile ``part`` (k, t) lies between ``low`` and ``high`` (t,), ends included."""
         kept, under = self._masks[0, :, : len(low)], self._masks[1, :, : len(low)]
         if low is high:
-            return self._counted(np.equal(part, low, out=kept))
+            return self._count_kept(np.equal(part, low, out=kept))
         np.greater_equal(part, low, out=kept)
         np.less_equal(part, high, out=under)
         np.logical_and(kept, under, out=kept)
-        return self._counted(kept)
+        return self._count_kept(kept)
 
     def around(self, part: Mat, centre: Vec, radius: Vec) -> None:
         """Count where a tile ``part`` (k, t) is no farther than ``radius`` (t,) from ``centre`` (t,)."""
@@ -137,9 +137,9 @@ class Tally:
         for values, mask in zip(part, kept, strict=True):
             np.abs(np.subtract(values, centre, out=away), out=away)
             np.less_equal(away, radius, out=mask)
-        self._counted(kept)
+        self._count_kept(kept)
 
-    def _counted(self, kept: NDArray[np.bool_]) -> NDArray[np.bool_]:
+    def _count_kept(self, kept: NDArray[np.bool_]) -> NDArray[np.bool_]:
         # Without an axis numpy counts ten times as fast, which long rows gain more from than short ones from one call.
         self._counts += [np.count_nonzero(row) for row in kept] if kept.shape[1] > _SHORT else kept.sum(axis=1)
         return kept

@@ -56,7 +56,7 @@ class Bulyan(Budgeted):
         m = len(rows)
         f = self.feasible(m - 1)
         distances = squares(rows)
-        chosen = _chosen(rows, distances, f)
+        chosen = _choose_rows(rows, distances, f)
         value, kept = _middle(rows, chosen, m - 4 * f)
         trust, elected = np.zeros(m), np.zeros(m, dtype=np.bool_)
         trust[chosen], elected[chosen] = kept, True
@@ -66,7 +66,7 @@ class Bulyan(Budgeted):
         return Mixed(value, shared, (), np.where(shared < 1, status, Status.KEPT).astype(np.int8))
 
 
-def _chosen(rows: Mat, distances: NDArray[np.float64], f: int) -> list[int]:
+def _choose_rows(rows: Mat, distances: NDArray[np.float64], f: int) -> list[int]:
     """Return the m - 2f rows that Krum chooses one after the other."""
     left, chosen = list(range(len(rows))), []
     for _ in range(len(rows) - 2 * f):

@@ -92,7 +92,7 @@ def ordered(rows: Mat, plan: Program, count: int) -> tuple[Vec, NDArray[np.float
     sum the mean is that of the first two. None: the local vector has a NaN, which these loops would hide.
     """
     value, counts = np.empty(rows.shape[1], rows.dtype), np.zeros(len(rows))
-    _ordering(len(rows), plan)(counts, value, rows.dtype.type(count), *map(_read_only, rows))
+    _compile_ordering(len(rows), plan)(counts, value, rows.dtype.type(count), *map(_read_only, rows))
     return None if counts[0] else (value, counts[1:] / rows.shape[1])
 
 
@@ -121,7 +121,7 @@ def _read_only(row: Vec) -> Vec:
 
 
 @cache
-def _ordering(m: int, plan: Program) -> Callable[..., None]:
+def _compile_ordering(m: int, plan: Program) -> Callable[..., None]:
     low, high, *summed = plan.results
     body = ["s0 = int32(s0 + (v0 != v0))"]
     body += [f"v{to} = " + _OPERATIONS.get(made, "v{0} + v{1}").format(a, b) for made, a, b, to in plan.steps]

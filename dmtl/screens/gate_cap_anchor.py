@@ -165,11 +165,11 @@ class GateCapAnchor(Screen):
         block = task.shared
         part, here = rows[:, block], places(memory.sources, view)
         with np.errstate(all="ignore"):  # a malicious vector may overflow
-            memory = self._learnt(rows[0], memory, task, view)
+            memory = self._learn(rows[0], memory, task, view)
             radius = self._radius(memory, block)
             distance = distances(part)
             near = distance <= _REACH * radius
-            memory = _recorded(memory, here, self._gains(rows, near, radius, memory, task, block), self.nu)
+            memory = _record_gains(memory, here, self._gains(rows, near, radius, memory, task, block), self.nu)
             pull = self._pulls(rows, near, radius, memory, here, task, block)
         share = clip_shares(distance, radius)
         mixed = clipped_average(part, np.concatenate(([1 - pull.sum()], pull)), share)
@@ -180,7 +180,7 @@ class GateCapAnchor(Screen):
         status = np.where(used, far, np.where(near, Status.USELESS, Status.FAR))
         return Mixed(value, np.where(used, share, 0.0), memory, status.astype(np.int8))
 
-    def _learnt(self, x: Vec, memory: Memory, task: Task, view: View) -> Memory:
+    def _learn(self, x: Vec, memory: Memory, task: Task, view: View) -> Memory:
         """Return the memory after a round of learning without cooperation, which starts at ``x`` in the first round."""
         anchor, halves = memory.anchor, memory.halves
         if not memory.rounds:
@@ -239,7 +239,7 @@ def _on_half(task: Task, which: int) -> Judge:
     return lambda models: halved.half_losses(models, which)
 
 
-def _recorded(memory: Memory, here: NDArray[np.int64], gain: Row | None, nu: float) -> Memory:
+def _record_gains(memory: Memory, here: NDArray[np.int64], gain: Row | None, nu: float) -> Memory:
     """Return the memory with this round's gains of the neighbours at the places ``here``."""
     if gain is None:
         return memory

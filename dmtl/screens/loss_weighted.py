@@ -94,7 +94,7 @@ class LossWeighted(Screen):
     def __call__(self, rows: Mat, weights: Vec, memory: Memory, task: Task, view: View) -> Mixed:
         loss = losses(rows, task, view, self.held_out)
         here = np.concatenate(([0], 1 + places(memory.sources, view)))
-        memory = self._accumulated(memory, here, loss)
+        memory = self._accumulate(memory, here, loss)
         phi = memory.phi[here]
         kept = (phi[1:] <= phi[0]) & (loss[1:] <= self.worst * loss[0]) & np.isfinite(loss[0])
         trust, factors = kept.astype(np.float64), self._weights(phi, kept)
@@ -105,7 +105,7 @@ class LossWeighted(Screen):
             codes(trust, Status.USELESS),
         )
 
-    def _accumulated(self, memory: Memory, here: NDArray[np.int64], loss: NDArray[np.float64]) -> Memory:
+    def _accumulate(self, memory: Memory, here: NDArray[np.int64], loss: NDArray[np.float64]) -> Memory:
         """Return the memory with this round's losses of the rows at the places ``here``."""
         if not np.isfinite(loss[0]):  # no neighbour is used then, and there is no loss to compare with
             return memory

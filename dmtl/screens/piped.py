@@ -114,7 +114,7 @@ class Piped(Screen):
                 merged = np.bincount(into, weights[1:], len(rows) - 1)
                 weights, origin = np.concatenate((weights[:1], merged.astype(weights.dtype))), into[origin]
             else:
-                gone |= (_replaced(before, rows) if same is None else _local(rows) & ~same)[origin]
+                gone |= (_find_replaced(before, rows) if same is None else _local(rows) & ~same)[origin]
         own = overwritable(rows) if self.screen.by_coordinate else None
         mixed = (
             self.screen(rows, weights, memory, task, view) if own is None else self._in_place(own, weights, task, view)
@@ -139,7 +139,7 @@ def _local(rows: Mat) -> Mask:
     return np.array([all(np.array_equal(row[tile], rows[0, tile]) for tile in cuts) for row in rows[1:]], np.bool_)
 
 
-def _replaced(received: Mat, mapped: Mat) -> Mask:
+def _find_replaced(received: Mat, mapped: Mat) -> Mask:
     """Return the neighbours (k,) whose row is now the local vector and was not before."""
     local = mapped[0]
     gone: Mask = mapped[1:, 0] == local[0]  # one column rules out almost all of the others

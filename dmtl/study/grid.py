@@ -48,8 +48,8 @@ def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[
         raise ConfigError(
             f"study {path!r} has no table 'over' of lists. Write [over] and algorithm = ['local', 'mocha']."
         )
-    known = {_named(key): value for key, value in file.items()} | dict(fixed)
-    chosen = {_named(key): [str(value) for value in values] for key, values in varied.items()} | dict(over)
+    known = {_name_setting(key): value for key, value in file.items()} | dict(fixed)
+    chosen = {_name_setting(key): [str(value) for value in values] for key, values in varied.items()} | dict(over)
     if not chosen:
         raise ConfigError("the study compares nothing. Write --over algorithm=local,laplacian.")
     if wrong := next((key for key in _REFUSED if key in known or key in chosen), ""):
@@ -70,7 +70,7 @@ def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[s
         key, equals, values = text.partition("=")
         if not (equals and values):
             raise ConfigError(f"{option} {text!r} has no values. Write {option} algorithm=local,laplacian.")
-        parts = by_key.setdefault(_named(key.strip()), [])
+        parts = by_key.setdefault(_name_setting(key.strip()), [])
         for part in values.split(","):
             head, assigned, _ = part.partition("=")
             if parts and assigned and ":" not in head:
@@ -87,7 +87,7 @@ def combinations(study: Study) -> Iterator[dict[str, Any]]:
             yield {**dict(zip(study.over, values, strict=True)), "seed": seed}
 
 
-def _named(option: str) -> str:
+def _name_setting(option: str) -> str:
     """Return the name of an option's setting."""
     name = option.replace("-", "_")
     return _OPTIONS.get(name, name)

@@ -59,7 +59,7 @@ SETS: Mapping[str, Source] = MappingProxyType(
 def related(name: str, seed: int, folder: str = "") -> list[Dataset]:
     """Return the tasks of a set on their common scale; the seed chooses tasks and rows."""
     source, rng = SETS[name], np.random.default_rng([seed, list(SETS).index(name)])
-    x, y, task = _drawn(name, rng) if name in ("subspace", "groups") else rows_of(name, folder)
+    x, y, task = _draw_rows(name, rng) if name in ("subspace", "groups") else rows_of(name, folder)
     numbers, counts = np.unique(task, return_counts=True)
     datasets = []
     for number in rng.permutation(numbers[counts >= source.least])[:TASKS]:
@@ -95,7 +95,7 @@ def rows_of(name: str, folder: str) -> tuple[Mat, Vec, NDArray[Any]]:
     return np.where(np.isnan(x), np.nanmedian(x, axis=0), x), y, task
 
 
-def _drawn(name: str, rng: np.random.Generator) -> tuple[Mat, Vec, NDArray[Any]]:
+def _draw_rows(name: str, rng: np.random.Generator) -> tuple[Mat, Vec, NDArray[Any]]:
     """Return rows of tasks whose weights are in a subspace of three directions, or near one of three vectors."""
     three = rng.normal(size=(3, _DRAWN)) / np.sqrt(5)
     if name == "subspace":

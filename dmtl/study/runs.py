@@ -162,11 +162,11 @@ def _after(lines: Sequence[str], start: str) -> list[str]:
 def estimate(todo: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> tuple[float, int]:
     """Return the seconds that all runs will take, and the bytes of each worker, from a few of them."""
     few = dict(list(todo.items())[:: max(1, len(todo) // (3 * jobs))])
-    costs = [done.rows[0] for done in _computed(few, jobs, partial(_measured, run))]
+    costs = [done.rows[0] for done in _compute(few, jobs, partial(_measure, run))]
     return sum(each["seconds"] for each in costs) / len(costs) * len(todo) / jobs, max(each["peak"] for each in costs)
 
 
-def _measured(run: Run, key: str, raw: Mapping[str, Any]) -> Done:
+def _measure(run: Run, key: str, raw: Mapping[str, Any]) -> Done:
     """Return the seconds of a run and the most bytes that its process has taken."""
     began = perf_counter()
     run(key, raw)
@@ -199,14 +199,14 @@ def compute(
     with file:
         if cut:
             file.write("\n")
-        for done in _computed(todo, jobs, run):
+        for done in _compute(todo, jobs, run):
             with writing(folder):
                 file.write(json.dumps(done._asdict()) + "\n")
                 file.flush()
             yield done
 
 
-def _computed(todo: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> Iterator[Done]:
+def _compute(todo: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> Iterator[Done]:
     if jobs == 1:
         yield from map(run, todo, todo.values())
         return

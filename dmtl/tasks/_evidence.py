@@ -120,7 +120,7 @@ def _prior(ratios: Any) -> Any:
     return np.log(ratios) - 2 * np.log1p(ratios)
 
 
-def _expected(ratios: Vec, posterior: Vec) -> float:
+def _average_ratios(ratios: Vec, posterior: Vec) -> float:
     """Return the geometric mean of ``ratios`` under a ``posterior``, which is known by its logarithm."""
     shares = np.exp(posterior - posterior.max())
     return float(np.exp(shares @ np.log(ratios) / shares.sum()))
@@ -149,7 +149,7 @@ def for_numbers(train: Part, bias: bool) -> tuple[float, Vec]:
         rest = max(1 - float(along @ along) / total, 0.0) if len(values) < rows - bias else 0.0
         misfit = rest + (along**2 / total / stretch).sum(axis=1)
         posterior = posterior - np.log(stretch).sum(axis=1) / 2 - (rows - bias) / 2 * np.log(misfit)
-    ridge = spread / _expected(ratios, posterior)
+    ridge = spread / _average_ratios(ratios, posterior)
     shrunk = along / (values + ridge)
     w = vectors @ (np.sqrt(values) * shrunk) if columns <= rows else features.transposed(roots * (vectors @ shrunk))
     return ridge / rows, np.append(w, level - features.mean @ w) if bias else w
@@ -216,7 +216,7 @@ class ClassTask(LinearTask, Smooth, Likelihood):
             posterior.append(float(_prior(ratio) - rows * task.loss(w) - volume / 2))
             if posterior[-1] < max(posterior) - _HOPELESS:
                 break
-        ratio = _expected(ratios[: len(posterior)], np.array(posterior))
+        ratio = _average_ratios(ratios[: len(posterior)], np.array(posterior))
         task, near = ridged(exact, ratio), models[1 + int(np.argmin(np.abs(np.log(ratios) - log(ratio))))]
         w = proximal_point(task, task._solver(0.0), near, 0.0)
         return replace(ridged(self, ratio), solution=w.astype(self.parts.train.x.dtype))

@@ -74,7 +74,7 @@ class Criterion:
             raise ConfigError(f"loss {self.name} fails: {type(error).__name__}: {error}.") from error
         if tuple(getattr(value, "shape", (0,))) != () or not value.requires_grad:
             raise ConfigError(
-                f"loss {self.name} makes {_shown(value)} of {len(y)} rows, and a loss is one number with a gradient. "
+                f"loss {self.name} makes {_show(value)} of {len(y)} rows, and a loss is one number with a gradient. "
                 f"Return its mean over rows, a torch tensor without axes."
             )
 
@@ -128,7 +128,7 @@ class TorchModel:
             known = set(inspect.signature(self.made).parameters)
         except ValueError:  # made in C
             known = set()
-        with self._drawing(seed):
+        with self._draw_from(seed):
             try:
                 module = self.made(**{name: size for name, size in self.sizes.items() if name in known})
             except Exception as error:  # the user's code may raise anything
@@ -181,7 +181,7 @@ class TorchModel:
         before = {name: each.clone() for name, each in self.module.named_buffers()}
         self.module.train()
         try:
-            with self._drawing(0), self._exact():
+            with self._draw_from(0), self._exact():
                 outputs = self._forward(x)
         except Exception as error:  # the user's code may raise anything
             raise ConfigError(
@@ -244,7 +244,7 @@ class TorchModel:
         """Take other statistics at the next evaluation."""
         self._measured = None
 
-    def _training(self, draws: bool) -> None:
+    def _set_training(self, draws: bool) -> None:
         """Prepare for a gradient: norms always use the batch, and dropout ``draws`` or not."""
         self.module.train(draws)
         for norm in self.norms:
@@ -263,8 +263,8 @@ class TorchModel:
         """Return the loss of some rows at ``w``, with dropout drawn from ``seed``."""
         torch = _torch()
         self._load(w)
-        self._training(True)
-        with torch.no_grad(), self._drawing(seed), self._exact(), self._mixed():
+        self._set_training(True)
+        with torch.no_grad(), self._draw_from(seed), self._exact(), self._autocast():
             return float(loss.mean(self._forward(x), y))
 
     def gradient(
@@ -277,11 +277,11 @@ class TorchModel:
         """
         torch = _torch()
         self._load(w)
-        self._training(seed is not None)
+        self._set_training(seed is not None)
         total = self.flat * l2
         for each, part in zip(self.trainable.values(), self._views(total), strict=True):
             each.grad = part
-        with self._drawing(seed), self._exact(), self._mixed():
+        with self._draw_from(seed), self._exact(), self._autocast():
             outputs = self._forward(x)
             if weights is None:
                 value = loss.mean(outputs, y)
@@ -305,7 +305,7 @@ class TorchModel:
             self.flat.copy_(_torch().from_numpy(np.array(w, np.float32)))
 
     @contextmanager
-    def _drawing(self, seed: int | None) -> Iterator[None]:
+    def _draw_from(self, seed: int | None) -> Iterator[None]:
         """Let PyTorch draw from ``seed`` inside, and restore its random state afterwards."""
         torch = _torch()
         if seed is None:
@@ -317,7 +317,7 @@ class TorchModel:
             (torch.default_generator if on_processor else torch).manual_seed(seed)
             yield
 
-    def _mixed(self) -> Any:
+    def _autocast(self) -> Any:
         """Compute in bfloat16 inside, if that is wanted."""
         torch = _torch()
         return torch.autocast(self.device.partition(":")[0], torch.bfloat16, enabled=self.half)
@@ -363,6 +363,6 @@ def _refuse(place: str, module: Any, trainable: Mapping[str, Any]) -> None:
         )
 
 
-def _shown(value: Any) -> str:
+def _show(value: Any) -> str:
     shape = getattr(value, "shape", None)
     return f"a {type(value).__name__}" if shape is None else f"a tensor of shape {tuple(shape)}"

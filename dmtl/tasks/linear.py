@@ -98,14 +98,14 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
     def reweighted_grad(self, w: Vec, weigh: Callable[[Vec], Vec], rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, each row's part times ``weigh(losses)`` (m,)."""
         part = draw(self.parts.train, self.settings.batch, rng)
-        return self._weighted(part, w, weigh(self._row_losses(part, w)))
+        return self._weigh_gradient(part, w, weigh(self._row_losses(part, w)))
 
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, each row's part times its ``weights`` (m,)."""
         rows = batch_rows(self.training_rows, self.settings.batch, rng)
-        return self._weighted(select_rows(self.parts.train, rows), w, weights[rows])
+        return self._weigh_gradient(select_rows(self.parts.train, rows), w, weights[rows])
 
-    def _weighted(self, part: Part, w: Vec, weights: Vec) -> Vec:
+    def _weigh_gradient(self, part: Part, w: Vec, weights: Vec) -> Vec:
         slopes = self._slopes(part, w).reshape(len(weights), -1)
         return (part.x.T @ (slopes * weights[:, None])).ravel() / len(weights) + self._l2 * w
 

@@ -129,7 +129,7 @@ class MLPTask(NetworkTask):
         """Return the metrics of the mean of the predictions by ``models`` (m, d), with ``shares`` (m,)."""
         mean, y = self._mean_prediction(self.parts.train, models, shares), self.parts.train.y
         loss = class_metrics(mean, y)["loss"] if self.classes else float(np.mean((mean - y) ** 2)) / 2
-        return report(self.parts, loss, lambda part: self._blended(part, models, shares))
+        return report(self.parts, loss, lambda part: self._evaluate_blend(part, models, shares))
 
     def _matrices(self, w: Vec) -> list[Mat]:
         return [w[layer.where].reshape(layer.shape) for layer in self.layers.values()]
@@ -171,14 +171,14 @@ class MLPTask(NetworkTask):
         return predicted if self.classes else predicted[:, 0]
 
     def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
-        return self._blended(part, w[None], np.ones(1))
+        return self._evaluate_blend(part, w[None], np.ones(1))
 
     def _mean_prediction(self, part: Part, models: Mat, shares: Vec) -> Mat:
         """Return (rows, outputs) the mean of the models' probabilities or numbers."""
         scores = [self._forward(part.x, w).scores for w in models]
         return weighted_sum(shares, [probabilities(z) for z in scores] if self.classes else scores)
 
-    def _blended(self, part: Part, models: Mat, shares: Vec) -> Mapping[str, float]:
+    def _evaluate_blend(self, part: Part, models: Mat, shares: Vec) -> Mapping[str, float]:
         """Return the metrics of the mean prediction on some rows."""
         mean, y = self._mean_prediction(part, models, shares), part.y
         if self.classes:

@@ -87,14 +87,14 @@ class Keep:
 @pytest.fixture
 def installed(monkeypatch):
     """``installed(name)`` adds ``Keep`` as another package would."""
-    registry._installed.cache_clear()
+    registry._discover.cache_clear()
 
     def install(name):
         points = {"dmtl.screens": (EntryPoint(name, f"{__name__}:Keep", "dmtl.screens"),)}
         monkeypatch.setattr(registry, "entry_points", lambda group: points.get(group, ()))
 
     yield install
-    registry._installed.cache_clear()
+    registry._discover.cache_clear()
 
 
 def test_an_installed_package_adds_a_screen(installed):
@@ -120,6 +120,6 @@ def test_each_kind_has_a_group_of_entry_points(monkeypatch):
     groups = []
     monkeypatch.setattr(registry, "entry_points", lambda group: groups.append(group) or ())
     for kind in kinds():
-        assert registry._installed.__wrapped__(kind) == {}
+        assert registry._discover.__wrapped__(kind) == {}
     assert {"dmtl.features", "dmtl.weights", "dmtl.screens", "dmtl.pre_screens", "dmtl.algorithms"} <= set(groups)
     assert len(set(groups)) == len(kinds())

@@ -78,7 +78,7 @@ class CrossStitch(Algorithm[State]):
         rest = others.sum()
         shares = np.append(self.own, (1 - self.own) * others / rest) if rest > 0 else np.append(1.0, 0 * others)
         with np.errstate(divide="ignore"):  # a share of 0 stays 0
-            logits = np.tile(np.log(shares), (len(_places(task)), 1))
+            logits = np.tile(np.log(shares), (len(_list_slices(task)), 1))
         return State(x0, x0 - self._mu(task, view, 0) * task.grad(x0, view.batch()), logits)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -89,7 +89,7 @@ class CrossStitch(Algorithm[State]):
         """Mix, take a gradient step, and update the weights by the same gradient."""
         trust = np.append(1.0, np.where(inbox.valid, mix.trust(), 0))
         used = np.flatnonzero(trust)
-        u, slices = inbox.rows[0][used], _places(task)
+        u, slices = inbox.rows[0][used], _list_slices(task)
         weights = softmax(state.logits[:, used]) * trust[used]
         weights /= weights.sum(axis=1, keepdims=True)
         x = np.concatenate([share @ u[:, layer] for share, layer in zip(weights, slices, strict=True)])
@@ -109,7 +109,7 @@ class CrossStitch(Algorithm[State]):
         return step_size(self.step_size, view.round + round_offset, task)
 
 
-def _places(task: Task) -> list[slice]:
+def _list_slices(task: Task) -> list[slice]:
     """Return the parameters of each layer."""
     return [layer.where for layer in task.layers.values()] or [slice(0, task.dim)]
 

@@ -88,7 +88,7 @@ class LaplacianDiffusion(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` and adapt once."""
-        return self._adapted(x0, task, view, 0)
+        return self._adapt(x0, task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send L^hop psi."""
@@ -102,9 +102,9 @@ class LaplacianDiffusion(Algorithm[State]):
         if state.hop + 1 < len(weights):
             return state._replace(term=term, total=total, hop=state.hop + 1)
         x = state.psi - self._rate(task, view, 0) * self.strength * total
-        return self._adapted(x, task, view, 1)
+        return self._adapt(x, task, view, 1)
 
-    def _adapted(self, x: Vec, task: Task, view: View, round_offset: int) -> State:
+    def _adapt(self, x: Vec, task: Task, view: View, round_offset: int) -> State:
         psi = x - self._rate(task, view, round_offset) * task.grad(x, view.batch(round_offset))
         return State(x, psi, psi, np.zeros_like(x), 0)
 

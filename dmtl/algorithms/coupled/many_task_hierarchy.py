@@ -96,8 +96,8 @@ class ManyTaskHierarchy(Algorithm[State]):
 
     def _earlier(self, view: View) -> Mask:
         """Return which neighbours precede this rank, (k,)."""
-        position = _place(str(self.order), view.rank)
-        return np.array([_place(str(self.order), source) < position for source in view.sources], np.bool_)
+        position = _find_position(str(self.order), view.rank)
+        return np.array([_find_position(str(self.order), source) < position for source in view.sources], np.bool_)
 
 
 def _equal_weights(received: Mask, x: Vec) -> Vec:
@@ -107,7 +107,7 @@ def _equal_weights(received: Mask, x: Vec) -> Vec:
 
 
 @cache
-def _place(order: str, rank: int) -> tuple[int, int]:
+def _find_position(order: str, rank: int) -> tuple[int, int]:
     """Return a sort key for a rank: ranks named in ``order`` come first, then all others by number."""
     named = [int(part) for part in order.split("-")] if order else []
     return (0, named.index(rank)) if rank in named else (1, rank)

@@ -145,10 +145,10 @@ class OnGraph(Algorithm[State]):
         valid, messages = inbox.valid, inbox.messages[:, 0]
         models, layers = messages[:, : task.dim], _list_layers(task)
         weights = (view.weights[1:] * view.couplings)[valid]
-        moved = self._moved(state, models[valid], weights, layers, task, view)
-        state = self._averaged(state, messages[:, task.dim :], valid)
+        moved = self._move(state, models[valid], weights, layers, task, view)
+        state = self._average_chunk(state, messages[:, task.dim :], valid)
         if state.age >= max(self.settings.period, self._chunk_count * len(self.info.roots)):
-            state = self._learnt(state, layers)
+            state = self._learn_metrics(state, layers)
             local = self._moments(state, models[valid], weights, layers)
             moments = np.zeros_like(state.moments)
             moments[: len(local)] = local
@@ -164,7 +164,7 @@ class OnGraph(Algorithm[State]):
         sizes = (max(layer.rows, layer.columns) for layer in _list_layers(task))
         return -(-sum(size * (size + 1) // 2 for size in sizes) // self._chunk_count)
 
-    def _moved(self, state: State, models: Mat, weights: Vec, layers: list[MatrixLayer], task: Task, view: View) -> Vec:
+    def _move(self, state: State, models: Mat, weights: Vec, layers: list[MatrixLayer], task: Task, view: View) -> Vec:
         """Return the model after a gradient step."""
         x, delta, strength = state.x, self.settings.delta, self.settings.strength
         difference = weights.sum() * x - weights @ models + x.dtype.type(delta) * x
@@ -175,7 +175,7 @@ class OnGraph(Algorithm[State]):
         moved: Vec = x - x.dtype.type(mu) * (task.grad(x, view.batch()) + x.dtype.type(strength) * pull)
         return moved
 
-    def _averaged(self, state: State, chunks: Mat, valid: np.ndarray) -> State:
+    def _average_chunk(self, state: State, chunks: Mat, valid: np.ndarray) -> State:
         """Take one round of the current average; once complete, keep it and start the next chunk."""
         rounds, size = len(self.info.roots), len(state.mean)
         number, done = divmod(state.age, rounds) if rounds else (self._chunk_count, 0)
@@ -201,7 +201,7 @@ class OnGraph(Algorithm[State]):
             triangles.append(total[np.triu_indices(len(total))])
         return np.concatenate(triangles)
 
-    def _learnt(self, state: State, layers: list[MatrixLayer]) -> State:
+    def _learn_metrics(self, state: State, layers: list[MatrixLayer]) -> State:
         """Update S1 or S2 of all layers from the average of all ranks' moments."""
         if state.turns < 0:
             return state._replace(turns=0)

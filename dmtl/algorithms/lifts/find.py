@@ -19,21 +19,21 @@ from dmtl.core.errors import ConfigError
 __all__ = ["check_lift", "lift_of"]
 
 
-def _composed(penalty: Parted, ranks: int) -> Lift:
+def _compose(penalty: Parted, ranks: int) -> Lift:
     shared, private = penalty.parts
     return Composed(lift_of(shared, ranks), private)
 
 
 _LIFTS: dict[type, tuple[str, Callable[[Any, int], Lift]]] = {
     Clustered: ("clustered", lambda g, ranks: Fraction(g.cost, g.eta, 1 + g.eta, float(g.k))),
-    Dirty: ("dirty", _composed),
+    Dirty: ("dirty", _compose),
     Peaks: ("l1inf", lambda g, ranks: RowPeaks(g.strength, ranks)),
     Rows: ("l21", lambda g, ranks: RowNorms(g.strength, ranks)),
     Mean: ("mean", lambda g, ranks: NearMean(g.strength)),
     Relationship: ("mtrl", lambda g, ranks: Fraction(g.strength / 2, ridge=g.ridge)),
     LowRank: ("nuclear", lambda g, ranks: Trace(g.strength, ranks)),
-    Robust: ("robust", _composed),
-    RobustFeatures: ("robust-features", _composed),
+    Robust: ("robust", _compose),
+    RobustFeatures: ("robust-features", _compose),
     SquaredNuclear: ("squared-nuclear", lambda g, ranks: Fraction(g.strength / 2)),
 }
 """The name and the lift of each penalty that has one, from its settings and the number of ranks"""

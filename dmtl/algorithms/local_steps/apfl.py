@@ -76,7 +76,7 @@ class APFL(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start both models at ``x0``, and train once."""
-        return self._trained(x0, x0, self.share, task, view, 0)
+        return self._train(x0, x0, self.share, task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the shared model."""
@@ -88,9 +88,9 @@ class APFL(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the shared models, then train both and the share for the next round."""
-        return self._trained(state.v, mix(), state.alpha, task, view, 1)
+        return self._train(state.v, mix(), state.alpha, task, view, 1)
 
-    def _trained(self, v: Vec, w: Vec, alpha: float, task: Task, view: View, round_offset: int) -> State:
+    def _train(self, v: Vec, w: Vec, alpha: float, task: Task, view: View, round_offset: int) -> State:
         rng = view.batch(round_offset)
         now = view.round + round_offset
         count = steps_of(task, view, self.epochs, self.steps)

@@ -73,7 +73,7 @@ class Ditto(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start both models at ``x0``, and train once."""
-        return self._trained(x0, x0, task, view, 0)
+        return self._train(x0, x0, task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the shared model."""
@@ -81,9 +81,9 @@ class Ditto(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the shared models, then train both for the next round."""
-        return self._trained(state.x, mix(), task, view, 1)
+        return self._train(state.x, mix(), task, view, 1)
 
-    def _trained(self, v: Vec, w: Vec, task: Task, view: View, round_offset: int) -> State:
+    def _train(self, v: Vec, w: Vec, task: Task, view: View, round_offset: int) -> State:
         rng = view.batch(round_offset)
         now = view.round + round_offset
         count = steps_of(task, view, self.epochs, self.steps)

@@ -72,7 +72,7 @@ class DPFL(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with all neighbours as partners, and train once."""
-        return self._trained(x0, np.ones(len(view.sources), np.bool_), task, view, 0)
+        return self._train(x0, np.ones(len(view.sources), np.bool_), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the trained model."""
@@ -90,9 +90,9 @@ class DPFL(Algorithm[State]):
         there = partners & inbox.valid
         weights = np.append(True, there) / (1 + there.sum())
         mix.use(inbox.messages, there, weights.astype(view.weights.dtype))
-        return self._trained(mix(), partners, task, view, 1)
+        return self._train(mix(), partners, task, view, 1)
 
-    def _trained(self, x: Vec, partners: Mask, task: Task, view: View, round_offset: int) -> State:
+    def _train(self, x: Vec, partners: Mask, task: Task, view: View, round_offset: int) -> State:
         return State(x, Training(self.step_size, self.epochs, self.steps).after(x, task, view, round_offset), partners)
 
 

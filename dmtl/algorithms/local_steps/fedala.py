@@ -71,7 +71,7 @@ class FedALA(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with weights of 1, and train once."""
-        return self._trained(x0, x0, np.ones_like(x0), task, view, 0)
+        return self._train(x0, x0, np.ones_like(x0), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the trained model."""
@@ -93,9 +93,9 @@ class FedALA(Algorithm[State]):
             x[learned] = np.clip(x - mu * gradient(x, rng), low, high)[learned]
         difference = mean - local
         weights = np.divide(x - local, difference, out=state.weights.copy(), where=difference != 0)
-        return self._trained(x, mean, weights, task, view, 1)
+        return self._train(x, mean, weights, task, view, 1)
 
-    def _trained(self, x: Vec, mean: Vec, weights: Vec, task: Task, view: View, round_offset: int) -> State:
+    def _train(self, x: Vec, mean: Vec, weights: Vec, task: Task, view: View, round_offset: int) -> State:
         mu = shorter(step_size(self.step_size, view.round + round_offset, task), self.strength)
         count = steps_of(task, view, self.epochs, self.steps)
         return State(x, descent(near(task, mean, self.strength), x, view.batch(round_offset), mu, count), weights)

@@ -108,19 +108,19 @@ class Nesterov(Outer[Velocity]):
         before = memory.common if len(memory.common) else inner.start
         squares = memory.squares
         if self.parts == 1:
-            x, v = self._moved(before, memory.v, mean[0])
+            x, v = self._move(before, memory.v, mean[0])
             squares = np.maximum(mean[1], LEAST * inner.squares) if self.adapts else squares
             drift = self.corrected * (memory.drift + inner.end - mean[0]) if self.corrected else memory.drift
             return x, Velocity(v, squares, x if len(memory.common) else memory.common, drift)
         here = self._part(inner)
         means = [vector[: here.stop - here.start] for vector in mean]
-        moved, v = self._moved(before[here], memory.v[here], means[0])
+        moved, v = self._move(before[here], memory.v[here], means[0])
         if self.adapts:
-            squares = _replaced(inner.squares, here, np.maximum(means[1], LEAST * inner.squares[here]))
-        after = Velocity(_replaced(memory.v, here, v), squares, _replaced(before, here, moved), memory.drift)
-        return _replaced(inner.end, here, moved), after
+            squares = _replace_part(inner.squares, here, np.maximum(means[1], LEAST * inner.squares[here]))
+        after = Velocity(_replace_part(memory.v, here, v), squares, _replace_part(before, here, moved), memory.drift)
+        return _replace_part(inner.end, here, moved), after
 
-    def _moved(self, x: Vec, v: Vec, mean: Vec) -> tuple[Vec, Vec]:
+    def _move(self, x: Vec, v: Vec, mean: Vec) -> tuple[Vec, Vec]:
         """Return the parameters and the momentum after a step from ``x`` towards ``mean``."""
         moved = towards(x, mean, self.outer_step)
         if self.momentum:
@@ -134,7 +134,7 @@ class Nesterov(Outer[Velocity]):
         # Of x the inner steps leave the share q. Of c one step leaves all, and many steps leave less.
         shares = [(q, left) for q in np.linspace(0.01, 1, 12) for left in (1, np.mean(q ** np.linspace(0, 1, 50)))]
         psi, w = np.array([q * x - left * c for q, left in shares]), modes[:, None, None]
-        rows = (*self._moved(x, v, w * psi), self.corrected * (c + psi - w * psi))
+        rows = (*self._move(x, v, w * psi), self.corrected * (c + psi - w * psi))
         growth: Vec = np.abs(np.linalg.eigvals(np.stack(np.broadcast_arrays(*rows), axis=-2))).max(axis=(1, 2))
         return growth
 
@@ -144,7 +144,7 @@ class Nesterov(Outer[Velocity]):
         return slice(part * dim // self.parts, (part + 1) * dim // self.parts)
 
 
-def _replaced(vector: Vec, here: slice, part: Vec) -> Vec:
+def _replace_part(vector: Vec, here: slice, part: Vec) -> Vec:
     """Return a copy of the vector with another part."""
     result = vector.copy()
     result[here] = part

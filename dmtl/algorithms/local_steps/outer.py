@@ -173,7 +173,7 @@ class InnerOuter(Algorithm[State]):
         moments = Moments(np.zeros(size, x0.dtype), np.zeros(size, x0.dtype), 0)
         if outer.opens:
             return State(x0, Inner(x0, x0, np.zeros_like(x0), steps.number, view.round), memory, moments)
-        inner, moments = self._trained(x0, memory, moments, task, view, 0)
+        inner, moments = self._train(x0, memory, moments, task, view, 0)
         return State(x0, inner, memory, moments)
 
     @property
@@ -205,14 +205,14 @@ class InnerOuter(Algorithm[State]):
             return State(outer.model(memory, x), inner, memory, moments)
         x, memory = outer.step(state.memory, state.inner, mean)
         moments = state.moments._replace(square=outer.squares(memory)) if outer.adapts else state.moments
-        inner, moments = self._trained(x, memory, moments, task, view, 1)
+        inner, moments = self._train(x, memory, moments, task, view, 1)
         return State(outer.model(memory, x), inner, memory, moments)
 
     def _ahead(self, state: State, task: Task, view: View) -> tuple[Inner, Moments]:
         """Take the next inner steps from what has been sent."""
-        return self._trained(state.inner.end, state.memory, state.moments, task, view, 1)
+        return self._train(state.inner.end, state.memory, state.moments, task, view, 1)
 
-    def _trained(
+    def _train(
         self, x: Vec, memory: Any, moments: Moments, task: Task, view: View, round_offset: int
     ) -> tuple[Inner, Moments]:
         """Take the inner steps from ``x``."""

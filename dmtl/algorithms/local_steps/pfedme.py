@@ -71,7 +71,7 @@ class PFedMe(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start model and centre at ``x0``, and train once."""
-        return self._trained(State(x0, x0), task, view, 0)
+        return self._train(State(x0, x0), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the centre."""
@@ -79,9 +79,9 @@ class PFedMe(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the centres, then train for the next round."""
-        return self._trained(State(state.x, mix()), task, view, 1)
+        return self._train(State(state.x, mix()), task, view, 1)
 
-    def _trained(self, state: State, task: Task, view: View, round_offset: int) -> State:
+    def _train(self, state: State, task: Task, view: View, round_offset: int) -> State:
         theta, w = state
         rng, now = view.batch(round_offset), view.round + round_offset
         mu, share = step_size(self.step_size, now, task, self.strength), rate(self.share, now)

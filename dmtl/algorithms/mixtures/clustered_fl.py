@@ -129,7 +129,7 @@ class Clusters(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` in one cluster with all neighbours, and train."""
         linked = np.ones(len(view.sources), np.bool_)
-        return self._trained(State(x0, x0, x0, linked, np.zeros(2)), task, view, 0)
+        return self._train(State(x0, x0, x0, linked, np.zeros(2)), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the trained model and its update."""
@@ -143,7 +143,7 @@ class Clusters(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Split the cluster if the rule says so, average in it, then train for the next round."""
         state = self._split(state, inbox, view)
-        return self._trained(state._replace(x=self._average(state.linked, inbox, mix, view)), task, view, 1)
+        return self._train(state._replace(x=self._average(state.linked, inbox, mix, view)), task, view, 1)
 
     def _split(self, state: State, inbox: Inbox, view: View) -> State:
         present = np.flatnonzero(inbox.valid & state.linked)
@@ -168,7 +168,7 @@ class Clusters(Algorithm[State]):
             mix.reject(~linked)
         return mix()
 
-    def _trained(self, state: State, task: Task, view: View, round_offset: int) -> State:
+    def _train(self, state: State, task: Task, view: View, round_offset: int) -> State:
         training = Training(self.settings.step_size, self.settings.epochs, self.settings.steps)
         psi = training.after(state.x, task, view, round_offset)
         return state._replace(psi=psi, update=psi - state.x)

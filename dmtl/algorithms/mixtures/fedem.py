@@ -120,7 +120,7 @@ class FedEM(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the first component at ``x0`` and the others near it, with equal shares; make one E and M step."""
         thetas = starts(x0, self.components, self.spread, task, view)
-        return self._adapted(thetas, np.full(self.components, 1 / self.components), task, view, 0)
+        return self._adapt(thetas, np.full(self.components, 1 / self.components), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the components, or the one of this round."""
@@ -133,7 +133,7 @@ class FedEM(Algorithm[State]):
             thetas[turn(self.components, view)] = mix()
         else:
             thetas = np.array([mix(row) for row in range(self.components)])
-        return self._adapted(thetas, state.pi, task, view, 1)
+        return self._adapt(thetas, state.pi, task, view, 1)
 
     def predictors(self, state: State) -> tuple[Mat, Vec]:
         """Return the components and their shares."""
@@ -152,7 +152,7 @@ class FedEM(Algorithm[State]):
         """The shares."""
         return {"mixture": state.pi}
 
-    def _adapted(self, thetas: Mat, pi: Vec, task: Task, view: View, round_offset: int) -> State:
+    def _adapt(self, thetas: Mat, pi: Vec, task: Task, view: View, round_offset: int) -> State:
         """Make an E and an M step; a rank that does not train fits its shares."""
         losses = cast(Weighted, task).row_losses(thetas)
         if self.learners and view.rank >= self.learners:

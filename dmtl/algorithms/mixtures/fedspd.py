@@ -91,7 +91,7 @@ class FedSPD(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the first model at ``x0`` and the others near it; train once."""
-        state, merged = self._adapted(starts(x0, self.components, self.spread, task, view), task, view, 0)
+        state, merged = self._adapt(starts(x0, self.components, self.spread, task, view), task, view, 0)
         return state._replace(x=merged)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -101,40 +101,40 @@ class FedSPD(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Combine, train for the next round, and train the rank's model."""
         if 0 < self.merge_from <= view.round:
-            return state._replace(x=self._trained(state.x, task, view))
+            return state._replace(x=self._train(state.x, task, view))
         thetas = state.psi.copy()
         thetas[turn(self.components, view)] = mix()
-        after, merged = self._adapted(thetas, task, view, 1)
+        after, merged = self._adapt(thetas, task, view, 1)
         if self.merge_from or not self.local_steps:
             return after._replace(x=merged)
-        x = self._trained(state.x, task, view)
+        x = self._train(state.x, task, view)
         return after._replace(x=x + (merged - state.x) / x.dtype.type(self.local_steps))
 
     def judging_tasks(self, state: State, task: Task, view: View) -> tuple[Task, ...]:
         """Return the task with the rows of this round's cluster."""
-        return Division(task, state.psi, self._assigned).parts([turn(self.components, view)])
+        return Division(task, state.psi, self._assign_rows).parts([turn(self.components, view)])
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """The shares."""
         return {"mixture": state.share}
 
-    def _trained(self, x: Vec, task: Task, view: View) -> Vec:
+    def _train(self, x: Vec, task: Task, view: View) -> Vec:
         """Return a model after the epochs of one round on all local rows."""
         mu = step_size(self.step_size, view.round + 1, task)
         ones = np.ones((1, cast(Weighted, task).training_rows))
         after: Vec = trained(x[None], [0], ones, mu, self.epochs, task, view, 1)[0]
         return after
 
-    def _adapted(self, thetas: Mat, task: Task, view: View, round_offset: int) -> tuple[State, Vec]:
+    def _adapt(self, thetas: Mat, task: Task, view: View, round_offset: int) -> tuple[State, Vec]:
         """Return the state after training a cluster, still without the rank's model, and the merged model."""
-        q = self._assigned(cast(Weighted, task).row_losses(thetas)).astype(thetas.dtype)
+        q = self._assign_rows(cast(Weighted, task).row_losses(thetas)).astype(thetas.dtype)
         share = q.mean(axis=1)
         mu = step_size(self.step_size, view.round + round_offset, task)
         cluster = turn(self.components, view, round_offset)
         psi = trained(thetas, [cluster], q, mu, self.epochs, task, view, round_offset)
         return State(thetas[0], psi, share), share @ thetas
 
-    def _assigned(self, losses: Mat) -> Mat:
+    def _assign_rows(self, losses: Mat) -> Mat:
         """Assign each row to the model with the least loss: shares (M, m) of 0 and 1."""
         shares: Mat = np.equal.outer(np.arange(self.components), losses.argmin(axis=0)).astype(losses.dtype)
         return shares

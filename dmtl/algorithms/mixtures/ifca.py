@@ -72,7 +72,7 @@ class IFCA(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start the first model at ``x0`` and the others near it; choose one and train it."""
-        return self._adapted(starts(x0, self.components, self.spread, task, view), task, view, 0)
+        return self._adapt(starts(x0, self.components, self.spread, task, view), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send all models."""
@@ -80,13 +80,13 @@ class IFCA(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Combine, then choose a model and train it for the next round."""
-        return self._adapted(np.array([mix(row) for row in range(self.components)]), task, view, 1)
+        return self._adapt(np.array([mix(row) for row in range(self.components)]), task, view, 1)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """The cluster of this rank."""
         return {"cluster": state.cluster}
 
-    def _adapted(self, thetas: Mat, task: Task, view: View, round_offset: int) -> State:
+    def _adapt(self, thetas: Mat, task: Task, view: View, round_offset: int) -> State:
         losses = cast(Weighted, task).row_losses(thetas)
         cluster = int(losses.mean(axis=1).argmin())
         mu = step_size(self.step_size, view.round + round_offset, task)

@@ -84,11 +84,11 @@ def trained(
     if mu:
         for row in which:
             shares = weights[row].astype(models.dtype)
-            after[row] = descent(partial(_weighted, task, shares), models[row], rng, mu, steps)
+            after[row] = descent(partial(_weigh_gradient, task, shares), models[row], rng, mu, steps)
     return after
 
 
-def _weighted(task: Task, weights: Vec, w: Vec, rng: np.random.Generator | None) -> Vec:
+def _weigh_gradient(task: Task, weights: Vec, w: Vec, rng: np.random.Generator | None) -> Vec:
     return cast(Weighted, task).weighted_grad(w, weights, rng)
 
 

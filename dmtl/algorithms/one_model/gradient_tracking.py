@@ -135,7 +135,7 @@ class GradientTracking(Algorithm[State], GraphMethod):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, with the local gradient as tracker."""
         g = task.grad(x0, view.batch())
-        return self._adapted(x0, g, g, task, view.round)
+        return self._adapt(x0, g, g, task, view.round)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the adapted model and the tracker."""
@@ -145,7 +145,7 @@ class GradientTracking(Algorithm[State], GraphMethod):
         """Average both, then add the change of the local gradient to the tracker."""
         x = mix(0)
         g = task.grad(x, view.batch(1))
-        return self._adapted(x, self.tracked(mix(1), state.g, g), g, task, view.round + 1)
+        return self._adapt(x, self.tracked(mix(1), state.g, g), g, task, view.round + 1)
 
     def tracked(self, mean: Vec, before: Vec, g: Vec) -> Vec:
         """Return the new tracker from the average ``mean``, and the last and the new local gradient."""
@@ -154,7 +154,7 @@ class GradientTracking(Algorithm[State], GraphMethod):
             return mean + (g - before)
         return g + into_ball((1 - self.leak) * (mean - before), cap)
 
-    def _adapted(self, x: Vec, y: Vec, g: Vec, task: Task, round: int) -> State:
+    def _adapt(self, x: Vec, y: Vec, g: Vec, task: Task, round: int) -> State:
         mu = rate(self.step_size, round) if self.step_size is not None else step_size(None, round, task) / 4
         return State(x, x - mu * y, y, g)
 
@@ -194,7 +194,7 @@ class CommonStep(Wrapped[Agreed]):
     def init(self, x0: Vec, task: Task, view: View) -> Agreed:
         """Start at ``x0``, with the local gradient and the local constant."""
         g = task.grad(x0, view.batch())
-        return self._adapted(x0, g, g, local_constant(None, task, x0), view)
+        return self._adapt(x0, g, g, local_constant(None, task, x0), view)
 
     def send(self, state: Agreed, view: View) -> tuple[Vec, ...]:
         """Send the adapted model or the constant, and the tracker."""
@@ -210,7 +210,7 @@ class CommonStep(Wrapped[Agreed]):
         else:
             x = mix(0)
             g = task.grad(x, view.batch(1))
-        return self._adapted(x, self.inner.tracked(mix(1), before.g, g), g, constant, view)
+        return self._adapt(x, self.inner.tracked(mix(1), before.g, g), g, constant, view)
 
     def _asks(self, round: int) -> bool:
         """Return whether the messages of a round hold constants."""
@@ -219,7 +219,7 @@ class CommonStep(Wrapped[Agreed]):
             return round < self.info.ranks or round % _AGAIN == 0
         return round < self.info.diameter
 
-    def _adapted(self, x: Vec, y: Vec, g: Vec, constant: float, view: View) -> Agreed:
+    def _adapt(self, x: Vec, y: Vec, g: Vec, constant: float, view: View) -> Agreed:
         mu = self._share(view.stochastic) * step(None, 0, constant)
         return Agreed(x, State(x, x - mu * y, y, g), constant)
 

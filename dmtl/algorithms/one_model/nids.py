@@ -41,7 +41,7 @@ class NIDSEngine(Engine):
 
     def start(self, u: Vec, z: Mat, here: Local) -> State:
         """Take a step of the proximal gradient method, with duals of 0."""
-        return self._stepped(u, z, *here.grad(u, z), np.zeros_like(z), here)
+        return self._take_step(u, z, *here.grad(u, z), np.zeros_like(z), here)
 
     def message(self, state: State) -> Mat:
         """Return the extrapolated z."""
@@ -50,9 +50,9 @@ class NIDSEngine(Engine):
     def step(self, state: State, mixed: Mat, here: Local) -> State:
         """Subtract the change by mixing from the dual, then take a step."""
         y = state.y - (state.ahead - mixed)
-        return self._stepped(state.u, state.z, state.gu, state.gz, y, here)
+        return self._take_step(state.u, state.z, state.gu, state.gz, y, here)
 
-    def _stepped(self, u: Vec, z: Mat, gu: Vec, gz: Mat, y: Mat, here: Local) -> State:
+    def _take_step(self, u: Vec, z: Mat, gu: Vec, gz: Mat, y: Mat, here: Local) -> State:
         a = 1 / here.smoothness
         v = z - a * gz + y
         u, z = here.lift.prox(u - a * gu, v, a)

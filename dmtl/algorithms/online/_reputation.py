@@ -67,15 +67,15 @@ class Reputation(NamedTuple):
         share = np.maximum(memory.gamma, 1 / age)
         begun = memory.gamma if memory.started else share
         return Reputation(
-            _updated(self.losses, here, begun, np.minimum(losses, _WORST)),
-            _updated(self.distances, here, begun, distances),
-            _updated(self.centres, near, share[1:, None].astype(models.dtype), models[1:]),
-            _updated(self.spread, near, share[1:], np.where(age[1:] == 1, 0.0, self.moves(here, models))),
+            _blend(self.losses, here, begun, np.minimum(losses, _WORST)),
+            _blend(self.distances, here, begun, distances),
+            _blend(self.centres, near, share[1:, None].astype(models.dtype), models[1:]),
+            _blend(self.spread, near, share[1:], np.where(age[1:] == 1, 0.0, self.moves(here, models))),
             scored,
         )
 
 
-def _updated(old: Mat, here: NDArray[np.intp], share: Vec | float, new: Mat) -> Mat:
+def _blend(old: Mat, here: NDArray[np.intp], share: Vec | float, new: Mat) -> Mat:
     """Return the old figures, with a share of the new ones in the entries ``here``."""
     figures = old.copy()
     figures[here] = (1 - share) * old[here] + share * new

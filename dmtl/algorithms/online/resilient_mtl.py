@@ -171,19 +171,19 @@ class ResilientMTL(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Score, accumulate, filter and combine, then adapt; score=paper adapts first."""
-        local = self._adapted(state.w, task, view) if self.score == "paper" else state.psi
-        state = self._combined(state, local, inbox, task, view)
+        local = self._adapt(state.w, task, view) if self.score == "paper" else state.psi
+        state = self._combine(state, local, inbox, task, view)
         if self.score == "paper":
             return state._replace(x=state.w, psi=local)
-        psi = self._adapted(state.w, task, view)
+        psi = self._adapt(state.w, task, view)
         return state._replace(x=psi, psi=psi)
 
-    def _adapted(self, w: Vec, task: Task, view: View) -> Vec:
+    def _adapt(self, w: Vec, task: Task, view: View) -> Vec:
         g = task.grad(w, view.batch())
         moved: Vec = w - rate(self.step_size, view.round) * share(self.step_size, w, g, g, task, view) * g
         return moved
 
-    def _combined(self, state: State, local: Vec, inbox: Inbox, task: Task, view: View) -> State:
+    def _combine(self, state: State, local: Vec, inbox: Inbox, task: Task, view: View) -> State:
         """Return the state with the new w, its weights and the figures after this round."""
         alone = _local_only(len(view.sources))
         if self.rule == "none":

@@ -65,7 +65,7 @@ class OnEdges(Penalty):
         rate = 1 / (2 * float(np.bincount(self.edges.ravel()).max()))  # 2 max degree bounds the Laplacian's eigenvalues
         t = 1.0
         for _ in range(_STEPS):
-            before, y = y, _clipped(extrapolated + rate * self._differences(self._primal(v, extrapolated)), radius)
+            before, y = y, _clip_columns(extrapolated + rate * self._differences(self._primal(v, extrapolated)), radius)
             share, t = momentum(t, float(np.sum((extrapolated - y) * (y - before))) > 0)
             extrapolated = y + share * (y - before)
             w = self._primal(v, y)
@@ -88,7 +88,7 @@ class OnEdges(Penalty):
         return w
 
 
-def _clipped(y: Mat, radius: Vec) -> Mat:
+def _clip_columns(y: Mat, radius: Vec) -> Mat:
     """Scale each column (d,) to a length of at most ``radius`` (m,)."""
     clipped: Mat = y / np.maximum(np.linalg.norm(y, axis=0) / np.maximum(radius, 1e-300), 1.0)
     return clipped

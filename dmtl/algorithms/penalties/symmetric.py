@@ -25,18 +25,18 @@ def order(upper: Vec) -> int:
 
 def triangle(matrix: Mat) -> Vec:
     """Return the upper triangle of a matrix (d, d)."""
-    upper: Vec = matrix.reshape(-1)[_places(len(matrix))[0]]
+    upper: Vec = matrix.reshape(-1)[_index_triangle(len(matrix))[0]]
     return upper
 
 
 def square(upper: Vec) -> Mat:
     """Return the symmetric matrix (d, d) with that upper triangle."""
-    matrix: Mat = upper[_places(order(upper))[1]]
+    matrix: Mat = upper[_index_triangle(order(upper))[1]]
     return matrix
 
 
 @lru_cache(4)
-def _places(d: int) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
+def _index_triangle(d: int) -> tuple[NDArray[np.intp], NDArray[np.intp]]:
     """Return the place in the flat matrix of each entry of the triangle, and (d, d) the other way round."""
     rows, columns = np.triu_indices(d)
     back = np.empty((d, d), np.intp)

@@ -131,17 +131,17 @@ class GramWeighted(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take one round of this stage, and start the next stage once it is complete."""
-        state = self._exchanged(state, inbox, task)
+        state = self._exchange(state, inbox, task)
         if state.stage == FLOOD and state.done >= self.info.diameter:
-            state = self._weighed(state, task, view)
+            state = self._weigh(state, task, view)
         if state.stage == AVERAGE and state.done >= len(self.info.roots):
-            state = self._directed(state)
+            state = self._keep_direction(state)
             if not self.vote:
-                return self._moved(state, task, view)
+                return self._move(state, task, view)
         if state.stage == VOTE and state.done >= self.info.diameter:
             down = float(state.message[0]) <= 0
             if down or state.sketches >= min(self.most, -(-padded(self._size(task)) // self._width(task))):
-                return self._moved(state._replace(common=down), task, view)
+                return self._move(state._replace(common=down), task, view)
             return self._next_sketch(state, task, view)
         return state
 
@@ -166,7 +166,7 @@ class GramWeighted(Algorithm[State]):
     def _width(self, task: Task) -> int:
         return min(self.m, padded(self._size(task)))
 
-    def _exchanged(self, state: State, inbox: Inbox, task: Task) -> State:
+    def _exchange(self, state: State, inbox: Inbox, task: Task) -> State:
         """Return the state after one round of messages."""
         messages, valid = inbox.messages[:, 0], inbox.valid
         constant, message, received = largest(state.constant, messages[:, -1], valid), state.message, messages[:, :-1]
@@ -186,9 +186,9 @@ class GramWeighted(Algorithm[State]):
         divisor = state.unit if self.relative else state.scale
         row = np.append(sketch(h, self._width(task), state.sketches, view, state.first), divisor)
         rows = table(row.astype(state.x.dtype), view.rank, self.info.ranks).ravel()
-        return state._replace(stage=FLOOD, done=0, message=_filled(state.message, rows), sketches=state.sketches + 1)
+        return state._replace(stage=FLOOD, done=0, message=_pad(state.message, rows), sketches=state.sketches + 1)
 
-    def _weighed(self, state: State, task: Task, view: View) -> State:
+    def _weigh(self, state: State, task: Task, view: View) -> State:
         """Compute the weights from all sketches, and start to average the direction."""
         ranks = self.info.ranks
         rows = state.message[: ranks * (2 + self._width(task))].reshape(ranks, -1)
@@ -207,7 +207,7 @@ class GramWeighted(Algorithm[State]):
             alpha = rescaled(alpha, scales)
         alpha = self.smooth * state.alpha + (1 - self.smooth) * alpha
         scaled = state.g * state.x.dtype.type(ranks * alpha[view.rank])
-        return state._replace(stage=AVERAGE, done=0, message=_filled(state.message, scaled), gram=gram, alpha=alpha)
+        return state._replace(stage=AVERAGE, done=0, message=_pad(state.message, scaled), gram=gram, alpha=alpha)
 
     def _in_units(self, state: State, gram: Mat, losses: Vec, task: Task, view: View) -> tuple[State, Mat]:
         """Return the state and the Gram matrix in the units of all tasks, which all ranks now know."""
@@ -219,14 +219,14 @@ class GramWeighted(Algorithm[State]):
         state = state._replace(g=state.g * state.g.dtype.type(ratio), unit=unit, constant=constant)
         return state, gram * np.outer(ratios, ratios)
 
-    def _directed(self, state: State) -> State:
+    def _keep_direction(self, state: State) -> State:
         """Keep the averaged direction, and start to find the smallest slope along it."""
         direction = state.message[: len(state.x)].copy()
         g = direction if state.solved else state.g  # who does not count has no objection
         up = np.array([-(g.astype(np.float64) @ direction)], state.x.dtype)
-        return state._replace(stage=VOTE, done=0, message=_filled(state.message, up), direction=direction)
+        return state._replace(stage=VOTE, done=0, message=_pad(state.message, up), direction=direction)
 
-    def _moved(self, state: State, task: Task, view: View) -> State:
+    def _move(self, state: State, task: Task, view: View) -> State:
         """Take a step along the direction, and start the next one."""
         rate = step(self.step_size, view.round, state.constant)
         x = state.x - state.x.dtype.type(rate) * state.direction
@@ -249,7 +249,7 @@ def _weights(weigh: Weigh, gram: bytes, ranks: int) -> Vec:
     return weigh(np.frombuffer(gram).reshape(ranks, ranks))
 
 
-def _filled(like: Vec, part: Vec) -> Vec:
+def _pad(like: Vec, part: Vec) -> Vec:
     """Return ``part`` with zeros behind it, as long as ``like`` (q,)."""
     filled = np.zeros_like(like)
     filled[: len(part)] = part

@@ -85,10 +85,10 @@ class ExactMGDA(Algorithm[State]):
         if not state.least.complete(self.info.diameter):
             return state
         known = len(state.senders)
-        state = self._extended(state, view)
+        state = self._add_gradient(state, view)
         if known < len(state.senders) < self.info.ranks:
             return state
-        return self._moved(state, task, view)
+        return self._move(state, task, view)
 
     def steps_taken(self, state: State) -> int:
         """Return the number of steps, each of which takes several rounds."""
@@ -109,7 +109,7 @@ class ExactMGDA(Algorithm[State]):
         value = -length * scale if self.tolerance else length
         return Least.start(value, view.rank, np.append(g, g.dtype.type(scale)))
 
-    def _extended(self, state: State, view: View) -> State:
+    def _add_gradient(self, state: State, view: View) -> State:
         """Add the gradient that has reached all ranks, if its slope is below the squared shortest combination."""
         rank = min(max(state.least.rank, 0), self.info.ranks - 1)
         if rank in state.senders or (len(state.senders) and not self._shortens(state)):
@@ -136,7 +136,7 @@ class ExactMGDA(Algorithm[State]):
         longest = float(np.linalg.norm(state.gradients.astype(np.float64), axis=1).max())
         return bool(g @ u < u @ u - rounding * longest)
 
-    def _moved(self, state: State, task: Task, view: View) -> State:
+    def _move(self, state: State, task: Task, view: View) -> State:
         """Take a step along the direction, and start the next one."""
         rate = step(self.step_size, view.round, state.constant)
         weights, _ = closest(state.gradients)

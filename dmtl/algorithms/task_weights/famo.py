@@ -129,7 +129,7 @@ class ExactFAMO(Algorithm[State]):
         constant, loss = local_constant(self.step_size, task, x0), null_loss(task)
         floor = max(_TINY * loss, constant / self.limit - loss)
         state = State(x0, 0.0, loss + floor, 0.0, floor, constant, Averaging(x0), 1 / self.info.ranks, 0)
-        return self._summing(state, task, view, 0)
+        return self._start_sums(state, task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the sums."""
@@ -142,7 +142,7 @@ class ExactFAMO(Algorithm[State]):
             sums = sums.updated(inbox.messages[:, 0], inbox.valid, roots)
         if not sums.complete(roots):
             return state._replace(sums=sums)
-        return self._moved(state, sums.x, task, view)
+        return self._move(state, sums.x, task, view)
 
     def steps_taken(self, state: State) -> int:
         """Return the number of steps, each of which takes several rounds."""
@@ -152,7 +152,7 @@ class ExactFAMO(Algorithm[State]):
         """Return the logit of the task and its share in the last step."""
         return {"logit": state.xi, "weight": state.weight, "steps": state.steps}
 
-    def _moved(self, state: State, means: Vec, task: Task, view: View) -> State:
+    def _move(self, state: State, means: Vec, task: Task, view: View) -> State:
         """Take a step with the weights of all tasks, and one on the logit."""
         weights, constants, total, falls = map(float, means[-4:])
         # These are means of positive numbers, so they are at least this rank's share, unless messages are false.
@@ -164,9 +164,9 @@ class ExactFAMO(Algorithm[State]):
         xi = state.xi - rate(self.rate, view.round) * slope
         weight = z / state.loss / self.info.ranks / weights
         state = state._replace(x=x, xi=min(max(xi, -_MOST), _MOST), weight=weight, steps=state.steps + 1)
-        return self._summing(state, task, view, 1)
+        return self._start_sums(state, task, view, 1)
 
-    def _summing(self, state: State, task: Task, view: View, round_offset: int) -> State:
+    def _start_sums(self, state: State, task: Task, view: View, round_offset: int) -> State:
         """Start the sums at a new model."""
         loss = max(task.loss(state.x, view.batch(round_offset)), 0.0) + state.floor
         if view.stochastic:

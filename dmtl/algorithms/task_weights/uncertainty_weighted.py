@@ -92,7 +92,7 @@ class UncertaintyWeighted(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with the best s for its loss, and adapt once."""
         loss, floor = max(task.loss(x0, view.batch()), _TINY), self._floor(task)
-        return self._adapted(State(x0, x0, max(floor, math.log(loss)), loss, floor), task, view, 0)
+        return self._adapt(State(x0, x0, max(floor, math.log(loss)), loss, floor), task, view, 0)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the adapted model."""
@@ -107,22 +107,22 @@ class UncertaintyWeighted(Algorithm[State]):
         x = mix()
         loss = max(task.loss(x, view.batch(1)), _TINY)  # on the batch of the gradient that follows
         if not math.isfinite(loss):  # the gradient is then not finite either, and the node reports divergence
-            return self._adapted(state._replace(x=x), task, view, 1)
+            return self._adapt(state._replace(x=x), task, view, 1)
         mean = self.memory * state.loss + (1 - self.memory) * loss
-        s = math.log(mean) if self.learn == "closed" else self._moved(state.s, loss, view.round)
-        return self._adapted(State(x, x, max(state.floor, s), mean, state.floor), task, view, 1)
+        s = math.log(mean) if self.learn == "closed" else self._move(state.s, loss, view.round)
+        return self._adapt(State(x, x, max(state.floor, s), mean, state.floor), task, view, 1)
 
     def _floor(self, task: Task) -> float:
         """Return the smallest s; a loss that is 0 at 0 has no scale, and counts as 1 there."""
         return self.least + math.log(null_loss(task))
 
-    def _moved(self, s: float, loss: float, round: int) -> float:
+    def _move(self, s: float, loss: float, round: int) -> float:
         """Take a gradient step on exp(-s) loss + s that does not pass the minimum."""
         best = math.log(loss)
         moved = s - rate(self.rate, round) * -math.expm1(min(best - s, 100.0))
         return min(moved, best) if s < best else max(moved, best)
 
-    def _adapted(self, state: State, task: Task, view: View, round_offset: int) -> State:
+    def _adapt(self, state: State, task: Task, view: View, round_offset: int) -> State:
         scale = math.exp(state.floor) if self.step_size is None else 1.0
         mu = scale * step_size(self.step_size, view.round + round_offset, task)
         return state._replace(psi=state.x - mu * math.exp(-state.s) * task.grad(state.x, view.batch(round_offset)))

@@ -53,7 +53,7 @@ def _are_arrays(*operands: Any) -> bool:
     return all(type(value) in (Batched, np.ndarray) and value.ndim for value in operands)
 
 
-def _padded(rows: Any, ndim: int) -> Any:
+def _pad_axes(rows: Any, ndim: int) -> Any:
     """Insert axes of length 1, so that each node's value has ``ndim`` axes."""
     return rows[(slice(None), *(None,) * (ndim + 1 - rows.ndim))]
 
@@ -73,7 +73,7 @@ def _product(function: Any, nodes: int, left: Any, right: Any) -> Any:
     def together(a: Any, b: Any) -> Any:
         a = a[..., None, :] if first == 1 else a
         b = b[..., None] if second == 1 else b
-        result = np.matmul(_padded(a, ndim) if is_batched[0] else a, _padded(b, ndim) if is_batched[1] else b)
+        result = np.matmul(_pad_axes(a, ndim) if is_batched[0] else a, _pad_axes(b, ndim) if is_batched[1] else b)
         result = result[..., 0, :] if first == 1 else result
         return result[..., 0] if second == 1 else result
 
@@ -86,7 +86,7 @@ def _vecdot(nodes: int, left: Any, right: Any) -> Any:
     is_batched = (type(left) is Batched, type(right) is Batched)
 
     def together(a: Any, b: Any) -> Any:
-        return np.vecdot(_padded(a, ndim) if is_batched[0] else a, _padded(b, ndim) if is_batched[1] else b)
+        return np.vecdot(_pad_axes(a, ndim) if is_batched[0] else a, _pad_axes(b, ndim) if is_batched[1] else b)
 
     return compared(np.vecdot, together, np.vecdot, left, right)
 
@@ -242,7 +242,7 @@ def _clip(nodes: int, array: Any, least: Any, most: Any) -> Any:
 
 
 @_register(np.concatenate, np.stack)
-def _joined(function: Any, nodes: int, parts: Sequence[Any], axis: int = 0, **settings: Any) -> Any:
+def _join(function: Any, nodes: int, parts: Sequence[Any], axis: int = 0, **settings: Any) -> Any:
     rows = [rows_of(part, nodes) for part in parts]
     result = function(rows, axis=axis + (axis >= 0), **settings)
     # With a value that all nodes share, numpy may put the axis of the nodes last in memory.
@@ -251,12 +251,12 @@ def _joined(function: Any, nodes: int, parts: Sequence[Any], axis: int = 0, **se
 
 @_register(np.vstack)
 def _vstack(nodes: int, parts: Sequence[Any]) -> Any:
-    return _joined(np.concatenate, nodes, [Batched(_padded(rows_of(part, nodes), 2)) for part in parts])
+    return _join(np.concatenate, nodes, [Batched(_pad_axes(rows_of(part, nodes), 2)) for part in parts])
 
 
 @_register(np.append)
 def _append(nodes: int, array: Any, values: Any) -> Any:
-    return _joined(np.concatenate, nodes, [Batched(rows_of(part, nodes)).ravel() for part in (array, values)])
+    return _join(np.concatenate, nodes, [Batched(rows_of(part, nodes)).ravel() for part in (array, values)])
 
 
 @_register(np.repeat)
@@ -304,4 +304,4 @@ def _solve(nodes: int, matrices: Any, right: Any) -> Any:
     if right.ndim == 1:
         return _solve(nodes, matrices, right[:, None])[..., 0]
     ndim = max(matrices.ndim, right.ndim)
-    return Batched(np.linalg.solve(*(_padded(rows_of(part, nodes), ndim) for part in (matrices, right))))
+    return Batched(np.linalg.solve(*(_pad_axes(rows_of(part, nodes), ndim) for part in (matrices, right))))

@@ -60,7 +60,7 @@ def seen(table: Table, name: str, how: Reading) -> Seen:
     """Count the cells of a column."""
     column = table.columns[name]
     if not isinstance(column, Text):
-        known = (numbers := _typed(table, name, how))[~np.isnan(numbers)]
+        known = (numbers := _convert_typed(table, name, how))[~np.isnan(numbers)]
         if column.dtype.kind == "b":
             return Seen(truths=len(known))
         fractions = bool((known != np.rint(known)).any())
@@ -86,7 +86,7 @@ def as_numbers(table: Table, name: str, how: Reading) -> Vec:
     """Return a column as numbers (m,), NaN where it has no value; raise ConfigError at a cell that is no number."""
     column = table.columns[name]
     if not isinstance(column, Text):
-        return _typed(table, name, how)
+        return _convert_typed(table, name, how)
     kinds = column.kinds(how.gaps)
     if (kinds >= Kind.TEXT).any():
         raise _no_number(table, name, how, int((kinds >= Kind.TEXT)[column.codes].argmax()))
@@ -101,7 +101,7 @@ def as_numbers(table: Table, name: str, how: Reading) -> Vec:
     return without_gaps(numbers, how)[column.codes]
 
 
-def _typed(table: Table, name: str, how: Reading) -> Vec:
+def _convert_typed(table: Table, name: str, how: Reading) -> Vec:
     column = table.columns[name]
     if column.ndim != 1:
         raise ConfigError(f"{table.at(name)} has {column.ndim} axes; it needs one, a value for each row.")

@@ -224,7 +224,7 @@ class _Body:
             for frame in frames:
                 columns = [self._column(index, series) for index, (_, series) in enumerate(frame.items())]
                 self.rows += len(frame)
-                kept = _any_filled(columns) & ~self._repeat_header(columns)
+                kept = _find_filled_rows(columns) & ~self._repeat_header(columns)
                 if kept.any():
                     yield _Chunk(columns, frame.index.to_numpy(np.int64) + self._layout.first).only(kept)
 
@@ -268,12 +268,12 @@ class _Body:
         return bool(proof.any() or (whole.all() and self._layout.separator == ","))
 
     def _ends_in_footer(self, chunk: _Chunk) -> bool:
-        first = next(column for column in chunk.columns if _filled(column)[-1])
+        first = next(column for column in chunk.columns if _find_filled(column)[-1])
         if not isinstance(first, Text) and first.dtype.kind == "S":
             first = Text.of(first[first == first[-1]])
         if not isinstance(first, Text) or np.count_nonzero(first.codes == first.codes[-1]) > 1:
             return False
-        named = [one for name, one in zip(self._names, chunk.columns, strict=True) if name or _filled(one).any()]
+        named = [one for name, one in zip(self._names, chunk.columns, strict=True) if name or _find_filled(one).any()]
         if is_no_data := is_footer([tidy(Text.of(column[-1:]).cell(0)) for column in named]):
             self._notes.append(f"row {chunk.lines[-1] + 1}, {shown(first.cell(-1))}, holds no data and is left out")
         return is_no_data
@@ -293,7 +293,7 @@ class _Body:
         """Raise ConfigError for cells without a header, unless they come first and number the rows."""
         named = [index for index, name in enumerate(self._names) if name] or [0]
         for index, column in enumerate(chunk.columns):
-            if self._names[index] or not (filled := _filled(column)).any():
+            if self._names[index] or not (filled := _find_filled(column)).any():
                 continue
             if index > named[-1]:
                 row = int(chunk.lines[filled.argmax()]) - self._layout.first
@@ -305,16 +305,16 @@ class _Body:
             self._notes.append("the first column has no name and numbers the rows: it is left out")
 
 
-def _any_filled(columns: Sequence[Any]) -> Mask:
+def _find_filled_rows(columns: Sequence[Any]) -> Mask:
     """Return which rows have a cell."""
     filled = np.zeros(len(columns[0]), np.bool_)
     for column in columns:
         if not filled.all():
-            filled |= _filled(column)
+            filled |= _find_filled(column)
     return filled
 
 
-def _filled(column: Any) -> Mask:
+def _find_filled(column: Any) -> Mask:
     if isinstance(column, Text):
         return column.where(bool)
     filled: Mask = column != b"" if column.dtype.kind == "S" else column == column

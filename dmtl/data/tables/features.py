@@ -70,7 +70,7 @@ def features(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Ma
     if not schema.columns:
         return np.zeros((len(next(iter(table.columns.values()))), 0))
     blocks = [
-        _coded(table, name, schema.categories[name], how, notes)
+        _encode_categories(table, name, schema.categories[name], how, notes)
         if name in schema.categories
         else _Block(_finite(table, name, how))
         for name in schema.columns
@@ -89,7 +89,7 @@ def read_cells(table: Table, schema: Schema, how: Reading, notes: list[str]) -> 
 
     @cache
     def read_indicators(name: str) -> Mat:
-        return _coded(table, name, schema.categories[name], how, notes).array()
+        return _encode_categories(table, name, schema.categories[name], how, notes).array()
 
     @cache
     def read_numbers(column: Column) -> Vec:
@@ -180,7 +180,7 @@ class _Block(NamedTuple):
         return sparse.csr_array((numbers, (rows, columns)), shape=(len(self.values), width))
 
 
-def _coded(table: Table, name: str, categories: Sequence[str], how: Reading, notes: list[str]) -> _Block:
+def _encode_categories(table: Table, name: str, categories: Sequence[str], how: Reading, notes: list[str]) -> _Block:
     table = how.rules.prepare_categories(table, name)
     column = as_names(table, name, how)
     index = {"": GAP} | {category: number for number, category in enumerate(categories)}

@@ -48,7 +48,7 @@ def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: 
     values, row_tasks = _stack_targets(y, task_column, how.targets)
     kept = _choose_rows(values, row_tasks, least, tables[0].place, notes)
     rows = np.tile(np.arange(len(task_column)), len(how.targets))[kept]
-    labels, task_numbers = _numbered(row_tasks[kept], _order(tables, how.task, task_column, asked.by_type))
+    labels, task_numbers = _number_names(row_tasks[kept], _order(tables, how.task, task_column, asked.by_type))
     public_notes, private_notes = _divide_notes(sources.gate, tables, quoting_notes)
     pool = Pool(
         x if len(how.targets) == 1 and kept.all() else x[rows],
@@ -92,7 +92,7 @@ def _read_tables(sources: Sources, how: Reading, asked: Asked) -> tuple[Agreed, 
 
     def read(settings: Reading) -> list[Table]:
         as_given = settings._replace(targets=given_targets)
-        tables = [_checked(select_columns(table, as_given), as_given) for table in sources.read(as_given)]
+        tables = [_check_table(select_columns(table, as_given), as_given) for table in sources.read(as_given)]
         if settings.missing == "shrunk":
             tables = _drop_unnamed_rows(sources, tables, settings.task)
         return settings.rules.convert_types(tables, settings)
@@ -191,7 +191,7 @@ def _choose_rows(y: Vec, tasks: Text, least: int, source: str, notes: list[str])
     return kept
 
 
-def _checked(table: Table, how: Reading) -> Table:
+def _check_table(table: Table, how: Reading) -> Table:
     """Return a table with each target as a column; raise ConfigError if a named one is missing or has other rows."""
     array = feature_array(table, how) if table.unit == "array" else ""
     _check_named_columns(table, how)
@@ -269,7 +269,7 @@ def _order(tables: Sequence[Table], name: str, column: Text, by_type: bool) -> C
     return float if whole or not isinstance(given, Text) else str
 
 
-def _numbered(column: Text, key: Callable[[str], Any]) -> tuple[tuple[str, ...], NDArray[np.int64]]:
+def _number_names(column: Text, key: Callable[[str], Any]) -> tuple[tuple[str, ...], NDArray[np.int64]]:
     """Return the different names in the order of ``key``, and the number of each row's among them."""
     names = sorted(sorted(column.values), key=key)
     number = {name: index for index, name in enumerate(names)}
@@ -281,10 +281,10 @@ def _groups(tables: Sequence[Table], name: str, tasks: Text, by_type: bool) -> N
     if not name:
         return np.arange(len(tasks))
     column = Text.joined([names_in(table, name) for table in tables])
-    own = _numbered(column, _order(tables, name, column, by_type))[1]
+    own = _number_names(column, _order(tables, name, column, by_type))[1]
     if not tables[0].name:
         return own
-    return _numbered(tasks, str if by_type else name_order)[1] * (int(own.max()) + 1) + own
+    return _number_names(tasks, str if by_type else name_order)[1] * (int(own.max()) + 1) + own
 
 
 def _test(table: Table, name: str) -> Mask:

@@ -75,12 +75,12 @@ class Quantise(Compressor):
             with np.errstate(invalid="ignore"):
                 levels = np.rint(vectors / self._spread(safe, d) * self._levels) + self._levels
         codes = np.where(self._spread(np.isfinite(scale), d), levels, 0).astype(np.uint16)
-        return np.concatenate((_packed(codes, self.bits), as_bytes(scale.astype(vectors.dtype))), axis=1)
+        return np.concatenate((_pack(codes, self.bits), as_bytes(scale.astype(vectors.dtype))), axis=1)
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
         cut = -(-d * self.bits // 8)
         scale = from_bytes(raw[:, cut:], dtype)
-        codes = _unpacked(raw[:, :cut], self.bits, d).astype(dtype)
+        codes = _unpack(raw[:, :cut], self.bits, d).astype(dtype)
         with np.errstate(over="ignore", invalid="ignore"):  # m of a malicious message may be anything
             levels = 2 * codes - 1 if self.bits == 1 else (codes - self._levels) / self._levels
             vectors: Mat = levels * self._spread(scale, d)
@@ -100,14 +100,14 @@ class Quantise(Compressor):
         return (1 << (self.bits - 1)) - 1
 
 
-def _packed(codes: NDArray[np.uint16], bits: int) -> Raw:
+def _pack(codes: NDArray[np.uint16], bits: int) -> Raw:
     """Return (f, b) the lowest ``bits`` of each of ``codes`` (f, d), one after the other."""
     raw = codes.astype(">u2").view(np.uint8).reshape(*codes.shape, 2)
     planes = np.unpackbits(raw if bits > 8 else raw[:, :, 1:], axis=2)
     return np.packbits(planes[:, :, -bits:].reshape(len(codes), -1), axis=1)
 
 
-def _unpacked(raw: Raw, bits: int, d: int) -> NDArray[np.uint16]:
+def _unpack(raw: Raw, bits: int, d: int) -> NDArray[np.uint16]:
     """Return (f, d) the codes in ``raw``."""
     planes = np.zeros((len(raw), d, 16), np.uint8)
     planes[:, :, 16 - bits :] = np.unpackbits(raw, axis=1, count=d * bits).reshape(len(raw), d, bits)

@@ -71,7 +71,7 @@ class RuleGraph(GraphGenerator):
     def links(self, ranks: int | None) -> Links:
         """Return the links of ``graph``."""
         n, edges = self.edges(ranks)
-        ends = np.fromiter(chain.from_iterable(_limited(n, edges)), np.int64)
+        ends = np.fromiter(chain.from_iterable(_limit_links(n, edges)), np.int64)
         return linked(ends.reshape(-1, 2), n, self.directed)
 
 
@@ -93,11 +93,11 @@ def from_edges(n: int, edges: Edges, directed: bool = False) -> nx.Graph | nx.Di
 
     graph = nx.DiGraph() if directed else nx.Graph()
     graph.add_nodes_from(range(n))
-    graph.add_edges_from(_limited(n, edges))
+    graph.add_edges_from(_limit_links(n, edges))
     return graph
 
 
-def _limited(n: int, edges: Edges) -> Iterator[tuple[int, int]]:
+def _limit_links(n: int, edges: Edges) -> Iterator[tuple[int, int]]:
     """Yield the links but for self-loops; raise ConfigError where there are more than memory is for."""
     links = ((u, v) for u, v in edges if u != v)
     yield from islice(links, MOST_LINKS)
@@ -115,11 +115,11 @@ def check_connected(graph: nx.Graph | nx.DiGraph, where: str, fix: str = "Add ed
     parts = sorted(sorted(part) for part in find(graph))
     if len(parts) > 1:
         kind = "strongly connected" if graph.is_directed() else "connected"
-        listed = ", ".join(map(_abbreviated, parts[:4])) + (" and more" if len(parts) > 4 else "")
+        listed = ", ".join(map(_abbreviate, parts[:4])) + (" and more" if len(parts) > 4 else "")
         raise ConfigError(f"{where} is not {kind}: it has {len(parts)} components, {listed}. {fix}")
 
 
-def _abbreviated(part: list[int]) -> str:
+def _abbreviate(part: list[int]) -> str:
     ranks = part if len(part) <= 6 else [*part[:4], "...", part[-1]]
     return "{" + ", ".join(map(str, ranks)) + "}"
 

@@ -57,7 +57,7 @@ class File(GraphGenerator):
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph | nx.DiGraph:
         raw = _read(_locate(self.path), self.directed, self.guessed)
-        graph = _numbered(raw, self.path, self.weighted, str if self.guessed else tidy)
+        graph = _number_nodes(raw, self.path, self.weighted, str if self.guessed else tidy)
         if self.directed is False and graph.is_directed():
             graph = nx.Graph(graph)
         n = len(graph)
@@ -134,13 +134,13 @@ def _read(path: pathlib.Path, directed: bool | None = None, guessed: bool = Fals
     return _with_source(graph, text) if reader in (from_text, _adjacency_list) else graph
 
 
-def _numbered(raw: Any, path: str, weighted: bool, clean: Callable[[str], str]) -> nx.Graph | nx.DiGraph:
+def _number_nodes(raw: Any, path: str, weighted: bool, clean: Callable[[str], str]) -> nx.Graph | nx.DiGraph:
     """Return the simple graph on 0 .. n-1 with labels, weights and the source, and no other attributes."""
     graph = nx.DiGraph() if raw.is_directed() else nx.Graph()
     graph.graph["source"] = clean(str(raw.graph.get("source", "")))
     if weighted and raw.graph.get("mixing"):
         graph.graph["mixing"] = True
-    labels = _ordered({node: clean(str(data.get("label", node))) for node, data in raw.nodes(data=True)})
+    labels = _order_labels({node: clean(str(data.get("label", node))) for node, data in raw.nodes(data=True)})
     rank = {node: i for i, node in enumerate(labels)}
     graph.add_nodes_from((rank[node], {"label": label}) for node, label in labels.items())
     for u, v, data in raw.edges(data=True):
@@ -150,7 +150,7 @@ def _numbered(raw: Any, path: str, weighted: bool, clean: Callable[[str], str]) 
     return graph
 
 
-def _ordered(labels: dict[Any, str]) -> dict[Any, str]:
+def _order_labels(labels: dict[Any, str]) -> dict[Any, str]:
     whole = all(re.fullmatch(r"-?\d{1,18}", label) for label in labels.values())
     return dict(sorted(labels.items(), key=lambda item: int(item[1]))) if whole else labels
 

@@ -28,7 +28,7 @@ def _sides(name: str, shape: str) -> tuple[int, ...]:
     return tuple(map(int, sides))
 
 
-def _fitted(name: str, shape: str, ranks: int | None) -> tuple[int, ...]:
+def _fit_sides(name: str, shape: str, ranks: int | None) -> tuple[int, ...]:
     sides = _sides(name, shape)
     if not sides:
         n = size(name, ranks)
@@ -120,7 +120,7 @@ class Grid(RuleGraph):
         _sides("grid", self.shape)
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        return _lattice(_fitted("grid", self.shape, ranks), wrap=False)
+        return _lattice(_fit_sides("grid", self.shape, ranks), wrap=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +139,7 @@ class Torus(RuleGraph):
         _sides("torus", self.shape)
 
     def edges(self, ranks: int | None) -> tuple[int, Edges]:
-        return _lattice(_fitted("torus", self.shape, ranks), wrap=True)
+        return _lattice(_fit_sides("torus", self.shape, ranks), wrap=True)
 
 
 @dataclass(frozen=True, slots=True)

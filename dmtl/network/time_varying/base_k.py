@@ -112,13 +112,13 @@ def _in_blocks(n: int, k: int) -> list[Round]:
     parts[last] = blocks[last][None]  # it is linked to no later block, and so it needs no parts
     rounds = [_together(_average(block, t % block.ndim) for block in blocks) for t in range(blocks[0].ndim)]
     for t in range(parts[0].ndim):
-        linked = _linked(parts[t], n, k) if t < last else ()
+        linked = _link_blocks(parts[t], n, k) if t < last else ()
         done = parts if t >= last else parts[:t]
         rounds.append(_together([*linked, *(_average(part, 1 + t % (part.ndim - 1)) for part in done)]))
     return rounds
 
 
-def _linked(part: Numbers, n: int, k: int) -> Iterable[Round]:
+def _link_blocks(part: Numbers, n: int, k: int) -> Iterable[Round]:
     """Link the ranks of later blocks to one rank in each part of a block; the other ranks average among themselves."""
     rows = part.reshape(len(part), -1)
     first, last = int(rows[0, 0]), int(rows[-1, -1])

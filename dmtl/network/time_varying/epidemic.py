@@ -41,7 +41,7 @@ class Epidemic(TimeVarying):
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
         """Draw for each sender."""
-        return _drawn("epidemic", links, 0, self.s, ranks, round, seed)
+        return _draw_links("epidemic", links, 0, self.s, ranks, round, seed)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class Pull(TimeVarying):
 
     def active(self, links: NDArray[np.int64], ranks: int, round: int, seed: int) -> Mask:
         """Draw for each receiver."""
-        return _drawn("pull", links, 1, self.s, ranks, round, seed)
+        return _draw_links("pull", links, 1, self.s, ranks, round, seed)
 
 
 def _check(name: str, s: int) -> None:
@@ -76,7 +76,7 @@ def _check(name: str, s: int) -> None:
         raise ConfigError(f"{name!r} has s={s}. s is a number of ranks, at least 1, or 0 for log2 of all.")
 
 
-def _drawn(name: str, links: NDArray[np.int64], end: int, s: int, ranks: int, round: int, seed: int) -> Mask:
+def _draw_links(name: str, links: NDArray[np.int64], end: int, s: int, ranks: int, round: int, seed: int) -> Mask:
     """Return ``s`` random links of each rank at their source (``end`` 0) or target (1), or all if it has fewer."""
     if len(links) and not (links[:, 0] > links[:, 1]).any():  # an undirected link is there once, from the lower rank
         raise ConfigError(f"{name!r} needs links with a direction. Use --topology {name} in place of --time-varying.")

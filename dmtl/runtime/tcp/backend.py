@@ -205,10 +205,10 @@ class Launched(_Tcp):
             edges = meet(node, Connector(arrivals, START), self.begin)
         except DmtlError as error:
             raise relay.fail(error) from error
-        relay.begin(msgspec.json.encode(self._closing()) if self.first else b"")
+        relay.begin(msgspec.json.encode(self._make_closing()) if self.first else b"")
         return arrivals, edges
 
-    def _closing(self) -> Closing:
+    def _make_closing(self) -> Closing:
         plan = self.plan
         return Closing(
             folder=str(self.folder),

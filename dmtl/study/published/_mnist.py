@@ -73,13 +73,13 @@ class Kind(NamedTuple):
             if (path / name).exists():
                 return _file(path / name)
         names = [(f"{part}-images-idx3-ubyte", f"{part}-labels-idx1-ubyte") for part in ("train", "t10k")]
-        return _joined([(_idx(path, images), _idx(path, labels)) for images, labels in names])
+        return _join_parts([(_idx(path, images), _idx(path, labels)) for images, labels in names])
 
 
 def _file(path: Path) -> tuple[Any, Any, Any]:
     with open_regular(path) as opened, np.load(opened) as file:
         if "x_train" in file:
-            return _joined([(file[f"x_{part}"], file[f"y_{part}"]) for part in ("train", "test")])
+            return _join_parts([(file[f"x_{part}"], file[f"y_{part}"]) for part in ("train", "test")])
         return file["X"], file["y"], file["is_test"] if "is_test" in file else np.zeros(len(file["y"]), np.bool_)
 
 
@@ -96,7 +96,7 @@ def _idx(folder: Path, name: str) -> NDArray[np.uint8]:
     raise FileNotFoundError(f"there is no {name}")
 
 
-def _joined(parts: list[tuple[Any, Any]]) -> tuple[Any, Any, Any]:
+def _join_parts(parts: list[tuple[Any, Any]]) -> tuple[Any, Any, Any]:
     """Join the training and the test part."""
     (x, y), (test_x, test_y) = parts
     test = np.arange(len(y) + len(test_y)) >= len(y)

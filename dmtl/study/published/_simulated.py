@@ -25,7 +25,7 @@ def byzantine(ranks: Sequence[int], attack: str) -> list[dict[str, Any]]:
     return [{"ranks": list(ranks), "attack": attack}] if ranks else []
 
 
-def _learning(node: Node, share: float) -> Node:
+def _thin_gradients(node: Node, share: float) -> Node:
     """Return a node whose task has a gradient on a random ``share`` of its mini-batches only, and 0 on the others.
 
     Ranks with little data do the same in the paper's code. They evaluate losses on all mini-batches.
@@ -55,7 +55,7 @@ def simulated(
     Without ``eval_every`` only the first and the last models are evaluated.
     """
     planned = plan(load({"eval_every": settings["rounds"], **settings}))
-    backend = Local([_learning(planned.node(rank), share) for rank, share in enumerate(shares)])
+    backend = Local([_thin_gradients(planned.node(rank), share) for rank, share in enumerate(shares)])
     runner = Runner(planned, backend, observers, progress=False)
     states = runner.run().states
     return planned, runner.nodes, states

@@ -30,7 +30,7 @@ METHODS: Mapping[str, tuple[str, Sequence[float], str]] = {
 """row -> our method with the setting that is chosen, its candidates, and the published accuracy"""
 
 
-def _divided(path: Path, seed: int) -> list[tuple[Rows, Rows]]:
+def _split_people(path: Path, seed: int) -> list[tuple[Rows, Rows]]:
     """Return the training and the test rows of each person, standardised by the training rows of all."""
     with np.load(path) as file:
         x, y, person = file["x"].astype(np.float32), file["y"], file["task"]
@@ -73,7 +73,7 @@ def _accuracies(train: Sequence[Rows], asked: Sequence[Rows], method: str, round
 
 def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
     """Return the accuracy over people, with the setting that is best on held-out rows."""
-    people, rounds = _divided(path, seed), QUICK_ROUNDS if quick else ROUNDS
+    people, rounds = _split_people(path, seed), QUICK_ROUNDS if quick else ROUNDS
     train, test = ([each[part] for each in people] for part in (0, 1))
     cuts = [round(HELD_OUT * len(y)) for _, y in train]
     held = [(x[:cut], y[:cut]) for (x, y), cut in zip(train, cuts, strict=True)]

@@ -133,7 +133,7 @@ class Pretrained(TorchTask):
 
 
 @cache
-def _pretrained(seed: int, steps: int) -> Vec:
+def _pretrain(seed: int, steps: int) -> Vec:
     """Return the model (d,) after synchronous steps."""
     rule = extended(ALONE, steps=1, step_size=FIRST_STEP)
     tasks = _tasks(pooled=True)[0]
@@ -165,7 +165,7 @@ def _tasks(pooled: bool, without: tuple[int, ...] = (), all_pages: bool = False)
     return tasks, network.build(dataset(pair(own[:1]), 0, pair(held), pair(test)))
 
 
-def _started(task: TorchTask, first: Vec) -> Pretrained:
+def _start_at(task: TorchTask, first: Vec) -> Pretrained:
     """Return a task whose model starts at ``first`` (d,)."""
     return Pretrained(**{field.name: getattr(task, field.name) for field in fields(TorchTask)}, first=first)
 
@@ -178,14 +178,14 @@ def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mappin
         given.get("every", EVERY),
     )
     every = min(every, steps)
-    first = _pretrained(seed, QUICK_STEPS if quick else FIRST)
+    first = _pretrain(seed, QUICK_STEPS if quick else FIRST)
     rounds = steps if method == "all-reduce" else steps // every
     adam = {"step_size": falling(given["step_size"], given.get("last", 1), rounds), "epsilon": given["epsilon"]}
     adam["weight_decay"] = given.get("weight_decay", 0.0)
     run_quietly = partial(simulate, seed=seed, dtype="float32", curves=False)
     without = tuple(given.get("without", ()))
     tasks, judge = _tasks(method == "all-reduce", without, given.get("all_pages", False))
-    started = [_started(task, first) for task in tasks]
+    started = [_start_at(task, first) for task in tasks]
     if method == "all-reduce":
         run = run_quietly("complete", started, extended(ALONE, steps=1, **adam), rounds=rounds)
         sent = rounds * 2 * (1 - 1 / (RANKS - len(without))) * run.models[0].nbytes
