@@ -42,7 +42,8 @@ AXIS_TAILS = (0.1, 1.0)
 """The prior of an axis's variance lets it vanish, and asks for evidence before it grows."""
 LEAST_AXIS = 0.3
 """The least variance between tasks, over that of a task's own estimate, with which axes are sought. With no more rows
-than parameters the first stage can mistake all differences for noise, and axes of its scale would never grow."""
+than parameters the first stage can mistake all differences for noise, and axes of its scale would never grow. Classes
+and counts have no noise to learn, so they need no such floor, and with it their axes would follow chance."""
 MEAN_AXIS = 0.3
 """The scale of the axis along the mean: tasks differ in the strength of their common slopes by about this share."""
 AXIS_START = 0.3
@@ -178,9 +179,12 @@ class _Fit:
         count = len(self.tasks.x)
         folds = min(count, FOLDS)
         kept = np.arange(count) % folds != np.arange(folds + 1)[:, None]
-        information = np.median(np.einsum("nrd,nrd->nd", estimate.rows.x, estimate.rows.x), axis=0)
-        least = np.minimum(LEAST_AXIS / (information + screen.TINY), self.scales.slope_variance)
-        roots = np.sqrt(np.maximum(estimate.diagonal, least * self.scales.varying))
+        variances = estimate.diagonal
+        if self.design.has_noise:
+            information = np.median(np.einsum("nrd,nrd->nd", estimate.rows.x, estimate.rows.x), axis=0)
+            least = np.minimum(LEAST_AXIS / (information + screen.TINY), self.scales.slope_variance)
+            variances = np.maximum(variances, least * self.scales.varying)
+        roots = np.sqrt(variances)
         deviations = estimate.mean.scores * roots
         shares = np.ones(count)
         if self.design.robust:

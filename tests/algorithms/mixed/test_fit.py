@@ -51,6 +51,12 @@ def test_equal_tasks_are_pooled_and_unrelated_ones_are_not():
     assert measure_error(tasks, run(tasks).models) < 1.02 * measure_error_alone(tasks)
 
 
+def test_tasks_of_two_classes_with_equal_slopes_get_no_axes_from_chance():
+    tasks = build(draw_rows(20, rows=30, features=25, spread=0.0, loss="logistic", seed=1), "logistic")
+    slope_variances = np.diagonal(inference_of(run(tasks)).between)[:-1]
+    assert slope_variances.mean() < 0.01  # The common slopes have the variance 1.
+
+
 @pytest.mark.parametrize("loss", LOSSES)
 def test_related_tasks_gain_with_every_loss(loss):
     tasks = build(draw_rows(10, rows=15, spread=0.1, loss=loss), loss)
