@@ -18,6 +18,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import numpy as np
+import pandas as pd
 
 STORED = Path(__file__).resolve().parent / "stored"
 DRAWN = "--data synthetic:rows=20,features=3 --ranks 4"
@@ -53,9 +54,14 @@ MIXED_RUNS = {
     "mixed-classes": f"{DRAWN.replace('=3', '=3,classes=2')} --algorithm auto",
 }
 """of 23 rounds, from 0.4.0 on"""
+NETWORK_RUNS = {"median-pull": f"{ATTACKED} --algorithm median-pull --attack sign-flip"}
+"""of 23 rounds, from 0.5.0 on"""
 FITS = {"fit": "", "fit-curves": "--features auto"}
+FORMULAS = {"fit-formula": "y~a*b+I(a^2)", "fit-classical": "y~a+b+(a|site) --no-robust"}
+"""from 0.5.0 on"""
 STUDY = f"study {DRAWN} --rounds 5 --over algorithm=local,laplacian --jobs 1 --out study -q"
 ROWS = [[0.5, -1.0], [2.0, 3.0]]
+NAMED_ROWS = pd.DataFrame(ROWS, columns=["a", "b"])
 SITES = ("s1", "s2", "s10", "s11")
 """whose alphabetical order is not their natural one"""
 
@@ -152,6 +158,11 @@ def _store() -> None:
         for name, options in FITS.items():
             _must(f"fit sites.csv --target y --task site --folds 0 {options} --out {name} -q")
             known[name] = np.asarray(dmtl.load(name).predict(ROWS, task="s10", interval=0.9)).tolist()
+    if hasattr(dmtl, "SummaryAttack"):
+        runs |= {name: _crashed(name, f"{text} --rounds 23") for name, text in NETWORK_RUNS.items()}
+        for name, formula in FORMULAS.items():
+            _must(f"fit sites.csv --formula {formula} --task site --folds 0 --out {name} -q")
+            known[name] = np.asarray(dmtl.load(name).predict(NAMED_ROWS, task="s10", interval=0.9)).tolist()
     Path("known.json").write_text(json.dumps({**known, "runs": runs}))
 
 

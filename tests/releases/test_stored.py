@@ -23,8 +23,11 @@ from dmtl.formats.settings import format_of
 from dmtl.formats.table import FORMAT, SETTINGS
 from tests.releases.store import (
     FITS,
+    FORMULAS,
     LATER_RUNS,
     MIXED_RUNS,
+    NAMED_ROWS,
+    NETWORK_RUNS,
     OPEN_RUNS,
     OWN,
     ROWS,
@@ -94,12 +97,16 @@ def test_every_release_has_all_runs():
     assert set(known("71b63e5")["runs"]) == {*RUNS, *OPEN_RUNS}
     assert set(known("0.3.0")["runs"]) == {*RUNS, *OPEN_RUNS, *LATER_RUNS}
     assert set(known("0.4.0")["runs"]) == {*RUNS, *OPEN_RUNS, *LATER_RUNS, *MIXED_RUNS}
+    assert set(known("0.5.0")["runs"]) == {*RUNS, *OPEN_RUNS, *LATER_RUNS, *MIXED_RUNS, *NETWORK_RUNS}
+    assert {*FITS, *FORMULAS} <= set(known("0.5.0"))
 
 
-@pytest.mark.parametrize(("release", "name"), [(one, name) for one in RELEASES for name in FITS if name in known(one)])
+@pytest.mark.parametrize(
+    ("release", "name"), [(one, name) for one in RELEASES for name in FITS | FORMULAS if name in known(one)]
+)
 def test_a_stored_fit_gives_the_predictions_and_intervals_of_its_release(enter, release, name):
     enter(release, name)
-    predictions = package.load(name).predict(ROWS, task="s10", interval=0.9)
+    predictions = package.load(name).predict(NAMED_ROWS if name in FORMULAS else ROWS, task="s10", interval=0.9)
     np.testing.assert_allclose(np.asarray(predictions), known(release)[name], rtol=1e-9)
 
 
