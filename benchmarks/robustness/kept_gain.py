@@ -23,15 +23,28 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 from benchmarks.harness import parser
 from benchmarks.robustness.server import Server
 from dmtl.study.board import NONE, Board
-from dmtl.study.kept import ALONE, BLIND, BOARD_SEEDS, CENTRAL, KEPT, RING, WRONG_ROWS, built, error_of, measured
+from dmtl.study.kept import (
+    ALONE,
+    BARBELL,
+    BLIND,
+    BOARD_SEEDS,
+    CENTRAL,
+    FORGERIES,
+    KEPT,
+    RING,
+    WRONG_ROWS,
+    built,
+    error_of,
+    measured,
+)
 from dmtl.study.related import SETS, related
 from dmtl.study.statistics import paired_ratio
 from dmtl.study.tables import markdown
 
 AUTO = "auto"
 ATTACKS = (*BLIND, *WRONG_ROWS)
-ON_RING = ("sign-flip", "forge:aim=erase", "forge:aim=mislead", "forge:aim=pull")
-"""Relays that drop summaries cut a ring into pieces. Ranks with wrong rows relay honestly on any graph."""
+CUTTING = ("sign-flip", *FORGERIES)
+"""Relays that drop summaries cut a ring or a barbell. Ranks with wrong rows relay honestly on any graph."""
 SLOW_SEEDS = BOARD_SEEDS
 """WISDM has only the seeds of the board, since a run takes thirty times as long."""
 OTHERS = ("empirical-bayes", "network-lasso", "laplacian", "laplacian/gate-cap-anchor")
@@ -40,7 +53,8 @@ OTHERS = ("empirical-bayes", "network-lasso", "laplacian", "laplacian/gate-cap-a
 def on_a_server(name: str, folder: str, seed: int) -> tuple[float, float]:
     """Return the errors of learning alone and of the central reference; strengths suit the test rows."""
     rows = related(name, seed, folder)
-    tasks, server = [built(data) for data in rows], Server(rows)
+    tasks = [built(data) for data in rows]
+    server = Server(rows)
 
     def best(*grids) -> float:
         return min(error_of(tasks, models.reshape(len(tasks), -1)) for grid in grids for models in grid)
@@ -80,14 +94,15 @@ def tables(errors) -> None:
         "no attack": ("", [NONE]),
         "bad ranks silent": ("", ["sign-flip"]),
         "worst attack": ("", ATTACKS),
-        "ring, no attack": (RING, [NONE]),
-        "ring, worst attack": (RING, ON_RING),
+        "ring, silent": (RING, ["sign-flip"]),
+        "ring, worst attack": (RING, CUTTING),
+        "barbell, worst attack": (BARBELL, CUTTING),
     }
     shares = {name: [keep(name + graph, attacks) for graph, attacks in columns.values()] for name in SETS}
     lines = [["kept, %", *columns, "the worst attack", "worst over alone", "on the ring"]]
     for name, row in shares.items():
         cells = [describe_share(*share) for share in row]
-        ratios = [compare_with_alone(name, ATTACKS), compare_with_alone(name + RING, ON_RING)]
+        ratios = [compare_with_alone(name, ATTACKS), compare_with_alone(name + RING, CUTTING)]
         lines.append([name, *cells, f"`{find_worst(name, ATTACKS)}`", *ratios])
     means = np.mean([[share[0] for share in row] for name, row in shares.items() if name != "parkinsons"], axis=0)
     lines.append(["mean without parkinsons", *(f"{mean:.0f}" for mean in means), "", "", ""])
@@ -106,21 +121,22 @@ def main() -> None:
     names = [name for name in given.sets if given.data or not SETS[name].in_file]
     seeds = KEPT.seeds[: given.seeds]
 
-    def keep(found) -> None:
-        KEPT.write(Board.published(KEPT) | found, KEPT.file)
+    def keep(errors) -> None:
+        KEPT.write(Board.published(KEPT) | errors, KEPT.file)
 
     for name in names if "server" in given.parts else ():
         with ProcessPoolExecutor(given.jobs) as pool:
-            found = zip(*pool.map(partial(on_a_server, name, given.data), seeds), strict=True)
-            keep(dict(zip(product((ALONE, CENTRAL), [name], [NONE]), found, strict=True)))
+            references = zip(*pool.map(partial(on_a_server, name, given.data), seeds), strict=True)
+            keep(dict(zip(product((ALONE, CENTRAL), [name], [NONE]), references, strict=True)))
     if "auto" in given.parts:
         for name in names:
-            places = [*product([AUTO], [name], (NONE, *ATTACKS)), *product([AUTO], [name + RING], (NONE, *ON_RING))]
+            places = [*product([AUTO], [name], (NONE, *ATTACKS))]
+            places += product([AUTO], [name + RING, name + BARBELL], CUTTING)
             keep(*measured(places, seeds[:SLOW_SEEDS] if name == "wisdm" else seeds, given.data, given.jobs))
     if "others" in given.parts:
         places = [*product(OTHERS, filter(KEPT.has_gain, names), (NONE, *BLIND))]
-        for found in measured(places, seeds[:BOARD_SEEDS], given.data, given.jobs):
-            keep(found)
+        for errors in measured(places, seeds[:BOARD_SEEDS], given.data, given.jobs):
+            keep(errors)
     tables(Board.published(KEPT))
 
 

@@ -21,6 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import networkx as nx
 import numpy as np
 
 from dmtl.api.simulate import simulate
@@ -34,10 +35,12 @@ from dmtl.study.related import SETS, TASKS, related
 
 __all__ = [
     "ALONE",
+    "BARBELL",
     "BLIND",
     "BOARD_SEEDS",
     "BYZANTINE",
     "CENTRAL",
+    "FORGERIES",
     "HONEST",
     "KEPT",
     "RING",
@@ -63,6 +66,8 @@ BLIND = ("sign-flip", "alie", FLIP, "mirror", *FORGERIES)
 """the attacks of the board; the benchmark of 'auto' adds ``WRONG_ROWS``"""
 RING = ", ring"
 """end of the name of a setting whose graph is a ring"""
+BARBELL = ", barbell"
+"""end of the name of a setting whose graph is two cliques, of which the only link joins two Byzantine ranks"""
 LEAST_GAIN = 0.05
 ROUNDS = 300
 
@@ -101,13 +106,13 @@ class Kept(Board):
 
     def references(self, setting: str) -> Mapping[str, tuple[float, ...]]:
         """Return the errors of learning alone and of the server, for each seed."""
-        found = Board.published(self)
-        return {row: found[row, setting.removesuffix(RING), NONE] for row in (ALONE, CENTRAL)}
+        errors = Board.published(self)
+        return {row: errors[row, _get_set_name(setting), NONE] for row in (ALONE, CENTRAL)}
 
     def has_gain(self, setting: str) -> bool:
         """Return whether the server gains enough on a set for a share of it to mean something."""
-        found = self.references(setting)
-        return bool(np.mean(found[CENTRAL]) <= (1 - LEAST_GAIN) * np.mean(found[ALONE]))
+        errors = self.references(setting)
+        return bool(np.mean(errors[CENTRAL]) <= (1 - LEAST_GAIN) * np.mean(errors[ALONE]))
 
     def of(self, files: bool) -> Kept:
         """Return the board of the sets with a gain; without ``files`` of those that need none."""
@@ -116,11 +121,12 @@ class Kept(Board):
 
     def published(self) -> Errors:
         """Return the errors of the methods that come with dmtl, under the attacks of the board."""
-        found = Board.published(self)
-        rows = {row for row, _, attack in found if attack != NONE}
-        tried = (NONE, *BLIND)
+        errors = Board.published(self)
+        rows = {row for row, _, attack in errors if attack != NONE}
         return {
-            key: seeds for key, seeds in found.items() if key[0] in rows and key[1] in self.settings and key[2] in tried
+            (row, setting, attack): by_seed
+            for (row, setting, attack), by_seed in errors.items()
+            if row in rows and setting in self.settings and attack in (NONE, *BLIND)
         }
 
 
@@ -129,12 +135,12 @@ KEPT = Kept({name: {} for name in SETS}, SEEDS, Path(__file__).with_name("kept.c
 
 def measured(places: Sequence[Place], seeds: Sequence[int], folder: str, jobs: int) -> Iterator[Errors]:
     """Yield the errors at these places, one set after the other; ``folder`` has the files of real sets."""
-    names = dict.fromkeys(setting.removesuffix(RING) for _, setting, _ in places)
-    own = {name: [place for place in places if place[1].removesuffix(RING) == name] for name in names}
+    names = dict.fromkeys(_get_set_name(setting) for _, setting, _ in places)
+    own = {name: [place for place in places if _get_set_name(place[1]) == name] for name in names}
     with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as pool:
         pending = {name: pool.map(partial(_errors, name, own[name], folder), seeds) for name in names}
-        for name, found in pending.items():
-            yield dict(zip(own[name], zip(*found, strict=True), strict=True))
+        for name, by_seed in pending.items():
+            yield dict(zip(own[name], zip(*by_seed, strict=True), strict=True))
 
 
 def built(data: Dataset) -> Task:
@@ -146,13 +152,14 @@ def built(data: Dataset) -> Task:
 
 def error_of(tasks: Sequence[Task], models: Any, ranks: Sequence[int] = HONEST) -> float:
     """Return the mean squared error or the log-loss of ``models`` (n, d) on the test rows, the mean over ``ranks``."""
-    found = [tasks[rank].evaluate(models[rank]) for rank in ranks]
-    return float(np.mean([each["test_rmse"] ** 2 if "test_rmse" in each else each["test_loss"] for each in found]))
+    scores = [tasks[rank].evaluate(models[rank]) for rank in ranks]
+    return float(np.mean([each["test_rmse"] ** 2 if "test_rmse" in each else each["test_loss"] for each in scores]))
 
 
 def _errors(name: str, places: Sequence[Place], folder: str, seed: int) -> list[float]:
     """Return the error at each place, for one draw of a set."""
-    rows, found = related(name, seed, folder), list[float]()
+    rows = related(name, seed, folder)
+    errors: list[float] = []
     made: dict[tuple[int, str, bool], Task] = {}
 
     def task(rank: int, attack: str, judged: bool) -> Task:
@@ -168,11 +175,10 @@ def _errors(name: str, places: Sequence[Place], folder: str, seed: int) -> list[
         method, _, screen = row.partition("/")
         judged = make_screen(parse_chain(screen or "average", "screen")).needs_held_out
         tasks = [task(rank, attack, judged) for rank in range(TASKS)]
-        graph = "ring" if setting.endswith(RING) else "random-regular:d=6"
         try:
             with warnings.catch_warnings(action="ignore"):  # that a method has no defence is what is measured
                 result = simulate(
-                    *(graph, tasks, method),
+                    *(_make_graph(setting), tasks, method),
                     screen=screen or "average",
                     byzantine={} if attack in (NONE, *POISONS) else dict.fromkeys(BYZANTINE, attack),
                     rounds=0 if make("algorithm", parse(method, "method")).planned_rounds else ROUNDS,
@@ -180,10 +186,23 @@ def _errors(name: str, places: Sequence[Place], folder: str, seed: int) -> list[
                     seed=seed,
                     force=True,
                 )
-            found.append(error_of(tasks, result.models))
+            errors.append(error_of(tasks, result.models))
         except DivergedError:
-            found.append(np.inf)
-    return found
+            errors.append(np.inf)
+    return errors
+
+
+def _get_set_name(setting: str) -> str:
+    return setting.removesuffix(RING).removesuffix(BARBELL)
+
+
+def _make_graph(setting: str) -> str | nx.Graph:
+    if setting.endswith(BARBELL):
+        clique = nx.complete_graph(TASKS // 2)
+        barbell = nx.disjoint_union(clique, clique)
+        barbell.add_edge(BYZANTINE[1], BYZANTINE[2])
+        return barbell
+    return "ring" if setting.endswith(RING) else "random-regular:d=6"
 
 
 def _with_held_out(data: Dataset) -> Dataset:
