@@ -54,8 +54,8 @@ if TYPE_CHECKING:
     from dmtl.peer.local_mpi import launch as launch
     from dmtl.peer.peer import Peer as Peer
     from dmtl.peer.spawn import spawn as spawn
-    from dmtl.results.trained import Trained as Trained
-    from dmtl.results.trained import load as load
+    from dmtl.results._model.trained import Trained as Trained
+    from dmtl.results._model.trained import load as load
 else:
     __getattr__, __dir__, __all__ = lazy(
         __name__,
@@ -93,7 +93,7 @@ else:
             "peer.local_mpi": ["launch"],
             "peer.peer": ["Peer"],
             "peer.spawn": ["spawn"],
-            "results.trained": ["Trained", "load"],
+            "results._model.trained": ["Trained", "load"],
             "api._fit": ["fit"],
             "api.simulate": ["Result", "simulate"],
             "api.estimators": ["MultiTaskClassifier", "MultiTaskRegressor"],

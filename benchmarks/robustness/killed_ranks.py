@@ -37,7 +37,7 @@ def train(out: str, steps: int, killed: bool) -> None:
     import torch
 
     import dmtl
-    from dmtl.study.published._transformer import Transformer
+    from dmtl.study.published._character_model import Transformer
     from dmtl.study.published.transformer import LENGTH, rows
 
     torch.set_num_threads(1)

@@ -13,9 +13,9 @@ from dmtl.api._history import list_evaluations
 from dmtl.core.errors import TransportError
 from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment.plan import Plan
-from dmtl.results._effects import NOT_CONVERGED
-from dmtl.results._flagged import describe_flagged
-from dmtl.results.trained import Trained, attach_record
+from dmtl.results._model.effects import NOT_CONVERGED
+from dmtl.results._model.flagged import describe_flagged
+from dmtl.results._model.trained import Trained, attach_record
 from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.memory import collect_rarely

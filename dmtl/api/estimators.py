@@ -30,9 +30,9 @@ from dmtl.experiment.specs import Given, make, make_screen
 from dmtl.experiment.stages.data import NATURAL
 from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.experiment.termination import describe_unconverged
-from dmtl.results.model_file import model_of
-from dmtl.results.new_rows import frame_rows, respell_tasks, rows_by_task
-from dmtl.results.trained import Trained, choice_of, linear_form
+from dmtl.results._model.model_file import model_of
+from dmtl.results._model.new_rows import frame_rows, respell_tasks, rows_by_task
+from dmtl.results._model.trained import Trained, choice_of, linear_form
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.mpi.world import is_rank
 from dmtl.runtime.observers import Outcome, warn

@@ -19,12 +19,12 @@ from dmtl.core.errors import ConfigError
 from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment._powerless import warn_of_powerless
 from dmtl.experiment.plan import Plan
-from dmtl.results._adapt import adapt_to_rows, write_adapted
 from dmtl.results._defence import read_defence
-from dmtl.results._flagged import describe_flagged
-from dmtl.results._summarise import summarise
-from dmtl.results._summary_display import format_summary
-from dmtl.results.trained import Trained, choice_of
+from dmtl.results._model.adapt import adapt_to_rows, write_adapted
+from dmtl.results._model.flagged import describe_flagged
+from dmtl.results._model.summarise import summarise
+from dmtl.results._model.summary_display import format_summary
+from dmtl.results._model.trained import Trained, choice_of
 from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend, minimises
 from dmtl.runtime.evaluation import Evaluation

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from pathlib import Path
 from typing import Any
 
-from dmtl.cli._hosts import Host
+from dmtl.cli._host_connections import Host
 from dmtl.cli.hosts import parse_hosts
 from dmtl.core.errors import ConfigError
 

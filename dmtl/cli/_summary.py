@@ -6,8 +6,8 @@ from pathlib import Path
 
 import msgspec
 
-from dmtl.results._summary_display import format_summary
-from dmtl.results.trained import Trained
+from dmtl.results._model.summary_display import format_summary
+from dmtl.results._model.trained import Trained
 
 __all__ = ["print_summary"]
 

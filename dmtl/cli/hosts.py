@@ -27,11 +27,11 @@ from typing import Any
 import msgspec
 
 from dmtl._inputs.text import visible
-from dmtl.cli._hosts import Host, HostLine, Inbox, hang_up
+from dmtl.cli._host_connections import Host, HostLine, Inbox, hang_up
 from dmtl.cli.start import say, say_findings
 from dmtl.core.errors import ConfigError, ResultsError, TransportError
 from dmtl.experiment.config import Config
-from dmtl.results._flagged import read_model_summary
+from dmtl.results._model.flagged import read_model_summary
 from dmtl.results._sites import Site, describe_sites, name_sites
 from dmtl.results.ending import Ending, describe_folder, read_ending
 from dmtl.runtime.backend import AgreedError

@@ -23,8 +23,7 @@ from dmtl.data.tables.pooling import names_in
 from dmtl.data.tables.streams import EncodingError, stem
 from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, shown
 from dmtl.experiment.specs import make
-from dmtl.results.folder import writing
-from dmtl.results.new_rows import (
+from dmtl.results._model.new_rows import (
     NewRows,
     exposure_of,
     file_spec,
@@ -34,7 +33,8 @@ from dmtl.results.new_rows import (
     rows_of,
     with_offset,
 )
-from dmtl.results.trained import Trained, bound_rows, check_interval, choice_of, predict_rows
+from dmtl.results._model.trained import Trained, bound_rows, check_interval, choice_of, predict_rows
+from dmtl.results.folder import writing
 
 __all__ = ["print_predictions"]
 

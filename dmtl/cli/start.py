@@ -18,8 +18,8 @@ from dmtl.experiment._safeguard import name_defence
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.specs import make
-from dmtl.results._flagged import describe_flagged, read_model_summary
-from dmtl.results._summary import FitSummary
+from dmtl.results._model.flagged import describe_flagged, read_model_summary
+from dmtl.results._model.summary import FitSummary
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.evaluation import Evaluation

@@ -10,8 +10,8 @@ from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
 from dmtl.algorithms.coupled._median_pull import MedianPull
 from dmtl.core.errors import ConfigError
 from dmtl.core.likelihood import Likelihood
+from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
 from dmtl.experiment._mixed_setup import try_mixed_model
-from dmtl.experiment._plan import datasets_of, tasks_of, vary
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.registry import find

@@ -26,7 +26,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.data.collective import Collective, OwnRanks
-from dmtl.experiment._plan import datasets_of, tasks_of, vary
+from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
 from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan

@@ -23,7 +23,7 @@ from dmtl.core.types import Method
 from dmtl.data._auto_features import AutoFeatures
 from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
-from dmtl.experiment._plan import Plan, choose_rounds, tasks_of, vary
+from dmtl.experiment._checked_run import Plan, choose_rounds, tasks_of, vary
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment.bounds import void_bounds
 from dmtl.experiment.config import Config

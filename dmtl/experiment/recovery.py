@@ -23,7 +23,7 @@ from dmtl.algorithms.wrappers.regrouped import Regrouped
 from dmtl.core.errors import DmtlError
 from dmtl.core.node import Node
 from dmtl.core.types import Needs, Recovery
-from dmtl.experiment._plan import vary
+from dmtl.experiment._checked_run import vary
 from dmtl.experiment.config import OPEN_END
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.stages.method import on_graph

@@ -127,7 +127,7 @@ FORMER_NAMES = {
     "results.checkpoints": {"packed": "pack_state"},
     "results.earlier.states": {"upgraded_state": "upgrade_state"},
     "results.files": {"Piece": "NamedSpec"},
-    "results.model_file": {"packed_model": "pack_model", "packed_predictors": "pack_predictors"},
+    "results._model.model_file": {"packed_model": "pack_model", "packed_predictors": "pack_predictors"},
     "results.report.formatting": {
         "fitting": "divide_columns",
         "folded": "fold_to_terminal",

@@ -15,10 +15,10 @@ from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan, plan
 from dmtl.formats.host_files import Place, members
 from dmtl.formats.settings import format_of
+from dmtl.results._model.model_file import pack_predictors
 from dmtl.results.checkpoints import Saved
 from dmtl.results.earlier.digests import has_data
 from dmtl.results.files import first_start, read_arrays, read_config
-from dmtl.results.model_file import pack_predictors
 
 __all__ = ["model_files"]
 

@@ -193,6 +193,10 @@ MOVED = {
     **_public("network.time_varying", "network.time_varying", "changing_graph"),
     **_public("screens", "screens", "piped"),
     **_public("tasks", "tasks", "linear newton rows"),
+    **_gather("results", "results._model", "model_file new_rows onnx_file trained"),
+    **_public("results", "results._model", "adapt class_scores contrasts curves effects evaluate fit_record flagged"),
+    **_public("results", "results._model", "intervals model_choice new_tasks summarise summary summary_display"),
+    "study.published._transformer": "study.published._character_model",
 }
 """former path -> successor, both without ``dmtl.``"""
 
@@ -215,6 +219,9 @@ NAMES = {
     "runtime.tcp_run": {"join": "cli.start:rejoin"},
 }
 """former path -> names that its successor lacks -> ``module:name``"""
+
+_NAMED_BY_PICKLES = ("runtime.estimators", "results.model_file", "results.new_rows", "results.trained")
+"""former paths that give no warning, like the private ones, because no user can change what a pickle says"""
 
 
 def present(path: str) -> str:
@@ -257,7 +264,7 @@ class _Finder:
 
         former = placeholder.__name__[5:]
         module = import_module(f"dmtl.{present(former)}")
-        if former != "runtime.estimators" and "._" not in former:  # pickles name these, and no user can change that
+        if former not in _NAMED_BY_PICKLES and "._" not in former:
             warn(f"the module dmtl.{former}", getattr(module, "SUCCESSOR", module.__name__))
         for name, import_path in NAMES.get(former, {}).items():
             home, _, attribute = import_path.partition(":")

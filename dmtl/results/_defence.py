@@ -17,10 +17,10 @@ import msgspec
 from dmtl._inputs.text import visible
 from dmtl.experiment.families import name_screen
 from dmtl.results._defence_table import Defence, RankWeight, format_mean
-from dmtl.results._flagged import read_model_summary
+from dmtl.results._model.flagged import read_model_summary
+from dmtl.results._model.summary import FitSummary
 from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
-from dmtl.results._summary import FitSummary
 from dmtl.results.files import first_start, list_ranks, read_settings
 
 __all__ = ["read_defence", "read_screen"]

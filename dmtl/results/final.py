@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
+from dmtl.results._model.model_file import pack_model
 from dmtl.results.checkpoints import Origin, checkpoint, pack_state
-from dmtl.results.model_file import pack_model
 
 __all__ = ["final_members"]
 

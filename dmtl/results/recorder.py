@@ -21,7 +21,7 @@ from dmtl.experiment.specs import describe as describe_component
 from dmtl.formats.host_files import HostFiles
 from dmtl.formats.table import FORMAT
 from dmtl.legacy.keys import of_round
-from dmtl.results._class_scores import PROBABILISTIC_LOSSES, score_classes
+from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, score_classes
 from dmtl.results.claim import check_successor
 from dmtl.results.final import final_members
 from dmtl.results.folder import environment, writing

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.cli import _hosts, hosts
-from dmtl.cli._hosts import Inbox
+from dmtl.cli import _host_connections, hosts
+from dmtl.cli._host_connections import Inbox
 from dmtl.core.errors import TransportError
 from dmtl.runtime.signals import SIGNALS
 from tests.support.commands import dmtl
@@ -57,8 +57,8 @@ def start(tmp_path, monkeypatch):
     """Launch stand-ins with these names. The launcher's clock runs only while one hangs and nothing else can happen."""
     monkeypatch.chdir(tmp_path)
     Path("host.py").write_text(STAND_IN)
-    monkeypatch.setattr(_hosts, "HANGING_UP", 0.0)
-    monkeypatch.setattr(_hosts, "PULSE", 0.04)
+    monkeypatch.setattr(_host_connections, "HANGING_UP", 0.0)
+    monkeypatch.setattr(_host_connections, "PULSE", 0.04)
     handlers = {number: signal.getsignal(number) for number in SIGNALS}
     lines = set()
 

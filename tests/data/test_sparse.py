@@ -14,7 +14,7 @@ from dmtl.data.scale import standardise
 from dmtl.data.split import filled
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import plan
-from dmtl.results.trained import Trained
+from dmtl.results._model.trained import Trained
 from dmtl.runtime.simulated import run_nodes
 from dmtl.tasks import Hinge, LeastSquares, Logistic, Softmax
 

@@ -53,7 +53,7 @@ def test_each_file_of_a_run_has_the_number():
         ("results.recorder", "report run"),
         ("results.recorder", "watch --once run"),
         ("results.checkpoints", "run --resume run --rounds 4"),
-        ("results.model_file", "export run --out model.onnx"),
+        ("results._model.model_file", "export run --out model.onnx"),
     ],
 )
 def test_a_newer_file_of_a_run_is_refused(monkeypatch, writer, words):
@@ -80,7 +80,7 @@ def test_a_newer_study_is_refused():
 
 def test_a_newer_pickle_is_refused(monkeypatch):
     assert dmtl(*RUN).code == 0
-    monkeypatch.setattr("dmtl.results.trained.FORMAT", FORMAT + 1)
+    monkeypatch.setattr("dmtl.results._model.trained.FORMAT", FORMAT + 1)
     with pytest.raises(package.ResultsError, match=REFUSAL):
         pickle.loads(pickle.dumps(package.load("run")))
 

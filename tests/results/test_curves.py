@@ -12,11 +12,11 @@ from dmtl.core.errors import ResultsError
 from dmtl.data._dictionary import GRID
 from dmtl.experiment.saved_models import unpacked_model
 from dmtl.formats.host_files import members
-from dmtl.results._adapt import write_adapted
-from dmtl.results._curves import name_features
-from dmtl.results._evaluate import compute_outputs, model_inputs
-from dmtl.results._fit_record import FitRecord
-from dmtl.results._summarise import summarise
+from dmtl.results._model.adapt import write_adapted
+from dmtl.results._model.curves import name_features
+from dmtl.results._model.evaluate import compute_outputs, model_inputs
+from dmtl.results._model.fit_record import FitRecord
+from dmtl.results._model.summarise import summarise
 from tests.support.commands import dmtl as command
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")

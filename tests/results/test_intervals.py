@@ -10,7 +10,7 @@ from scipy.special import expit, log_softmax
 import dmtl
 from dmtl.experiment._stored_inference import OwnPosterior
 from dmtl.experiment.saved_models import Facts, Model
-from dmtl.results._intervals import posterior_bounds
+from dmtl.results._model.intervals import posterior_bounds
 from tests.support.commands import dmtl as command
 from tests.support.sites import draw_sites
 

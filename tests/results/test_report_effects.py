@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace as changed
 
 from dmtl.core.errors import ResultsError
-from dmtl.results._flagged import describe_flagged
-from dmtl.results._summary import Between, Certified, FitSummary, PopulationEffect, TaskSummary
+from dmtl.results._model.flagged import describe_flagged
+from dmtl.results._model.summary import Between, Certified, FitSummary, PopulationEffect, TaskSummary
 from dmtl.results.report._forest import forest_plot
 from dmtl.results.report._score_figures import gain_plot
 from dmtl.results.report.answer import answers

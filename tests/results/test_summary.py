@@ -12,7 +12,7 @@ from dmtl.core._inference import Flag, Inference
 from dmtl.experiment._stored_inference import OwnPosterior, compress_own, own_arrays, read_own
 from dmtl.experiment.config import load
 from dmtl.experiment.saved_models import read_models, unpacked_model
-from dmtl.results.model_file import pack_predictors
+from dmtl.results._model.model_file import pack_predictors
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
 

@@ -25,14 +25,14 @@ from dmtl.core.random import Purpose, stream
 from dmtl.data._disclosure import Gate
 from dmtl.data.collective import Collective
 from dmtl.data.sparse import entries, is_sparse, with_entries
+from dmtl.experiment._checked_run import datasets_of
 from dmtl.experiment._mixed_setup import plan_fold
-from dmtl.experiment._plan import datasets_of
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model
-from dmtl.results._fit_record import FitRecord
-from dmtl.results._new_tasks import best_informed
-from dmtl.results._summarise import summarise
-from dmtl.results._summary import FitSummary
+from dmtl.results._model.fit_record import FitRecord
+from dmtl.results._model.new_tasks import best_informed
+from dmtl.results._model.summarise import summarise
+from dmtl.results._model.summary import FitSummary
 
 __all__ = ["choose_left_out", "has_biased_effects", "plan_complete_rows", "with_effects"]
 

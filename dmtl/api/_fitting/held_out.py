@@ -19,12 +19,12 @@ from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Dataset, Pool, RowValues
 from dmtl.data.sparse import stacked
 from dmtl.data.split import TEST, spread_out
-from dmtl.experiment._plan import datasets_of
+from dmtl.experiment._checked_run import datasets_of
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import make
-from dmtl.results._class_scores import score_classes
-from dmtl.results._fit_record import TaskRecord
-from dmtl.results._summary import Score
+from dmtl.results._model.class_scores import score_classes
+from dmtl.results._model.fit_record import TaskRecord
+from dmtl.results._model.summary import Score
 from dmtl.results.baseline import LINEAR_LOSSES
 
 __all__ = [

@@ -20,7 +20,7 @@ from dmtl.experiment.registry import names
 from dmtl.experiment.settings import gathered, to_spec
 from dmtl.experiment.specs import Given, Spec
 from dmtl.network.generators.common import MOST_RANKS
-from dmtl.results.new_rows import file_spec
+from dmtl.results._model.new_rows import file_spec
 
 __all__ = ["FOLDS", "Request"]
 

@@ -43,13 +43,13 @@ from dmtl.core.node import Node, NodeState
 from dmtl.data.collective import Collective
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import is_sparse
-from dmtl.experiment._plan import vary
+from dmtl.experiment._checked_run import vary
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.specs import Given
-from dmtl.results._fit_record import FitRecord, TaskRecord, digest_model, write_fit_record
-from dmtl.results._intervals import conformity_scores
-from dmtl.results.model_file import model_of
+from dmtl.results._model.fit_record import FitRecord, TaskRecord, digest_model, write_fit_record
+from dmtl.results._model.intervals import conformity_scores
+from dmtl.results._model.model_file import model_of
 from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.links.failures import fault_tolerant

@@ -223,7 +223,7 @@ def predict(
 @click.option("--trust-code", is_flag=True, help="Run code that somebody else's run names.")
 def export(run_folder: str, task: str, out: str, trust_code: bool = False) -> None:
     """Write a model of a finished run as an ONNX file."""
-    from dmtl.results.trained import load
+    from dmtl.results._model.trained import load
 
     _check_code_of(run_folder, trust_code)
     load(run_folder).export(out, task)

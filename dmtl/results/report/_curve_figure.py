@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import numpy as np
 
-from dmtl.results._summary import Curve, FitSummary
+from dmtl.results._model.summary import Curve, FitSummary
 from dmtl.results.report.figures import COLOURS, new_figure
 from dmtl.results.report.formatting import shorten
 from dmtl.results.report.lettering import add_fallback_fonts, literal

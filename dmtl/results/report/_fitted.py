@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from dmtl._inputs.text import visible
-from dmtl.results._class_scores import ClassScores
-from dmtl.results._flagged import describe_flagged, read_model_summary
-from dmtl.results._summary import FitSummary
+from dmtl.results._model.class_scores import ClassScores
+from dmtl.results._model.flagged import describe_flagged, read_model_summary
+from dmtl.results._model.summary import FitSummary
 from dmtl.results.report.formatting import number
 from dmtl.results.report.reader import Run
 from dmtl.results.report.summary import difference

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from dmtl.core.errors import ResultsError
-from dmtl.results._summary import Effect, FitSummary, TaskSummary
+from dmtl.results._model.summary import Effect, FitSummary, TaskSummary
 from dmtl.results.report.figures import COLOURS, RED, new_figure
 from dmtl.results.report.formatting import shorten, significant
 from dmtl.results.report.lettering import add_fallback_fonts, literal

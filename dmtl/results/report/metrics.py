@@ -14,8 +14,8 @@ from numpy.typing import NDArray
 from dmtl._inputs.text import visible
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find
-from dmtl.results._class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results._defence import read_defence, read_screen
+from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results._sites import site_warnings
 from dmtl.results.baseline import better_baseline
 from dmtl.results.report.formatting import join_names

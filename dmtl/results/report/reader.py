@@ -15,7 +15,7 @@ from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ResultsError
 from dmtl.core.types import Vec
 from dmtl.formats.host_files import Place, members
-from dmtl.results._class_scores import ClassScores
+from dmtl.results._model.class_scores import ClassScores
 from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
 from dmtl.results.files import Log, list_ranks, read_arrays, read_events, read_settings, run_size

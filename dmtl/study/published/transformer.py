@@ -155,7 +155,7 @@ def _tasks(pooled: bool, without: tuple[int, ...] = (), all_pages: bool = False)
     shares = [
         own if all_pages else share for rank, share in enumerate(np.array_split(own, RANKS)) if rank not in without
     ]
-    module = f"{__package__}._transformer"
+    module = f"{__package__}._character_model"
     network = Torch(f"{module}:Transformer", loss=f"{module}:mean", batch=BATCH * (len(shares) if pooled else 1))
 
     def pair(part: Mat) -> Rows:

@@ -21,16 +21,16 @@ from dmtl.experiment.config import load as load_config
 from dmtl.experiment.saved_models import Facts, Model, completed_model, read_models
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
-from dmtl.results._evaluate import compute_outputs, design_matrix, model_inputs
-from dmtl.results._fit_record import FitRecord, read_fit_record
-from dmtl.results._model_choice import ModelChoice, list_names, trains_one_model
-from dmtl.results._summary import Certified
+from dmtl.results._model.evaluate import compute_outputs, design_matrix, model_inputs
+from dmtl.results._model.fit_record import FitRecord, read_fit_record
+from dmtl.results._model.model_choice import ModelChoice, list_names, trains_one_model
+from dmtl.results._model.summary import Certified
 from dmtl.results.files import list_ranks, read_config, read_events
 from dmtl.tasks.rows import weighted_sum
 
 if TYPE_CHECKING:
-    from dmtl.results._summary_display import DisplayedSummary
-    from dmtl.results.new_rows import NewRows
+    from dmtl.results._model.new_rows import NewRows
+    from dmtl.results._model.summary_display import DisplayedSummary
 
 __all__ = [
     "Trained",
@@ -201,7 +201,7 @@ class Trained:
             ``notes`` say which figures the method cannot give. With ``features="auto"`` it has ``curves`` in place of
             effects: each column's importance and partial dependence, which ``plot()`` then draws.
         """
-        from dmtl.results._summarise import summarise
+        from dmtl.results._model.summarise import summarise
 
         return summarise(self._tasks, self._record)
 
@@ -335,7 +335,7 @@ class Trained:
         ConfigError
             If the run has no population, if a task was in it, or if the rows do not fit its table.
         """
-        from dmtl.results._adapt import adapt_to_rows
+        from dmtl.results._model.adapt import adapt_to_rows
 
         models, notes = adapt_to_rows(self._tasks, data, task)
         for note in notes:
@@ -397,7 +397,7 @@ class Trained:
         task : str, optional
             The task, as for ``model``.
         """
-        from dmtl.results.onnx_file import write_onnx
+        from dmtl.results._model.onnx_file import write_onnx
 
         write_onnx(self.model(task), Path(path).expanduser())
         for note in self._choice.describe_new([task]):
@@ -448,7 +448,7 @@ class Trained:
         return ModelChoice(self._tasks)
 
     def _read(self, x: Any, task: str) -> NewRows:
-        from dmtl.results.new_rows import read_given  # It loads the readers of tables.
+        from dmtl.results._model.new_rows import read_given  # It loads the readers of tables.
 
         return read_given(self.facts, x, str(task), self._choice.names)
 
@@ -488,7 +488,7 @@ def check_interval(run: Trained, level: float | None, conformal: bool) -> None:
         if conformal:
             raise ConfigError("conformal intervals need a level. Give an interval too, such as 0.9.")
         return
-    from dmtl.results._intervals import check_level
+    from dmtl.results._model.intervals import check_level
 
     check_level(level)
     if conformal and run.facts.classes:
@@ -497,7 +497,7 @@ def check_interval(run: Trained, level: float | None, conformal: bool) -> None:
 
 def bound_rows(run: Trained, rows: NewRows, level: float, conformal: bool, notes: list[str]) -> dict[str, Vec]:
     """Return the columns ``low`` and ``high``, NaN for a row without a task; add to ``notes``."""
-    from dmtl.results._intervals import Calibration, posterior_bounds, variance_of_gaps
+    from dmtl.results._model.intervals import Calibration, posterior_bounds, variance_of_gaps
 
     low, high = np.full((2, rows.features.shape[0]), np.nan)
     exposure = np.ones(len(low)) if rows.exposure is None else rows.exposure

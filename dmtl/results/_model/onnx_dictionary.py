@@ -6,7 +6,7 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from dmtl.data._dictionary import GRID, Dictionary
-from dmtl.results._onnx_graph import Graph
+from dmtl.results._model.onnx_graph import Graph
 
 __all__ = ["add_dictionary"]
 

@@ -17,10 +17,10 @@ from dmtl.core.arrays import Mat, Vec
 from dmtl.core.errors import ConfigError
 from dmtl.data.sparse import dense, entries
 from dmtl.experiment.saved_models import Model
-from dmtl.results._contrasts import columns_of_features, layout, variances
-from dmtl.results._fit_record import FitRecord
-from dmtl.results._model_choice import list_names
-from dmtl.results._new_tasks import best_informed
+from dmtl.results._model.contrasts import columns_of_features, layout, variances
+from dmtl.results._model.fit_record import FitRecord
+from dmtl.results._model.model_choice import list_names
+from dmtl.results._model.new_tasks import best_informed
 
 __all__ = ["Calibration", "check_level", "conformity_scores", "posterior_bounds", "variance_of_gaps"]
 

@@ -13,7 +13,7 @@ from dmtl.data.pool import Dataset
 from dmtl.data.sparse import dense, entries, filled_with, scaled
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.specs import make
-from dmtl.results._contrasts import layout
+from dmtl.results._model.contrasts import layout
 from dmtl.tasks.rows import weighted_sum
 
 __all__ = ["compute_outputs", "design_matrix", "model_inputs"]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ResultsError
-from dmtl.results._summary import FitSummary, describe_cut_off, describe_overdispersion
+from dmtl.results._model.summary import FitSummary, describe_cut_off, describe_overdispersion
 
 __all__ = ["describe_flagged", "read_model_summary"]
 
@@ -22,7 +22,7 @@ def read_model_summary(folder: Path, method: str, methods: Collection[str] = ("m
     """
     if method not in methods:
         return None
-    from dmtl.results.trained import Trained
+    from dmtl.results._model.trained import Trained
 
     try:
         return Trained(folder).summary()

@@ -8,7 +8,7 @@ import numpy as np
 from dmtl.core._inference import Inference
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
-from dmtl.experiment._plan import datasets_of
+from dmtl.experiment._checked_run import datasets_of
 from dmtl.experiment._stored_inference import (
     OwnPosterior,
     compress_own,
@@ -21,7 +21,7 @@ from dmtl.experiment.config import true_format
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES, FORMAT
-from dmtl.results._model_choice import trains_one_model
+from dmtl.results._model.model_choice import trains_one_model
 
 __all__ = ["model_of", "pack_model", "pack_predictors"]
 

@@ -12,7 +12,7 @@ from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.experiment.families import family_of
 from dmtl.experiment.saved_models import Model
-from dmtl.results._new_tasks import best_informed, population_model, typical_model
+from dmtl.results._model.new_tasks import best_informed, population_model, typical_model
 
 __all__ = ["ModelChoice", "list_names", "trains_one_model"]
 

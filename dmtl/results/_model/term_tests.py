@@ -10,8 +10,8 @@ from scipy.special import fdtrc
 from dmtl.core.arrays import Mat
 from dmtl.experiment._stored_inference import Population
 from dmtl.experiment.saved_models import Facts
-from dmtl.results._contrasts import Contrasts, columns_of_features
-from dmtl.results._summary import PopulationEffect, TermTest
+from dmtl.results._model.contrasts import Contrasts, columns_of_features
+from dmtl.results._model.summary import PopulationEffect, TermTest
 
 __all__ = ["list_term_tests"]
 

@@ -14,8 +14,8 @@ from dmtl._mixed.effects import UNLIMITED_DOF
 from dmtl.core._inference import EffectRow
 from dmtl.experiment._stored_inference import Population
 from dmtl.experiment.saved_models import Model
-from dmtl.results._contrasts import Contrasts, variances
-from dmtl.results._summary import Certified, Effect, PopulationEffect
+from dmtl.results._model.contrasts import Contrasts, variances
+from dmtl.results._model.summary import Certified, Effect, PopulationEffect
 
 __all__ = ["NOT_CONVERGED", "estimate_effects", "list_population_effects", "list_task_effects"]
 

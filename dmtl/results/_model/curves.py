@@ -23,8 +23,8 @@ from dmtl.core.arrays import Mat, Vec
 from dmtl.data._dictionary import GRID, Dictionary
 from dmtl.experiment._stored_inference import Population
 from dmtl.experiment.saved_models import Model
-from dmtl.results._contrasts import columns_of_features, layout, variances
-from dmtl.results._summary import Curve, CurvePoint
+from dmtl.results._model.contrasts import columns_of_features, layout, variances
+from dmtl.results._model.summary import Curve, CurvePoint
 
 __all__ = ["compute_curves", "name_features"]
 

@@ -25,10 +25,10 @@ from dmtl.experiment.saved_models import Facts, Model
 from dmtl.experiment.specs import make
 from dmtl.formats.durable import make_folder
 from dmtl.formats.table import FORMAT
-from dmtl.results._evaluate import model_inputs
-from dmtl.results._new_tasks import best_informed, population_model
+from dmtl.results._model.evaluate import model_inputs
+from dmtl.results._model.new_rows import file_spec
+from dmtl.results._model.new_tasks import best_informed, population_model
 from dmtl.results.folder import replacing, writing
-from dmtl.results.new_rows import file_spec
 
 __all__ = ["adapt_to_rows", "write_adapted"]
 

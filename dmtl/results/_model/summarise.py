@@ -13,7 +13,7 @@ from dmtl.core._inference import Flag
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.experiment._stored_inference import Population, Verdict, verdict_at
 from dmtl.experiment.saved_models import Facts, Model
-from dmtl.results._contrasts import (
+from dmtl.results._model.contrasts import (
     Contrasts,
     centre_contrasts,
     columns_of_features,
@@ -21,14 +21,22 @@ from dmtl.results._contrasts import (
     layout,
     variances,
 )
-from dmtl.results._curves import compute_curves, name_features
-from dmtl.results._effects import estimate_effects, list_population_effects, list_task_effects
-from dmtl.results._fit_record import FitRecord, TaskRecord, limit_weights, pool_class_scores, pool_scores
-from dmtl.results._model_choice import list_names
-from dmtl.results._new_tasks import best_informed, typical_model
-from dmtl.results._summary import Between, Curve, Effect, FitSummary, TaskSummary, Validation, describe_overdispersion
-from dmtl.results._summary_display import DisplayedSummary
-from dmtl.results._term_tests import list_term_tests
+from dmtl.results._model.curves import compute_curves, name_features
+from dmtl.results._model.effects import estimate_effects, list_population_effects, list_task_effects
+from dmtl.results._model.fit_record import FitRecord, TaskRecord, limit_weights, pool_class_scores, pool_scores
+from dmtl.results._model.model_choice import list_names
+from dmtl.results._model.new_tasks import best_informed, typical_model
+from dmtl.results._model.summary import (
+    Between,
+    Curve,
+    Effect,
+    FitSummary,
+    TaskSummary,
+    Validation,
+    describe_overdispersion,
+)
+from dmtl.results._model.summary_display import DisplayedSummary
+from dmtl.results._model.term_tests import list_term_tests
 from dmtl.results.baseline import LINEAR_LOSSES
 
 __all__ = ["summarise"]

@@ -10,7 +10,7 @@ from typing import Any
 from dmtl._inputs.text import align, visible
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
-from dmtl.results._summary import Between, Curve, FitSummary, Validation, describe_cut_off
+from dmtl.results._model.summary import Between, Curve, FitSummary, Validation, describe_cut_off
 
 __all__ = ["DisplayedSummary", "format_summary"]
 

@@ -19,8 +19,8 @@ from dmtl._inputs.files import read_regular
 from dmtl.experiment.saved_models import Model
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
-from dmtl.results._class_scores import ClassScores, pool_calibration
-from dmtl.results._summary import FitSummary, Score, TaskSummary
+from dmtl.results._model.class_scores import ClassScores, pool_calibration
+from dmtl.results._model.summary import FitSummary, Score, TaskSummary
 from dmtl.results.folder import replacing, writing
 
 __all__ = [

@@ -13,8 +13,8 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data.optional import optional_module
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.specs import make
-from dmtl.results._onnx_dictionary import add_dictionary
-from dmtl.results._onnx_graph import Graph
+from dmtl.results._model.onnx_dictionary import add_dictionary
+from dmtl.results._model.onnx_graph import Graph
 from dmtl.results.folder import replacing, writing
 
 __all__ = ["write_onnx"]

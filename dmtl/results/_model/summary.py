@@ -1,4 +1,4 @@
-"""The summary of a fitted model, in the user's names and units. ``_summarise`` computes it."""
+"""The summary of a fitted model, in the user's names and units. ``summarise`` computes it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from dmtl._inputs.text import list_some, visible
-from dmtl.results._class_scores import ClassScores
+from dmtl.results._model.class_scores import ClassScores
 
 __all__ = [
     "Between",
