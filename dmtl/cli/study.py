@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import csv
-import json
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from functools import cache
 from importlib.util import find_spec
 from io import TextIOWrapper
 from pathlib import Path
@@ -22,12 +20,13 @@ from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError, unknown
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import BUILTIN
-from dmtl.results.baseline import better_baseline
+from dmtl.formats.table import FORMAT
 from dmtl.results.folder import replacing, writing
 from dmtl.runtime.mpi.watchdog import is_first
 from dmtl.runtime.mpi.world import launcher
 from dmtl.study._figures import draw
 from dmtl.study._former_stars import FIRST_FORMAT_WITH_T_TESTS, restore_former_stars
+from dmtl.study._references import count_ranks, has_open_bound, make_reference, set_open_bounds
 from dmtl.study._results import GRID, Grid, Result, read_format, read_grid
 from dmtl.study.grid import Study, combinations, parse_over, read_study
 from dmtl.study.page import write_page
@@ -41,11 +40,6 @@ NONE = "none"
 """an attack that is none: no rank is Byzantine"""
 TABLE = "results.csv"
 """a line for each run and rank"""
-_NOT_ALONE = (
-    *("byzantine", "screen", "compressor", "tune", "held_out", "private", "stop"),
-    *("time_varying", "link", "splits", "join", "slow", "pace", "max_age", "seconds"),
-)
-"""The settings that say how ranks cooperate, which the reference of learning alone does not take over."""
 
 
 def is_study(folder: str) -> bool:
@@ -140,14 +134,10 @@ def _plan_runs(study: Study, number: int, dry: bool, mpi: bool) -> tuple[Grid, d
     references = {}
     over = dict(study.over)
     suffix = "-mpi" if mpi else ""
-    for values in combinations(study):
-        raw = _settings(study, values)
-        raw["format"] = min(raw.get("format", number), number)  # Further runs stay comparable with earlier ones.
-        raw |= {"transport": "sync"} if mpi and raw.get("transport", "auto") == "auto" else {}
-        if "byzantine" in over:  # Leaving out the seeds on which a screen is overwhelmed would flatter it.
-            raw.setdefault("force", True)
-        if dry or not values["seed"]:
-            reason = _find_incompatibility(raw)
+    planned = None
+    for values, raw in _list_settings(study, number, mpi):
+        if dry or not values["seed"] or not planned:
+            planned, reason = _try_plan(raw)
             if dry and reason:
                 why.append(reason)
                 continue
@@ -157,30 +147,32 @@ def _plan_runs(study: Study, number: int, dry: bool, mpi: bool) -> tuple[Grid, d
         if "byzantine" in over:
             # The line of the method needs a name, also if the study has only one.
             values.setdefault("algorithm", over.setdefault("algorithm", [load(raw).algorithm["name"]])[0])
-            shared = {name: value for name, value in raw.items() if name not in (*_NOT_ALONE, "seed")}
-            alone = _learn_alone(json.dumps(shared | {"algorithm": "local"}, default=str)) | {"seed": values["seed"]}
+        if "byzantine" in over and planned:
+            alone = make_reference(raw, planned)
             references[key] = key_of(alone) + suffix
             runs[references[key]] = alone
     return Grid(over, chosen, references), runs, why
+
+
+def _list_settings(study: Study, number: int, mpi: bool) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
+    """Yield the chosen values of each run, and all its settings in the format ``number``."""
+    ranks = 0
+    for values in combinations(study):
+        raw = _settings(study, values)
+        raw["format"] = min(raw.get("format", number), number)  # Further runs stay comparable with earlier ones.
+        raw |= {"transport": "sync"} if mpi and raw.get("transport", "auto") == "auto" else {}
+        if "byzantine" in study.over:  # Leaving out the seeds on which a screen is overwhelmed would flatter it.
+            raw.setdefault("force", True)
+        if has_open_bound(raw):
+            ranks = ranks if values["seed"] else count_ranks(raw)
+            raw = set_open_bounds(raw, ranks)
+        yield values, raw
 
 
 def _read_done(folder: Path, runs: Mapping[str, Mapping[str, Any]]) -> dict[str, Done]:
     """Return those of the ``runs`` that a folder has, except refusals that --force now overrides."""
     stored = known(folder).items()
     return {key: run for key, run in stored if key in runs and not (runs[key].get("force") and "--force" in run.why)}
-
-
-@cache
-def _learn_alone(settings: str) -> dict[str, Any]:
-    """Return the ``settings`` of 'local', which are JSON, with the best ridge where the loss can find it."""
-    raw: dict[str, Any] = json.loads(settings)
-    try:
-        task = plan(load(raw)).config.task
-    except ConfigError:  # The run is then left out, with this reason.
-        return raw
-    if task and better_baseline({**raw, "task": task}):
-        raw["task"] = {**task, "l2": "auto"}
-    return raw
 
 
 def _write_paper(folder: Path, grid: Grid, results: Sequence[Result], quiet: bool) -> None:
@@ -203,10 +195,10 @@ def _write_paper(folder: Path, grid: Grid, results: Sequence[Result], quiet: boo
 
 def count_runs(study: Study) -> int:
     """Return the number of runs of a study, the impossible ones included; raise ConfigError for wrong input."""
-    chosen = list(combinations(study))
-    for values in chosen:
+    chosen = list(_list_settings(study, FORMAT, mpi=False))
+    for values, raw in chosen:
         if not values["seed"]:
-            _find_incompatibility(_settings(study, values))
+            _try_plan(raw)
     return len(chosen)
 
 
@@ -340,13 +332,14 @@ def _group(sentences: Iterable[str]) -> Iterator[tuple[int, str, str]]:
         yield len(alike), ", for example" if len(set(alike)) > 1 else "", alike[0]
 
 
-def _find_incompatibility(raw: Mapping[str, Any]) -> str:
-    """Return why components do not go together; empty if they do. Raises ConfigError for wrong input."""
+def _try_plan(raw: Mapping[str, Any]) -> tuple[Config | None, str]:
+    """Return the planned settings, or else why components do not go together. Raises ConfigError for wrong input."""
     try:
-        plan(load(raw)).node(0)
+        planned = plan(load(raw))
+        planned.node(0)
     except CompatibilityError as error:
-        return str(error)
-    return ""
+        return None, str(error)
+    return planned.config, ""
 
 
 def _write(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:

@@ -1,18 +1,109 @@
-"""The run against which gains count: each rank alone, with its ridge chosen by evidence where the task allows that."""
+"""The run against which gains count: each rank alone, and trained as well as in the run that it is compared with.
+
+A linear loss has a best model of its own, with the ridge that its evidence chooses. Every other model is only as good
+as its training, so its baseline takes the steps of the method and leaves out the messages. All functions take the
+settings of a planned run, as its folder stores them.
+"""
 
 from __future__ import annotations
 
+import dataclasses
+import shlex
 from collections.abc import Mapping
 from typing import Any
 
-__all__ = ["better_baseline"]
+from dmtl.experiment._alone import NETWORK_LOSSES
+from dmtl.experiment.registry import BUILTIN, find
+from dmtl.results.report.reader import spec_text
+
+__all__ = ["advise_baseline", "better_baseline", "choose_baseline", "learns_alone"]
 
 LINEAR_LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
+_PULLS = ("median-pull", "bounded-pull")
+"""The methods that learn alone with strength=0."""
+_FALLING_STEP = "0.1/sqrt(t)"
+"""The step size on a stream or a loss with kinks, if the method has none to take over."""
+_TUNED = ("auto", "l2", "step_size")
+"""What ``--tune`` may choose for a rank alone."""
+
+Settings = Mapping[str, Any]
 
 
-def better_baseline(config: Mapping[str, Any]) -> str:
-    """Return the options of a stronger baseline than the run of 'local' with these settings; empty if there is none."""
-    task = config.get("task")
-    if not isinstance(task, Mapping) or task.get("name") not in LINEAR_LOSSES or task.get("l2") == "auto":
-        return ""
-    return "" if config.get("stream") else f"--algorithm local --loss {task['name']}:l2=auto"
+def learns_alone(config: Settings) -> bool:
+    """Return whether no rank of a run uses what another has learnt."""
+    method = config.get("algorithm") or {}
+    return method.get("name") == "local" or (method.get("name") in _PULLS and method.get("strength") == 0)
+
+
+def choose_baseline(config: Settings) -> dict[str, Any]:
+    """Return the settings that turn a run into its baseline; its rounds are among them if they are part of a recipe."""
+    task = config.get("task") or {}
+    if task.get("name") in LINEAR_LOSSES and not config.get("stream"):
+        return {"algorithm": {"name": "local"}, "task": {**task, "l2": "auto"}}
+    method = _choose_method(config.get("algorithm") or {}, task.get("name"), bool(config.get("stream")))
+    if method == {"name": "local"}:  # Gradient descent with the step 1 / L runs until it has converged.
+        return {"algorithm": method}
+    recipe = {key: config[key] for key in ("rounds", "standardise") if config.get(key)}
+    stop = config.get("stop") or ""
+    if stop and not stop.startswith("gap"):  # Only methods with a dual have that certificate.
+        recipe["stop"] = stop
+    if stop.startswith(("stalled", "held_out")):
+        recipe["held_out"] = config["held_out"]
+    if tuned := [part for part in (config.get("tune") or "").split(",") if part.partition("=")[0] in _TUNED]:
+        recipe["tune"] = ",".join(tuned)
+    return {"algorithm": method, **recipe}
+
+
+def advise_baseline(config: Settings) -> str:
+    """Return the options of ``dmtl run`` that make the baseline of a run on the same data."""
+    settings = {"task": config.get("task"), "stream": config.get("stream")} | choose_baseline(config)
+    texts = {"algorithm": spec_text(settings.pop("algorithm"))}
+    texts["loss"] = spec_text(_drop_defaults("task", settings.pop("task") or {}))
+    texts |= {key.replace("_", "-"): str(value) for key, value in settings.items() if value}
+    return " ".join(f"--{option} {shlex.quote(text)}" for option, text in texts.items() if text)
+
+
+def better_baseline(baseline: Settings, config: Settings | None = None) -> str:
+    """Return the options of a fairer baseline for the run ``config`` than the run ``baseline``; empty if it is fair."""
+    config = config or baseline
+    wanted = choose_baseline(config)
+    if "task" in wanted:
+        is_fair = (baseline.get("task") or {}).get("l2") == "auto"
+    else:
+        is_fair = choose_baseline(baseline) == wanted
+    return "" if is_fair else advise_baseline(config)
+
+
+def _choose_method(method: Settings, loss: str | None, is_stream: bool) -> dict[str, Any]:
+    """Return the method that takes the local steps of ``method``, and uses no message."""
+    name = method.get("name")
+    is_network = loss in NETWORK_LOSSES
+    has_plain_adam = name == "median-pull" and is_network
+    if name in _PULLS:
+        changed = _drop_defaults("algorithm", method)
+        if not has_plain_adam or changed.keys() - {"name", "strength", "steps", "step_size"}:
+            return changed | {"strength": 0}
+    keys = ["step_size", "steps", "epochs", "weight_decay"]
+    if name == "local" or "epochs" in method:  # The momentum of other methods belongs to their averages.
+        keys.append("momentum")
+    recipe = {key: method[key] for key in keys if method.get(key)}
+    if "steps" in recipe:
+        recipe.pop("epochs", None)
+    optimizer = method.get("optimizer", "adam" if has_plain_adam or name == "gt-adam" else "sgd")
+    if optimizer != "sgd" and (is_network or (optimizer != "auto" and "step_size" in recipe)):
+        recipe = {"step_size": 0.001} | recipe | {"optimizer": "adam"}
+    elif is_stream:
+        recipe.setdefault("step_size", _FALLING_STEP)
+    elif loss == "hinge" and "step_size" not in recipe:  # Dual methods pass over all rows in a round.
+        recipe = {"step_size": _FALLING_STEP, "steps": 10}
+    if isinstance(recipe.get("step_size"), str):
+        recipe["step_size"] = recipe["step_size"].strip().removeprefix("<=")
+    return {"name": "local", **recipe}
+
+
+def _drop_defaults(kind: str, spec: Settings) -> dict[str, Any]:
+    """Return a component without the settings that have their defaults. The user's code is not imported for that."""
+    if spec.get("name") not in BUILTIN[kind]:
+        return dict(spec)
+    defaults = {field.name: field.default for field in dataclasses.fields(find(kind, spec["name"]))}
+    return {key: value for key, value in spec.items() if value != defaults.get(key)}

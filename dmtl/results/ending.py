@@ -13,7 +13,7 @@ from dmtl.experiment.termination import describe_unconverged
 from dmtl.formats.host_files import last_run, members
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._sites import has_ended, site_warnings
-from dmtl.results.baseline import better_baseline
+from dmtl.results.baseline import better_baseline, learns_alone
 from dmtl.results.checkpoints import loss_marker
 from dmtl.results.files import LARGEST_EVENTS, list_events, owner, parse_event, read_settings
 from dmtl.results.report.formatting import number
@@ -125,7 +125,7 @@ def _describe_error(
 ) -> str:
     """Return the mean test error of the honest ranks; empty if it is not known.
 
-    With it comes what they reach alone, if a folder beside this one has a run of 'local' on the same data.
+    With it comes what they reach alone, if a folder beside this one has such a run on the same data.
     """
     if not ours.values:
         return ""
@@ -135,14 +135,14 @@ def _describe_error(
     noun = "ranks" if honest > 1 else "rank"
     who = f"{known}{honest} honest {noun}" if byzantine else f"{known}{honest} {noun}"
     text = f"mean {WORDS[ours.metric]} of {who}"
-    if config.get("algorithm", {}).get("name") == "local":
+    if learns_alone(config):
         return f"{text}, each alone: {ours}"
     text += f": {ours}"
-    for other in sorted(_find_baselines(folder, config), key=lambda path: better_baseline(read_settings(path))):
+    for other in sorted(_find_baselines(folder, config), key=lambda path: better_baseline(read_settings(path), config)):
         last = _read_honest(other, ranks, {*byzantine, *dead}, final=True)
         theirs = _collect_errors(last)
         if (theirs.metric, len(theirs.values)) == (ours.metric, len(ours.values)) and has_ended(other, last):
-            better = better_baseline(read_settings(other))
+            better = better_baseline(read_settings(other), config)
             text += f"; each alone: {theirs} ({other})"
             return f"{text}; a fairer baseline is {better}" if better else text
     return text
@@ -156,7 +156,7 @@ def _find_baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
         except NewerFormatError:  # A folder beside this one is no reason to fail.
             continue
         same = all(settings.get(key) == config.get(key) for key in TEST_SETTINGS)
-        if same and settings.get("algorithm", {}).get("name") == "local":
+        if same and learns_alone(settings):
             yield path.parent
 
 

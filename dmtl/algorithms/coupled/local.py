@@ -3,8 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, Literal, NamedTuple
 
+import numpy as np
+
+from dmtl.algorithms.coupled._median_pull import ADAM_STEP, MedianPull
+from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training, steps_of
+from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.solved import Solved
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
@@ -19,25 +24,61 @@ class State(NamedTuple):
     """(d,)"""
 
 
+class AdamState(NamedTuple):
+    """The model, and what Adam knows of earlier gradients."""
+
+    x: Vec
+    """(d,)"""
+    moments: Moments
+
+
 @dataclass(frozen=True, slots=True)
-class Local(Algorithm[State]):
+class Local(Algorithm[State | AdamState]):
     r"""Local baseline: gradient descent of each rank on its own loss, without messages.
 
     Update: x+ = x - mu grad f(x).
     With mu = 1/L it converges to the minimiser of its own f. A task with l2=auto knows that minimiser, and with the
     default step size the rank goes there at once. That is the baseline "alone" of reported gains.
+    The other settings are the local training of 'fedavg-gossip', so that a baseline can be trained as its method is.
+    Without any setting, a neural network takes ten steps of Adam in each of 100 rounds, as in 'median-pull'.
 
     Message: none (f = 0).
     """
 
     step_size: Schedule | None = None
     """mu; default: 1 / L, L the Lipschitz constant of the task's gradient"""
+    steps: int | None = None
+    """local steps in a round; default: those of ``epochs``, or else one"""
+    epochs: int | None = None
+    """passes over the local rows in a round"""
+    momentum: float | None = None
+    """weight of the last local step of the same round, in [0, 1); default: none"""
+    weight_decay: float | None = None
+    """weight of |w|^2 / 2, at least 0; Adam shrinks w by step_size weight_decay in each step; default: none"""
+    optimizer: Literal["sgd", "adam"] | None = None
+    """rule of the steps; default: sgd; the default step_size of adam is 0.001"""
 
     needs: ClassVar[Needs] = Needs.UNSCREENED
-    _learns_alone: ClassVar[bool] = True
+    _planner: ClassVar[str] = "dmtl.experiment._alone:plan_local"
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'local' step_size")
+        epochs = 1 if self.epochs is None else self.epochs
+        check_training("local", epochs, self.steps, self.momentum or 0.0, self.weight_decay or 0.0)
+        if self.optimizer == "adam":
+            if self.momentum:
+                raise ConfigError("'local' has a momentum, and optimizer=adam its own. Leave momentum out.")
+            if self.step_size is None:
+                object.__setattr__(self, "step_size", ADAM_STEP)
+
+    @property
+    def _learns_alone(self) -> bool:  # type: ignore[override]
+        """Whether it is plain gradient descent. With the training of another method it gets the common scale too."""
+        return not (self.steps or self.epochs or self.momentum or self.weight_decay or self.optimizer)
+
+    @property
+    def _default_rounds(self) -> int:  # type: ignore[override]
+        return MedianPull._default_rounds if self.optimizer == "adam" else 0
 
     def exposure(self) -> str:
         """Return nothing, because it receives no message."""
@@ -47,17 +88,25 @@ class Local(Algorithm[State]):
         """Return (0, d)."""
         return 0, task.dim
 
-    def init(self, x0: Vec, task: Task, view: View) -> State:
+    def init(self, x0: Vec, task: Task, view: View) -> State | AdamState:
         """Start at ``x0``."""
+        if self.optimizer == "adam":
+            return AdamState(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0))
         return State(x0)
 
-    def send(self, state: State, view: View) -> tuple[Vec, ...]:
+    def send(self, state: State | AdamState, view: View) -> tuple[Vec, ...]:
         """Send nothing."""
         return ()
 
-    def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Take one gradient step, or go to a minimiser that is known."""
-        if self.step_size is None and isinstance(task, Solved) and task.solution is not None:
-            return State(task.solution.astype(state.x.dtype))
-        mu = step_size(self.step_size, view.round, task)
-        return State(state.x - mu * task.grad(state.x, view.batch()))
+    def step(self, state: State | AdamState, inbox: Inbox, mix: Mix, task: Task, view: View) -> State | AdamState:
+        """Take the steps of a round, or go to a minimiser that is known."""
+        if self._learns_alone:
+            if self.step_size is None and isinstance(task, Solved) and task.solution is not None:
+                return State(task.solution.astype(state.x.dtype))
+            return State(state.x - step_size(self.step_size, view.round, task) * task.grad(state.x, view.batch()))
+        steps = steps_of(task, view, self.epochs, self.steps) if self.epochs else self.steps or 1
+        decay = self.weight_decay or 0.0
+        if isinstance(state, AdamState):
+            mu = step_size(self.step_size, view.round, task)
+            return AdamState(*adam(task.grad, state.x, view.batch(), mu, steps, decay, state.moments))
+        return State(Training(self.step_size, 1, steps, self.momentum or 0.0, decay).after(state.x, task, view, 0))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dmtl.results.baseline import better_baseline
+from dmtl.results.baseline import advise_baseline, better_baseline, choose_baseline, learns_alone
 from dmtl.results.report.formatting import MANY_RUNS, join_names
 from dmtl.results.report.reader import Run
 from dmtl.results.report.summary import RunReport
@@ -21,12 +21,7 @@ def answers(summaries: Sequence[RunReport]) -> list[str]:
         gains = [summary.gain for summary in summaries if summary.gain is not None]
         gaining = sum(gain > 0 for gain in gains)
         return [f"{gaining} of {len(gains)} runs have a lower mean error than their local baseline."] if gains else []
-    clauses = {
-        summary.name: "; ".join(
-            filter(None, (_describe_gains(summary), summary.defence.sentence if summary.defence else ""))
-        )
-        for summary in summaries
-    }
+    clauses = {summary.name: "; ".join(filter(None, _list_findings(summary))) for summary in summaries}
     return [f"{name}: {text}." for name, text in clauses.items() if text]
 
 
@@ -34,13 +29,22 @@ def baseline_advice(runs: Sequence[Run], summaries: Sequence[RunReport]) -> list
     """Return a sentence if there is no local baseline, or if gains count against one that could be stronger."""
     if not any(summary.metric for summary in summaries):  # Without test rows there are no gains.
         return []
-    if not any(run.algorithm == "local" for run in runs):
-        options = better_baseline(runs[0].config) or "--algorithm local"
-        return [f"To see which ranks gain, add a run on the same data with {options}."]
-    used = {summary.baseline for summary in summaries}
-    weak = (better_baseline(run.config) for run, summary in zip(runs, summaries, strict=True) if summary.name in used)
-    options = next(filter(None, weak), "")
-    return [f"The baseline has a fixed ridge; a fairer one is {options}."] if options else []
+    if not any(learns_alone(run.config) for run in runs):
+        return [f"To see which ranks gain, add a run on the same data with {advise_baseline(runs[0].config)}."]
+    configs = {summary.name: run.config for run, summary in zip(runs, summaries, strict=True)}
+    for summary in summaries:
+        config = configs[summary.name]
+        if summary.baseline and (options := better_baseline(configs[summary.baseline], config)):
+            fault = "has a fixed ridge" if "task" in choose_baseline(config) else f"is not trained as {summary.name} is"
+            return [f"The baseline {fault}; a fairer one is {options}."]
+    return []
+
+
+def _list_findings(summary: RunReport) -> list[str]:
+    """Return the clauses on the gains of a run, its defence and its backdoor; some may be empty."""
+    success = summary.backdoor_success
+    backdoor = "" if success is None else f"the success of the backdoor is {success:.1%}"
+    return [_describe_gains(summary), summary.defence.sentence if summary.defence else "", backdoor]
 
 
 def _describe_gains(summary: RunReport) -> str:

@@ -17,7 +17,7 @@ from dmtl.experiment.registry import BUILTIN, find
 from dmtl.results._defence import read_defence, read_screen
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results._sites import site_warnings
-from dmtl.results.baseline import better_baseline
+from dmtl.results.baseline import better_baseline, learns_alone
 from dmtl.results.report.formatting import join_names
 from dmtl.results.report.message_status import count_status
 from dmtl.results.report.reader import Column, RankRun, Run, spec_text
@@ -45,7 +45,7 @@ def compare(runs: Sequence[Run]) -> tuple[list[RunReport], list[str]]:
     warnings = [warning for run in runs for warning in run.warnings]
     warnings += [f"{run.folder}: {sentence}" for run in runs for sentence in site_warnings(run.folder)]
     names = _name_runs(runs)
-    baselines = [number for number, run in enumerate(runs) if run.algorithm == "local" and not _has_failed(run)]
+    baselines = [number for number, run in enumerate(runs) if learns_alone(run.config) and not _has_failed(run)]
     summaries = []
     others: dict[str, list[str]] = {}  # These runs are tested on other rows than their baselines.
     for number, run in enumerate(runs):
@@ -122,6 +122,7 @@ def summarise(run: Run, baseline: Run | None = None) -> RunReport:
         online=online(run),
         classes=_summarise_classes(run, honest),
         defence=read_defence(run.folder),
+        backdoor_success=mean(rank.last("backdoor_success") for rank in run.honest),
     )
 
 
@@ -213,7 +214,7 @@ def _distance(baseline: Run, run: Run) -> tuple[bool, ...]:
     if _find_differences(baseline, run, TEST_SETTINGS):
         return (True,)
     features, training = (bool(_find_differences(baseline, run, keys)) for keys in (("features",), TRAINING_SETTINGS))
-    return False, features, bool(better_baseline(baseline.config)), training
+    return False, features, bool(better_baseline(baseline.config, run.config)), training
 
 
 def _name_screens(run: Run) -> str:

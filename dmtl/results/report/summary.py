@@ -203,6 +203,8 @@ class RunReport:
     """None unless the run predicts the probabilities of classes"""
     defence: Defence | None = None
     """None without Byzantine ranks"""
+    backdoor_success: float | None = None
+    """mean share of the test rows of other classes that a backdoor's trigger takes to its class; None without one"""
 
     def by_log_loss(self) -> RunReport:
         """Return the results with the log loss as their error, if there is one.

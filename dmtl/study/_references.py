@@ -1,0 +1,88 @@
+"""What makes the runs of a study a fair comparison: a baseline for each, and screens that are set for their attack."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from dmtl.core.errors import ConfigError
+from dmtl.experiment.bounds import exposed
+from dmtl.experiment.config import Config, load
+from dmtl.experiment.plan import plan
+from dmtl.experiment.registry import BUILTIN
+from dmtl.experiment.specs import Spec, make_screen, settings
+from dmtl.experiment.stages.network import network_of
+from dmtl.results.baseline import choose_baseline
+
+__all__ = ["count_ranks", "has_open_bound", "make_reference", "set_open_bounds"]
+
+_COOPERATION = (
+    *("byzantine", "screen", "compressor", "tune", "held_out", "private", "stop"),
+    *("time_varying", "link", "splits", "join", "slow", "pace", "max_age", "seconds"),
+)
+"""The settings that say how ranks cooperate, which the reference of learning alone does not take over."""
+_BOUNDS = ("b", "f")
+"""The names that screens give to the number of Byzantine neighbours which they are to withstand."""
+
+
+def make_reference(raw: Mapping[str, Any], planned: Config | None = None) -> dict[str, Any]:
+    """Return the settings with which the ranks of the run ``raw`` learn alone, on the same rows.
+
+    ``planned`` is the configuration of that run's plan, with any seed; by default the run is planned here.
+    """
+    reference = {name: value for name, value in raw.items() if name not in _COOPERATION}
+    if reference.get("transport") == "simulated-async":
+        del reference["transport"]
+    return reference | choose_baseline(msgspec.to_builtins(planned or plan(load(raw)).config))
+
+
+def has_open_bound(raw: Mapping[str, Any]) -> bool:
+    """Return whether a run has a screen or pre-screen whose number of Byzantine neighbours is not given."""
+    return any(_list_open_bounds(load(raw).screen))
+
+
+def count_ranks(raw: Mapping[str, Any]) -> int:
+    """Return the number of ranks of a run, which its data or its graph may decide."""
+    alone = {name: value for name, value in raw.items() if name not in _COOPERATION}
+    return load(raw).ranks or plan(load(alone | {"algorithm": "local:step_size=1"})).topology.size
+
+
+def set_open_bounds(raw: Mapping[str, Any], ranks: int) -> dict[str, Any]:
+    """Return the settings with each open bound of the screen set to the most Byzantine neighbours of an honest rank.
+
+    The bound is at least 1. It is lower if the screen could not work with that bound on some rank's neighbours; the
+    run is then beyond the screen's guarantee.
+    """
+    config = load(raw)
+    network = network_of(config, ranks)
+    topology = network.topology
+    degrees = [len(topology.sources(rank)) for rank in range(ranks) if rank not in network.byzantine]
+    names = _list_open_bounds(config.screen)
+
+    def with_bound(bound: int) -> list[Spec]:
+        return [spec | {name: bound} if name else spec for spec, name in zip(config.screen, names, strict=True)]
+
+    for bound in range(max(exposed(topology, network.byzantine).values(), default=1), 1, -1):
+        with suppress(ConfigError):  # Another setting of the screen may rule this bound out.
+            screen = make_screen(with_bound(bound))
+            if screen.least_neighbours() <= min(degrees) and max(degrees) <= screen.most_neighbours():
+                return {**raw, "screen": with_bound(bound)}
+    try:
+        make_screen(config.screen)
+    except ConfigError:  # The bound has no default.
+        return {**raw, "screen": with_bound(1)}
+    return dict(raw)
+
+
+def _list_open_bounds(chain: list[Spec]) -> list[str]:
+    """Return for each part of a screen the name of its bound if that is not given, and otherwise an empty string."""
+    names = []
+    for position, spec in enumerate(chain, 1):
+        kind = "screen" if position == len(chain) else "pre-screen"
+        fields = [*settings(kind, spec["name"])] if spec["name"] in BUILTIN[kind] else []
+        given = {*spec, *(fields[:1] if "" in spec else ())}
+        names.append(next((name for name in _BOUNDS if name in fields and name not in given), ""))
+    return names
