@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import ceil, sqrt
+
 import numpy as np
 
 from dmtl._mixed import screen
@@ -9,13 +11,15 @@ from dmtl._mixed.certificate import certify
 from dmtl._mixed.effects import Errors, Regression
 from dmtl._mixed.findings import Findings
 from dmtl._mixed.likelihoods import class_contrasts
-from dmtl.core._inference import EffectRow
+from dmtl.core._inference import Certification, EffectRow
 from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["tabulate_effects"]
 
 MOST_PARAMETERS = 64
 """Beyond this the certified intervals, whose cost grows with the third power, would take longer than the fit."""
+SAMPLE_MARGIN = 3.0
+"""Standard deviations by which a random sample is taken to hold more than its share of the liars."""
 CONTEXT_ALARMS = 0.01
 """The probability of a false note that effects within and between tasks differ."""
 SEPARATED_SCATTER = 0.1
@@ -24,8 +28,11 @@ SEPARATED_SIZE = 1.5
 """Log odds or log rates for two standard deviations of a column, which is about the step of an indicator."""
 
 
-def tabulate_effects(findings: Findings) -> Mat:
-    """Return an ``EffectRow`` for each effect of the design's coding; none without a coding."""
+def tabulate_effects(findings: Findings, missing: int = 0) -> Mat:
+    """Return an ``EffectRow`` for each effect of the design's coding, if it has one.
+
+    ``missing`` is the number of announced summaries that have not arrived.
+    """
     fit = findings.fit
     design = fit.design
     if design.coding is None:
@@ -43,17 +50,9 @@ def tabulate_effects(findings: Findings) -> Mat:
     errors = regression.measure(combinations)
     is_determined = regression.determines(combinations)
     steps = 2 / (np.abs(in_model).max(axis=1) + screen.TINY)
-    byzantine = design.certify or len(fit.used) // 5
-    absent = np.full(len(estimates), np.inf)
-    within, between, low, high, sign_survives = np.tile(absent, (5, 1))
-    if design.parameters <= MOST_PARAMETERS:
-        low[:] = -np.inf
-        if design.scores == 1 and design.has_intercept and design.features > 1:
-            within, between = _compare_strata(regression, combinations)
-        if 0 < 2 * byzantine < len(fit.used) and is_determined.any():
-            distrust = 1 - fit.spread_over_all(fit.estimate.weights, 0.0)[findings.included]
-            certified = certify(regression, combinations[is_determined], offsets[is_determined], byzantine, distrust)
-            low[is_determined], high[is_determined], sign_survives[is_determined] = certified
+    within, between = np.full((2, len(estimates)), np.inf)
+    if design.parameters <= MOST_PARAMETERS and design.scores == 1 and design.has_intercept and design.features > 1:
+        within, between = _compare_strata(regression, combinations)
     columns = {
         "estimate": estimates,
         "error": np.where(is_determined, np.sqrt(errors.variances), np.inf),
@@ -61,12 +60,45 @@ def tabulate_effects(findings: Findings) -> Mat:
         "is_separated": is_determined & (not design.has_noise) & _find_separated(np.abs(estimates) * steps, errors),
         "within": within,
         "between": between,
-        "byzantine": np.full(len(estimates), byzantine),
-        "low": low,
-        "high": high,
-        "sign_survives": sign_survives,
+        **_certify_effects(findings, combinations, offsets, missing),
     }
     return np.column_stack([columns[name] for name in EffectRow._fields])
+
+
+def _certify_effects(findings: Findings, combinations: Mat, offsets: Vec, missing: int) -> dict[str, Vec]:
+    """Return the columns (m,) of the table that concern the certified intervals."""
+    fit = findings.fit
+    design = fit.design
+    count = len(offsets)
+    byzantine = design.certify or len(fit.used) // 5
+    expected = byzantine * design.sampled_share
+    liars = min(byzantine, ceil(expected + SAMPLE_MARGIN * sqrt(expected)))
+    deciding = np.tile(design.deciding_tasks, design.scores) if design.deciding_tasks else np.zeros(count)
+    harmless = np.where(deciding > 0, deciding - 1, np.inf)
+    obstacles: dict[Certification, Mask | bool] = {
+        Certification.FILLED_GAPS: design.has_filled_gaps,
+        Certification.TOO_MANY_PARAMETERS: design.parameters > MOST_PARAMETERS,
+        Certification.NO_LIARS: not byzantine,
+        # Honest summaries are then among the missing ones, and the liars may have seen them before dropping them.
+        Certification.MISSING_SUMMARIES: missing > liars,
+        Certification.MOVABLE_MEANING: harmless < byzantine,
+        Certification.TOO_FEW_TASKS: ~findings.regression.determines(combinations) | (2 * liars >= len(fit.used)),
+    }
+    kinds = np.select([np.broadcast_to(applies, count) for applies in obstacles.values()], [*obstacles], -1.0)
+    low = np.full(count, -np.inf)
+    high, sign_survives = np.full((2, count), np.inf)
+    if (chosen := kinds < 0).any():
+        distrust = 1 - fit.spread_over_all(fit.estimate.weights, 0.0)[findings.included]
+        certificates = certify(findings.regression, combinations[chosen], offsets[chosen], liars, distrust)
+        low[chosen] = certificates.low
+        high[chosen] = certificates.high
+        survived = certificates.sign_survives
+        survived = np.where(survived >= liars, np.maximum(survived, byzantine), survived)
+        sign_survives[chosen] = np.minimum(survived, harmless[chosen])
+        way = Certification.ENUMERATED if certificates.is_enumerated else Certification.SEARCHED
+        kinds[chosen] = np.where(np.isfinite(certificates.low), way, Certification.TOO_FEW_TASKS)
+    counts = np.full(count, float(byzantine))
+    return {"byzantine": counts, "low": low, "high": high, "sign_survives": sign_survives, "certification": kinds}
 
 
 def _compare_strata(regression: Regression, combinations: Mat) -> tuple[Vec, Vec]:

@@ -47,10 +47,16 @@ class Design(NamedTuple):
     coding: Coding | None = None
     """None if the features are not the user's columns on a common scale."""
     certify: int = 0
-    """The number of lying tasks against which intervals are certified; 0: a fifth of all."""
+    """The number of lying tasks against which intervals are certified, among all of the run; 0: a fifth."""
     dispersion: Literal["none", "tested", "estimated"] = "none"
     """Whether tasks share a dispersion: that of counts, or for least squares the variance of groups of rows. One that
     is tested is 0 unless the counts clearly refute that, and the classical model only reports it."""
+    sampled_share: float = 1.0
+    """The share of the run's tasks in the random sample that is fitted."""
+    has_filled_gaps: bool = False
+    """Whether any summary covers rows whose gaps were filled."""
+    deciding_tasks: tuple[int, ...] = ()
+    """For each effect, the fewest tasks that can change what it means; 0 or empty if none can."""
 
     @property
     def dispersion_numbers(self) -> int:

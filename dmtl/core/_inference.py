@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["EffectRow", "Flag", "Inference"]
+__all__ = ["Certification", "EffectRow", "Flag", "Inference"]
 
 
 class Flag(enum.IntEnum):
@@ -39,6 +39,21 @@ class Flag(enum.IntEnum):
     """It has announced before round 0 that it has too few rows for a summary. That is no fault."""
 
 
+class Certification(enum.IntEnum):
+    """How the certified interval of an effect was found, or why it has none. The numbers are stored in model files."""
+
+    SEARCHED = 0
+    ENUMERATED = 1
+    TOO_MANY_PARAMETERS = 2
+    NO_LIARS = 3
+    """A fifth of the tasks is less than one."""
+    TOO_FEW_TASKS = 4
+    FILLED_GAPS = 5
+    MISSING_SUMMARIES = 6
+    MOVABLE_MEANING = 7
+    """The liars could choose the loss, or the centre, unit or knots of a transform."""
+
+
 class EffectRow(NamedTuple):
     """What is known about one effect of the user's, in units of the model's score. An absent figure is infinite."""
 
@@ -54,10 +69,11 @@ class EffectRow(NamedTuple):
     byzantine: float
     low: float
     high: float
-    """The interval that holds with so many lying tasks. It is the whole line if too few tasks inform the effect, and
-    both ends are plus infinity if the model has too many parameters."""
+    """The interval that holds with so many lying tasks; the whole line if there is none."""
     sign_survives: float
     """The most lying tasks with which that interval excludes zero; -1 if it does not with none."""
+    certification: float
+    """A value of ``Certification``."""
 
 
 class Inference(NamedTuple):
@@ -104,7 +120,7 @@ class Inference(NamedTuple):
     """(n,) Values of ``Flag``."""
     flagged_columns: NDArray[np.int64]
     """(n, 2) The features that a flag concerns, or -1."""
-    effect_table: Mat = np.zeros((0, len(EffectRow._fields)))
+    effect_table: Mat = np.zeros((0, 0))
     """An ``EffectRow`` for each effect of the summary; none if the features are not columns on a common scale."""
     converged: float = 1.0
     """0 if the optimiser of the classical model has stopped short of the maximum."""

@@ -26,6 +26,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.data.collective import Collective, OwnRanks
+from dmtl.data.sparse import entries
 from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
 from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config, true_format
@@ -95,6 +96,7 @@ def plan_fold(
         plan.config, rounds=rounds, eval_every=rounds, checkpoint_every=0, trace=False, timeline=False
     )
     algorithm = Gossip(session.for_fold(fold, own_tasks, schedule, reports))
+    algorithm.session.design = session.design._replace(has_filled_gaps=False)
     own = OwnRanks(collective, plan.process) if collective else None
     setup = partial(_seal, own=own, withholding=withholding)
     return vary(plan, config=config, algorithm=algorithm, seat=collective, setup=setup)
@@ -133,9 +135,7 @@ def _find_obstacle(plan: Plan, method: MixedModel, is_chosen_by_auto: bool) -> s
     if parameters > most:
         return f"a summary of {parameters:,} parameters is too large (at most {most:,})"
     ranks = plan.topology.size
-    withholding = ranks - sum(
-        _gather(plan, plan.own, "shares a summary", partial(may_share, plan, design=design), bool)
-    )
+    withholding = sum(not shares for shares, _ in _ask_for_offers(plan, design))
     if withholding > ranks / 2 if is_chosen_by_auto else withholding == ranks:
         return (
             f"{withholding} of {ranks} sites have too few rows to share a summary of {parameters} parameters (each "
@@ -148,11 +148,21 @@ def _find_obstacle(plan: Plan, method: MixedModel, is_chosen_by_auto: bool) -> s
     return ""
 
 
+def _ask_for_offers(plan: Plan, design: Design) -> Sequence[tuple[bool, bool]]:
+    """Return whether each rank shares a summary, and whether that has rows with gaps. It is collective."""
+
+    def offer(rank: int) -> tuple[bool, bool]:
+        shares = may_share(plan, rank, design)
+        datasets = datasets_of(plan)
+        return shares, shares and not datasets.is_complete and bool(np.isnan(entries(datasets.unscaled(rank).x)).any())
+
+    return _gather(plan, plan.own, "shares a summary", offer, tuple[bool, bool])
+
+
 def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int]:
     """Return the plan with the algorithm of honest ranks, and the rounds that this needs on the graph."""
     config = plan.config
     design = _describe_design(plan, method)
-    codec = Codec(design, config.dtype)
     is_joint = _choose_joint_rounds(plan, method, design, draft)
     is_former = true_format(config) < FIRST_FORMAT_WITH_SAMPLES
     links = plan.topology.mixing.links
@@ -162,6 +172,12 @@ def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int
         count = min(method.nearest, links.size) or count_affordable(links.size, design, has_own_stores=not is_joint)
         tie_breaker = make_tie_breaker(config.seed, links.size) if count < links.size else None
         selection = Selection(links, count, not method.nearest, tie_breaker)
+    design = design._replace(
+        certify=method.certify or links.size // 5,
+        sampled_share=selection.count / links.size if selection.is_sample else 1.0,
+        has_filled_gaps=any(has_gaps for _, has_gaps in _ask_for_offers(plan, design)),
+    )
+    codec = Codec(design, config.dtype)
     if is_joint:
         schedule = _make_joint_schedule(design)
     else:
@@ -292,7 +308,7 @@ def _describe_design(plan: Plan, method: MixedModel) -> Design:
     elif rows.family == "poisson" and true_format(plan.config) >= FIRST_FORMAT_WITH_SAMPLES:
         # A stopped run of an earlier format goes on with the records that it has.
         design = design._replace(dispersion="tested")
-    return design._replace(coding=_find_coding(plan, features - has_intercept), certify=method.certify)
+    return design._replace(coding=_find_coding(plan, features - has_intercept))
 
 
 def _find_coding(plan: Plan, slopes: int) -> Coding | None:

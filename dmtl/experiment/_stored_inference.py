@@ -13,7 +13,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._mixed.coding import Coding
-from dmtl.core._inference import EffectRow, Flag, Inference
+from dmtl.core._inference import Certification, EffectRow, Flag, Inference
 from dmtl.core.arrays import Mat, Vec
 from dmtl.data.tables.schema import Schema
 
@@ -80,6 +80,18 @@ class Population(NamedTuple):
     converged: float = 1.0
     dispersion: float = 0.0
     is_sandwich: float = 0.0
+
+    def list_effect_rows(self) -> list[EffectRow]:
+        """Return the rows of the table of effects; raise ValueError if it is damaged."""
+        table = self.effect_table
+        if table.shape[1:] == (len(EffectRow._fields) - 1,):  # Release 0.5.0 told the kinds by signs of infinity.
+            columns = dict(zip(EffectRow._fields, table.T, strict=False))
+            conditions = [np.isfinite(columns["low"]), columns["low"] > 0, columns["byzantine"] == 0]
+            kinds = [Certification.SEARCHED, Certification.TOO_MANY_PARAMETERS, Certification.NO_LIARS]
+            table = np.column_stack((table, np.select(conditions, kinds, Certification.TOO_FEW_TASKS)))
+        if len(table) and (table.shape[1:] != (len(EffectRow._fields),) or set(table[:, -1]) - set(Certification)):
+            raise ValueError("its table of effects is damaged")
+        return [EffectRow(*row) for row in table.tolist()]
 
 
 _POPULATION_ARRAYS = tuple(name for name in Population._fields if name != "names")
@@ -182,11 +194,12 @@ def read_population(arrays: Mapping[str, Any], size: int, names: Sequence[str]) 
     shapes |= dict.fromkeys(["ranks", "rows", "task_weights", "flags"], (tasks,))
     shapes |= dict.fromkeys(["task_models", "task_errors"], (tasks, size))
     if "population.effect_table" in arrays:  # since format 5
-        shapes |= {"effect_table": (len(arrays["population.effect_table"]), len(EffectRow._fields)), "converged": ()}
+        shapes |= {"effect_table": arrays["population.effect_table"].shape, "converged": ()}
     shapes |= {name: () for name in ("dispersion", "is_sandwich") if f"population.{name}" in arrays}
     population = Population(**_read_fields(arrays, "population", shapes), names=tuple(names))
     if min(population.noise, population.dispersion) < 0 or not np.isin(population.flags, list(Flag)).all():
         raise ValueError("its population has a negative variance or an unknown flag")
+    population.list_effect_rows()
     return population
 
 

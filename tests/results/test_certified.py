@@ -49,6 +49,18 @@ def test_the_command_takes_the_number_of_liars_and_stores_the_intervals(table, t
     assert [effect["certified"]["byzantine"] for effect in effects] == [1] * 4
 
 
+def test_the_number_of_liars_is_a_fifth_of_the_run_and_not_of_the_summaries_that_a_site_holds(table):
+    summary = dmtl.fit(table, "y", "site", folds=0, algorithm="mixed-model:nearest=6").summary()
+    assert not any(effect.certified for effect in summary.effects)
+    assert "if 3 of them lied" in summary.effects[1].not_certified
+
+
+def test_the_summary_says_whether_the_ends_were_searched_for(table):
+    assert "Signs beyond 3 were found by a search" in dmtl.fit(table, "y", "site", folds=0).summary().assumptions
+    summary = dmtl.fit(table.assign(site=np.arange(300) // 6), "y", "site", folds=0).summary()
+    assert "Ends and signs were found by a search" in summary.assumptions
+
+
 def test_a_negative_number_of_liars_is_refused(table):
     with pytest.raises(dmtl.ConfigError, match="certify is -1"):
         dmtl.fit(table, "y", "site", certify=-1)

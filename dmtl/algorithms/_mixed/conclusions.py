@@ -163,7 +163,7 @@ class Conclusions:
             task_weights=weights,
             flags=flags,
             flagged_columns=flagged_columns,
-            effect_table=tabulate_effects(findings),
+            effect_table=tabulate_effects(findings, int(np.count_nonzero(flags == Flag.MISSING))),
             converged=float(fit.estimate.converged),
             dispersion=fit.dispersion,
             is_sandwich=float(not design.is_classical),

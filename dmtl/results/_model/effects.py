@@ -11,7 +11,7 @@ from msgspec.structs import astuple, replace
 from scipy.special import ndtri, stdtr, stdtrit
 
 from dmtl._mixed.effects import UNLIMITED_DOF
-from dmtl.core._inference import EffectRow
+from dmtl.core._inference import Certification, EffectRow
 from dmtl.experiment._stored_inference import Population
 from dmtl.experiment.saved_models import Model
 from dmtl.results._model.contrasts import Contrasts, variances
@@ -23,6 +23,17 @@ NOT_CONVERGED = (
     "The estimate of the variances between tasks has not converged, so they and the standard errors may be wrong. "
     "Try fewer random effects."
 )
+_NOT_CERTIFIED = {
+    Certification.TOO_MANY_PARAMETERS: "the model has too many parameters",
+    Certification.NO_LIARS: "a fifth of so few tasks is less than one",
+    Certification.TOO_FEW_TASKS: "too few tasks would be left to say anything if {count} of them lied",
+    Certification.FILLED_GAPS: "the effects rest on filled gaps, which can bias them",
+    Certification.MISSING_SUMMARIES: "many summaries never arrived, and lying tasks may have chosen which",
+    Certification.MOVABLE_MEANING: (
+        "{count} of the tasks could change its meaning, through the loss or the centre, unit or knots of a transform. "
+        "Name the loss, or write these numbers into the formula"
+    ),
+}
 _UPPER = 0.975
 """The upper end of a 95 % interval."""
 _UNDETERMINED = 1e3
@@ -49,7 +60,7 @@ def list_population_effects(
     contrasts: Contrasts, population: Population, unit: float
 ) -> tuple[tuple[PopulationEffect, ...], list[str]]:
     """Return the effects of the summary and the notes on them. A score of 1 is ``unit`` in the user's units."""
-    rows = [EffectRow(*row) for row in population.effect_table.tolist()]
+    rows = population.list_effect_rows()
     estimates = (contrasts.matrix @ population.effects + contrasts.offsets) / unit
     if len(rows) == len(estimates) and np.allclose(estimates, [row.estimate for row in rows], 1e-4, 1e-6):
         effects = tuple(_read_row(name, row, unit) for name, row in zip(contrasts.names, rows, strict=True))
@@ -78,17 +89,13 @@ def _read_row(name: str, row: EffectRow, unit: float) -> PopulationEffect:
         return PopulationEffect(name, unit * row.estimate, not_certified="the outcomes are separated")
     effect = _make_effect(name, unit * row.estimate, unit * row.error, float(stdtrit(row.dof, _UPPER)))
     plain = PopulationEffect(*astuple(effect))
-    if isfinite(row.high - row.low):
-        survived = int(row.sign_survives) if row.sign_survives >= 0 else None
-        certified = Certified(unit * row.low, unit * row.high, int(row.byzantine), survived)
-        return replace(plain, certified=certified)
-    if row.low == inf:
-        reason = "the model has too many parameters"
-    elif row.byzantine:
-        reason = f"too few tasks would be left to say anything if {row.byzantine:,.0f} of them lied"
-    else:
-        reason = "a fifth of so few tasks is less than one"
-    return replace(plain, not_certified=reason)
+    kind = Certification(int(row.certification))
+    if kind in _NOT_CERTIFIED:
+        return replace(plain, not_certified=_NOT_CERTIFIED[kind].format(count=f"{row.byzantine:,.0f}"))
+    survived = int(row.sign_survives) if 0 <= row.sign_survives < inf else None
+    is_enumerated = kind == Certification.ENUMERATED
+    certified = Certified(unit * row.low, unit * row.high, int(row.byzantine), survived, is_enumerated)
+    return replace(plain, certified=certified)
 
 
 def _write_notes(effects: Sequence[PopulationEffect], rows: Sequence[EffectRow], unit: float) -> Iterator[str]:

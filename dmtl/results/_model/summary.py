@@ -48,6 +48,8 @@ class Certified(msgspec.Struct, frozen=True):
     """The number of tasks that may be wrong."""
     sign_survives: int | None
     """The most wrong tasks with which such an interval excludes zero; None if it includes zero with none."""
+    enumerated: bool = False
+    """Whether all ways to leave out so many tasks were tried. Otherwise a search has found the ends."""
 
 
 class PopulationEffect(Effect, frozen=True):
@@ -237,13 +239,15 @@ class FitSummary(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def assumptions(self) -> str:
         """What the two kinds of intervals assume; empty if no interval is certified."""
-        count = next((effect.certified.byzantine for effect in self.effects if effect.certified), 0)
-        if not count:
+        certified = next((effect.certified for effect in self.effects if effect.certified), None)
+        if not certified:
             return ""
+        count = certified.byzantine
+        searched = f"Signs beyond {count:,} were" if certified.enumerated else "Ends and signs were"
         return (
             f"The plain interval assumes that every task in the fit is honest. The certified one holds whichever "
             f"{count:,} of them {'is' if count == 1 else 'are'} wrong, and the sign is certain with up to as many "
-            f"wrong tasks as it survives."
+            f"wrong tasks as it survives. {searched} found by a search, which may miss the worst set of tasks."
         )
 
     def to_dict(self) -> dict[str, Any]:

@@ -12,10 +12,11 @@ from benchmarks.effects import simulated_sites as sites
 from benchmarks.effects.certified import add_liars
 from benchmarks.effects.simulated_sites import Study, draw_plain, find_half_widths, fit_study, list_effects
 from dmtl._mixed import certificate, classical
+from dmtl._mixed.effect_table import tabulate_effects
 from dmtl._mixed.findings import Findings
 from dmtl._mixed.marginal import Whitened, estimate_mean
 from dmtl._mixed.population import UNDETERMINED
-from dmtl.core._inference import Flag
+from dmtl.core._inference import Certification, EffectRow, Flag
 
 
 def tabulate(study, **settings):
@@ -101,12 +102,15 @@ def bound_balanced_subset(values, between, upper):
     return values.mean() - t.ppf(upper, count - 1) * error
 
 
+@pytest.mark.parametrize("enumerates", [False, True])
 @pytest.mark.parametrize("seed", range(5))
-def test_the_certified_interval_of_a_mean_contains_the_intervals_of_all_subsets(seed):
+def test_the_certified_interval_of_a_mean_contains_the_intervals_of_all_subsets(seed, enumerates, monkeypatch):
+    monkeypatch.setattr(certificate, "MOST_ENUMERATED", enumerates * certificate.MOST_ENUMERATED)
     rng = np.random.default_rng(seed)
     y = rng.normal(size=(12, 1)) + rng.normal(0, 0.01, (12, 4))
     study = Study(np.arange(12).repeat(4), np.zeros((48, 0)), y.ravel(), ())
     effects = tabulate(study, random=(), robust=False, certify=3)
+    assert effects.certification[0] == (Certification.ENUMERATED if enumerates else Certification.SEARCHED)
     means = y.mean(axis=1)
     subsets = [np.array(subset) for size in range(9, 13) for subset in combinations(means, size)]
     for sign, end in ((1, effects.low[0]), (-1, -effects.high[0])):
@@ -128,6 +132,63 @@ def test_the_certified_interval_contains_that_of_the_honest_sites_and_stays_fini
     assert (attacked.low < honest.estimate - half_widths).all()
     assert (attacked.high > honest.estimate + half_widths).all()
     assert (attacked.high - attacked.low < 12 * half_widths).all()
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_with_columns_of_whole_sites_it_contains_the_plain_fit_without_any_two_sites(seed):
+    rng = np.random.default_rng(seed)
+    site = np.arange(11).repeat(20)
+    x = np.column_stack((rng.normal(size=220), rng.normal(size=(11, 2))[site]))
+    y = x[:, 0] + rng.normal(size=11)[site] + rng.normal(size=220)
+    whole = tabulate(Study(site, x, y, ()))
+    for pair in combinations(range(11), 2):
+        kept = ~np.isin(site, pair)
+        plain = tabulate(Study(site[kept], x[kept], y[kept], ()), has_filled_gaps=True)  # which saves its certificate
+        assert (whole.low < plain.estimate - find_half_widths(plain)).all()
+        assert (whole.high > plain.estimate + find_half_widths(plain)).all()
+
+
+def test_enumerated_signs_survive_as_many_liars_as_leave_zero_outside_the_interval():
+    study = draw_plain(np.random.default_rng(1), 15, effect=2.0)
+    survived = int(tabulate(study, certify=4).sign_survives[2])
+    assert 0 < survived < 4
+    assert tabulate(study, certify=survived).low[2] > 0 >= tabulate(study, certify=survived + 1).low[2]
+
+
+@pytest.mark.parametrize(
+    ("settings", "missing", "kinds"),
+    [
+        ({}, 3, ["ENUMERATED"] * 3),
+        ({}, 4, ["MISSING_SUMMARIES"] * 3),
+        ({"certify": 8}, 0, ["TOO_FEW_TASKS"] * 3),
+        ({"has_filled_gaps": True}, 0, ["FILLED_GAPS"] * 3),
+        ({"deciding_tasks": (0, 4, 3)}, 0, ["ENUMERATED", "ENUMERATED", "MOVABLE_MEANING"]),
+    ],
+)
+def test_an_effect_is_certified_only_where_the_argument_holds(settings, missing, kinds):
+    fit = fit_study(draw_plain(np.random.default_rng(0), 15), **settings)
+    effects = EffectRow(*tabulate_effects(Findings(fit), missing).T)
+    assert [Certification(kind).name for kind in effects.certification] == kinds
+    assert np.isfinite(effects.low).tolist() == [kind == "ENUMERATED" for kind in kinds]
+    assert "deciding_tasks" not in settings or effects.sign_survives[1] == 3
+
+
+def test_a_random_sample_is_certified_against_its_share_of_the_liars_and_a_margin():
+    study = draw_plain(np.random.default_rng(0), 100)
+    sampled = tabulate(study, certify=160, sampled_share=0.1)
+    assert (sampled.byzantine == 160).all()
+    assert np.array_equal(sampled.low, tabulate(study, certify=16 + 3 * 4).low)
+
+
+def test_slopes_that_the_model_omits_flag_no_honest_site_but_still_an_outlier():
+    site = np.arange(10).repeat(400)
+    for seed in range(6):
+        rng = np.random.default_rng(seed)
+        x = rng.normal(size=(4000, 4))
+        y = rng.normal(size=10)[site] + rng.normal(0, 0.5, 10)[site] * x[:, 0] + rng.normal(size=4000)
+        assert not Findings(fit_study(Study(site, x, y, ()), random=())).flags[0].any()
+    y += 1.5 * (site == 3) * x[:, 1]
+    assert np.flatnonzero(Findings(fit_study(Study(site, x, y, ()), random=())).flags[0]).tolist() == [3]
 
 
 def test_a_sign_survives_as_many_liars_as_leave_zero_outside_the_interval():
