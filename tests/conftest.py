@@ -3,6 +3,7 @@
 import gc
 import os
 
+import pytest
 from hypothesis import settings
 
 pytest_plugins = ["tests.support.tiers"]
@@ -15,6 +16,15 @@ os.environ.pop("COLUMNS", None)  # pytest-xdist's processes have it, and output 
 # A shared machine may take its time over one example; and CI is to fail for a change, not for a draw.
 settings.register_profile("dmtl", deadline=None, derandomize=bool(os.environ.get("CI")))
 settings.load_profile("dmtl")
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _without_lines_of_progress():
+    """A command that takes some seconds prints its progress, and so its output would depend on the machine's load."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("dmtl.cli.start.monotonic", lambda: 0.0)
+        patch.setattr("dmtl.runtime._stages.SILENCE", 3600.0)
+        yield
 
 
 def pytest_collection_finish():

@@ -9,6 +9,7 @@ import sys
 from pathlib import Path
 
 from tests.support.tiers import choose_long_tests
+from tests.support.waiting import TIMEOUT
 
 
 def test_every_file_keeps_its_quickest_test_unless_that_is_very_long():
@@ -26,7 +27,7 @@ def test_the_two_targets_run_every_test_once(tmp_path):
 
     def list_tests(markers):
         command = [sys.executable, "-m", "pytest", "-p", "tiers", "--verbose", "-m", markers]
-        done = subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, timeout=120)
+        done = subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, timeout=TIMEOUT)
         return re.findall(r"::test_(\d) PASSED", done.stdout.decode())
 
     assert (list_tests("not long"), list_tests("long")) == (["0", "2"], ["1"])

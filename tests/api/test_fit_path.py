@@ -12,9 +12,10 @@ from dmtl.algorithms._mixed import selection
 from dmtl.api._fitting import request
 from dmtl.data import file
 from dmtl.runtime import _stages
-from tests.mpi.conftest import mpirun, ulfm  # noqa: F401  # fixtures
+from tests.mpi.conftest import gate, mpirun, ulfm  # noqa: F401  # fixtures
 from tests.mpi.jobs import send, wait_for_round
 from tests.support.sites import draw_sites
+from tests.support.waiting import TIMEOUT
 
 pandas = pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
 pytestmark = pytest.mark.filterwarnings("ignore:.*not fit the others")
@@ -94,14 +95,16 @@ def test_processes_that_relay_for_many_tasks_get_the_figures_of_one_process(mpir
 
 @pytest.mark.mpi
 @pytest.mark.slow
-def test_a_survivor_of_rank_0_prints_the_result(mpirun, ulfm, tmp_path):  # noqa: F811
+def test_a_survivor_of_rank_0_prints_the_result(mpirun, ulfm, gate, tmp_path):  # noqa: F811
+    gate.close(20)
     draw_sites(4, 30).to_csv(tmp_path / "table.csv", index=False)
     folder = tmp_path / "model"
     flags = ("--target", "dose", "--task", "site", "--pace", "0.05", "--out", str(folder))
     process = mpirun(4, "-m", "dmtl", "fit", str(tmp_path / "table.csv"), *flags, launcher=ulfm, wait=False)
     wait_for_round(process, folder, [0], 4)
     send(folder, signal.SIGKILL, 0)
-    printed, said = process.communicate(timeout=100)
+    gate.open()
+    printed, said = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 0, said
     assert printed.count("Population effects") == 1
     assert said.count(f"the models are in {folder}") == 1

@@ -19,6 +19,7 @@ from dmtl.cli._schedulers import SCHEDULERS, Job, seconds
 from dmtl.cli._time_limit import RANK as WATCHED
 from dmtl.core.errors import ConfigError
 from tests.support.commands import dmtl
+from tests.support.waiting import TIMEOUT
 
 SIZE = ("--nodes", "2", "--ranks", "4", "--time", "10")
 DATA = ("--data", "synthetic:rows=20,features=4")
@@ -144,13 +145,13 @@ env -u OMP_NUM_THREADS "${{@:3}}"
 RANK = """\
 #!/bin/bash
 printf '%s\\n' "$PWD" "$OMP_NUM_THREADS" "$@" >> {folder}/launched
-stop() {{ kill "$!"; touch "out dir/node.1.{round}.tar"; exit 143; }}
-trap stop USR1
 mkdir -p "out dir"
 touch "out dir/config.toml"
+stop() {{ kill "$!"; touch "out dir/node.1.{round}.tar"; exit 143; }}
+trap stop USR1
 {action}
 """
-WAIT = "sleep 60 > /dev/null & echo begun; wait"
+WAIT = "sleep 600 > /dev/null & echo begun; wait"
 ENDED = """printf '{"event": "end", "round": 9}\\n' > "out dir/node.1.jsonl\""""
 
 
@@ -188,7 +189,7 @@ class Cluster:
                 if stop:
                     assert process.stdout.readline() == "begun\n"
                     process.send_signal(stop)
-                self.codes.append(process.wait(60))
+                self.codes.append(process.wait(TIMEOUT))
                 assert not list(Path().glob(".dmtl-stop.*"))
                 return self.codes[-1]
             finally:
@@ -355,7 +356,7 @@ def test_jobs_of_an_array_write_one_table_at_the_same_time_under_each_scheduler(
         options = ("--array", "3", "--nodes", "1", "--ranks", "1")
         text = script(*options, run=("study", "study.toml", "--out", "shared"), scheduler=name)
         jobs.append(subprocess.Popen(["bash", "-c", text], env={**os.environ, scheduler.index: str(number)}))
-    assert [job.wait(60) for job in jobs] == [0, 0, 0]
+    assert [job.wait(TIMEOUT) for job in jobs] == [0, 0, 0]
     assert dmtl("study", "study.toml", "--out", "alone", "--jobs", "1").code == 0
     assert results("shared") == results("alone")
     written = {path.name for path in Path("shared").iterdir()}

@@ -13,6 +13,7 @@ from tests.mpi.conftest import mpirun  # noqa: F401  # a fixture
 from tests.support.commands import dmtl
 from tests.support.planted import DATA, TEXTS, find_planted, write_sites
 from tests.support.runs import final
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.mpi
 pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
@@ -49,7 +50,7 @@ def run(request, mpirun, tmp_path, monkeypatch):  # noqa: F811
             done = mpirun(4, "-c", RECORDING, "run", *options)
         else:
             command = [sys.executable, "-m", "dmtl", "launch", "-n", "4", "--", *options]
-            done = subprocess.run(command, capture_output=True, text=True, timeout=240)
+            done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT)
         own = ("site2/rows.csv", "site3/rows.csv", "dmtl-rank-0002.log")
         files = [path for path in tmp_path.rglob("*") if path.is_file() and not str(path).endswith(own)]
         assert request.param == "tcp" or b"north" in Path("received").read_bytes()

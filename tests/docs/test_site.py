@@ -15,6 +15,7 @@ import pytest
 
 from dmtl.experiment.registry import find, kinds, names
 from tests.support.commands import dmtl
+from tests.support.waiting import TIMEOUT
 
 ROOT = Path(__file__).parents[2]
 SITE = ROOT / "docs/site"
@@ -110,7 +111,7 @@ def test_the_site_builds_without_a_warning_and_loads_nothing_from_a_network(tmp_
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
-        timeout=280,
+        timeout=TIMEOUT,
     )
     assert (built.returncode, built.stderr) == (0, "")
     site = tmp_path / "site"

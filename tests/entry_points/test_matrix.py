@@ -38,7 +38,7 @@ def expected(folder: Path, case: str) -> Happened:
 def job(request, folder, mpirun):  # noqa: F811
     """The number of processes, the ended job, and what has happened in each process."""
     size = request.param
-    done = mpirun(size, ways.__file__, str(folder), timeout=400)
+    done = mpirun(size, ways.__file__, str(folder))
     files = [folder / f"mpirun-{size}-{rank}.pickle" for rank in range(size)]
     assert all(file.exists() for file in files), done.stderr
     return size, done, [pickle.loads(file.read_bytes()) for file in files]
@@ -180,7 +180,17 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
     """A new setting that changes no result is for a backend or the files, and has to be placed here."""
     everything = {"compressor": {}, "features": {}, "shift": {}}
     planned = {*identity(Config(transport="async")), *everything, "private", "start_from", "stream", "tune"}
-    planned |= {"targets", "agreement", "own_vector", "sums", "preprocessing", "format", "force", "ranks"}
+    planned |= {
+        "targets",
+        "agreement",
+        "own_vector",
+        "sums",
+        "preprocessing",
+        "format",
+        "force",
+        "ranks",
+        "shared_rows",
+    }
     features = {key for settings in FEATURES.values() for key in settings}
     of_files, of_waiting = {"name", "out", "overwrite"}, {"patience", "stall_warn", "interface", "returns"}
     assert set(Config.__struct_fields__) <= planned | features | of_files | of_waiting

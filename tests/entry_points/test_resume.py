@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import signal
 import subprocess
@@ -22,6 +21,7 @@ from dmtl.results.files import list_ranks, read_events
 from dmtl.results.report.reader import read_run
 from tests.support.commands import dmtl
 from tests.support.runs import unpacked
+from tests.support.waiting import TIMEOUT, wait_until
 
 SMALL = ("--data", "synthetic:rows=12,features=3", "--ranks", "4", "--topology", "complete")
 METHOD = ("--algorithm", "gradient-tracking", "--byzantine", "1,2", "--attack", "alie")
@@ -230,10 +230,9 @@ def test_a_signal_stops_a_simulation_with_a_checkpoint_from_which_it_resumes():
     command = [sys.executable, "-m", "dmtl", "run", *SMALL, *METHOD, *flags]
     process = subprocess.Popen(command, stderr=subprocess.PIPE, text=True)
     log = Path("out") / f"{host()}.1.jsonl"
-    while process.poll() is None and not (log.exists() and log.read_text().count('"event": "round"') > 12):
-        os.sched_yield()
+    wait_until(lambda: log.exists() and log.read_text().count('"event": "round"') > 12, process)
     process.send_signal(signal.SIGTERM)
-    _, printed = process.communicate(timeout=60)
+    _, printed = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 128 + signal.SIGTERM, printed
     (round,) = Saved(Path("out")).rounds(2)
     assert f"stopped by SIGTERM after {round} rounds" in printed

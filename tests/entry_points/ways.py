@@ -25,6 +25,7 @@ from dmtl.formats.host_files import members
 from dmtl.results.files import list_ranks, read_arrays, read_events
 from dmtl.runtime.abilities import Feature
 from tests.support import commands
+from tests.support.waiting import TIMEOUT
 
 RANKS = 3
 ATTACK = [{"ranks": [1], "attack": "sign-flip"}]
@@ -113,7 +114,7 @@ def forked(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
 
 def launch(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
     command = [sys.executable, "-m", "dmtl", "launch", "-n", str(RANKS), "--", *arguments(settings, folder, out)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
     return of_folder(done.returncode, done.stderr, out)
 
 

@@ -129,7 +129,7 @@ def test_a_resumed_run_has_the_bits_of_an_unbroken_one():
 @pytest.mark.mpi
 def test_mpi_processes_get_the_bits_of_one_process(mpirun):  # noqa: F811
     options = ("--data", OPEN_SITES, "--algorithm", "auto", "--features", "auto", "--out", "apart")
-    done = mpirun(4, "-m", "dmtl", "run", *options, timeout=300)
+    done = mpirun(4, "-m", "dmtl", "run", *options)
     assert done.returncode == 0, done.stderr
     apart = dmtl.load("apart")
     whole = run("whole", "--features", "auto", data=OPEN_SITES)

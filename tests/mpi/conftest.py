@@ -6,10 +6,13 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
+
+from tests.support.waiting import TIMEOUT, Gate
 
 _ROOT = str(Path(__file__).parents[2])
 """of the project, for workers that share something with the tests"""
@@ -30,7 +33,9 @@ class Mpirun(NamedTuple):
     """whether its jobs can outlive their ranks"""
     open_mpi: bool = True
 
-    def __call__(self, n: int, *arguments: str, timeout: float = 120, wait: bool = True, launcher=(), before=()) -> Any:
+    def __call__(
+        self, n: int, *arguments: str, timeout: float = TIMEOUT, wait: bool = True, launcher=(), before=()
+    ) -> Any:
         """``launcher``: more flags of mpirun; ``before``: what precedes the command; ``wait=False``: it still runs."""
         if "--mca" in launcher and not self.open_mpi:
             pytest.skip("these are options of Open MPI")
@@ -65,3 +70,15 @@ def ulfm(mpirun) -> tuple[str, ...]:
     if not mpirun.fault_tolerant:
         pytest.skip("this MPI ends the job with its first rank: Open MPI 5 with ULFM is needed")
     return ("--with-ft", "ulfm")
+
+
+@pytest.fixture
+def gate(tmp_path_factory, monkeypatch) -> Iterator[Gate]:
+    """The gate of all ranks that the test starts."""
+    path = tmp_path_factory.mktemp("gate") / "gate.json"
+    monkeypatch.setenv("GATE", str(path))
+    monkeypatch.setenv("PYTHONPATH", str(Path(_ROOT, "tests", "support", "gate")), prepend=os.pathsep)
+    gate = Gate(path)
+    yield gate
+    gate.open()
+    assert path.with_suffix(".used").exists(), "no rank has had the gate"

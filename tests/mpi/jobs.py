@@ -17,8 +17,10 @@ from dmtl.experiment.config import load, read_file
 from dmtl.experiment.plan import Plan, plan
 from dmtl.results.checkpoints import checkpoint, flatten
 from dmtl.results.files import list_ranks, read_events
+from dmtl.runtime.signals import SIGNALS
 from dmtl.runtime.simulated import run_nodes
 from tests.support.runs import final
+from tests.support.waiting import wait_until
 
 ENDLESS = 10_000_000
 DATA = ("-m", "dmtl", "run", "--data", "synthetic:rows=20,features=4")
@@ -32,15 +34,20 @@ def events(folder: Path, rank: int) -> list[dict[str, Any]]:
 
 def wait_for_round(process: subprocess.Popen[str], folder: Path, ranks: Iterable[int], round: int) -> None:
     """Return when all these ranks have recorded that round or a later one."""
-    while any((events(folder, rank) or [{}])[-1].get("round", -1) < round for rank in ranks):
-        assert process.poll() is None, process.communicate()
-        os.sched_yield()
+    wait_until(lambda: all((events(folder, rank) or [{}])[-1].get("round", -1) >= round for rank in ranks), process)
+
+
+def has_event(folder: Path, rank: int, kind: str) -> bool:
+    return any(line["event"] == kind for line in events(folder, rank))
 
 
 def send(folder: Path, number: signal.Signals, *ranks: int) -> None:
-    """Send a signal to ranks of a running job."""
-    for pid in [events(folder, rank)[0]["pid"] for rank in ranks]:
-        os.kill(pid, number)
+    """Send a signal to ranks of a running job; several get it at the same moment, however late this process is."""
+    pids = [events(folder, rank)[0]["pid"] for rank in ranks]
+    is_handled = number in SIGNALS and len(pids) > 1
+    for step in (signal.SIGSTOP, number, signal.SIGCONT) if is_handled else (number,):
+        for pid in pids:
+            os.kill(pid, step)
 
 
 def plan_of(folder: Path, **changes: Any) -> Plan:

@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.support.waiting import TIMEOUT
+
 _PROGRAMS = ("munged", "slurmctld", "slurmd", "sbatch", "scontrol", "sinfo")
 
 _CROWDED = {
@@ -64,7 +66,7 @@ class Cluster(NamedTuple):
 
     def ask(self, *command: str) -> str:
         """Return what one of Slurm's commands prints; fail with its error message."""
-        done = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=60)
+        done = subprocess.run(command, env=self.environment, capture_output=True, text=True, timeout=TIMEOUT)
         assert done.returncode == 0, f"{command}: {done.stderr}"
         return done.stdout.strip()
 
@@ -90,7 +92,7 @@ class Cluster(NamedTuple):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(number, signal.SIGKILL)
 
-    def until(self, holds: Callable[[], object], limit: float = 120) -> None:
+    def until(self, holds: Callable[[], object], limit: float = TIMEOUT) -> None:
         """Wait until ``holds()`` is true."""
         end = time.monotonic() + limit
         while not holds():
@@ -133,7 +135,7 @@ def slurm_cluster(folder: Path, nodes: int = 3, cpus: int = 2, expire: int = 5) 
 def sbatch(cluster: Cluster, cwd: Path, *arguments: str) -> str:
     """Submit the script of ``dmtl slurm`` with these arguments; return the job's number."""
     command = [sys.executable, "-m", "dmtl", "slurm", "--out", str(cwd / "job.sh"), *arguments]
-    subprocess.run(command, check=True, cwd=cwd, env=cluster.environment, timeout=60)
+    subprocess.run(command, check=True, cwd=cwd, env=cluster.environment, timeout=TIMEOUT)
     return cluster.ask("sbatch", "--parsable", f"--output={cwd}/printed", "--open-mode=append", str(cwd / "job.sh"))
 
 

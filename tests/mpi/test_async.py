@@ -8,6 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import TIMEOUT
+
 pytestmark = pytest.mark.mpi
 
 WORKER = str(Path(__file__).with_name("worker_async.py"))
@@ -38,7 +40,7 @@ def test_a_rank_that_stands_still_keeps_no_other_from_finishing(mpirun, tmp_path
     process = mpirun(4, WORKER, "mixed", f"stop,{fifo}", wait=False)
     ran = [process.stdout.readline() for _ in range(3)]
     fifo.write_text("go on")
-    out, err = process.communicate(timeout=60)
+    out, err = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 0, err
     assert sorted(ran) == [f"ran {rank} 500\n" for rank in (0, 1, 3)], err
     assert "ran 2 500\n" in out

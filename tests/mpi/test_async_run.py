@@ -10,8 +10,10 @@ import pytest
 
 from dmtl.results.checkpoints import Saved
 from dmtl.runtime.simulated import run_nodes
-from tests.mpi.jobs import DATA, ENDLESS, events, plan_of, send, shorten, wait_for_round
+from tests.mpi.jobs import DATA, ENDLESS, events, has_event, plan_of, send, shorten, wait_for_round
+from tests.support import abreast
 from tests.support.runs import final
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
 
@@ -20,10 +22,16 @@ BAD = ("--link", "jitter=0.01,drop=0.1", "--pace", "0.0005")
 """Messages are up to 20 rounds late and a tenth of them is lost."""
 
 
+def run_abreast(mpirun, out, *flags):
+    """Run four ranks, of which rank 2 has half the speed of the others, whatever else the machine does."""
+    program = (abreast.__file__, str(out.with_name("paces")))
+    done = mpirun(4, *program, *ASYNC[2:], *BAD, *flags, "--slow", "2:2x", "--out", str(out))
+    assert done.returncode == 0, done.stderr
+
+
 def test_a_method_that_tolerates_late_messages_ends_where_synchronous_ranks_do(mpirun, tmp_path):
     out = tmp_path / "out"
-    done = mpirun(4, *ASYNC, *BAD, "--algorithm", "amtl", "--rounds", "2000", "--slow", "2:2x", "--out", str(out))
-    assert done.returncode == 0, done.stderr
+    run_abreast(mpirun, out, "--algorithm", "amtl", "--rounds", "2000")
     ours = np.array([final(out, rank)["model.x"] for rank in range(4)])
     calm = plan_of(out, link="", transport="simulated")
     theirs = np.array([state.x for state in run_nodes([calm.node(rank) for rank in range(4)], 2000)])
@@ -33,8 +41,7 @@ def test_a_method_that_tolerates_late_messages_ends_where_synchronous_ranks_do(m
 @pytest.mark.parametrize("method", ["trace-norm", "joint-sparse"])
 def test_a_non_smooth_penalty_ends_where_the_exact_synchronous_form_does(mpirun, tmp_path, method):
     out = tmp_path / "out"
-    done = mpirun(4, *ASYNC, *BAD, "--algorithm", method, "--rounds", "1000", "--slow", "2:2x", "--out", str(out))
-    assert done.returncode == 0, done.stderr
+    run_abreast(mpirun, out, "--algorithm", method, "--rounds", "1000")
     ours = np.array([final(out, rank)["model.x"] for rank in range(4)])
     calm = plan_of(out, algorithm=method, link="", transport="simulated")
     theirs = np.array([state.x for state in run_nodes([calm.node(rank) for rank in range(4)], 200)])
@@ -48,7 +55,7 @@ def test_a_signal_stops_it_and_each_rank_resumes_from_its_own_checkpoint(mpirun,
     process = mpirun(3, *ASYNC, *BAD, *flags, wait=False)
     wait_for_round(process, out, range(3), 100)
     process.send_signal(signal.SIGUSR1)
-    _, printed = process.communicate(timeout=60)
+    _, printed = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 128 + signal.SIGUSR1, printed
     announced = re.findall(r"stopped by SIGUSR1 after (\d+) rounds; go on with: mpirun -n 3 dmtl run --resume", printed)
     ends = [Saved(out).rounds(rank)[0] for rank in range(3)]
@@ -62,13 +69,16 @@ def test_a_signal_stops_it_and_each_rank_resumes_from_its_own_checkpoint(mpirun,
     assert [line["resumed"] for line in again] == ends
 
 
-def test_survivors_of_a_killed_rank_finish_and_one_of_them_names_it(mpirun, ulfm, tmp_path):
+def test_survivors_of_a_killed_rank_finish_and_one_of_them_names_it(mpirun, ulfm, gate, tmp_path):
+    gate.slow_down(200)
     out = tmp_path / "out"
     flags = ("--rounds", "2000", "--eval-every", "50", "--out", str(out))
     process = mpirun(4, *ASYNC, *BAD, *flags, launcher=ulfm, wait=False)
     wait_for_round(process, out, [2], 100)
     send(out, signal.SIGKILL, 2)
-    _, printed = process.communicate(timeout=100)
+    wait_until(lambda: all(has_event(out, rank, "lost") for rank in (1, 3)), process)
+    gate.open()
+    _, printed = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 0, printed
     logs = [[line["event"] for line in events(out, rank)] for rank in (0, 1, 3)]
     assert [log[-1] for log in logs] == ["end"] * 3

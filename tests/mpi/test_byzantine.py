@@ -112,7 +112,7 @@ def test_a_rank_that_violates_the_protocol_costs_its_neighbours_one_edge_at_most
     """Models are bitwise those of a simulation in which it falls silent where its neighbours gave it up."""
     if "ulfm" in launcher and not mpirun.fault_tolerant:
         pytest.skip("this MPI cannot outlive its ranks")
-    done = mpirun(len(GRAPH), SYNC, str(tmp_path), *networks, launcher=launcher, timeout=250)
+    done = mpirun(len(GRAPH), SYNC, str(tmp_path), *networks, launcher=launcher)
     assert done.returncode == 0, done.stdout + done.stderr
     for name, reason in networks.items():
         mode, d, rounds = name.split(",")
@@ -160,7 +160,7 @@ SHARED = {"layout,10": LAYOUT, "flood_other,400": FLOODS, "silent,10": QUIET}
 def test_so_it_does_among_ranks_that_do_not_wait(mpirun, tmp_path, way, networks, launcher):
     if "ulfm" in launcher and not mpirun.fault_tolerant:
         pytest.skip("this MPI cannot outlive its ranks")
-    done = mpirun(len(GRAPH), ASYNC, str(tmp_path), way, *networks, launcher=launcher, timeout=250)
+    done = mpirun(len(GRAPH), ASYNC, str(tmp_path), way, *networks, launcher=launcher)
     assert done.returncode == 0, done.stdout + done.stderr
     for name, reason in networks.items():
         check_losses(tmp_path, name, reason, in_step=False)

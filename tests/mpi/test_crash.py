@@ -10,6 +10,7 @@ import pytest
 
 from dmtl.results.checkpoints import Saved
 from tests.mpi.jobs import DATA, check_survivors, events, send, wait_for_round
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.mpi
 
@@ -34,12 +35,14 @@ def test_survivors_end_bit_for_bit_as_if_the_dead_had_fallen_silent(mpirun, ulfm
 
 
 @pytest.mark.parametrize("victim", [1, *(pytest.param(rank, marks=pytest.mark.slow) for rank in (0, 4))])
-def test_any_rank_may_be_killed_at_any_moment_and_one_line_names_it(mpirun, ulfm, tmp_path, victim):
+def test_any_rank_may_be_killed_at_any_moment_and_one_line_names_it(mpirun, ulfm, gate, tmp_path, victim):
+    gate.close(900)
     flags = ("--algorithm", "laplacian", "--rounds", "1000", "--eval-every", "50", "--checkpoint-every", "5")
     process = mpirun(5, *DATA, *flags, "--out", str(tmp_path / "out"), launcher=ulfm, wait=False)
     wait_for_round(process, tmp_path / "out", [victim], 50 * (victim + 1))
     send(tmp_path / "out", signal.SIGKILL, victim)
-    _, printed = process.communicate(timeout=100)
+    gate.open()
+    _, printed = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 0, printed
     missed = check_survivors(tmp_path / "out", {victim})
     assert printed.count("dmtl: warning: ") == 1, printed
@@ -48,13 +51,15 @@ def test_any_rank_may_be_killed_at_any_moment_and_one_line_names_it(mpirun, ulfm
     assert int(match[1]) in missed[victim]
 
 
-def test_a_rank_that_alone_gets_a_signal_saves_its_state_and_leaves(mpirun, ulfm, tmp_path):
+def test_a_rank_that_alone_gets_a_signal_saves_its_state_and_leaves(mpirun, ulfm, gate, tmp_path):
+    gate.close(900)
     out = tmp_path / "out"
-    flags = ("--algorithm", "laplacian", "--rounds", "1000", "--eval-every", "50", "--pace", "0.001")
+    flags = ("--algorithm", "laplacian", "--rounds", "1000", "--eval-every", "50")
     process = mpirun(4, *DATA, *flags, "--out", str(out), launcher=ulfm, wait=False)
     wait_for_round(process, out, [2], 100)
     send(out, signal.SIGTERM, 2)
-    _, printed = process.communicate(timeout=100)
+    gate.open()
+    _, printed = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 0, printed
     missed = check_survivors(out, {2})
     (saved,) = Saved(out).rounds(2)

@@ -13,7 +13,7 @@ WORKER = str(Path(__file__).with_name("worker_equal.py"))
 
 
 def test_states_on_mpi_are_bitwise_equal_to_the_simulators(mpirun):
-    done = mpirun(6, WORKER, timeout=300)
+    done = mpirun(6, WORKER)
     assert done.returncode == 0, done.stderr
     lines = re.findall(r"rank (\d+): (\d+) of (\d+) equal", done.stdout)
     assert sorted(int(rank) for rank, _, _ in lines) == list(range(6)), done.stdout + done.stderr

@@ -26,7 +26,7 @@ def test_a_script_becomes_a_network_by_five_changed_lines(mpirun, tmp_path, name
     assert sum(line.startswith("+ ") and line != "+ " for line in changes) <= 5
     script = str(EXAMPLES / "own_loop" / f"{name}.py")
     settings = ("--dmtl", "--out", str(tmp_path / "run"), "--screen", "median")
-    done = mpirun(3, script, *options, *settings, timeout=200)
+    done = mpirun(3, script, *options, *settings)
     assert done.returncode == 0, done.stderr
     assert done.stdout.count("test error") == 3
     assert len(list_ranks(tmp_path / "run")) == 3

@@ -14,10 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from dmtl.results.files import list_ranks, read_events
 from tests.mpi import hosts
 from tests.mpi.hosts import ADDRESSES, PLACES, across
+from tests.mpi.jobs import events, has_event, wait_for_round
 from tests.support.runs import final
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.mpi
 
@@ -31,15 +32,9 @@ def _hosts_can_be_made():
     missing = [name for name in ("unshare", "nsenter", "ip") if shutil.which(name) is None]
     if missing:
         pytest.skip(f"hosts are made with {', '.join(missing)}, not found here")
-    done = subprocess.run([*across(), "true"], capture_output=True, text=True, timeout=60)
+    done = subprocess.run([*across(), "true"], capture_output=True, text=True, timeout=TIMEOUT)
     if done.returncode:
         pytest.skip(f"hosts cannot be made here: {'; '.join(done.stderr.strip().splitlines()[-2:])}")
-
-
-def events(folder: Path, rank: int) -> list[dict]:
-    """What a rank has written so far; a line that is still being written is left out."""
-    log = list_ranks(folder).get(rank) if folder.exists() else None
-    return read_events(log)[0] if log else []
 
 
 def final_bits(folder: Path, rank: int) -> dict[str, bytes]:
@@ -57,7 +52,7 @@ def test_three_hosts_end_in_the_simulators_bits_over_any_network(mpirun, tmp_pat
     assert packets > 50
     assert (lost > 0) == (loss > 0)
     alone = [sys.executable, *flags, "--ranks", "6", "--out", str(tmp_path / "simulated")]
-    subprocess.run(alone, check=True, capture_output=True, timeout=60)
+    subprocess.run(alone, check=True, capture_output=True, timeout=TIMEOUT)
     for rank in RANKS:
         ours = final_bits(tmp_path / "mpi", rank)
         assert ours == final_bits(tmp_path / "simulated", rank), f"rank {rank}"
@@ -66,17 +61,19 @@ def test_three_hosts_end_in_the_simulators_bits_over_any_network(mpirun, tmp_pat
     assert starts == [host for host in HOSTS for _ in range(2)]
 
 
-def test_when_a_whole_host_dies_the_other_hosts_ranks_finish_and_each_dead_rank_is_named_once(mpirun, tmp_path):
+def test_when_a_whole_host_dies_the_other_hosts_ranks_finish_and_each_dead_rank_is_named_once(mpirun, gate, tmp_path):
+    gate.close(500)
     rounds, victims = 600, [2, 3]
     flags = (*COMMON, "--rounds", str(rounds), "--topology", "ring", "--out", str(tmp_path))
     job = mpirun(6, *flags, launcher=("--with-ft", "ulfm", *PLACES), before=across(delay=0.001), wait=False)
     try:
-        _wait_for_round(job, tmp_path, 20)
+        wait_for_round(job, tmp_path, RANKS, 20)
         starts = [events(tmp_path, rank)[0] for rank in victims]
         assert {start["host"] for start in starts} == {HOSTS[1]}
         for start in starts:
             os.kill(start["pid"], signal.SIGKILL)
-        _, printed = job.communicate(timeout=60)
+        gate.open()
+        _, printed = job.communicate(timeout=TIMEOUT)
     finally:
         job.kill()
         job.communicate()
@@ -96,9 +93,10 @@ def test_when_a_whole_host_dies_the_other_hosts_ranks_finish_and_each_dead_rank_
 @pytest.mark.parametrize(
     "lost", [HOSTS[0], pytest.param(HOSTS[1], marks=pytest.mark.slow)], ids=["the host of the launcher", "another host"]
 )
-def test_a_network_without_mpi_outlives_any_host(tmp_path, lost):
+def test_a_network_without_mpi_outlives_any_host(gate, tmp_path, lost):
     """Everything on that host is killed at once, the launcher too if it is there."""
-    out, rounds = tmp_path / "out", 1000
+    gate.close(200)
+    out, rounds = tmp_path / "out", 300
     agent = shlex.join([sys.executable, hosts.__file__, "enter"])
     launch = [sys.executable, "-m", "dmtl", "launch", "--hosts", ",".join(f"{name}:2" for name in HOSTS)]
     run = shlex.join([*launch, "--agent", agent, "--", *COMMON[3:], "--rounds", str(rounds), "--out", str(out)])
@@ -109,13 +107,12 @@ def test_a_network_without_mpi_outlives_any_host(tmp_path, lost):
     )
     survivors = [rank for rank in RANKS if HOSTS[rank // 2] != lost]
     try:
-        _wait_for_round(job, out, 50)
+        wait_for_round(job, out, RANKS, 50)
         kill_host(events(out, HOSTS.index(lost) * 2)[0]["pid"])
-        while any(events(out, rank)[-1]["event"] != "end" for rank in survivors):
-            assert job.poll() is None, job.communicate()
-            os.sched_yield()
+        gate.open()
+        wait_until(lambda: all(has_event(out, rank, "end") for rank in survivors), job)
     finally:
-        job.communicate("end", timeout=60)
+        job.communicate("end", timeout=TIMEOUT)
     for rank in RANKS:
         last = events(out, rank)[-1]
         assert (last["event"] == "end") == (rank in survivors), last
@@ -138,15 +135,6 @@ def _on_the_host_of(pid: int) -> list[int]:
     return pids
 
 
-def _wait_for_round(job: subprocess.Popen, folder: Path, round: int) -> None:
-    """Return when rank 0 has written that round; fail if the job ends before."""
-    while (lines := events(folder, 0)) == [] or lines[-1].get("round", 0) < round:
-        try:
-            pytest.fail(f"ended with {job.wait(timeout=0.01)}: {job.communicate()[1]}")
-        except subprocess.TimeoutExpired:
-            continue
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("scheduler", "variables", "nodes"),
@@ -159,9 +147,9 @@ def test_a_batch_script_starts_its_ranks_on_all_hosts_that_the_scheduler_gives(t
     (tmp_path / "nodes").write_text("".join(f"{host}\n" * 2 for host in HOSTS))
     size = ("--nodes", "3", "--ranks", "6", "--time", "10", "--out", str(tmp_path / "job.sh"))
     run = (*COMMON[2:], "--rounds", "20", "--out", str(tmp_path / "out"))
-    subprocess.run([sys.executable, "-m", "dmtl", scheduler, *size, "--", *run], check=True, timeout=60)
+    subprocess.run([sys.executable, "-m", "dmtl", scheduler, *size, "--", *run], check=True, timeout=TIMEOUT)
     environment = {**os.environ, **variables, nodes: str(tmp_path / "nodes")}
     job = [*across(), "bash", str(tmp_path / "job.sh")]
-    done = subprocess.run(job, env=environment, capture_output=True, text=True, timeout=120)
+    done = subprocess.run(job, env=environment, capture_output=True, text=True, timeout=TIMEOUT)
     assert done.returncode == 0, done.stderr
     assert sorted(events(tmp_path / "out", rank)[0]["host"] for rank in RANKS) == [host for host in HOSTS for _ in "12"]

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from dmtl.results.files import list_ranks, read_events
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.mpi
 
@@ -63,7 +64,7 @@ def test_neighbours_of_a_rank_that_hangs_name_it_and_an_exception_ends_the_job_w
         if re.search(r"rank [13] has waited \d+ s for rank 2 in round 3", line):
             break
     fifo.write_text("go on")
-    out, err = process.communicate(timeout=60)
+    out, err = process.communicate(timeout=TIMEOUT)
     assert "for rank 2 in round 3" in seen
     assert process.returncode == 1, seen + err
     assert "dmtl: rank 2 on " in err
@@ -79,7 +80,7 @@ def test_the_launcher_of_another_mpi_is_named_by_rank_0(tmp_path):
         )
         for rank in ("0", "3")
     ]
-    printed = [process.communicate(timeout=60)[1] for process in others]
+    printed = [process.communicate(timeout=TIMEOUT)[1] for process in others]
     assert [process.returncode for process in others] == [4, 4]
     assert "MPICH or Intel MPI started 4 processes, but the MPI library that was loaded is Open MPI" in printed[0]
     assert printed[1] == ""

@@ -29,18 +29,42 @@ else:
     open(f"{os.path.dirname(out)}/done-{peer.rank}", "w").close()
 """
 FROZEN = """
-import os, signal, sys
+import os, signal, threading, time
+from pathlib import Path
 from dmtl.runtime.mpi import stalls
-stalls.LEAST_PATIENCE = 0.0
+
+rank = int(os.environ.get("OMPI_COMM_WORLD_RANK", os.environ.get("PMI_RANK")))
+
+class InStep(threading.Event):
+    "Ranks 0 and 2 take each look at the stalled call together, and their clock counts these looks."
+    looks = 0
+    def wait(self, seconds):
+        InStep.looks += 1
+        Path(__file__).with_name(f"look-{rank}-{InStep.looks}").touch()
+        while not Path(__file__).with_name(f"look-{2 - rank}-{InStep.looks}").exists():
+            time.sleep(0.01)
+        return super().wait(seconds)
 
 class Frozen:
     def __init__(self, data):
         self.dim = 1
-        if os.environ.get("OMPI_COMM_WORLD_RANK", os.environ.get("PMI_RANK")) == "1":
+        if rank == 1:
             os.kill(os.getpid(), signal.SIGSTOP)
+        stalls.LEAST_PATIENCE = 0.0
+        stalls.Event = InStep
+        stalls.monotonic = lambda: InStep.looks * stalls.PAUSE
     def loss(self, w, rng=None): return float(w @ w)
     def grad(self, w, rng=None): return 2 * w
     def evaluate(self, w): return {}
+"""
+NEVER_STARTS = """
+import itertools, os, signal
+if os.environ.get("OMPI_COMM_WORLD_RANK", os.environ.get("PMI_RANK")) == "1":
+    signal.pause()
+from dmtl.__main__ import main
+from dmtl.runtime.mpi import stalls
+stalls.monotonic = itertools.count(0, stalls.PAUSE / 2).__next__  # A late look cannot skip the warning.
+main()
 """
 FUNNELED = """
 import sys, threading, mpi4py
@@ -69,21 +93,21 @@ def flags(request) -> tuple[str, ...]:
     [("exit", 7), ("caught", 0), *(pytest.param(*one, marks=pytest.mark.slow) for one in [("exit-0", 0), ("hook", 1)])],
 )
 def test_the_others_go_on_without_a_rank_that_leaves_its_block(mpirun, flags, tmp_path, way, code):
-    done = mpirun(3, "-c", LEAVES, way, "2", str(tmp_path / "out"), launcher=flags, timeout=60)
+    done = mpirun(3, "-c", LEAVES, way, "2", str(tmp_path / "out"), launcher=flags)
     assert sorted(path.name for path in tmp_path.glob("done-*")) == ["done-0", "done-2"], done.stderr
     assert done.returncode == code, done.stderr
     assert way == "exit-0" or "rank 0 goes on without rank 1 from round" in done.stderr, done.stderr
 
 
 def test_a_rank_that_leaves_before_round_0_ends_the_job(mpirun, flags, tmp_path):
-    done = mpirun(3, "-c", LEAVES, "exit", "0", str(tmp_path / "out"), launcher=flags, timeout=60)
+    done = mpirun(3, "-c", LEAVES, "exit", "0", str(tmp_path / "out"), launcher=flags)
     assert done.returncode, done.stderr
     assert "rank 1 left before round 0" in done.stderr
 
 
 @pytest.mark.parametrize("when", [pytest.param("0", marks=pytest.mark.slow), "2"])
 def test_ranks_that_all_exit_do_not_kill_those_that_still_save(mpirun, flags, tmp_path, when):
-    done = mpirun(3, "-c", LEAVES, "all", when, str(tmp_path / "out"), launcher=flags, timeout=60)
+    done = mpirun(3, "-c", LEAVES, "all", when, str(tmp_path / "out"), launcher=flags)
     assert (done.returncode, done.stdout.count("saved")) == (7, 3), done.stdout + done.stderr
 
 
@@ -91,7 +115,7 @@ def test_a_rank_that_freezes_before_round_0_is_named_and_the_job_ends(mpirun, fl
     (tmp_path / "frozen.py").write_text(FROZEN)
     run = ("-m", "dmtl", "run", "--task", f"{tmp_path}/frozen.py:Frozen", "--algorithm", "diffusion:step_size=0.1")
     limits = ("--rounds", "5", "--stall-warn", "1", "--patience", "4", "--out", str(tmp_path / "out"))
-    done = mpirun(3, *run, *limits, launcher=flags, timeout=60)
+    done = mpirun(3, *run, *limits, launcher=flags)
     assert done.returncode == 4, done.stderr
     assert re.search(r"rank 2 has waited \d+ s for rank 1 before round 0\.\n", done.stderr), done.stderr
     assert len(re.findall(r"for rank 1 before round 0, and the job ends.*--patience", done.stderr)) == 1, done.stderr
@@ -99,11 +123,7 @@ def test_a_rank_that_freezes_before_round_0_is_named_and_the_job_ends(mpirun, fl
 
 def test_a_rank_that_never_starts_mpi_is_waited_for_with_a_warning_and_a_limit(mpirun, flags, tmp_path, monkeypatch):
     monkeypatch.setenv("DMTL_START_LIMIT", "3")
-    late = (
-        "import os, time; time.sleep(100 * (os.environ.get('OMPI_COMM_WORLD_RANK', os.environ.get('PMI_RANK')) == '1'))"
-    )
-    run = f"{late}; from dmtl.__main__ import main; main()"
-    done = mpirun(2, "-c", run, "run", "--stall-warn", "1", "--out", str(tmp_path), launcher=flags, timeout=60)
+    done = mpirun(2, "-c", NEVER_STARTS, "run", "--stall-warn", "1", "--out", str(tmp_path), launcher=flags)
     assert done.returncode, done.stderr
     assert re.search(r"rank 0 has waited \d+ s for other ranks to start MPI before round 0\.\n", done.stderr), (
         done.stderr
@@ -112,5 +132,5 @@ def test_a_rank_that_never_starts_mpi_is_waited_for_with_a_warning_and_a_limit(m
 
 
 def test_no_other_thread_calls_an_mpi_that_was_started_for_one(mpirun, tmp_path):
-    done = mpirun(2, "-c", FUNNELED, "funneled", str(tmp_path), timeout=60)
+    done = mpirun(2, "-c", FUNNELED, "funneled", str(tmp_path))
     assert done.stdout.splitlines() == ["0.5 True"] * 2, done.stderr

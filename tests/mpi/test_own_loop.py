@@ -11,6 +11,7 @@ import pytest
 
 import dmtl
 from dmtl.results.files import list_ranks, read_events
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.mpi
 
@@ -48,7 +49,7 @@ def written(folder):
 @pytest.mark.parametrize("settings", [{}, {"screen": "median", "byzantine": "1,", "attack": "alie"}], ids=len)
 def test_models_have_the_bits_of_one_process(mpirun, tmp_path, settings):
     pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
-    ranks = dmtl.launch(training(tmp_path / "run", **settings), ranks=4, timeout=100)
+    ranks = dmtl.launch(training(tmp_path / "run", **settings), ranks=4, timeout=TIMEOUT)
     assert ranks == dmtl.spawn(training(tmp_path / "one", **settings), ranks=4)
     assert written(tmp_path / "run") == written(tmp_path / "one")
     shown = subprocess.run([sys.executable, "-m", "dmtl", "report", tmp_path / "run"], capture_output=True, text=True)
@@ -79,7 +80,7 @@ def optimised(folder):
 def test_steps_of_an_optimiser_that_overlap_with_messages_have_the_bits_of_one_process(mpirun, tmp_path):
     pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
     pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
-    ranks = dmtl.launch(optimised(tmp_path / "run"), ranks=4, timeout=100)
+    ranks = dmtl.launch(optimised(tmp_path / "run"), ranks=4, timeout=TIMEOUT)
     assert ranks == dmtl.spawn(optimised(tmp_path / "one"), ranks=4)
 
 
@@ -110,7 +111,9 @@ def sites(folder):
 @pytest.mark.slow
 def test_uneven_sites_and_attacks_on_the_chunks_leave_the_bits_of_one_process(mpirun, tmp_path):
     pytest.importorskip("cloudpickle", reason="dmtl.launch needs cloudpickle")
-    assert dmtl.launch(sites(tmp_path / "run"), ranks=4, timeout=200) == dmtl.spawn(sites(tmp_path / "one"), ranks=4)
+    assert dmtl.launch(sites(tmp_path / "run"), ranks=4, timeout=TIMEOUT) == dmtl.spawn(
+        sites(tmp_path / "one"), ranks=4
+    )
 
 
 FAULTY = """
@@ -142,7 +145,7 @@ def test_a_mistake_on_one_rank_is_named_and_leaves_none_waiting(mpirun, ulfm, tm
     script = tmp_path / "train.py"
     script.write_text(FAULTY)
     for flags in (ulfm, ()):
-        done = mpirun(4, str(script), kind, str(tmp_path / f"{len(flags)}"), launcher=flags, timeout=60)
+        done = mpirun(4, str(script), kind, str(tmp_path / f"{len(flags)}"), launcher=flags)
         assert words in done.stderr
         assert "goes on without" not in done.stderr
         assert done.returncode == code if code is not None else done.returncode
@@ -203,4 +206,4 @@ def test_an_estimator_learns_from_the_rows_that_each_rank_passes(mpirun):
         ([name], whole.predict(x[rank], [name] * 20).tobytes(), ["a", "b", "c"], kinds.coef_[rank].tobytes())
         for rank, name in enumerate(np.unique(tasks))
     ]
-    assert dmtl.launch(fit, ranks=3, timeout=100) == expected
+    assert dmtl.launch(fit, ranks=3, timeout=TIMEOUT) == expected

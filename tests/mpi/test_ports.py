@@ -16,7 +16,17 @@ import pytest
 from dmtl.runtime.links.contacts import AddressBook
 from tests.mpi import hosts
 from tests.mpi.hosts import ADDRESSES, across
-from tests.mpi.jobs import DATA, ENDLESS, check_as_if_never_stopped, check_returned, events, send, wait_for_round
+from tests.mpi.jobs import (
+    DATA,
+    ENDLESS,
+    check_as_if_never_stopped,
+    check_returned,
+    events,
+    has_event,
+    send,
+    wait_for_round,
+)
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = pytest.mark.mpi
 
@@ -26,7 +36,7 @@ ENTER = (sys.executable, hosts.__file__, "enter")
 
 
 def run(*command: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(command, capture_output=True, text=True, timeout=120)
+    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT)
 
 
 @contextmanager
@@ -36,7 +46,7 @@ def running(*command: str):
         yield job
     finally:
         job.terminate()
-        job.communicate(timeout=60)
+        job.communicate(timeout=TIMEOUT)
 
 
 def listening(folder: Path, rank: int) -> dict[int, str]:
@@ -62,7 +72,8 @@ def _hosts():
 
 
 @pytest.mark.slow
-def test_a_new_rank_joins_a_network_without_mpi_that_listens_on_loopback_only(tmp_path):
+def test_a_new_rank_joins_a_network_without_mpi_that_listens_on_loopback_only(gate, tmp_path):
+    gate.slow_down(20)
     flags = (*RUN, "--rounds", "1000", "--join", "2@any", "--out", str(tmp_path))
     with running(*DMTL, "launch", "-n", "2", "--", *flags) as job:
         wait_for_round(job, tmp_path, range(2), 10)
@@ -71,8 +82,9 @@ def test_a_new_rank_joins_a_network_without_mpi_that_listens_on_loopback_only(tm
             wait_for_round(new, tmp_path, [2], 10)
             wait_for_round(new, tmp_path, [2], events(tmp_path, 2)[-1]["round"] + 10)
             assert list(listening(tmp_path, 2).values()) == ["127.0.0.1"]
-            assert new.wait(120) == 0
-        assert job.wait(60) == 0
+            gate.open()
+            assert new.wait(TIMEOUT) == 0
+        assert job.wait(TIMEOUT) == 0
     check_returned(tmp_path, 2)
 
 
@@ -98,12 +110,13 @@ def test_a_job_with_ulfm_on_one_machine_waits_for_ranks_on_loopback_or_nowhere(m
         assert listening(tmp_path, 0) | listening(tmp_path, 1) == ports
     finally:
         job.terminate()
-        job.communicate(timeout=60)
+        job.communicate(timeout=TIMEOUT)
 
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("_hosts")
-def test_a_rank_returns_on_another_host_to_a_job_with_ulfm_on_several_without_any_setting(mpirun, ulfm, tmp_path):
+def test_a_rank_returns_on_another_host_to_a_job_with_ulfm_on_several_without_any_setting(mpirun, ulfm, gate, tmp_path):
+    gate.slow_down(20)
     out = tmp_path / "out"
     back = shlex.join([*ENTER, "carl", *DMTL, "rejoin", str(out), "--rank", "2"])
     os.mkfifo(go := tmp_path / "go")
@@ -114,7 +127,9 @@ def test_a_rank_returns_on_another_host_to_a_job_with_ulfm_on_several_without_an
         wait_for_round(job, out, range(3), 10)
         send(out, signal.SIGKILL, 2)
         go.write_text("\n")
-        job.communicate(timeout=120)
+        wait_until(lambda: has_event(out, 2, "joined"), job)
+        gate.open()
+        job.communicate(timeout=TIMEOUT)
     finally:
         job.kill()
     check_returned(out, 2)
@@ -123,12 +138,14 @@ def test_a_rank_returns_on_another_host_to_a_job_with_ulfm_on_several_without_an
 @pytest.mark.slow
 @pytest.mark.usefixtures("_hosts")
 @pytest.mark.parametrize("interface", ["eth0", "10.0.0.0/8"])
-def test_ranks_on_several_hosts_listen_on_the_chosen_interface_only(tmp_path, interface):
+def test_ranks_on_several_hosts_listen_on_the_chosen_interface_only(gate, tmp_path, interface):
+    gate.close(20)
     launch = (*DMTL, "launch", "--hosts", "anna,bert", "--agent", shlex.join(ENTER), "--")
     with running(*across(), *launch, *RUN, "--rounds", "300", "--interface", interface, "--out", str(tmp_path)) as job:
         wait_for_round(job, tmp_path, range(2), 10)
         addresses = [list(listening(tmp_path, rank).values()) for rank in range(2)]
-        assert job.wait(120) == 0
+        gate.open()
+        assert job.wait(TIMEOUT) == 0
     assert addresses == [[ADDRESSES["anna"]], [ADDRESSES["bert"]]]
     check_as_if_never_stopped(tmp_path)
 
@@ -145,7 +162,8 @@ def test_hosts_that_cannot_reach_each_other_are_an_error_and_no_networks_of_one(
 @pytest.mark.slow
 @pytest.mark.usefixtures("_hosts")
 @pytest.mark.parametrize("interface", ["auto", "all", "eth0"])
-def test_a_rank_returns_from_another_host_only_if_the_job_listens_beyond_loopback(tmp_path, interface):
+def test_a_rank_returns_from_another_host_only_if_the_job_listens_beyond_loopback(gate, tmp_path, interface):
+    gate.slow_down(20)
     out = tmp_path / "out"
     flags = (*RUN, "--rounds", "1200", "--interface", interface, "--out", str(out))
     launch = shlex.join([*DMTL, "launch", "-n", "3", "--", *flags])
@@ -155,7 +173,9 @@ def test_a_rank_returns_from_another_host_only_if_the_job_listens_beyond_loopbac
         wait_for_round(job, out, range(3), 10)
         send(out, signal.SIGKILL, 2)
         go.write_text("\n")
-        printed = job.communicate(timeout=120)[1]
+        wait_until(lambda: has_event(out, 2, "joined") or job.poll() is not None)
+        gate.open()
+        printed = job.communicate(timeout=TIMEOUT)[1]
     if interface == "auto":
         assert "listens on its loopback only" in printed
     else:
@@ -163,14 +183,15 @@ def test_a_rank_returns_from_another_host_only_if_the_job_listens_beyond_loopbac
 
 
 @pytest.mark.slow
-def test_ranks_connect_over_ipv6(tmp_path):
-    if not Path("/proc/net/if_inet6").exists():
-        pytest.skip("this host has no IPv6")
+@pytest.mark.skipif(not Path("/proc/net/if_inet6").exists(), reason="this host has no IPv6")
+def test_ranks_connect_over_ipv6(gate, tmp_path):
+    gate.close(20)
     flags = (*RUN, "--rounds", "300", "--interface", "::1", "--out", str(tmp_path))
     with running(*DMTL, "launch", "-n", "2", "--", *flags) as job:
         wait_for_round(job, tmp_path, range(2), 10)
         assert list(listening(tmp_path, 0).values()) == ["::1"]
-        assert job.wait(120) == 0
+        gate.open()
+        assert job.wait(TIMEOUT) == 0
     check_as_if_never_stopped(tmp_path)
 
 

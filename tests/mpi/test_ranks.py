@@ -13,6 +13,7 @@ import pytest
 
 from dmtl.screens.compiled import LONG
 from tests.mpi.jobs import DATA
+from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
 
@@ -50,7 +51,7 @@ def workers():
         assert answers.get() is False, method
 
 def command(*arguments):
-    return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=60)
+    return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=TIMEOUT)
 
 if __name__ == "__main__":
     run = ("-m", "dmtl", "run", "--data", "synthetic:rows=20", "--ranks", "3", "--rounds", "3", "--out", sys.argv[1])
@@ -83,7 +84,7 @@ def each(mpirun, *ranks: tuple[dict[str, str], tuple[str, ...]]):
 
 
 def test_a_launcher_that_names_no_size_starts_one_network(mpirun, tmp_path):
-    library = subprocess.run([mpirun.program, "--version"], capture_output=True, text=True, timeout=60).stdout
+    library = subprocess.run([mpirun.program, "--version"], capture_output=True, text=True, timeout=TIMEOUT).stdout
     flags = ("-pmi-port",) if "HYDRA build" in library else ()
     done = mpirun(3, "-c", FORGET + AVERAGE, str(tmp_path), launcher=flags)
     assert done.stdout.splitlines() == ["3 ranks: 1"] * 3, done.stderr

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -12,6 +13,7 @@ from dmtl.cli.main import cli
 from dmtl.results.checkpoints import Saved
 from tests.mpi.jobs import DATA, ENDLESS, check_as_if_never_stopped, events, send, shorten, wait_for_round
 from tests.support.runs import unpacked
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
 
@@ -29,7 +31,7 @@ def stopped(mpirun, out: Path, stop, *flags: str, launcher=()) -> tuple[int, str
     process = mpirun(len(RANKS), *COMMAND, "--out", str(out), *flags, launcher=launcher, wait=False)
     wait_for_round(process, out, RANKS, 40)
     stop(process)
-    _, printed = process.communicate(timeout=60)
+    _, printed = process.communicate(timeout=TIMEOUT)
     return process.returncode, printed
 
 
@@ -42,6 +44,12 @@ def check_stopped_together(out: Path, printed: str, name: str) -> int:
     assert int(done) <= round  # less, where it was printed before all had voted
     assert f"stopped by {name} after {done} rounds; go on with: mpirun -n 4 dmtl run --resume {out}\n" in printed
     return round
+
+
+def find_common_rounds(out: Path) -> set[int]:
+    """Return the rounds that all ranks have saved."""
+    saved = Saved(out)
+    return set.intersection(*({*saved.rounds(rank)} for rank in RANKS))
 
 
 def resume_in_one_process(out: Path) -> None:
@@ -62,7 +70,7 @@ def test_sigusr1_to_mpirun_stops_all_ranks_in_one_round_and_a_resume_starts_from
     (unpacked(out) / f"rank-0001.ckpt-{last:06d}.npz").unlink()
     torn = out / f"rank-0002.ckpt-{last:06d}.npz"
     torn.write_bytes(torn.read_bytes()[:-1])
-    common = max(set.intersection(*({*Saved(out).rounds(rank)} for rank in RANKS)))
+    common = max(find_common_rounds(out))
     assert common % 7 == 0
     shorten(out, last + 5)
     done = mpirun(len(RANKS), "-m", "dmtl", "run", "--resume", str(out))
@@ -87,20 +95,60 @@ def test_a_signal_to_most_ranks_stops_all_in_one_round(mpirun, tmp_path, ranks, 
     resume_in_one_process(out)
 
 
-@pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.slow)])
-def test_before_mpirun_kills_its_ranks_they_have_saved_a_round_that_all_have(mpirun, tmp_path, number):
-    """mpirun leaves them a quarter of a second, and no longer forwards what they print."""
+def test_before_mpirun_kills_its_ranks_they_have_saved_a_round_that_all_have(mpirun, tmp_path):
+    """mpirun sends SIGTERM, does nothing for a quarter of a second, and kills. Here that pause ends at an event."""
     out = tmp_path / "out"
-    code, printed = stopped(mpirun, out, lambda job: job.send_signal(number))
+
+    def end_as_mpirun_does(job):
+        job.send_signal(signal.SIGSTOP)
+        try:
+            send(out, signal.SIGTERM, *RANKS)
+            wait_until(lambda: find_common_rounds(out), job)
+        finally:
+            for rank in RANKS:
+                with suppress(ProcessLookupError):
+                    send(out, signal.SIGKILL, rank)
+            job.send_signal(signal.SIGCONT)
+
+    code, printed = stopped(mpirun, out, end_as_mpirun_does)
     assert code != 0, printed
-    assert all(Saved(out).rounds(rank) for rank in RANKS), printed
+    assert max(find_common_rounds(out)) >= 40
     resume_in_one_process(out)
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.slow)])
+def test_a_job_that_mpirun_has_ended_resumes_whatever_its_ranks_had_the_time_to_save(mpirun, tmp_path, number):
+    out = tmp_path / "out"
+    code, printed = stopped(mpirun, out, lambda job: job.send_signal(number), *EVERY_7)
+    assert code != 0, printed
+    assert max(find_common_rounds(out)) >= 35
+    resume_in_one_process(out)
+
+
+def test_ranks_save_and_tell_how_to_resume_without_the_vote_of_one_that_does_not_answer(mpirun, tmp_path):
+    """It is frozen and not dead, because mpirun would then kill the others by its clock."""
+    out = tmp_path / "out"
+    advice = f"go on with: mpirun -n 4 dmtl run --resume {out}"
+
+    def stop_the_others(job):
+        send(out, signal.SIGSTOP, 2)
+        try:
+            send(out, signal.SIGTERM, 0, 1, 3)
+            assert any(advice in line for line in job.stderr)
+            wait_until(lambda: all(Saved(out).rounds(rank) for rank in (0, 1, 3)), job)
+        finally:
+            send(out, signal.SIGKILL, 2)
+
+    code, printed = stopped(mpirun, out, stop_the_others)
+    assert code != 0
+    assert advice not in printed
+    assert all(Saved(out).rounds(rank)[0] >= 40 for rank in (0, 1, 3))
 
 
 def test_a_job_that_lost_a_rank_while_it_wrote_resumes_from_its_checkpoints(mpirun, tmp_path):
     out = tmp_path / "out"
     code, printed = stopped(mpirun, out, lambda job: send(out, signal.SIGKILL, 2), "--checkpoint-every", "1")
     assert code != 0
-    # Other launchers kill the other ranks without a warning.
-    assert printed.count(f"go on with: mpirun -n 4 dmtl run --resume {out}") == mpirun.open_mpi, printed
+    # The launcher may kill the other ranks before one has printed it.
+    assert printed.count(f"go on with: mpirun -n 4 dmtl run --resume {out}") <= 1, printed
     resume_in_one_process(out)

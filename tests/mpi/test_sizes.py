@@ -76,13 +76,13 @@ HostFiles(Path(sys.argv[1]), 1).add(f"rank-{rank:04d}.ckpt-000010.npz", state, 1
 
 @pytest.mark.parametrize("kind", ["sync", "async", "too-long"])
 def test_a_message_above_2_gib_arrives_if_it_has_the_right_length(mpirun, kind):
-    done = mpirun(2, "-c", EDGE, kind, timeout=250)
+    done = mpirun(2, "-c", EDGE, kind)
     assert done.stdout.startswith("right"), done.stdout + done.stderr
 
 
 def test_two_ranks_save_more_than_2_gib_each_at_once(mpirun, tmp_path):
     try:
-        done = mpirun(2, "-c", SAVE, str(tmp_path), timeout=250)
+        done = mpirun(2, "-c", SAVE, str(tmp_path))
         assert done.returncode == 0, done.stderr
         stored = [member for _, member in sorted(members(tmp_path).items())]
         ends = [member._replace(start=member.start + member.size - 8, size=8).read() for member in stored]

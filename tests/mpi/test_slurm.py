@@ -13,6 +13,7 @@ from dmtl.results.files import list_ranks
 from tests.mpi.jobs import events
 from tests.mpi.slurm_cluster import Cluster, ended, missing, sbatch, slurm_cluster
 from tests.support.runs import final
+from tests.support.waiting import TIMEOUT
 
 REASON = missing()
 
@@ -56,7 +57,7 @@ def begun(cluster: Cluster, folder: Path) -> None:
 def check_as_in_one_process(cluster: Cluster, folder: Path, *run: str) -> None:
     """All ranks have ended, with the models of an uninterrupted run in one process."""
     command = [sys.executable, "-m", "dmtl", "run", "-q", "--ranks", "6", "--out", "alone", *run]
-    subprocess.run(command, check=True, cwd=folder, env=cluster.environment, timeout=120)
+    subprocess.run(command, check=True, cwd=folder, env=cluster.environment, timeout=TIMEOUT)
     for rank in range(6):
         assert events(folder / "out", rank)[-1]["event"] == "end"
         got, expected = (final(folder / name, rank)["model.x"] for name in ("out", "alone"))
@@ -162,7 +163,7 @@ def test_an_array_of_jobs_with_several_ranks_on_each_core_shares_a_study(cluster
     assert (tmp_path / "shared" / "results.csv").exists(), (tmp_path / "printed").read_text()
     assert [len(path.read_text().splitlines()) for path in tmp_path.glob("shared/runs-*.jsonl")] == [1] * 8
     command = [sys.executable, "-m", "dmtl", *study, "alone"]
-    subprocess.run(command, check=True, cwd=tmp_path, env=cluster.environment, timeout=120)
+    subprocess.run(command, check=True, cwd=tmp_path, env=cluster.environment, timeout=TIMEOUT)
     tables = [(tmp_path / name / "results.csv").read_text().splitlines() for name in ("shared", "alone")]
     assert [line.rpartition(",")[0] for line in tables[0]] == [line.rpartition(",")[0] for line in tables[1]]
 
@@ -185,7 +186,7 @@ def test_slurm_reads_in_a_script_for_pbs_what_it_reads_in_its_own(cluster, tmp_p
             "--",
             *work,
         ]
-        subprocess.run(command, check=True, cwd=tmp_path, env=cluster.environment, timeout=60)
+        subprocess.run(command, check=True, cwd=tmp_path, env=cluster.environment, timeout=TIMEOUT)
         number = cluster.ask("sbatch", "--parsable", "--hold", str(tmp_path / "job.sh"))
         job = cluster.job(number)
         names = ("JobName", "NumNodes", "NumCPUs", "TimeLimit", "MinMemoryNode", "Requeue")

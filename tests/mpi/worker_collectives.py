@@ -101,6 +101,8 @@ def wait_for_ranks_that_finish(comm) -> None:
         notices.say(Notice(Status.FINISHED), notices.others)
         assert farewell(notices, {3 - comm.rank}, 0, edges)
         assert not farewell(notices, {0}, 0.05, edges)
+        while 3 not in notices.heard:
+            notices.read()
         assert not farewell(notices, {3}, 0.5, edges)
         assert notices.heard[3].status == Status.RUNS
     over = comm.Ibarrier()

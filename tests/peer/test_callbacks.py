@@ -213,9 +213,7 @@ def test_accelerate_starts_no_ddp_across_the_ranks_and_one_that_it_has_started_i
         monkeypatch.setenv("MASTER_PORT", str(free.getsockname()[1]))
     monkeypatch.setenv("MASTER_ADDR", "127.0.0.1")
     monkeypatch.setenv("GLOO_SOCKET_IFNAME", "lo")
-    apart, joined = (
-        mpirun(2, "-c", ACCELERATE, when, str(tmp_path / when), timeout=250) for when in ("later", "first")
-    )
+    apart, joined = (mpirun(2, "-c", ACCELERATE, when, str(tmp_path / when)) for when in ("later", "first"))
     assert (apart.returncode, apart.stdout.count("Linear")) == (0, 2), apart.stderr
     assert joined.returncode
     assert "torch.distributed joins 2 processes" in joined.stderr

@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 
 import dmtl
+from tests.support.waiting import TIMEOUT
 
 SCRIPT = """
 import argparse, dmtl
@@ -23,7 +24,7 @@ print(parser.parse_args().epochs, dmtl.join(out="given").folder)
 def python(folder, *arguments, **variables):
     environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parents[2]), **variables}
     command = [sys.executable, *arguments]
-    return subprocess.run(command, capture_output=True, text=True, timeout=100, cwd=folder, env=environment)
+    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, cwd=folder, env=environment)
 
 
 @pytest.mark.parametrize("start", [("train.py",), ("-m", "train")], ids=len)

@@ -15,6 +15,7 @@ import pytest
 
 import dmtl
 from tests.peer import resumable
+from tests.support.waiting import TIMEOUT
 
 ROOT = Path(__file__).parents[2]
 
@@ -43,7 +44,7 @@ def check_as_if_never_killed(out, starts):
 
 def test_a_hundred_kills_at_random_moments_change_no_bit(tmp_path):
     command = [sys.executable, "-m", resumable.__name__, tmp_path / "run", "100"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=280, cwd=ROOT)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, cwd=ROOT)
     assert done.returncode == 0, done.stderr
     starts = [line.split() for line in done.stdout.splitlines()]
     assert len(starts) == 100

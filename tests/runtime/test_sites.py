@@ -23,6 +23,7 @@ from dmtl.runtime.simulated import run_nodes
 from tests.mpi import hosts
 from tests.mpi.hosts import ADDRESSES, across
 from tests.mpi.jobs import DATA, ENDLESS, events, plan_of
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.mpi
 
@@ -51,7 +52,7 @@ def sites(tmp_path, monkeypatch) -> list[Path]:
 @pytest.fixture
 def rules(tmp_path, monkeypatch) -> Path:
     """The folder with the rules of a network of hosts; see ``hosts``."""
-    if subprocess.run(["sh", "-c", shlex.join([*across(), "true"])], capture_output=True, timeout=60).returncode:
+    if subprocess.run(["sh", "-c", shlex.join([*across(), "true"])], capture_output=True, timeout=TIMEOUT).returncode:
         pytest.skip("hosts cannot be made here")
     monkeypatch.setenv("RULES", str(tmp_path / "rules"))
     (tmp_path / "rules").mkdir()
@@ -64,7 +65,7 @@ def launch(agent: str, *arguments: str, options: tuple[str, ...] = ()) -> list[s
 
 
 def run(*command: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(command, capture_output=True, text=True, timeout=200)
+    return subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT)
 
 
 @contextmanager
@@ -74,7 +75,7 @@ def running(*command: str) -> Iterator[Callable[[Callable[[], object]], None]]:
         job = subprocess.Popen(command, stderr=printed)
 
     def wait_until(condition: Callable[[], object]) -> None:
-        for _ in range(4000):
+        for _ in range(20 * TIMEOUT):
             if condition():
                 return
             assert job.poll() is None, Path("printed").read_text()
@@ -85,7 +86,7 @@ def running(*command: str) -> Iterator[Callable[[Callable[[], object]], None]]:
         yield wait_until
     finally:
         job.terminate()
-        job.wait(100)
+        job.wait(TIMEOUT)
 
 
 def last_round(folder: Path, rank: int) -> int:

@@ -12,6 +12,7 @@ from dmtl.algorithms.one_model.diffusion import Diffusion
 from dmtl.experiment.config import load
 from dmtl.screens import CSPlus, GeometricMedian, Krum, Median, TrimmedMean, compiled
 from tests.support.networks import GRAPHS, network, quadratics
+from tests.support.waiting import TIMEOUT
 
 pytest.importorskip("numba")
 
@@ -83,4 +84,4 @@ def test_a_small_run_does_not_load_numba():
         "dmtl.simulate('complete', linear_tasks(5), 'diffusion', screen='cs-plus', rounds=2); "
         "sys.exit('numba' in sys.modules)"
     )
-    subprocess.run([sys.executable, "-c", code], check=True, timeout=100)
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=TIMEOUT)

@@ -38,6 +38,8 @@ CHINESE = {
 _BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _NUMBER = re.compile(r"(\d+(?:\.\d+)?(?:e[-+]?\d+)?)")
 _PICTURE = re.compile(r"\]\((images/[^)]+)\)")
+_PROGRESS = re.compile(r"^dmtl: (round \d+( of \d+)?, loss \S+|.* \(\d+ s\))\n", re.MULTILINE)
+"""lines that a log gets every few seconds, and a terminal never"""
 _TIME = re.compile(r" ?(s|ms|seconds|minutes)\b")
 
 
@@ -135,7 +137,7 @@ def typed(commands: str, folder: Path, installed: Path | None = None) -> tuple[b
         text=True,
         timeout=600,  # for a machine on which others compute, too
     )
-    return done.returncode != 0, done.stdout
+    return done.returncode != 0, _PROGRESS.sub("", done.stdout)
 
 
 def _write(path: Path, texts: list[str]) -> None:

@@ -1,0 +1,49 @@
+"""``dmtl`` for asynchronous MPI ranks of one machine that keep their relative speeds: abreast.py FILE ARGUMENT...
+
+On a busy machine a rank could do all its rounds while another gets no processor, and would then end with a model that
+has heard too little. Here each rank counts its paces in FILE, and waits while it is far ahead of the last one.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import sys
+import time
+
+import numpy as np
+
+from dmtl.__main__ import main
+from dmtl.runtime.links.pacing import PacedExchange
+from dmtl.runtime.mpi.launchers import launcher
+
+LEAD = 50
+"""Paces by which a rank may be ahead."""
+
+
+def keep_abreast(path: str) -> None:
+    _, rank, size = launcher()
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT)
+    os.ftruncate(descriptor, 8 * size)
+    paces = np.frombuffer(mmap.mmap(descriptor, 8 * size))
+    os.close(descriptor)
+    send = PacedExchange.send
+    leave = PacedExchange.leave
+
+    def send_and_wait(exchange, outbox) -> None:
+        send(exchange, outbox)
+        paces[rank] += exchange._factor
+        while paces[rank] > paces.min() + LEAD:
+            time.sleep(1e-3)
+
+    def leave_the_count(exchange) -> None:
+        paces[rank] = np.inf
+        leave(exchange)
+
+    PacedExchange.send = send_and_wait
+    PacedExchange.leave = leave_the_count
+
+
+if __name__ == "__main__":
+    keep_abreast(sys.argv.pop(1))
+    main()
