@@ -22,6 +22,7 @@ from pathlib import Path
 from signal import Signals
 from typing import Any, Self
 
+from dmtl.algorithms.coupled._privacy import draw_noise_from
 from dmtl.core.growth import Growth
 from dmtl.core.node import Node
 from dmtl.experiment.plan import Plan
@@ -29,7 +30,8 @@ from dmtl.results._sites import Site, find_gaps, name_sites
 from dmtl.results.earlier.corrections import correction
 from dmtl.runtime._node_batches import round_of, start_nodes
 from dmtl.runtime._site_log import keep_at_site
-from dmtl.runtime.abilities import NO_FOLDER, VIRTUAL_CLOCK, Way, check
+from dmtl.runtime._site_secret import choose_noise_key
+from dmtl.runtime.abilities import NO_FOLDER, ONE_PROCESS, VIRTUAL_CLOCK, Way, check
 from dmtl.runtime.backend import Backend, States, minimises
 from dmtl.runtime.deaths import Deaths
 from dmtl.runtime.evaluation import Evaluation
@@ -117,8 +119,12 @@ class Runner:
         """
 
         def work() -> Outcome:
-            with self:
+            is_simulated = ONE_PROCESS in self.backend.ways(self.plan)
+            key, warning = choose_noise_key(self.plan, is_simulated, bool(self.files and self.files.resume))
+            with self, draw_noise_from(key):
                 self._begin()
+                if warning:  # Real sites have secrets of their own, so each speaks for itself.
+                    self.tell(warning, warning=True, urgent=self.backend.first or not is_simulated)
                 self.advance(self.plan.config.rounds)
                 return self.finish()
 

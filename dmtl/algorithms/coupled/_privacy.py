@@ -1,14 +1,41 @@
-"""Differential privacy: the noise for a clipped mean gradient, and the privacy loss of many releases."""
+"""Differential privacy: the noise for a clipped mean gradient, and the privacy loss of many releases.
+
+All ranks know the seed, so noise that is drawn from it protects nothing. Private noise is the output of SHAKE-256 for a
+key, which is either fresh randomness of the operating system or the secret of the site. A secret repeats the noise only
+for the very same release: two different gradients with the same noise would reveal their difference.
+"""
 
 from __future__ import annotations
 
+import hashlib
+import hmac
 import math
+import secrets
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 
 import numpy as np
 
-from dmtl.core.types import Vec
+from dmtl.core.random import Purpose
+from dmtl.core.types import Vec, View
 
-__all__ = ["noise", "scale", "sensitivity", "spent"]
+__all__ = ["draw_noise_from", "noise", "scale", "sensitivity", "spent"]
+
+_KEY: ContextVar[bytes | None] = ContextVar("key of the privacy noise", default=None)
+
+
+@contextmanager
+def draw_noise_from(key: bytes | None) -> Iterator[None]:
+    """Within this context, derive the noise from a secret ``key``, or from the public seed if it is empty.
+
+    With None, as outside any such context, each release has a fresh key that nobody keeps.
+    """
+    token = _KEY.set(key)
+    try:
+        yield
+    finally:
+        _KEY.reset(token)
 
 
 def sensitivity(clip: float, rows: int) -> float:
@@ -26,10 +53,22 @@ def scale(clip: float, rows: int, epsilon: float, delta: float) -> float:
     return most / epsilon if delta == 0 else most * math.sqrt(2 * math.log(1.25 / delta)) / epsilon
 
 
-def noise(rng: np.random.Generator, width: float, delta: float, like: Vec) -> Vec:
-    """Draw independent noise (d,) of the mechanism: Laplace for delta = 0, else Gaussian; ``width`` is its scale."""
-    drawn = rng.laplace(0.0, width, len(like)) if delta == 0 else rng.normal(0.0, width, len(like))
-    return drawn.astype(like.dtype)
+def noise(view: View, width: float, delta: float, x: Vec, gradient: Vec) -> Vec:
+    """Draw the noise (d,) for a gradient at ``x``: Laplace for delta = 0, else Gaussian; ``width`` is its scale."""
+    key = _KEY.get()
+    if key == b"":
+        rng = view.rng(Purpose.PRIVACY)
+        return (rng.normal(0.0, width, len(x)) if delta else rng.laplace(0.0, width, len(x))).astype(x.dtype)
+    # A batch of nodes cannot be turned into bytes, so its members come here one by one and share no noise.
+    release = (
+        f"noise {view.seed} {view.rank} {view.round} {width} {delta} ".encode() + np.array([x, gradient]).tobytes()
+    )
+    stream = hashlib.shake_256(hmac.digest(key or secrets.token_bytes(32), release, "sha256"))
+    words = np.frombuffer(stream.digest(16 * len(x)), "<u8").reshape(2, -1)
+    first, second = ((words >> np.uint64(11)) + 1.0) / 2**53  # Uniform in (0, 1].
+    # These are the transform of Box and Muller, and the difference of two exponential variables.
+    unit: Vec = np.sqrt(-2 * np.log(first)) * np.cos(2 * np.pi * second) if delta else np.log(first / second)
+    return (width * unit).astype(x.dtype)
 
 
 def spent(epsilon: float, delta: float, updates: int, slack: float = 0.0) -> tuple[float, float]:

@@ -61,8 +61,9 @@ class PrivateCoordinateDescent(Algorithm[State]):
     advanced composition; the neighbours' messages, malicious or not, do not weaken that. ``updates`` bounds u.
     The ridge depends on no row and is not clipped, mini-batches are not drawn, the step size must be given because L_k
     depends on the rows, and m_k, ``full_rows`` and the start are taken as public. Not covered: the files of a run, the
-    scaling of the rows beforehand, a screen that learns from local rows or judges on them, and the rounding of the
-    noise. The noise is drawn from the seed, which must therefore be a secret.
+    hash and the scaling of the rows beforehand, ``--tune``, a screen that learns from local rows or judges on them, and
+    the rounding of the noise. The noise comes from the site's ``DMTL_SITE_SECRET``, or else from the operating system.
+    A simulation without that secret draws it from the seed, and warns that it is not private.
     With noise a constant step leaves the models moving around the minimiser of the clipped problem.
 
     Differences from the paper: rounds in place of clocks; c_k relative to a public number and not to a maximum over
@@ -153,7 +154,7 @@ class PrivateCoordinateDescent(Algorithm[State]):
         rows = cast(Clipping, task)
         width = scale(self.clip, rows.training_rows, self.epsilon, self.delta)
         clipped = rows.clipped_grad(x, self.clip, 2 if self.delta else 1)
-        return clipped + noise(view.rng(Purpose.PRIVACY), width, self.delta, x)
+        return clipped + noise(view, width, self.delta, x, clipped)
 
     def _step(self, strength: float, c: float, task: Task, view: View) -> float:
         if self.step_size is not None:

@@ -3,22 +3,34 @@
 from __future__ import annotations
 
 import math
+import warnings
 
 import networkx as nx
 import numpy as np
 import pytest
 from scipy import stats
 
+from dmtl import load, simulate
 from dmtl.algorithms.coupled import coordinate_descent
-from dmtl.algorithms.coupled._privacy import scale, sensitivity, spent
+from dmtl.algorithms.coupled._privacy import draw_noise_from, noise, scale, sensitivity, spent
 from dmtl.algorithms.coupled.coordinate_descent import PrivateCoordinateDescent
 from dmtl.core.types import Needs
 from dmtl.data.pool import Dataset
 from dmtl.experiment.registry import find
 from dmtl.runtime.simulated import run_nodes
+from tests.support.commands import dmtl
 from tests.support.networks import network
 
 CLASSES = {"least-squares": 0, "logistic": 2, "hinge": 2, "softmax": 3}
+SECRET = "0123456789abcdef" * 2
+PRIVATE = "private-coordinate-descent:epsilon=0.5,step_size=0.1"
+
+
+@pytest.fixture(autouse=True)
+def noise_of_the_seed(monkeypatch):
+    monkeypatch.delenv("DMTL_SITE_SECRET", raising=False)
+    with draw_noise_from(b""):
+        yield
 
 
 def task_of(name: str, x: np.ndarray, y: np.ndarray, l2: float = 0.1):
@@ -127,8 +139,10 @@ def noise_of(settings: dict, ranks: int) -> np.ndarray:
 
 
 @pytest.mark.parametrize("settings", [{"epsilon": 0.5, "clip": 0.8}, {"epsilon": 0.5, "delta": 0.01, "clip": 0.8}])
-def test_the_models_have_fresh_noise_of_that_scale_in_every_round(settings):
-    noise = noise_of(settings, 200)
+@pytest.mark.parametrize("key", [b"", SECRET.encode()], ids=["seed", "secret"])
+def test_the_models_have_fresh_noise_of_that_scale_in_every_round(settings, key):
+    with draw_noise_from(key):
+        noise = noise_of(settings, 200)
     width = scale(0.8, 6, 0.5, settings.get("delta", 0.0))
     law = stats.norm(0, width) if "delta" in settings else stats.laplace(0, width)
     assert stats.kstest(noise.ravel(), law.cdf).pvalue > 0.01
@@ -138,7 +152,7 @@ def test_the_models_have_fresh_noise_of_that_scale_in_every_round(settings):
 
 @pytest.mark.parametrize(("delta", "order"), [(0.0, 1), (0.01, 2)])
 def test_gradients_are_clipped_in_the_norm_of_the_mechanism(delta, order, monkeypatch):
-    monkeypatch.setattr(coordinate_descent, "noise", lambda rng, width, delta, like: np.zeros_like(like))
+    monkeypatch.setattr(coordinate_descent, "noise", lambda view, width, delta, x, gradient: np.zeros_like(x))
     task = task_of("least-squares", *drawn("least-squares", np.random.default_rng(4), 6))
     method = PrivateCoordinateDescent(epsilon=0.5, delta=delta, clip=0.3, step_size=0.1)
     (state,) = run_nodes(network(nx.empty_graph(1), method, [task]), 1)
@@ -171,3 +185,54 @@ def test_only_private_runs_need_a_task_that_clips():
     method = PrivateCoordinateDescent(epsilon=0.5, step_size=0.1)
     assert Needs.CLIPPING in method.needs
     assert Needs.CLIPPING not in PrivateCoordinateDescent().needs
+
+
+def test_without_a_key_no_two_ranks_or_runs_share_noise():
+    """So many equal ranks step as a batch, whose members must not get one draw."""
+    with draw_noise_from(None):
+        values = np.array([noise_of({"epsilon": 0.5}, 40) for _ in range(2)])
+    assert len(np.unique(values)) == values.size
+
+
+def test_a_secret_repeats_the_noise_of_the_same_release_and_of_no_other():
+    task = task_of("least-squares", *drawn("least-squares", np.random.default_rng(4), 6))
+    view = network(nx.empty_graph(1), PrivateCoordinateDescent(), [task])[0].view
+    release = {"view": view, "width": 1.0, "delta": 0.0, "x": np.zeros(2000), "gradient": np.ones(2000)}
+
+    def draw(key=SECRET, **changes):
+        with draw_noise_from(key.encode()):
+            return noise(**release | changes)
+
+    np.testing.assert_array_equal(draw(), draw())
+    others = [draw(SECRET + "x"), draw(""), draw(width=2.0), draw(x=np.ones(2000))]
+    others += [draw(gradient=np.append(np.ones(1999), 1 + 1e-15))]
+    others += [draw(view=view._replace(**{field: 7})) for field in ("seed", "rank", "round")]
+    assert np.abs(np.corrcoef(draw(), others)[0, 1:]).max() < 0.1
+
+
+def test_a_simulation_repeats_and_says_that_it_is_not_private_unless_it_has_a_secret(monkeypatch):
+    tasks = [task_of("least-squares", *drawn("least-squares", np.random.default_rng(4), 6))] * 3
+
+    def run(secret):
+        monkeypatch.setenv("DMTL_SITE_SECRET", secret)
+        with warnings.catch_warnings(action="ignore"):
+            result = simulate("ring", tasks, PRIVATE, rounds=3)
+        return result.models.tolist(), any("not private" in warning for warning in result.warnings)
+
+    public, is_warned = run("")
+    assert is_warned
+    assert run("password") == (public, True)
+    private, is_warned = run(SECRET)
+    assert not is_warned
+    assert private != public
+    assert run(SECRET) == (private, False)
+
+
+def test_a_resumed_run_has_the_noise_of_the_whole_one_and_no_file_has_the_secret(tmp_path, monkeypatch):
+    monkeypatch.setenv("DMTL_SITE_SECRET", SECRET)
+    run = ["run", "--data", "synthetic:rows=30,features=3", "--ranks", "3", "--algorithm", PRIVATE]
+    for name, rounds in (("whole", "6"), ("resumed", "3")):
+        assert dmtl(*run, "--rounds", rounds, "--out", str(tmp_path / name)).code == 0
+    assert dmtl("run", "--resume", str(tmp_path / "resumed"), "--rounds", "6").code == 0
+    np.testing.assert_array_equal(load(tmp_path / "whole").models, load(tmp_path / "resumed").models)
+    assert not any(SECRET.encode() in path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())

@@ -1,0 +1,29 @@
+"""Chooses what the privacy noise of a run is drawn from. The choice is in no setting, state, file or message."""
+
+from __future__ import annotations
+
+import os
+
+from dmtl.core.types import Needs
+from dmtl.experiment._mixed_setup import SITE_SECRET
+from dmtl.experiment.plan import Plan
+
+__all__ = ["choose_noise_key"]
+
+_SHORTEST = 32
+"""Bytes of a secret. A neighbour can test guesses against the messages, so a password is not enough."""
+
+
+def choose_noise_key(plan: Plan, is_simulated: bool, resumes: bool) -> tuple[bytes | None, str]:
+    """Return the argument of ``draw_noise_from`` for this process, and a warning or an empty string."""
+    if Needs.CLIPPING not in plan.algorithm.needs:
+        return None, ""
+    secret = os.environb.get(SITE_SECRET.encode(), b"")
+    if len(secret) >= _SHORTEST:
+        return secret, ""
+    remedy = f"Set {SITE_SECRET} to at least {_SHORTEST} random characters; it has {len(secret)}."
+    if is_simulated:
+        return b"", f"this simulation is not private: its noise follows from the seed, so that it repeats. {remedy}"
+    if resumes:
+        return None, f"the rounds since the checkpoint get new noise, and so cost their epsilon again. {remedy}"
+    return None, f"the site's secret is too short, so the noise cannot be repeated. {remedy}" if secret else ""
