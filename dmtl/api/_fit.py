@@ -13,13 +13,14 @@ from dmtl.api._history import list_evaluations
 from dmtl.core.errors import TransportError
 from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment.plan import Plan
+from dmtl.results._defence import judge_run
 from dmtl.results._model.effects import NOT_CONVERGED
 from dmtl.results._model.flagged import describe_flagged
 from dmtl.results._model.trained import Trained, attach_record
 from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.memory import collect_rarely
-from dmtl.runtime.observers import Outcome, warn
+from dmtl.runtime.observers import Outcome, TrustLog, warn
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 
@@ -104,7 +105,8 @@ def fit(
     Returns
     -------
     Trained
-        The models. Their ``summary`` has the effects, the cross-validated errors and the notes on the data.
+        The models. Their ``summary`` has the effects, the cross-validated errors and the notes on the data, and
+        their ``defence`` the verdict on an attack.
 
     Raises
     ------
@@ -154,9 +156,12 @@ def fit(
         options={**options, "out": out},
     )
 
+    trust = TrustLog()
+
     def run(plan: Plan, backend: Backend) -> Outcome:
         files = RunFiles(plan) if plan.config.out else None
-        return Runner(plan, backend, files=files, history=True, progress=False).run()
+        observers = [trust] if plan.byzantine else []
+        return Runner(plan, backend, observers, files=files, history=True, progress=False, measures_attack=True).run()
 
     try:
         with collect_rarely(), Stages(progress) as stages:
@@ -170,6 +175,8 @@ def fit(
     trained = Trained.in_memory(fitted.models, list_evaluations(fitted.outcome.history, fitted.models))
     attach_record(trained, fitted.record)
     summary = trained.summary()
+    if fitted.plan.byzantine:
+        trained.defence = judge_run(fitted.plan, trust.rounds, fitted.outcome.influences, summary)
     warn([*describe_flagged(summary), *(note for note in summary.notes if note == NOT_CONVERGED)])
     return trained
 

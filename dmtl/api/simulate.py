@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property, partial
 from typing import Any, Literal
 
 import msgspec
@@ -19,8 +20,10 @@ from dmtl.core.types import Attack, Compressor, Method, Screen, TimeVarying
 from dmtl.experiment.config import load
 from dmtl.experiment.plan import Plan, plan_for_runner
 from dmtl.network.generators.common import GraphGenerator
+from dmtl.results._defence import judge_run
+from dmtl.results._defence_table import Defence
 from dmtl.runtime.local.backend import Local
-from dmtl.runtime.observers import Warner, warn
+from dmtl.runtime.observers import TrustLog, Warner, warn
 from dmtl.runtime.runner import Runner
 
 __all__ = ["Result", "simulate"]
@@ -59,6 +62,19 @@ class Result:
     states: tuple[NodeState, ...]
     message_bytes: int
     warnings: tuple[str, ...]
+
+    @cached_property
+    def defence(self) -> Defence | None:
+        """What became of an attack: ``verdict``, ``sentence`` and ``ranks``; None without Byzantine ranks.
+
+        The first access repeats the run beside one in which these ranks are silent. A pickle has the verdict only if
+        it was read before, and that of a continued run is 'unknown' unless the settings decide it.
+        """
+        judge: Callable[[], Defence] | None = vars(self).get("_judge")
+        return judge() if judge else None
+
+    def __getstate__(self) -> dict[str, Any]:
+        return {name: value for name, value in vars(self).items() if name != "_judge"}  # Tasks need not pickle.
 
 
 def simulate(
@@ -133,7 +149,8 @@ def simulate(
     Returns
     -------
     Result
-        The models, learning curves and warnings. The warnings are also issued with `warnings.warn`.
+        The models, learning curves, warnings and the verdict on an attack. The warnings are also issued with
+        `warnings.warn`.
 
     Raises
     ------
@@ -195,13 +212,24 @@ def simulate(
     is_new = outcome.unconverged and outcome.unconverged not in outcome.warnings
     final_warnings = [outcome.unconverged] if is_new else []
     warn(final_warnings)
-    return Result(
+    result = Result(
         models=np.array([state.x for state in outcome.states]),
         history=outcome.history,
         states=tuple(map(_unwrap_state, outcome.states)),
         message_bytes=nodes[0].message_bytes,
         warnings=(*outcome.warnings, *final_warnings),
     )
+    if plan.byzantine:
+        vars(result)["_judge"] = partial(_judge_attack, settings, list(tasks), states)
+    return result
+
+
+def _judge_attack(settings: Mapping[str, Any], tasks: Sequence[Any], states: Sequence[NodeState] | None) -> Defence:
+    """Repeat a simulation from the ``states`` at which it began, and return its defence."""
+    plan = _continue_plan(plan_for_runner(load(settings), tasks=tasks), states[0].view.round if states else 0, True)
+    trust = TrustLog()
+    runner = Runner(plan, None, [trust], states=states, progress=False, measures_attack=True)
+    return judge_run(plan, trust.rounds, runner.run(judge=False).influences)
 
 
 def _continue_plan(plan: Plan, rounds_done: int, curves: bool) -> Plan:

@@ -1,13 +1,16 @@
 """Reads from a run which weight each rank got from the honest ones, why, and what became of the attack.
 
-It needs only the ``trust`` that a method or its screen reports for each neighbour, so it works for every method.
+The weights are the ``trust`` that a method or its screen reports. The verdict rests on the influence on each honest
+rank, which ``runtime._silent_twin`` measures, and on the weakness that the plan knows of.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from math import isfinite
 from pathlib import Path
 from statistics import fmean
 from typing import Any, NamedTuple
@@ -15,18 +18,30 @@ from typing import Any, NamedTuple
 import msgspec
 
 from dmtl._inputs.text import visible
+from dmtl.core.message_status import WORDS
+from dmtl.experiment._safeguard import name_defence
 from dmtl.experiment.families import name_screen
-from dmtl.results._defence_table import Defence, RankWeight, format_mean
+from dmtl.experiment.plan import Plan
+from dmtl.results._defence_table import Defence, Influence, RankWeight
 from dmtl.results._model.flagged import read_model_summary
 from dmtl.results._model.summary import FitSummary
 from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
 from dmtl.results.files import first_start, list_ranks, read_settings
+from dmtl.results.recorder import describe_defence
 
-__all__ = ["read_defence", "read_screen"]
+__all__ = ["judge_run", "read_defence", "read_screen"]
 
+_SUMMARY_METHOD = "mixed-model"
+"""Only its last fit counts for the weights, and not its messages."""
 _ZERO = 0.005
 """A weight below this is printed as 0.00."""
+_NEARLY = 0.01
+"""The largest relative change of any honest model or error with which an attack counts as stopped."""
+_HARMFUL_ERROR = 0.1
+_HARMFUL_LOSS = 1.0
+"""The relative rises that count as harm. Useful sharing raises the training loss too, so that has to double."""
+_UNMEASURED = "this run has not measured what it did; a new synchronous run of fewer than 256 ranks in one process does"
 _REASONS = {
     "invalid": "its messages were not finite, or too large",
     "far": "its messages were far from the others",
@@ -49,6 +64,7 @@ class _Event(msgspec.Struct):
     round: int | None = None
     trust: tuple[float | None, ...] | None = None
     status: tuple[str, ...] | None = None
+    influence: Influence | None = None
 
 
 class _Tally(NamedTuple):
@@ -62,7 +78,7 @@ class _Logs(NamedTuple):
     starts: dict[int, _Event]
     tallies: dict[int, _Tally]
     """How the honest ranks have judged the messages of each rank."""
-    finished: set[int]
+    ends: dict[int, _Event]
     is_evaluated: bool
     """Whether an honest rank has logged a round."""
 
@@ -82,16 +98,55 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
     if not config.get("byzantine"):
         return None
     method = config.get("algorithm", {}).get("name", "")
-    weighs_summaries = method == "mixed-model"  # Only its last fit counts, and not its messages.
-    starts, tallies, finished, is_evaluated = _read_logs(folder, weighs_summaries)
-    attackers = [start for start in starts.values() if start.byzantine]
-    if not attackers:
+    files = append_continuations(folder, list_ranks(folder))
+    logs = _tally_events(((rank, list(_decode(log.lines))) for rank, log in files.items()), method)
+    if not any(start.byzantine for start in logs.starts.values()):
         return None
     screen = visible(read_screen(config, first_start(folder)))
-    if not is_evaluated:
+    if not logs.is_evaluated:
         sentence = "the fate of the attack is unknown: no honest rank has logged a round here (a loop needs peer.log)"
         return Defence(screen, "unknown", sentence, ())
-    summary = summary or read_model_summary(folder, method)
+    dead = {rank for rank in logs.starts.keys() - logs.ends.keys() if logs.ends and has_died(folder, rank)}
+    return _assess(config["byzantine"], method, screen, logs, summary or read_model_summary(folder, method), dead)
+
+
+def judge_run(
+    plan: Plan,
+    rounds: Mapping[int, Sequence[Mapping[str, Any]]],
+    influences: Mapping[int, Influence],
+    summary: FitSummary | None = None,
+) -> Defence:
+    """Return the defence of a finished run with Byzantine ranks and no files; ``rounds`` are those of a TrustLog."""
+    notes = describe_defence(plan)
+
+    def list_events(rank: int) -> Iterator[_Event]:
+        sources = tuple(plan.topology.sources(rank))
+        yield _Event("start", plan.label(rank), rank in plan.byzantine, sources, **notes.get(rank, {}))
+        for seen in rounds.get(rank, ()):
+            trust = tuple(value if isfinite(value) else None for value in seen["trust"].tolist())
+            yield _Event(
+                "round", round=seen["round"], trust=trust, status=tuple(WORDS[code] for code in seen["status"])
+            )
+        yield _Event("end", influence=influences.get(rank))
+
+    method = plan.config.algorithm["name"]
+    logs = _tally_events(((rank, list(list_events(rank))) for rank in range(plan.topology.size)), method)
+    groups = [msgspec.structs.asdict(group) for group in plan.config.byzantine]
+    defence = _assess(groups, method, visible(name_defence(plan)), logs, summary, set())
+    return replace(defence, ranks=()) if plan.seat else defence  # One of several processes knows only some weights.
+
+
+def _assess(
+    groups: Sequence[Mapping[str, Any]],
+    method: str,
+    screen: str,
+    logs: _Logs,
+    summary: FitSummary | None,
+    dead: set[int],
+) -> Defence:
+    """Return the table and the verdict; ``groups`` are the settings of the Byzantine ranks."""
+    starts, tallies, ends, _ = logs
+    weighs_summaries = method == _SUMMARY_METHOD
     tasks = {task.name: task for task in summary.tasks} if summary and weighs_summaries else {}
     ranks = []
     for rank, start in starts.items():
@@ -102,29 +157,32 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
         reason = start.powerless or (task.reason if task else "") or _explain(weight, reasons, weighs_summaries)
         if start.cut_off:
             reason = "cut off: it reaches the largest group only through Byzantine ranks"
-        if finished and rank not in finished:
-            reason = "it died" if has_died(folder, rank) else "it did not finish"
-        ranks.append(RankWeight(rank, visible(start.label), start.byzantine, weight, visible(reason)))
-    faults = (group[kind]["name"] for group in config["byzantine"] for kind in ("attack", "poison") if group.get(kind))
+        if ends and rank not in ends:
+            reason = "it died" if rank in dead else "it did not finish"
+        influence = ends[rank].influence if rank in ends and not start.byzantine else None
+        ranks.append(RankWeight(rank, visible(start.label), start.byzantine, weight, visible(reason), influence))
+    faults = (group[kind]["name"] for group in groups for kind in ("attack", "poison") if group.get(kind))
+    is_silence = all((group.get("attack") or {}).get("name") == "silent" for group in groups)
     attack = f"the attack {'+'.join(dict.fromkeys(name.rpartition(':')[2] for name in faults))!r}"
-    verdict, sentence = _judge(attack, attackers, ranks, screen)
+    verdict, sentence = _judge(attack, is_silence, starts, ranks, screen)
     if cut_off := sum(start.cut_off for start in starts.values()):
         sentence += f"; the Byzantine ranks cut off {cut_off:,} of the honest ones"
     return Defence(screen, verdict, visible(sentence), tuple(ranks))
 
 
-def _read_logs(folder: Path, weighs_summaries: bool) -> _Logs:
+def _tally_events(logs: Iterable[tuple[int, Sequence[_Event]]], method: str) -> _Logs:
+    weighs_summaries = method == _SUMMARY_METHOD
     starts = {}
     tallies: dict[int, _Tally] = defaultdict(lambda: _Tally([], Counter()))
-    finished = set()
+    ends = {}
     is_evaluated = False
-    for rank, log in append_continuations(folder, list_ranks(folder)).items():
-        events = list(_decode(log.lines))
+    for rank, events in logs:
         if not (start := next((event for event in reversed(events) if event.event == "start"), None)):
             continue
         starts[rank] = start
-        if any(event.event == "end" for event in events):
-            finished.add(rank)
+        if end := next((event for event in reversed(events) if event.event == "end"), None):
+            # What was measured at an end says nothing of the rounds that a later start has added.
+            ends[rank] = end if events[-1] is end else _Event("end")
         if start.byzantine:
             continue
         evaluations = list({event.round: event for event in events if event.event == "round" and event.round}.values())
@@ -136,7 +194,7 @@ def _read_logs(folder: Path, weighs_summaries: bool) -> _Logs:
                 if trust is not None and reason != "absent":
                     tallies[source].weights.append(0.0 if reason == "invalid" else trust)
                     tallies[source].reasons[reason] += 1
-    return _Logs(starts, tallies, finished, is_evaluated)
+    return _Logs(starts, tallies, ends, is_evaluated)
 
 
 def _decode(lines: Sequence[bytes]) -> Iterator[_Event]:
@@ -157,24 +215,54 @@ def _explain(weight: float | None, reasons: Counter[str], weighs_summaries: bool
     return "the receivers rejected its messages" if weight < _ZERO else "the receivers used only part of its messages"
 
 
-def _judge(attack: str, attackers: Sequence[_Event], ranks: Sequence[RankWeight], screen: str) -> tuple[str, str]:
-    """Return the verdict and its sentence. Only weights prove that an attack was stopped, and only the plan a bound."""
-    byzantine = [one for one in ranks if one.byzantine]
-    weights = [one.weight for one in byzantine if one.weight is not None]
-    if all(start.powerless for start in attackers) or not weights:
+def _judge(
+    attack: str, is_silence: bool, starts: Mapping[int, _Event], ranks: Sequence[RankWeight], screen: str
+) -> tuple[str, str]:
+    """Return the verdict and its sentence. Only influence shows what an attack did, and only the plan a bound."""
+    attackers = [start for start in starts.values() if start.byzantine]
+    weights = [one.weight for one in ranks if one.byzantine and one.weight is not None]
+    influences = {one.rank: one.influence for one in ranks if one.influence}
+    if len(influences) + len(attackers) < len(ranks):
+        influences = {}
+    has_moved = any(one.shift for one in influences.values())
+    if not has_moved and (is_silence or (influences and not weights) or all(start.powerless for start in attackers)):
         reason = attackers[0].powerless or "no message of a Byzantine rank reached an honest one"
         return "no way to act", f"{attack} had no way to act, and tested no defence: {reason}"
-    honest = [one for one in ranks if not one.byzantine]
-    figures = f"weight {format_mean(byzantine)} for Byzantine ranks, {format_mean(honest)} for honest ones"
     is_unscreened = screen in ("average", "none")
     defence = "the check of messages" if is_unscreened else f"the {screen} screen"
+    if influences and all(max(one.shift, abs(one.rise)) <= _NEARLY for one in influences.values()):
+        nearness = f"each honest model stayed within {_NEARLY * 100:.0f} % of that with these ranks silent"
+        return "stopped", f"{attack} was stopped: it could not get past {defence} ({nearness})"
+    figures = _describe_worst(influences, starts) if influences else _UNMEASURED
     weakness = attackers[0].weakness
-    if max(weights) < _ZERO:
-        return "stopped", f"{attack} was stopped: it could not get past {defence} ({figures})"
-    if weakness is None:
-        return "unknown", f"{attack} got through, and this earlier run does not record a bound ({figures})"
-    if not weakness:
-        return "bounded", f"{attack} was bounded: it got through, but {defence} limits its influence ({figures})"
-    if is_unscreened and min(weights) > 1 - _ZERO:
-        return "undefended", f"nothing held {attack} back: {weakness}"
-    return "not bounded", f"{attack} was not bounded: {weakness} ({figures})"
+    if weakness and is_unscreened and min(weights, default=0) > 1 - _ZERO:
+        return "undefended", f"nothing held {attack} back: {weakness} ({figures})"
+    if weakness:
+        return "not bounded", f"{attack} was not bounded: {weakness} ({figures})"
+    if not influences:
+        bound = "this earlier run does not record a bound" if weakness is None else f"{defence} limits its influence"
+        return "unknown", f"the harm of {attack} is unknown: {bound} ({figures})"
+    if max(map(_weigh_harm, influences.values())) > 1:
+        return "harmful", f"{attack} did harm, although {defence} limits its influence ({figures})"
+    return "bounded", f"{attack} was bounded: it got through, but {defence} limits its influence ({figures})"
+
+
+def _weigh_harm(influence: Influence) -> float:
+    """Return the rise of a rank's error as a multiple of the least that counts as harm."""
+    return influence.rise / (_HARMFUL_LOSS if influence.metric == "loss" else _HARMFUL_ERROR)
+
+
+def _describe_worst(influences: Mapping[int, Influence], starts: Mapping[int, _Event]) -> str:
+    """Return a clause on the honest rank whose error has risen most, and on the largest shift of any."""
+    rank = max(influences, key=lambda rank: _weigh_harm(influences[rank]))
+    worst = influences[rank]
+    sources = starts[rank].sources
+    attackers = sum(starts[source].byzantine for source in sources if source in starts)
+    metric = "training loss" if worst.metric == "loss" else worst.metric.replace("_", " ").replace("rmse", "RMSE")
+    shift = max(one.shift for one in influences.values())
+    extent = f"up to {100 * shift:.0f} %" if shift < 10 else "more than 1,000 %"
+    return (
+        f"it moved honest models by {extent}; worst off is "
+        f"rank {rank}, with {attackers} of {len(sources)} neighbours Byzantine: {metric} {worst.error:.3g}, and "
+        f"{worst.silent_error:.3g} with the Byzantine ranks silent"
+    )

@@ -8,10 +8,27 @@ from statistics import fmean
 
 from dmtl._inputs.text import align
 
-__all__ = ["Defence", "RankWeight", "format_mean"]
+__all__ = ["Defence", "Influence", "RankWeight", "format_mean"]
 
 _MOST_ROWS = 7
 """Of Byzantine and of honest ranks, in a table for people."""
+
+
+@dataclass(frozen=True)
+class Influence:
+    """What an attack did to one honest rank, compared with the same run in which the Byzantine ranks are silent."""
+
+    shift: float
+    """The distance between its two models in the worst round, over the distance that the silent one has covered."""
+    metric: str
+    """The name of a test error, or 'loss' for the training loss of a rank without test rows."""
+    error: float
+    silent_error: float
+
+    @property
+    def rise(self) -> float:
+        """The relative change of the final error."""
+        return (self.error - self.silent_error) / max(abs(self.silent_error), 1e-30)
 
 
 @dataclass(frozen=True)
@@ -24,6 +41,8 @@ class RankWeight:
     weight: float | None
     """From 0 to 1: the used share of its summary, or of its messages in the evaluated rounds; None: silent."""
     reason: str
+    influence: Influence | None = None
+    """None for a Byzantine rank, and in a run that has not measured it."""
 
 
 @dataclass(frozen=True)
@@ -32,7 +51,7 @@ class Defence:
 
     screen: str
     verdict: str
-    """'stopped', 'bounded', 'no way to act', 'not bounded', 'undefended', or 'unknown' if files lack it."""
+    """'stopped', 'bounded', 'harmful', 'not bounded', 'undefended', 'no way to act' or 'unknown'."""
     sentence: str
     ranks: tuple[RankWeight, ...]
 

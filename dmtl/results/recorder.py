@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict
 from functools import lru_cache
 from time import perf_counter
 from typing import Any
@@ -21,13 +22,14 @@ from dmtl.experiment.specs import describe as describe_component
 from dmtl.formats.host_files import HostFiles
 from dmtl.formats.table import FORMAT
 from dmtl.legacy.keys import of_round
+from dmtl.results._defence_table import Influence
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, score_classes
 from dmtl.results.claim import check_successor
 from dmtl.results.final import final_members
 from dmtl.results.folder import environment, writing
 from dmtl.tasks.rows import RowTask, weighted_sum
 
-__all__ = ["Recorder", "begin_all", "finish_all", "record_all"]
+__all__ = ["Recorder", "begin_all", "describe_defence", "finish_all", "observe", "record_all"]
 
 
 class Recorder:
@@ -46,7 +48,6 @@ class Recorder:
         self._node = node
         self._view = node.view
         self._began = perf_counter()
-        self._screened = Needs.UNSCREENED not in plan.algorithm.needs
         if begin:
             _begin([self], resumed)
 
@@ -62,24 +63,6 @@ class Recorder:
         if error is not None:
             # The name of a file in it need not be Unicode.
             self._write("failed", error=f"{type(error).__name__}: {error}".encode(errors="replace").decode())
-
-    def observe(self, node: Node, state: NodeState) -> dict[str, Any]:
-        """Return what an evaluation says of the messages and the method of any node of the run, or of a batch."""
-        view = state.view
-        inbox = state.inbox
-        valid = inbox.valid
-        values: dict[str, Any] = {
-            "trust": view.trust,
-            "status": worded(inbox.age, valid, view.trust, state.status) if view.round else (),
-            "age": inbox.age,
-            "rejected": valid.size - np.count_nonzero(valid) if view.round else 0,
-            "distance": _distances(inbox) if view.round and self._screened and inbox.rows else (),
-            **node.algorithm.metrics(state.model, view),
-            **_bound(node, state),
-        }
-        if len(values["trust"]) and np.isnan(values["trust"]).all():
-            values["status"] = ()  # The method judged no message in this round.
-        return values
 
     @property
     def neighbours(self) -> set[int]:
@@ -102,6 +85,26 @@ class Recorder:
         }
 
 
+def observe(node: Node, state: NodeState) -> dict[str, Any]:
+    """Return what an evaluation says of the messages and the method of any node of the run, or of a batch."""
+    view = state.view
+    inbox = state.inbox
+    valid = inbox.valid
+    is_screened = Needs.UNSCREENED not in node.algorithm.needs
+    values: dict[str, Any] = {
+        "trust": view.trust,
+        "status": worded(inbox.age, valid, view.trust, state.status) if view.round else (),
+        "age": inbox.age,
+        "rejected": valid.size - np.count_nonzero(valid) if view.round else 0,
+        "distance": _distances(inbox) if view.round and is_screened and inbox.rows else (),
+        **node.algorithm.metrics(state.model, view),
+        **_bound(node, state),
+    }
+    if len(values["trust"]) and np.isnan(values["trust"]).all():
+        values["status"] = ()  # The method judged no message in this round.
+    return values
+
+
 def begin_all(files: HostFiles, plan: Plan, nodes: Sequence[Node], number: int, resumed: int | None) -> list[Recorder]:
     """Return the recorders of the nodes of a process, whose first events are written."""
     recorders = [Recorder(files, plan, node, number, begin=False) for node in nodes]
@@ -114,7 +117,7 @@ def _begin(recorders: Sequence[Recorder], resumed: int | None) -> None:
     plan = recorders[0]._plan
     again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0}  # See ``files.read_events``.
     common = again | _describe_run(plan) | {"defence": name_defence(plan)}
-    notes = _describe_defence(plan)
+    notes = describe_defence(plan)
 
     def introduce(recorder: Recorder) -> tuple[int, dict[str, Any]]:
         rank = recorder._view.rank
@@ -125,7 +128,7 @@ def _begin(recorders: Sequence[Recorder], resumed: int | None) -> None:
         files.log_all(map(introduce, recorders))
 
 
-def _describe_defence(plan: Plan) -> dict[int, dict[str, Any]]:
+def describe_defence(plan: Plan) -> dict[int, dict[str, Any]]:
     """Return what the first events of Byzantine and of cut-off ranks record for the table of the defence."""
     weakness = find_weakness(plan) if plan.byzantine else ""
     powerless = find_powerless(plan.method, plan.byzantine)
@@ -148,7 +151,7 @@ def record_all(
     observed: Sequence[Mapping[str, Any]],
     more: Sequence[Mapping[str, float]],
 ) -> None:
-    """Write an evaluation of each node of a process: its loss and metrics, ``Recorder.observe``, and ``more``.
+    """Write an evaluation of each node of a process: its loss and metrics, ``observe``, and ``more``.
 
     Raises ResultsError if another run has taken over the folder.
     """
@@ -176,7 +179,7 @@ def _describe_status(codes: tuple[int, ...], rejected: int) -> dict[str, Any]:
     return {"status": status, **of_round({"status": status, "rejected": rejected})}
 
 
-def finish_all(recorders: Sequence[Recorder], states: Sequence[NodeState]) -> None:
+def finish_all(recorders: Sequence[Recorder], states: Sequence[NodeState], influences: Mapping[int, Influence]) -> None:
     """Write the final states of a process, and once they are on the disk the last events."""
     files = recorders[0].files
     pairs = list(zip(recorders, states, strict=True))
@@ -185,6 +188,8 @@ def finish_all(recorders: Sequence[Recorder], states: Sequence[NodeState]) -> No
     def end(recorder: Recorder, state: NodeState) -> dict[str, Any]:
         seconds = perf_counter() - recorder._began
         results = _bound(recorder._node, state) | _score_test_rows(recorder._plan, recorder._node, state)
+        if influence := influences.get(state.view.rank):
+            results["influence"] = asdict(influence)
         return {"event": "end", "round": state.view.round, **results, "seconds": seconds}
 
     with writing(files.folder):

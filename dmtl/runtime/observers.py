@@ -13,9 +13,11 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import TransportError
 from dmtl.core.node import NodeState
+from dmtl.results._defence_table import Influence
+from dmtl.results.recorder import observe
 from dmtl.runtime.evaluation import Evaluation
 
-__all__ = ["History", "Message", "Observer", "Outcome", "Reason", "RunWarning", "Warner", "warn"]
+__all__ = ["History", "Message", "Observer", "Outcome", "Reason", "RunWarning", "TrustLog", "Warner", "warn"]
 
 Reason = Literal["rounds", "goal", "time", "signal", "left", "death"]
 """why a run has ended: all rounds are done, its method has terminated, its seconds are over, a signal has stopped it,
@@ -94,6 +96,20 @@ class History(Observer):
         return arrays
 
 
+class TrustLog(Observer):
+    """Keeps how each rank has judged its neighbours' messages, for the verdict on a run without files."""
+
+    def __init__(self) -> None:
+        self.rounds: dict[int, list[dict[str, Any]]] = {}
+        """rank -> the ``round`` of each evaluation, with what ``recorder.observe`` has seen in it"""
+
+    def on_evaluation(self, evaluation: Evaluation) -> None:
+        """Keep the trust and the status of each message."""
+        for node, seen in zip(evaluation.nodes, evaluation.of_all(observe), strict=True):
+            event = {"round": evaluation.round, "trust": np.array(seen["trust"]), "status": tuple(seen["status"])}
+            self.rounds.setdefault(node.view.rank, []).append(event)
+
+
 class Outcome(NamedTuple):
     """How a run has ended in this process."""
 
@@ -112,6 +128,8 @@ class Outcome(NamedTuple):
     folder: Path | None = None
     cut_off: bool = False
     """whether an edge between honest ranks fell silent, and was still missing at the end"""
+    influences: Mapping[int, Influence] = {}
+    """what the attack did to each honest rank; empty unless that was measured"""
 
     @property
     def stopped(self) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
@@ -12,6 +12,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.recovery import handling
 from dmtl.formats.host_files import HostFiles, last_run
+from dmtl.results._defence_table import Influence
 from dmtl.results._sites import Site, has_ended, name_sites, unwritten_marker
 from dmtl.results.checkpoints import (
     Checkpointer,
@@ -24,7 +25,7 @@ from dmtl.results.checkpoints import (
 )
 from dmtl.results.claim import check_claim, claim, last_start
 from dmtl.results.folder import PRIVATE, check_free, is_first, prepare, run_folder
-from dmtl.results.recorder import Recorder, begin_all, finish_all, record_all
+from dmtl.results.recorder import Recorder, begin_all, finish_all, observe, record_all
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.links.failures import name_ranks
@@ -202,7 +203,7 @@ class RunFiles(Observer):
         """Write a line for each node."""
         recorders = [self._recorders[node.view.rank] for node in evaluation.nodes]
         more = [{"clock": clock} for clock in evaluation.clocks] or [{}] * len(recorders)
-        record_all(recorders, evaluation.round, evaluation.numbers, evaluation.of_all(recorders[0].observe), more)
+        record_all(recorders, evaluation.round, evaluation.numbers, evaluation.of_all(observe), more)
 
     def note(self, event: str, about: Collection[int] | None, **values: Any) -> None:
         """Write another event; see ``Run.note``."""
@@ -229,9 +230,9 @@ class RunFiles(Observer):
         for recorder, state in zip(self._recorders.values(), states, strict=True):
             recorder.note("stopped", round=state.view.round, signal=signal)
 
-    def finish(self, states: States) -> None:
+    def finish(self, states: States, influences: Mapping[int, Influence]) -> None:
         """Write the final states, the models and the last events."""
-        finish_all(list(self._recorders.values()), states)
+        finish_all(list(self._recorders.values()), states, influences)
 
 
 class RunningFiles(RunFiles):

@@ -29,6 +29,7 @@ from dmtl.experiment.plan import Plan
 from dmtl.results._sites import Site, find_gaps, name_sites
 from dmtl.results.earlier.corrections import correction
 from dmtl.runtime._node_batches import round_of, start_nodes
+from dmtl.runtime._silent_twin import SilentTwin, make_twin
 from dmtl.runtime._site_log import keep_at_site
 from dmtl.runtime._site_secret import choose_noise_key
 from dmtl.runtime.abilities import NO_FOLDER, ONE_PROCESS, VIRTUAL_CLOCK, Way, check
@@ -67,12 +68,14 @@ class Runner:
         signals: bool = False,
         progress: bool = True,
         ways: Sequence[Way] = (),
+        measures_attack: bool = False,
     ) -> None:
         """Without a ``backend`` all ranks are in this process, and without ``files`` nothing is written.
 
         The run goes on from ``states``, if there are any. With ``history`` the outcome has all evaluations, with
         ``signals`` a signal stops the run at a checkpoint, and with ``progress`` a terminal shows a bar. ``ways`` are
-        the limits of the entry point.
+        the limits of the entry point. ``run`` measures the influence of an attack if it has ``files`` or is asked to
+        by ``measures_attack``, which doubles its work.
         """
         self.plan = plan
         self.backend = backend or Local()
@@ -84,6 +87,8 @@ class Runner:
         self._observers = [*observers, self._history, bar] if self._history else [*observers, bar]
         self._signals = signals
         self._ways = ways
+        self._measures_attack = measures_attack or files is not None
+        self._twin: SilentTwin | None = None
         self._stack = ExitStack()
         self._connected = False
         self._growth: dict[int, Growth] = {}
@@ -125,6 +130,9 @@ class Runner:
                 self._begin()
                 if warning:  # Real sites have secrets of their own, so each speaks for itself.
                     self.tell(warning, warning=True, urgent=self.backend.first or not is_simulated)
+                if self._measures_attack and isinstance(self.backend, Local) and not self.round:
+                    self._twin = make_twin(self.plan)
+                    self.backend.watch = self._twin.follow if self._twin else None
                 self.advance(self.plan.config.rounds)
                 return self.finish()
 
@@ -237,6 +245,7 @@ class Runner:
         reason = self._find_reason()
         is_finished = reason not in ("signal", "left")
         ending = ""
+        influences = self._twin.finish(self.nodes, self.states) if self._twin and is_finished else {}
         if events := self.backend.timeline():
             self.note("timeline", **events)
         if is_finished:
@@ -244,7 +253,7 @@ class Runner:
                 self._evaluate(self.states)
             self._deaths.report(self, self.states)
             if self.files:
-                self.files.finish(self.states)
+                self.files.finish(self.states, influences)
             ending = "" if reason == "death" else self._tell_goal()
         else:
             self._stop(Signals(self.backend.signal).name if self.backend.signal else "")
@@ -256,7 +265,7 @@ class Runner:
         outcome = Outcome(
             self.states, history, tuple(self.warnings), reason, self.round, ending, missed, self.backend.signal, folder
         )
-        return outcome._replace(cut_off=self._is_cut_off())
+        return outcome._replace(cut_off=self._is_cut_off(), influences=influences)
 
     def _report(self, finished: bool) -> None:
         """Tell the backend what has become of this process; ``finished``: it has written its models."""

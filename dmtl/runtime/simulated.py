@@ -22,7 +22,7 @@ from dmtl.runtime._joint import JointNodes
 from dmtl.runtime._node_batches import BatchStates, NodeBatch, States, form_batches
 from dmtl.runtime.board import Board
 
-__all__ = ["Border", "LocalRound", "RecordRank", "have_terminated", "run_nodes"]
+__all__ = ["Border", "LocalRound", "RecordRank", "connect_nodes", "have_terminated", "run_nodes"]
 
 T = TypeVar("T")
 
@@ -39,11 +39,12 @@ def run_nodes(
     states: Sequence[NodeState] | None = None,
     stop: Stop | None = None,
     evaluate: Callable[[Sequence[NodeState]], None] | None = None,
+    watch: Callable[[Sequence[NodeState]], None] | None = None,
 ) -> list[NodeState]:
     """Run all ranks from ``states`` (their starts if None) to the end of round ``rounds`` - 1, or to ``stop``.
 
     ``nodes[r]`` is rank r. A method that has terminated ends the loop. ``evaluate`` is called when ``record`` is,
-    after a round, with all states at once: those in batches stay there.
+    after a round, with all states at once: those in batches stay there. ``watch`` gets them after every round.
     """
     if states is None:
         states = [node.start() for node in nodes]
@@ -55,14 +56,12 @@ def run_nodes(
     over = have_terminated(nodes, states)
     if round >= stop.round or over:
         return list(states)
-    network: JointNodes | LocalRound
-    if nodes[0].algorithm._joint_rounds():
-        network = JointNodes(nodes, np.zeros(len(nodes), np.int64))
-    else:
-        network = LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
+    network = connect_nodes(nodes, states)
     while round < stop.round and not over:
         states = network.play(states)
         round += 1
+        if watch:
+            watch(states)
         over = have_terminated(nodes, states)
         if over or due(round, every, rounds):
             if evaluate:
@@ -71,6 +70,13 @@ def run_nodes(
                 for rank, state in enumerate(states):
                     record(rank, state)
     return list(states)
+
+
+def connect_nodes(nodes: Sequence[Node], states: Sequence[NodeState]) -> JointNodes | LocalRound:
+    """Return what plays the rounds of all ranks of a run, from ``states`` on."""
+    if nodes[0].algorithm._joint_rounds():
+        return JointNodes(nodes, np.zeros(len(nodes), np.int64))
+    return LocalRound(dict(enumerate(nodes)), dict(enumerate(states)))
 
 
 def have_terminated(nodes: Iterable[Node], states: Iterable[NodeState]) -> bool:

@@ -1,12 +1,17 @@
 """The table of the defence names what has run, and gives the verdict that the models bear out."""
 
 import json
+import pickle
 import re
+import shutil
+from dataclasses import dataclass
 
 import numpy as np
+import pandas as pd
 import pytest
 
-from dmtl import load
+from dmtl import Attack, Config, fit, load, plan, simulate
+from dmtl.attacks.silent import Silent
 from dmtl.results._defence import read_defence
 from dmtl.results._defence_table import Defence, RankWeight
 from tests.support.commands import dmtl
@@ -27,8 +32,8 @@ def run(folder, *options):
     ("options", "screen", "verdict"),
     [
         ([*LAPLACIAN, *FAR], "average", "undefended"),
-        ([*LAPLACIAN, *FAR, "--screen", "median"], "median", "stopped"),
-        ([*LAPLACIAN, "--attack", "alie", "--screen", "median"], "median", "bounded"),
+        ([*LAPLACIAN, *FAR, "--screen", "median"], "median", "harmful"),
+        ([*LAPLACIAN, *FAR, "--screen", "gate-cap-anchor"], "gate-cap-anchor", "stopped"),
         (
             [*LAPLACIAN, *FAR, "--screen", "trimmed-mean:b=1", "--byzantine", "3", "--force"],
             "trimmed-mean",
@@ -37,7 +42,7 @@ def run(folder, *options):
         ([*LAPLACIAN, "--attack", "nan"], "average", "stopped"),
         ([*LAPLACIAN, "--attack", "silent"], "average", "no way to act"),
         (["--algorithm", "trace-norm", "--rounds", "8", "--attack", "sign-flip"], "none", "undefended"),
-        (["--algorithm", "bounded-pull", "--rounds", "8", *FAR], "built-in", "stopped"),
+        (["--algorithm", "bounded-pull", "--rounds", "8", *FAR], "built-in", "harmful"),
         (["--algorithm", "local", *FAR], "none", "no way to act"),
         ([*AUTO, *FAR], "built-in", "no way to act"),
         ([*AUTO, "--attack", "forge"], "built-in", "bounded"),
@@ -48,6 +53,7 @@ def run(folder, *options):
 def test_terminal_report_and_json_have_the_same_verdict_and_table(options, screen, verdict, tmp_path):
     printed = run(tmp_path, *options)
     defence = read_defence(tmp_path)
+    assert load(tmp_path).defence == defence
     assert (defence.screen, defence.verdict) == (screen, verdict)
     assert f"screen {screen}\n" in printed
     assert f"{defence.sentence}.\n{defence.format_table()}" in printed
@@ -72,7 +78,7 @@ def test_an_attack_on_summaries_has_no_way_to_act_on_messages(tmp_path):
 
 def test_an_attack_that_is_rejected_only_in_the_last_rounds_does_not_count_as_stopped(tmp_path):
     run(tmp_path, *LAPLACIAN, "--screen", "median", "--attack", "sleeper:t0=4,inner=(constant:value=100)")
-    assert read_defence(tmp_path).verdict == "bounded"
+    assert read_defence(tmp_path).verdict == "harmful"
 
 
 def test_the_table_of_thousands_of_ranks_is_short_and_begins_with_the_most_trusted_attacker():
@@ -88,3 +94,64 @@ def test_a_run_without_logged_rounds_claims_nothing(tmp_path):
     for path in tmp_path.glob("*.jsonl"):
         path.write_text("".join(line for line in path.read_text().splitlines(True) if '"event": "round"' not in line))
     assert read_defence(tmp_path).verdict == "unknown"
+
+
+def test_a_run_that_has_not_measured_the_influence_is_never_called_stopped(tmp_path):
+    """Earlier releases and jobs of several processes store no influence, and a resumed run has missed some rounds."""
+    for name in ("earlier", "resumed"):
+        run(tmp_path / name, *LAPLACIAN, *FAR, "--screen", "gate-cap-anchor")
+    for path in (tmp_path / "earlier").glob("*.jsonl"):
+        path.write_text(path.read_text().replace('"influence"', '"other"'))
+    assert dmtl("run", "--resume", str(tmp_path / "resumed"), "--rounds", "12").code == 0
+    for name in ("earlier", "resumed"):
+        defence = read_defence(tmp_path / name)
+        assert (defence.verdict, defence.ranks[2].weight) == ("unknown", 0)
+
+
+@dataclass(frozen=True)
+class OneBlow(Attack):
+    def __call__(self, outbox, inbox, memory, task, view):
+        return (np.full_like(outbox, 100.0), ()) if view.round == 1 else Silent()(outbox, inbox, memory, task, view)
+
+
+def make_tasks(ranks):
+    planned = plan(Config(), ranks=ranks)
+    return [planned.node(rank).task for rank in range(ranks)]
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning")
+def test_one_message_between_two_evaluations_counts_although_its_effect_has_faded():
+    tasks = make_tasks(4)
+    attacked, silent = (
+        simulate("ring", tasks, "laplacian", byzantine={0: attack}, rounds=600, every=600)
+        for attack in (OneBlow(), "silent")
+    )
+    np.testing.assert_allclose(attacked.models[1:], silent.models[1:], atol=1e-4)
+    assert attacked.defence.verdict == "not bounded"
+    assert silent.defence.verdict == "no way to act"
+    assert pickle.loads(pickle.dumps(attacked)).defence == attacked.defence
+    assert simulate("ring", tasks, "laplacian", rounds=2).defence is None
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning")
+def test_two_captured_ranks_among_forty_decide_the_verdict():
+    settings = {"screen": "centred-clipping:tau=1", "byzantine": {0: "constant:value=1e6"}, "rounds": 2, "force": True}
+    defence = simulate("ring", make_tasks(40), "laplacian", **settings).defence
+    assert [one.rank for one in defence.ranks[1:] if one.influence.shift > 0.1] == [1, 39]
+    assert defence.verdict != "stopped"
+    assert re.search(r"rank (1|39), with 1 of 2 neighbours Byzantine", defence.sentence)
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning")
+@pytest.mark.parametrize("flooding", ["ranks", "processes"])
+def test_a_fit_has_the_verdict_of_its_folder_and_keeps_it_in_a_pickle(flooding, tmp_path):
+    rng = np.random.default_rng(0)
+    rows = pd.DataFrame({"site": np.repeat(list("abcdefgh"), 12), "x": rng.normal(size=96)})
+    rows["y"] = rows["x"] + rng.normal(size=96)
+    options = {"algorithm": f"mixed-model:flooding={flooding}", "byzantine": 1, "attack": "forge", "folds": 0}
+    defence = fit(rows, "y", "site", **options).defence
+    assert sum(one.influence is not None for one in defence.ranks) == 7
+    assert fit(rows, "y", "site", out=tmp_path / "fit", **options).defence == defence
+    stored = pickle.dumps(load(tmp_path / "fit"))
+    shutil.rmtree(tmp_path / "fit")
+    assert pickle.loads(stored).defence == defence

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import warnings
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, overload
@@ -13,7 +14,7 @@ import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from dmtl._inputs.advice import entry_point
-from dmtl.core.errors import ConfigError
+from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.core.types import Mat, Vec
 from dmtl.data.optional import optional_module
 from dmtl.experiment.config import Config
@@ -21,6 +22,7 @@ from dmtl.experiment.config import load as load_config
 from dmtl.experiment.saved_models import Facts, Model, completed_model, read_models
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
+from dmtl.results._defence_table import Defence
 from dmtl.results._model.evaluate import compute_outputs, design_matrix, model_inputs
 from dmtl.results._model.fit_record import FitRecord, read_fit_record
 from dmtl.results._model.model_choice import ModelChoice, list_names, trains_one_model
@@ -157,10 +159,13 @@ class Trained:
         run._tasks = dict(models)
         run._history = list(history)
         run._record = FitRecord()
+        run.defence = None
         return run
 
     def __reduce__(self) -> tuple[Any, ...]:
         state = {"format": FORMAT, "_folder": self._folder, "_tasks": self._tasks, "_history": self._history}
+        with suppress(DmtlError):  # The models pickle even if the other files are damaged.
+            state["defence"] = msgspec.json.encode(self.defence)
         return _unpickled, (FORMAT, type(self)), state | {"_record": msgspec.json.encode(self._record)}
 
     def __setstate__(self, state: Mapping[str, Any]) -> None:
@@ -168,6 +173,7 @@ class Trained:
         self._history = state.get("_history")
         self._tasks = {name: completed_model(model, state.get("format", 2)) for name, model in state["_tasks"].items()}
         self._record = msgspec.json.decode(state.get("_record", b"{}"), type=FitRecord)
+        self.defence = msgspec.json.decode(state.get("defence", b"null"), type=Defence | None)
 
     @property
     def tasks(self) -> tuple[str, ...]:
@@ -204,6 +210,13 @@ class Trained:
         from dmtl.results._model.summarise import summarise
 
         return summarise(self._tasks, self._record)
+
+    @cached_property
+    def defence(self) -> Defence | None:
+        """What became of an attack: ``verdict``, ``sentence`` and ``ranks``; None without Byzantine ranks."""
+        from dmtl.results._defence import read_defence
+
+        return read_defence(self._folder) if (self._folder / "config.toml").exists() else None
 
     @property
     def effects(self) -> Any:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import cached_property
 from math import inf
@@ -29,6 +29,8 @@ class Local(Backend):
     def __init__(self, nodes: Sequence[Node] = ()) -> None:
         """``nodes`` are those of all ranks; none: the plan makes them."""
         self.nodes = nodes
+        self.watch: Callable[[States], None] | None = None
+        """Gets the states after every synchronous round."""
         self._now = 0.0
 
     def ways(self, plan: Plan) -> Sequence[Way]:
@@ -57,7 +59,8 @@ class Local(Backend):
             return simulate_async(
                 self.nodes, config.rounds, timing, config.max_age, self._at, config.every, until, self.stop
             )
-        return run_nodes(self.nodes, config.rounds, None, config.every, states, self.stop, self.run.evaluate)
+        evaluate = self.run.evaluate
+        return run_nodes(self.nodes, config.rounds, None, config.every, states, self.stop, evaluate, self.watch)
 
     def _at(self, rank: int, state: NodeState, now: float) -> None:
         """Have one asynchronous rank evaluated."""

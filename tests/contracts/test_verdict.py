@@ -1,0 +1,86 @@
+"""For every screen and every method with a defence, the verdict agrees with a real run with silent ranks."""
+
+import numpy as np
+import pytest
+
+from dmtl import load
+from dmtl.experiment.plan import plan_for_runner
+from dmtl.experiment.registry import find, names
+from dmtl.results._defence import judge_run
+from dmtl.runtime.observers import Observer, TrustLog
+from dmtl.runtime.runner import Runner
+from tests.contracts.test_forge import claims_a_defence
+
+ATTACKS = ("nan", "constant:value=1e6", "sign-flip", "sleeper:t0=3,inner=nan")
+"""The last one has an effect only in its first rounds."""
+HONEST = [0, 1, 3, 4, 5, 6, 7]
+
+
+class Models(Observer):
+    def __init__(self):
+        self.rounds = []
+
+    def on_evaluation(self, evaluation):
+        self.rounds.append([evaluation.states[rank].x.copy() for rank in HONEST])
+        self.errors = [evaluation.numbers[rank]["test_rmse"] for rank in HONEST]
+
+
+def run(settings, **faults):
+    """Return the defence of a run, and its honest models after each round."""
+    common = {"data": "synthetic:rows=30,features=3", "topology": "complete", "ranks": 8, "byzantine": [2]}
+    plan = plan_for_runner(load({**common, "eval_every": 1, "force": True, **settings, **faults}))
+    models = Models()
+    trust = TrustLog()
+    outcome = Runner(plan, None, [models, trust], progress=False, measures_attack=True).run(judge=False)
+    return judge_run(plan, trust.rounds, outcome.influences), models
+
+
+def check_verdicts(settings, faults):
+    """Return the verdict on each fault, after comparing it with the run with a silent rank."""
+    _, silent = run(settings, attack="silent")
+    quiet = np.array(silent.rounds)
+    travelled = np.maximum.accumulate(np.linalg.norm(quiet - quiet[0], axis=2))
+    verdicts = []
+    for fault in faults:
+        defence, attacked = run(settings, **fault)
+        distances = np.linalg.norm(attacked.rounds - quiet, axis=2)
+        rises = np.divide(attacked.errors, silent.errors) - 1
+        is_near = (distances <= 0.01 * travelled).all() and np.abs(rises).max() <= 0.01
+        if defence.verdict == "no way to act" and "sleeper" in fault.get("attack", "") and "sealed" in defence.sentence:
+            continue  # The rank has sent its true summary before it woke.
+        assert (defence.verdict in ("stopped", "no way to act")) == is_near, (fault, defence.sentence)
+        if defence.verdict in ("bounded", "harmful"):
+            assert (defence.verdict == "harmful") == (rises.max() > 0.1)
+        if defence.verdict != "no way to act":
+            assert [defence.ranks[rank].influence.silent_error for rank in HONEST] == silent.errors
+        verdicts.append(defence.verdict)
+    return verdicts
+
+
+@pytest.mark.parametrize("name", names("screen"))
+def test_a_screen_has_stopped_an_attack_exactly_if_the_models_are_those_of_silence(name):
+    screen = {"name": name, **find("screen", name).example}
+    settings = {"algorithm": "laplacian", "screen": [screen], "rounds": 6}
+    verdicts = check_verdicts(settings, [{"attack": attack} for attack in ATTACKS])
+    assert verdicts[0] == "stopped"
+
+
+@pytest.mark.parametrize("name", [*filter(claims_a_defence, names("algorithm"))])
+def test_a_method_has_stopped_an_attack_exactly_if_the_models_are_those_of_silence(name):
+    settings = {"algorithm": name, "rounds": 0 if name in ("auto", "mixed-model") else 10}
+    faults = [*({"attack": attack} for attack in (*ATTACKS, "forge")), {"poison": "noise-features"}]
+    verdicts = check_verdicts(settings, faults)
+    assert verdicts[0] in ("stopped", "no way to act")
+    assert set(verdicts) - {"stopped", "no way to act"}
+
+
+def test_a_poisoned_summary_counts_although_the_attack_on_messages_has_no_way_to_act():
+    defence, _ = run({"algorithm": "mixed-model:robust=false"}, attack="sleeper:t0=1000", poison="noise-features")
+    assert defence.verdict == "undefended"
+
+
+def test_rejected_finite_messages_are_stopped_and_clipped_ones_are_not():
+    faults = [{"attack": "constant:value=1e6"}]
+    settings = {"algorithm": "laplacian", "rounds": 30}
+    assert check_verdicts(settings | {"screen": "gate-cap-anchor"}, faults) == ["stopped"]
+    assert check_verdicts(settings | {"screen": "centred-clipping:tau=1"}, faults) == ["harmful"]
