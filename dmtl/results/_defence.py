@@ -18,12 +18,14 @@ from typing import Any, NamedTuple
 import msgspec
 
 from dmtl._inputs.text import visible
+from dmtl.core.errors import ResultsError
 from dmtl.core.message_status import WORDS
 from dmtl.experiment._safeguard import name_defence
 from dmtl.experiment.families import name_screen
 from dmtl.experiment.plan import Plan
+from dmtl.experiment.saved_models import read_models
 from dmtl.results._defence_table import Defence, Influence, RankWeight
-from dmtl.results._model.flagged import read_model_summary
+from dmtl.results._model.fit_record import read_fit_record
 from dmtl.results._model.summary import FitSummary
 from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
@@ -41,7 +43,7 @@ _NEARLY = 0.01
 _HARMFUL_ERROR = 0.1
 _HARMFUL_LOSS = 1.0
 """The relative rises that count as harm. Useful sharing raises the training loss too, so that has to double."""
-_UNMEASURED = "this run has not measured what it did; a new synchronous run of fewer than 256 ranks in one process does"
+_UNMEASURED = "what it did was not measured; a new synchronous simulation of up to 100 ranks measures that"
 _REASONS = {
     "invalid": "its messages were not finite, or too large",
     "far": "its messages were far from the others",
@@ -107,7 +109,13 @@ def read_defence(folder: Path, summary: FitSummary | None = None) -> Defence | N
         sentence = "the fate of the attack is unknown: no honest rank has logged a round here (a loop needs peer.log)"
         return Defence(screen, "unknown", sentence, ())
     dead = {rank for rank in logs.starts.keys() - logs.ends.keys() if logs.ends and has_died(folder, rank)}
-    return _assess(config["byzantine"], method, screen, logs, summary or read_model_summary(folder, method), dead)
+    if summary is None and method == _SUMMARY_METHOD:
+        from dmtl.results._model.summarise import summarise  # Other methods need not load it.
+
+        with suppress(ResultsError):  # The run is unfinished, and its reader says so.
+            models = read_models(folder)
+            summary = summarise(models, read_fit_record(folder, models))
+    return _assess(config["byzantine"], method, screen, logs, summary, dead)
 
 
 def judge_run(

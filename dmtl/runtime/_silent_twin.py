@@ -31,18 +31,23 @@ __all__ = ["SilentTwin", "make_twin"]
 
 _METRICS = ("test_rmse", "test_deviance", "test_loss")
 """The share of wrong classes is left out, because a single test row can double it."""
+_MOST_JOINT_RANKS = 100
+"""The twin of a run with joint rounds relays rank by rank, which for more ranks takes many times as long as the run."""
 _LARGEST = 1e30
 """Stands for infinity and NaN, which JSON lacks."""
 
 
 def make_twin(plan: Plan) -> SilentTwin | None:
     """Return the twin of a simulation that begins at round 0; None if there is nothing to measure or no way to."""
+    if not plan.byzantine:
+        return None
     powerless = find_powerless(plan.method, plan.byzantine)
     can_act = any(
         (poison or rank not in powerless) and not isinstance(attack, Silent)
         for rank, (attack, poison) in plan.byzantine.items()
     )
-    if not (can_act and len(plan.byzantine) < plan.topology.size < MANY) or plan.config.asynchronous:
+    most_ranks = _MOST_JOINT_RANKS if plan.steps_jointly else MANY - 1  # More are divided among processes.
+    if not (can_act and len(plan.byzantine) < plan.topology.size <= most_ranks) or plan.config.asynchronous:
         return None
     try:
         return SilentTwin(plan)

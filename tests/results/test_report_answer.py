@@ -71,7 +71,11 @@ def test_a_real_report_has_one_table_then_the_answer_and_its_page_begins_with_th
     pytest.importorskip("matplotlib")
     common = ["--data", "synthetic:rows=30,features=4", "--topology", "complete", "--ranks", "7", "--rounds", "12"]
     attack = ["--algorithm", "diffusion", "--byzantine", "1", "--attack", "constant:value=100"]
-    runs = {"alone": ["--algorithm", "local"], "open": attack, "screened": [*attack, "--screen", "median"]}
+    runs = {
+        "alone": ["--algorithm", "local"],
+        "open": attack,
+        "screened": [*attack, "--screen", "gate+average", "--force"],
+    }
     for name, options in runs.items():
         assert dmtl("run", *common, *options, "--out", str(tmp_path / name)).code == 0
     print_report(tuple(str(tmp_path / name) for name in runs), False, True, str(tmp_path), everything=False)
@@ -79,6 +83,6 @@ def test_a_real_report_has_one_table_then_the_answer_and_its_page_begins_with_th
     assert sum(line.startswith("──") for line in printed.splitlines()) == 1
     unscreened, screened = " ".join(printed.split()).split(" open: ")[1].split(" screened: ")
     assert unscreened.startswith("0 of 6 honest ranks gain over alone, and 6 lose; nothing held the attack 'constant'")
-    assert "'constant' was stopped: it could not get past the median screen (weight 0.00" in screened
+    assert "'constant' was stopped: it could not get past the gate+average screen (each honest model" in screened
     page = (tmp_path / "report.html").read_text("utf-8")
     assert page.index("<img") < page.index("<table") < page.index("nothing held")

@@ -214,7 +214,7 @@ class Trained:
     @cached_property
     def defence(self) -> Defence | None:
         """What became of an attack: ``verdict``, ``sentence`` and ``ranks``; None without Byzantine ranks."""
-        from dmtl.results._defence import read_defence
+        from dmtl.results._defence import read_defence  # Predictions need not load the planner.
 
         return read_defence(self._folder) if (self._folder / "config.toml").exists() else None
 
