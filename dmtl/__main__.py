@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 import socket
 import sys
@@ -26,6 +27,8 @@ def main() -> None:
         os.environ.setdefault(name, os.environ.get("DMTL_THREADS", "1"))
     # OpenBLAS computes unused lanes of some float32 products, which may overflow; nodes check for finite models
     warnings.filterwarnings("ignore", "invalid value encountered in matmul", RuntimeWarning)
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="backslashreplace")  # The locale may lack the letters of the user's names.
     try:
         from dmtl.cli.former import show_warnings
         from dmtl.cli.main import cli  # in here, because Ctrl-C may come during the import

@@ -10,6 +10,7 @@ from typing import ClassVar, Literal
 
 from dmtl._inputs.advice import advise
 from dmtl._inputs.text import name_list, name_order
+from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate
 from dmtl.data.collective import OwnRanks
@@ -26,7 +27,7 @@ from dmtl.data.tables.survey import Sources
 from dmtl.data.tables.table import NONE, Reading, Rules, Table
 from dmtl.data.tables.targets import Asked
 
-__all__ = ["File", "continue_schema", "read_as_counts"]
+__all__ = ["File", "continue_schema", "read_for_loss"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +114,9 @@ class File(Data):
     outvote: bool = False
     """among five tasks or more, one alone cannot add a value to a target of two, supply a reference level, or supply
     most levels of a column; 'dmtl fit' sets it"""
+    counted_rows: bool = False
+    """rows of weight 0, and those that lack their weight, exposure, offset, total or level within the task, are left
+    out first; a level needs a row with a target, and a reference level a complete row; 'dmtl fit' sets it"""
 
     def __post_init__(self) -> None:
         if self.classes < -1 or self.classes == 1:
@@ -195,6 +199,7 @@ class File(Data):
             outvote=self.outvote,
             missing="" if self.missing == "refuse" else self.missing,
             trials=clean(self.trials),
+            counted_rows=self.counted_rows,
         )
         return read_by_formula(how, parse_formula(self.formula)) if self.formula else how
 
@@ -226,10 +231,10 @@ class File(Data):
         return Asked(f"{self.path!r}, target {self.target!r}", kind, self.classes, self.by_type)
 
 
-def read_as_counts(source: File) -> Data:
-    """Return a source for a loss of counts, whose targets are never classes."""
-    asked = source._asked._replace(kind="numbers") if source._auto_kind else source._asked
-    return _Adapted(source, source.reading._replace(has_counts=True), asked)
+def read_for_loss(source: File, loss: str) -> Data:
+    """Return a source for the loss that a setting names. The targets of a loss of counts are never classes."""
+    asked = source._asked._replace(kind="numbers") if loss in COUNT_LOSSES and source._auto_kind else source._asked
+    return _Adapted(source, source.reading._replace(loss=loss), asked)
 
 
 def continue_schema(source: File, schema: Schema, classes: tuple[str, ...]) -> Data:

@@ -75,6 +75,11 @@ class Pool:
     """fewest rows of a task from which a statistic may be told to others; 1: the tasks keep nothing from each other"""
     private_notes: tuple[str, ...] = ()
     """notes that quote cells, and so stay at their site"""
+    column_notes: tuple[str, ...] = ()
+    """those of the ``notes`` that only say how the columns are read"""
+    deciding_tasks: tuple[int, ...] = ()
+    """for the intercept and each feature, the fewest tasks that can change what its effect means, through the loss or
+    through what a formula learns; 0, or empty for all: no minority can"""
 
     def take_rows(self, rows: NDArray[np.int64]) -> Pool:
         """Return the pool of these rows, with the same tasks and classes."""

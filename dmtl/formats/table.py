@@ -66,7 +66,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "algorithm mixed-model": {"flooding": "ranks", "certify": 0},
         "algorithm auto": {"certify": 0},
         "algorithm drom": {"significance": 0.0},
-        "data file": {"trials": "", "formula": "", "outvote": False},
+        "data file": {"trials": "", "formula": "", "outvote": False, "counted_rows": False},
     },
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""

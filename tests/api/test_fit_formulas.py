@@ -1,6 +1,9 @@
 """``fit`` with formulas, totals, dispersed counts and a level within the task, from the fit to its predictions."""
 
 import json
+import os
+import subprocess
+import sys
 import warnings
 
 import numpy as np
@@ -100,6 +103,20 @@ def test_without_a_formula_a_category_is_tested_jointly_whatever_its_reference_l
     (releveled,) = fit(rows, formula="y ~ age + relevel(ward, 'c') + (1 | site)", robust=False).summary().terms
     assert (plain.name, plain.effects) == (releveled.name, releveled.effects) == ("ward", 2)
     assert plain.f == pytest.approx(releveled.f, rel=1e-5)
+
+
+def test_an_ascii_locale_reads_and_prints_other_letters(tmp_path):
+    draw_visits().rename(columns={"age": "größe"}).to_csv(tmp_path / "rows.csv", index=False)
+    locale = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    options = ("--formula", "y ~ größe + (1 | site)".encode(), "--folds", "0", "--out", tmp_path / "model")
+    done = subprocess.run(
+        [sys.executable, "-m", "dmtl", "fit", tmp_path / "rows.csv", *options],
+        env=locale,
+        capture_output=True,
+        timeout=120,
+    )
+    assert done.returncode == 0, done.stderr
+    assert rb"gr\xf6\xdfe" in done.stdout
 
 
 def test_a_stored_formula_predicts_single_rows_as_it_does_all(tmp_path):

@@ -17,6 +17,7 @@ def read_arguments(text: str, given: Any) -> dict[str, Any]:
     """Return the fields of the ``given`` request that a formula decides; raise ConfigError where the two disagree."""
     if not isinstance(text, str):
         raise ConfigError(f"the formula is of type {type(text).__name__}. Give a text such as 'y ~ x + (1 | site)'.")
+    text = text.encode(errors="surrogateescape").decode(errors="replace")  # An ASCII locale leaves UTF-8 undecoded.
     formula = parse_formula(text)
     conflicts = {
         "data.target": given.target and tidy(given.target) != formula.response.name,
@@ -32,8 +33,10 @@ def read_arguments(text: str, given: Any) -> dict[str, Any]:
             advise("features") + " replaces the terms that the formula's grouping term refers to. Leave out one of "
             "the two; " + advise("data.task", formula.task) + " names the tasks without a grouping term."
         )
-    loss = given.loss or ("poisson" if given.exposure or formula.offset.startswith(("log(", "np.log(")) else None)
-    has_other_loss = loss and to_spec("task", loss, "loss")["name"] != "least-squares"
+    if given.loss:
+        has_other_loss = to_spec("task", given.loss, "loss")["name"] != "least-squares"
+    else:
+        has_other_loss = bool(given.exposure) or formula.implies_counts
     if formula.level and (has_other_loss or formula.response.failures or given.trials):
         raise ConfigError(
             f"the formula has the level {formula.level!r} within the task, which only the loss least-squares has. "
@@ -41,8 +44,9 @@ def read_arguments(text: str, given: Any) -> dict[str, Any]:
             f"task: (1 | {formula.level})."
         )
     return {
+        "formula": text,
         "target": formula.response.name,
         "task": formula.task or given.task,
-        "loss": loss or ("least-squares" if formula.level else None),
+        "loss": given.loss or ("least-squares" if formula.level else None),
         "random": ["formula"] if formula.task else given.random,
     }

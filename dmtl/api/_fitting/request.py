@@ -26,7 +26,8 @@ __all__ = ["FOLDS", "Request"]
 
 FOLDS = 5
 _NEIGHBOURS = 6
-_TABLE_DEFAULTS = {"categories": "onehot", "missing": "shrunk", "group": "none", "test": "none", "outvote": True}
+_TABLE_DEFAULTS: Spec = {"categories": "onehot", "missing": "shrunk", "group": "none", "test": "none"}
+_TABLE_DEFAULTS |= {"outvote": True, "counted_rows": True}
 _TARGET_KINDS = dict.fromkeys(("least-squares", *COUNT_LOSSES), "numbers") | dict.fromkeys(
     ("logistic", "softmax"), "classes"
 )

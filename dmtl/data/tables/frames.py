@@ -28,7 +28,7 @@ def frame_table(source: str, frame: Any, how: Reading) -> Table:
             notes.append("the first column has no name and numbers the rows: it is left out")
         elif (name := spellings.get(name, name)) in columns:
             raise ConfigError(f"{source!r} has two columns with the name {shown(name)}. Rename one.")
-        elif series.dtype.kind in "biuf":
+        elif series.dtype.kind in "biuf" and not _has_truths_with_gaps(series, name, how):
             values = series.to_numpy()
             columns[name] = series.to_numpy(np.float64, na_value=np.nan) if values.dtype.kind == "O" else values
         elif series.dtype.kind == "M":
@@ -43,3 +43,8 @@ def frame_table(source: str, frame: Any, how: Reading) -> Table:
     texts = [name for name, column in columns.items() if how.formula and isinstance(column, Text)]
     codes = tuple(name for name in texts if all(value.isdecimal() for value in columns[name].values if value))
     return Table(source, "column", columns, notes=tuple(notes), categorical=codes, orders=orders)
+
+
+def _has_truths_with_gaps(series: Any, name: str, how: Reading) -> bool:
+    """Return whether a formula has a logical column that numpy could only hold as numbers."""
+    return bool(how.formula and name not in how.targets and series.dtype.kind == "b" and series.hasnans)

@@ -17,9 +17,11 @@ from dmtl.data._disclosure import Gate, TableError
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import stacked
 from dmtl.data.tables._advice import advise_target, undivided
-from dmtl.data.tables._formula.agreement import adjust_targets, apply_formula, select_columns
+from dmtl.data.tables._counted_rows import drop_uncounted_rows, drop_unnamed_rows
+from dmtl.data.tables._formula.agreement import apply_formula, apply_offset, select_columns
+from dmtl.data.tables._levels import order_classes, order_levels
 from dmtl.data.tables._row_values import read_exposure, read_weights
-from dmtl.data.tables._single_sites import outvote
+from dmtl.data.tables._single_sites import FEWEST_SITES, count_sites, keep_two_classes
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables._totals import has_totals, read_shares, split_outcomes
 from dmtl.data.tables.columns import as_numbers, check_distinct
@@ -38,8 +40,9 @@ def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: 
 
     ``tasks`` are the names in the task column of all ranks, where this process has only some.
     """
+    asked = _follow_formula(asked, how)
     agreement, how = _read_tables(sources, how, asked)
-    schema, tables, _, notes = agreement
+    schema, tables, _, notes, *_ = agreement
     quoting_notes: list[str] = []
     x, y = _read_rows(sources, agreement, how, asked, quoting_notes)
     task_column = Text.joined([_tasks(table, how) for table in tables])
@@ -64,12 +67,31 @@ def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: 
         missing=how.missing,
         min_count=sources.gate.min_count,
         private_notes=tuple(private_notes),
+        column_notes=(*agreement.column_notes, *y.notes[-1:]),
+        deciding_tasks=_count_deciding_tasks(agreement, y, x.shape[1]),
         **{name: column[rows] for name, column in _read_marked_columns(tables, schema, how, y).items()},
     )
     if y.are_shares:
         trials = np.concatenate([as_numbers(table, how.trials, how) for table in tables])[rows] if how.trials else 1.0
         pool = split_outcomes(pool, trials)
     return replace(pool, labels=(), undivided=undivided(tables[0], how)) if labels == ("",) else pool
+
+
+def _follow_formula(asked: Asked, how: Reading) -> Asked:
+    """Return what is asked of the targets, where the settings leave their kind open and a formula does not."""
+    if not how.formula or asked.numbers or asked.named:
+        return asked
+    if how.formula.response.is_factor:
+        return asked._replace(kind="classes")
+    return asked._replace(kind="numbers") if how.implies_counts else asked
+
+
+def _count_deciding_tasks(agreement: Agreed, y: Targets, features: int) -> tuple[int, ...]:
+    """Return ``Pool.deciding_tasks``. A further class leaves the meaning of the others' effects as it is."""
+    if y.classes or not agreement.odd_tasks:
+        return agreement.deciding_tasks
+    counts = agreement.deciding_tasks or (0,) * (1 + features)
+    return tuple(min(count or agreement.odd_tasks, agreement.odd_tasks) for count in counts)
 
 
 def _stack_targets(y: Targets, tasks: Text, names: Sequence[str]) -> tuple[Vec, Text]:
@@ -89,12 +111,15 @@ def _divide_notes(gate: Gate, tables: Sequence[Table], quoting: list[str]) -> tu
 def _read_tables(sources: Sources, how: Reading, asked: Asked) -> tuple[Agreed, Reading]:
     """Return the tables with their schema, and the settings with a target for each column of an array of targets."""
     given_targets = how.targets
+    row_notes: list[str] = []
 
     def read(settings: Reading) -> list[Table]:
         as_given = settings._replace(targets=given_targets)
         tables = [_check_table(select_columns(table, as_given), as_given) for table in sources.read(as_given)]
         if settings.missing == "shrunk":
-            tables = _drop_unnamed_rows(sources, tables, settings.task)
+            tables = drop_unnamed_rows(sources, tables, settings.task)
+        if settings.counted_rows:
+            tables, row_notes[:] = drop_uncounted_rows(sources, tables, settings)
         return settings.rules.convert_types(tables, settings)
 
     tables = read(how)
@@ -102,31 +127,13 @@ def _read_tables(sources: Sources, how: Reading, asked: Asked) -> tuple[Agreed, 
     if how.stored and (tables[0].unit == "array") != bool(how.stored.width):
         how = how._replace(stored=None)  # the features of an array have no names to match
     agreement = agreed(sources, tables, how, read)
-    if how.outvote and not how.stored:
-        agreement = outvote(sources, agreement, how, decides_kind=not (asked.numbers or asked.named))
+    agreement = agreement._replace(notes=[*row_notes, *agreement.notes])
+    if not how.stored:
+        site_count = count_sites(sources, agreement.tables, how) if how.outvote else 0
+        if how.outvote and not (asked.numbers or asked.named):
+            agreement = keep_two_classes(sources, agreement, how, site_count)
+        agreement = order_levels(sources, agreement, how, outvotes=site_count >= FEWEST_SITES)
     return apply_formula(sources, agreement, how) if how.formula else (agreement, how)
-
-
-def _drop_unnamed_rows(sources: Sources, tables: Sequence[Table], task: str) -> list[Table]:
-    """Return the tables without rows that name no task, unless most name none, as below merged cells.
-
-    Processes that divide a table each hold all its unnamed rows and some of the named ones, so they add up the latter.
-    """
-
-    def count_named(table: Table) -> tuple[int, int]:
-        return table.number, int(table.text(task).where(bool).sum()) if task in table.columns else 0
-
-    def drop_from(table: Table) -> Table:
-        if task not in table.columns:
-            return table
-        named = table.text(task).where(bool)
-        unnamed = int(np.count_nonzero(~named))
-        if not 0 < unnamed < sum(count for number, count in counts if number == table.number):
-            return table
-        return table.only(named)._replace(notes=(*table.notes, f"rows without a task, which are left out: {unnamed}"))
-
-    counts = sources.ask("rows with a task", tables, count_named, tuple[int, int])
-    return [*map(drop_from, tables)]
 
 
 def _read_rows(
@@ -136,8 +143,7 @@ def _read_rows(
     blocks = [features(table, agreement.schema, how, notes) for table in agreement.tables]
     read_targets = read_shares if has_totals(sources, agreement, how, asked) else targets
     y = read_targets(sources, agreement, how, asked)
-    if how.formula:
-        y = adjust_targets(sources, agreement, how, y)
+    y = order_classes(sources, agreement.tables, how, apply_offset(agreement, how, y) if how.formula else y)
     if how.rules.doubts_cells and agreement.schema.columns and not (y.classes or agreement.schema.categories):
         for table, block, columns in zip(agreement.tables, blocks, y.y, strict=True):
             if how.task not in table.columns:

@@ -15,6 +15,7 @@ in it names that cell when it makes its features.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from types import MappingProxyType
 from typing import NamedTuple
 
 import msgspec
@@ -54,6 +55,7 @@ class _Survey(msgspec.Struct, frozen=True):
     sparse: bool
     numbered: int
     notes: tuple[str, ...]
+    is_sheet: bool
 
 
 class Agreed(NamedTuple):
@@ -64,6 +66,14 @@ class Agreed(NamedTuple):
     counts: Mapping[str, Seen]
     """The cells of each column in all tables."""
     notes: list[str]
+    column_notes: Sequence[str] = ()
+    """Those of the ``notes`` that only say how the columns are read."""
+    orders: Mapping[str, Sequence[str]] = MappingProxyType({})
+    """The levels of each column in the order that a frame declares; only with a formula."""
+    deciding_tasks: tuple[int, ...] = ()
+    """As in ``Pool``, for what a formula learns."""
+    odd_tasks: int = 0
+    """The number of tasks without which the target would have two values."""
 
 
 def agreed(sources: Sources, tables: list[Table], how: Reading, again: Callable[[Reading], list[Table]]) -> Agreed:
@@ -89,10 +99,10 @@ def agreed(sources: Sources, tables: list[Table], how: Reading, again: Callable[
         categories = agree_on_categories(sources, tables, coded, counts, how)
         for name, rows in count_pooled_rows(sources, tables, categories, counts, how).items():
             notes.append(f"rows whose {name!r} is too rare to leave its site, so that all its features are 0: {rows}")
-        notes += [] if how.formula else _describe_orders(tables, categories)
     schema = msgspec.structs.replace(schema, categories=categories)
     schema, tables = _agree_on_marks(schema, tables, surveys, counts, how)
-    return Agreed(schema, tables, counts, [*notes, *describe_schema(schema, counts, empty, how)])
+    column_notes = [*describe_schema(schema, counts, empty, how)]
+    return Agreed(schema, tables, counts, [*notes, *column_notes], column_notes)
 
 
 def _ask_surveys(sources: Sources, tables: Sequence[Table], how: Reading) -> list[_Survey]:
@@ -126,6 +136,7 @@ def _survey(table: Table, sources: Sources, how: Reading) -> _Survey:
         sparse=sparse,
         numbered=table.numbered,
         notes=tuple(map(sources.gate.redact, table.notes)),
+        is_sheet=table.is_sheet,
     )
 
 
@@ -184,18 +195,6 @@ def _describe_new_columns(survey: _Survey, schema: Schema, stored: Schema) -> li
     return [f"columns that are no features of the earlier run are left out: {list_names(new)}"] if new else []
 
 
-def _describe_orders(tables: Sequence[Table], categories: Mapping[str, Sequence[str]]) -> list[str]:
-    """Return a note on each column whose reference level is not the first in the order that a frame declares."""
-    orders = {name: order for table in tables for name, order in table.orders.items() if name in categories}
-    first_levels = {name: next((one for one in order if one in categories[name]), "") for name, order in orders.items()}
-    return [
-        f"the reference level of {name!r} is {shown(categories[name][0])}, the first by name, and not {shown(first)}, "
-        f"the first of its Categorical; a formula follows that order"
-        for name, first in first_levels.items()
-        if first and first != categories[name][0]
-    ]
-
-
 def _align_tables(
     tables: list[Table],
     names: Collection[str],
@@ -246,9 +245,7 @@ def _check_alike(surveys: Sequence[_Survey], empty: Collection[str], how: Readin
     for survey in surveys:
         location = visible(survey.place)
         if extra := sorted((survey.columns.keys() ^ first.columns.keys()).difference(empty)):
-            sheet = (
-                advise("data.sheet", "NAME", " If one sheet has all data, give {}.") if ", sheet " in location else ""
-            )
+            sheet = advise("data.sheet", "NAME", " If one sheet has all data, give {}.") if survey.is_sheet else ""
             raise SharedError(
                 f"{location} has other columns than {visible(first.place)}: only one of them has "
                 f"{', '.join(map(shown, extra[:5]))}. Make them alike, or leave them out"

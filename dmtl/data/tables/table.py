@@ -222,8 +222,15 @@ class Reading(NamedTuple):
     """the schema of the run that this one continues"""
     trials: str = ""
     formula: Formula | None = None
-    has_counts: bool = False
-    """whether the loss is one of counts"""
+    loss: str = ""
+    """the loss, if a setting names it"""
+    counted_rows: bool = False
+
+    @property
+    def implies_counts(self) -> bool:
+        """Whether the formula alone says that the targets are counts."""
+        is_open = not (self.loss or self.stored or self.trials or self.exposure)
+        return bool(is_open and self.formula and self.formula.implies_counts)
 
     @property
     def former(self) -> bool:
@@ -300,6 +307,7 @@ class Table(NamedTuple):
     """columns that the file declares to be categories, although their cells may look like numbers"""
     orders: Mapping[str, tuple[str, ...]] = MappingProxyType({})
     """column -> its categories in the order that a frame declares"""
+    is_sheet: bool = False
 
     @property
     def place(self) -> str:
@@ -359,6 +367,12 @@ class Table(NamedTuple):
         rows = np.flatnonzero(kept)
         columns = {name: one[rows] if one.shape[:1] == kept.shape else one for name, one in self.columns.items()}
         return self._replace(columns=columns, lines=rows if self.lines is None else self.lines[rows])
+
+    def sites(self, how: Reading) -> Text:
+        """Return the task of each row."""
+        if how.task in self.columns:
+            return self.text(how.task)
+        return Text.repeated(self.name, len(self.columns[how.targets[0]]))
 
     def kept(self, how: Reading) -> Table:
         """Return the rows of the tasks that ``how.keep`` chooses; all, if no column names them."""

@@ -68,7 +68,7 @@ def read_workbook(path: Path, how: Reading) -> list[Table]:
     tables = list[Table]()
     for name in chosen:
         task = tidy(name) if len(chosen) > 1 else ""
-        empty = Table(str(path), "column", {}, task, f"sheet {name!r}")
+        empty = Table(str(path), "column", {}, task, f"sheet {name!r}", is_sheet=True)
         table = parsed(empty, partial(StringIO, sheets[name].text), how, ",")
         tables.append(table._replace(notes=(*table.notes, *notes), separator=""))
     return tables

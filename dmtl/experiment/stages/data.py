@@ -11,12 +11,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.attacks.omniscient import Omniscient, parts
-from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Needs
 from dmtl.data.collective import Collective, OwnRanks
-from dmtl.data.file import File, continue_schema, read_as_counts
+from dmtl.data.file import File, continue_schema, read_for_loss
 from dmtl.data.partition import check_count
 from dmtl.data.pool import Data, Partition, Poison, Pool
 from dmtl.data.sparse import dense, is_sparse
@@ -145,13 +144,13 @@ def read_rows(
 
 
 def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
-    """Return the source with what the run knows of it: the schema of an earlier run, or that its targets are counts."""
+    """Return the source with what the run knows of it: the schema of an earlier run, or the loss."""
     # A subclass that loads rows in a way of its own keeps that way.
     if not (isinstance(data, File) and (type(data).load, type(data).load_ranks) == (File.load, File.load_ranks)):
         return data
     if earlier and earlier.schema and data.reading.rules.has_schema:
         return continue_schema(data, earlier.schema, earlier.classes)
-    return read_as_counts(data) if config.task and config.task["name"] in COUNT_LOSSES else data
+    return read_for_loss(data, config.task["name"]) if config.task else data
 
 
 def _check_order(labels: Sequence[str], order: list[int]) -> None:

@@ -1,42 +1,37 @@
 """A formula applied to the tables of a run, so that all sites build the same features.
 
 The readers first agree on the columns that the formula names, as they do on any others: their types, categories and
-decimal marks. The formula then orders the categories, learns what its functions need, and computes the response.
+decimal marks. The formula then codes its terms, learns what its functions need, and computes the response.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from math import prod
+from collections.abc import Sequence
 
 import numpy as np
 from msgspec.structs import replace
-from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import NUMBERS, kind_of
 from dmtl._inputs.text import visible
+from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Vec
-from dmtl.data._disclosure import SharedError
+from dmtl.data._disclosure import SharedError, TableError
+from dmtl.data.tables._formula.coding import code_terms, count_deciding_tasks
 from dmtl.data.tables._formula.expressions import Column, Learner, parse_expression, walk
 from dmtl.data.tables._formula.sample import AgreedSample
-from dmtl.data.tables._formula.syntax import Factor, Formula, parse_formula, plan_coding
-from dmtl.data.tables._formula.terms import Part, Term, Terms, name_features
-from dmtl.data.tables._notes import list_names
+from dmtl.data.tables._formula.syntax import Formula, parse_formula
+from dmtl.data.tables._formula.terms import Terms
 from dmtl.data.tables._row_values import read_exposure
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables.columns import Seen, likeness
+from dmtl.data.tables.columns import Seen
 from dmtl.data.tables.features import read_cells
-from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.survey import Agreed
 from dmtl.data.tables.table import Reading, Table
 from dmtl.data.tables.targets import Targets
 
-__all__ = ["adjust_targets", "apply_formula", "read_by_formula", "select_columns"]
-
-_MOST_FEATURES = 5000
-"""Of one term. Its features are dense, and no mixed model takes so many."""
+__all__ = ["apply_formula", "apply_offset", "read_by_formula", "select_columns"]
 
 
 def read_by_formula(how: Reading, formula: Formula) -> Reading:
@@ -72,11 +67,11 @@ def select_columns(table: Table, how: Reading) -> Table:
 def apply_formula(sources: Sources, agreement: Agreed, how: Reading) -> tuple[Agreed, Reading]:
     """Return the schema with the terms, and tables and settings with the response. All ranks call it."""
     assert how.formula
-    notes = [*agreement.notes]
     if how.stored:
-        schema = replace(agreement.schema, formula=how.stored.formula)
+        agreement = agreement._replace(schema=replace(agreement.schema, formula=how.stored.formula))
     else:
-        schema = _agree_on_terms(sources, agreement, how, notes)
+        agreement = _agree_on_terms(sources, agreement, how)
+    schema = agreement.schema
     terms = schema.formula
     assert terms
     response = how.formula.response
@@ -99,12 +94,12 @@ def apply_formula(sources: Sources, agreement: Agreed, how: Reading) -> tuple[Ag
             columns[computed.exposure] = given * np.exp(cells.evaluate(terms.offset, terms.learnt)[:, 0])
         return table._replace(columns=columns)
 
-    counts = {**agreement.counts, response.name: Seen(numbers=1)} if is_computed else agreement.counts
-    return Agreed(schema, [*map(add_columns, agreement.tables)], counts, notes), computed
+    counts = {**agreement.counts, response.name: Seen(numbers=1, fractions=True)} if is_computed else agreement.counts
+    return agreement._replace(tables=[*map(add_columns, agreement.tables)], counts=counts), computed
 
 
-def adjust_targets(sources: Sources, agreement: Agreed, how: Reading, y: Targets) -> Targets:
-    """Return numbers without their offset, and classes in the order that a frame declares. All ranks call it."""
+def apply_offset(agreement: Agreed, how: Reading, y: Targets) -> Targets:
+    """Return numbers without their offset; raise ConfigError if the offset does not suit the targets."""
     terms = agreement.schema.formula
     assert terms
     if terms.offset and y.classes:
@@ -115,53 +110,57 @@ def adjust_targets(sources: Sources, agreement: Agreed, how: Reading, y: Targets
     if terms.offset and not terms.offset_is_exposure:
         cells = [read_cells(table, agreement.schema, how, []) for table in agreement.tables]
         offsets = [one.evaluate(terms.offset, terms.learnt)[:, 0] for one in cells]
-        return y._replace(y=[[column - offset] for (column,), offset in zip(y.y, offsets, strict=True)])
-    if how.stored or y.are_shares or not y.classes:
-        return y
-    (target,) = how.targets
-    declared = _ask_orders(sources, agreement.tables, "classes", {target: y.classes}).get(target, ())
-    classes = tuple(dict.fromkeys((*declared, *y.classes)))
-    numbers = [*map(classes.index, y.classes)]
-    return y._replace(y=[[np.interp(column, range(len(numbers)), numbers)] for (column,) in y.y], classes=classes)
+        advice = advise("loss", "poisson", "; if it is the logarithm of an exposure, give {}")
+        is_whole = not agreement.counts[how.targets[0]].fractions
+        notes = [f"the offset is subtracted from {how.targets[0]!r}" + advice] if is_whole and not how.loss else []
+        columns: list[list[Vec]] = [[column - offset] for (column,), offset in zip(y.y, offsets, strict=True)]
+        return y._replace(y=columns, notes=[*notes, *y.notes])
+    if terms.offset and not (how.loss or how.stored or agreement.schema.exposure):
+        for table, (column,) in zip(agreement.tables, y.y, strict=True):
+            if (is_no_count := (column < 0) | (column % 1 > 0)).any():
+                raise TableError(
+                    f"{table.at(how.targets[0], int(is_no_count.argmax()))} is no count, so the logarithm in the "
+                    "offset leaves the loss open. Name it"
+                    + advise("loss", "poisson", ": {} if the target is proportional to the exposure")
+                    + advise("loss", "least-squares", ", or {} if it is a logarithm itself")
+                    + "."
+                )
+    return y
 
 
-def _agree_on_terms(sources: Sources, agreement: Agreed, how: Reading, notes: list[str]) -> Schema:
+def _agree_on_terms(sources: Sources, agreement: Agreed, how: Reading) -> Agreed:
     assert how.formula
     schema = agreement.schema
     formula = parse_formula(how.formula.text, schema.columns) if how.formula.has_dot else how.formula
     if formula.level:
         _check_level(sources, agreement.tables, how, formula)
     factors = [*dict.fromkeys(factor for term in formula.terms for factor in term)]
-    named = {name: levels for name, levels in schema.categories.items() if name in formula.predictors}
-    orders = _ask_orders(sources, agreement.tables, "categories", named)
-    categories = {name: _order_levels(name, levels, orders.get(name, ()), factors) for name, levels in named.items()}
+    predictors = formula.predictors
+    categories = {name: levels for name, levels in schema.categories.items() if name in predictors}
+    declared = {*formula.declared} - {*how.text, *agreement.orders}
 
     def is_categorical(tree: object) -> bool:
         if not (isinstance(tree, Column) and tree.name in categories):
             return False
         # In C(day) + day:arm the bare name keeps its numbers.
-        is_code = tree.name in formula.declared and tree.name not in (*how.text, *orders)
-        are_numbers = is_code and all(kind_of(level) in NUMBERS for level in categories[tree.name])
+        are_numbers = tree.name in declared and all(kind_of(level) in NUMBERS for level in categories[tree.name])
         return tree.first_levels is not None or not are_numbers
 
-    columns = {one: one.tree.name for one in factors if isinstance(one.tree, Column) and is_categorical(one.tree)}
-    terms = []
-    for term, coding in zip(formula.terms, plan_coding(formula.terms, columns), strict=True):
-        products = tuple(
-            tuple(Part(columns[one], int(reduced)) if one in columns else Part(one.text) for one, reduced in product)
-            for product in coding
-        )
-        name = ":".join(one.tree.name if isinstance(one.tree, Column) else one.text for one in term)
-        if prod(len(categories[columns[one]]) if one in columns else one.width for one in term) > _MOST_FEATURES:
-            raise SharedError(visible(f"the term {name} has more than {_MOST_FEATURES:,} features. Leave it out."))
-        features = tuple(feature for parts in products for feature in name_features(parts, categories))
-        terms.append(Term(name, products, features, term in formula.random))
-    schema = replace(schema, columns=formula.predictors, categories=categories)
+    columns = {factor: factor.name for factor in factors if is_categorical(factor.tree)}
+    truths = {name for name, count in agreement.counts.items() if count.truths and not (count.numbers or count.texts)}
+    terms = code_terms(formula, categories, columns, truths)
+    agreement = agreement._replace(schema=replace(schema, columns=predictors, categories=categories))
     texts = [*(factor.text for factor in factors), formula.offset, formula.response.expression]
-    learnt = _learn(sources, agreement._replace(schema=schema), how, [*filter(None, texts)], notes)
-    is_exposure = bool(formula.offset and (how.has_counts or how.exposure))
-    return replace(
-        schema, formula=Terms(formula.text, tuple(terms), learnt, formula.offset, is_exposure, formula.level)
+    learnt, of_learners = _learn(sources, agreement, how, [*filter(None, texts)])
+    descriptions = {learner.text: learner.basis.describe(learnt[learner.text]) for learner in of_learners}
+    notes = [visible(f"{text} has {description}") for text, description in descriptions.items() if description]
+    is_exposure = bool(formula.offset and (how.loss in COUNT_LOSSES or how.exposure or how.implies_counts))
+    stored = Terms(formula.text, terms, learnt, formula.offset, is_exposure, formula.level)
+    deciding_tasks = np.repeat(count_deciding_tasks(formula, of_learners), [1, *(len(term.features) for term in terms)])
+    return agreement._replace(
+        schema=replace(agreement.schema, formula=stored),
+        notes=[*agreement.notes, *notes],
+        deciding_tasks=tuple(deciding_tasks.tolist()),
     )
 
 
@@ -169,7 +168,7 @@ def _check_level(sources: Sources, tables: Sequence[Table], how: Reading, formul
     """Raise ConfigError if the groups within the tasks are the rows or the tasks themselves."""
 
     def answer(table: Table) -> tuple[bool, bool]:
-        tasks = _number_tasks(table, how)
+        tasks = table.sites(how).codes
         count = len(np.unique(tasks * len(tasks) + table.text(how.group).codes))
         return count < len(tasks), count > len(np.unique(tasks))
 
@@ -182,58 +181,26 @@ def _check_level(sources: Sources, tables: Sequence[Table], how: Reading, formul
         )
 
 
-def _number_tasks(table: Table, how: Reading) -> NDArray[np.int64]:
-    rows = len(table.columns[how.targets[0]])
-    return table.text(how.task).codes if how.task in table.columns else np.zeros(rows, np.int64)
-
-
-def _ask_orders(
-    sources: Sources, tables: Sequence[Table], topic: str, levels: Mapping[str, Sequence[str]]
-) -> dict[str, list[str]]:
-    """Return the agreed ``levels`` of each column in the order of the first table that declares one."""
-
-    def restrict(orders: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
-        return {name: [one for one in orders[name] if one in levels[name]] for name in levels if name in orders}
-
-    answers = sources.ask(f"order of the {topic}", tables, lambda table: restrict(table.orders), dict[str, list[str]])
-    return {name: order for answer in reversed(answers) for name, order in restrict(answer).items()}
-
-
-def _order_levels(
-    name: str, levels: Sequence[str], declared: Sequence[str], factors: Sequence[Factor]
-) -> tuple[str, ...]:
-    """Return the levels of a column: first those that the formula names, then in the order that a frame declares."""
-    trees = [factor.tree for factor in factors if isinstance(factor.tree, Column) and factor.tree.name == name]
-    asked = [level for tree in trees for level in tree.first_levels or ()]
-    by_likeness = {likeness(level): level for level in levels}
-    first = [level if level in levels else by_likeness.get(likeness(level), "") for level in asked]
-    if "" in first:
-        raise SharedError(
-            visible(f"the formula names the level {asked[first.index('')]!r} of {name!r}. ")
-            + f"That column has: {list_names(levels)}."
-        )
-    return tuple(dict.fromkeys((*first, *declared, *levels)))
-
-
 def _learn(
-    sources: Sources, agreement: Agreed, how: Reading, texts: Sequence[str], notes: list[str]
-) -> dict[str, tuple[float, ...]]:
-    """Return what each function in some expressions has learnt, the inner ones first."""
+    sources: Sources, agreement: Agreed, how: Reading, texts: Sequence[str]
+) -> tuple[dict[str, tuple[float, ...]], dict[Learner, tuple[int, int]]]:
+    """Return what each function in some expressions has learnt, the inner ones first, and how few tasks decide it."""
     learnt: dict[str, tuple[float, ...]] = {}
+    deciding_tasks = {}
     nodes = [node for text in texts for node in walk(parse_expression(text)[0])]
     for learner in dict.fromkeys(node for node in nodes if isinstance(node, Learner)):
 
         def divide_values(table: Table, learner: Learner = learner) -> list[Vec]:
             values = read_cells(table, agreement.schema, how, []).evaluate(learner.text, learnt, learner.argument)[:, 0]
-            tasks = _number_tasks(table, how)
-            known = ~np.isnan(values)
+            tasks = table.sites(how).codes
+            known = (learner.basis.bounds[0] <= values) & (values <= learner.basis.bounds[1])
             ordered = values[known][np.argsort(tasks[known], kind="stable")]
             return np.split(ordered, np.cumsum(np.bincount(tasks[known])))
 
+        sample = AgreedSample(sources, agreement.tables, learner.text, divide_values)
         try:
-            learnt[learner.text] = (
-                *learner.basis.learn(AgreedSample(sources, agreement.tables, learner.text, divide_values)),
-            )
+            learnt[learner.text] = (*learner.basis.learn(sample),)
+            deciding_tasks[learner] = learner.basis.count_deciding_tasks(sample)
         except ConfigError:
             raise
         except ValueError:
@@ -241,6 +208,4 @@ def _learn(
                 f"{visible(learner.text)} needs more different values than the data have, or has knots outside their "
                 f"range. Lower its degree or df, or change its knots."
             ) from None
-        if description := learner.basis.describe(learnt[learner.text]):
-            notes.append(visible(f"{learner.text} has {description}"))
-    return learnt
+    return learnt, deciding_tasks

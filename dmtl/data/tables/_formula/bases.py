@@ -18,6 +18,8 @@ __all__ = ["BASES", "Basis", "Sample"]
 _Degree = Annotated[int, msgspec.Meta(ge=1, le=8)]
 """Beyond this degree the moments of a column do not determine its polynomials in double precision."""
 _Columns = Annotated[int, msgspec.Meta(ge=1, le=50)]
+_ROUNDING = 1e-9
+"""Knots are equal if they differ by this share of the range."""
 
 
 class Sample(Protocol):
@@ -32,13 +34,28 @@ class Sample(Protocol):
     def find_quantiles(self, shares: Vec) -> Vec:
         """Return the quantiles at these shares, from 0 to 1."""
 
+    def count_deciding_tasks(self) -> tuple[int, int]:
+        """Return the fewest tasks that move the mean far, and the same of the deviation; 0 if no minority does."""
+
 
 class Basis(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A function from one column to ``width`` features."""
 
+    begins_with_line: ClassVar[bool] = True
+    """Whether its first feature is a linear function of the column."""
+
     @property
     def width(self) -> int:
         return 1
+
+    @property
+    def bounds(self) -> tuple[float, float]:
+        """The range of the values from which it learns."""
+        return -np.inf, np.inf
+
+    def count_deciding_tasks(self, sample: Sample) -> tuple[int, int]:
+        """Return the fewest tasks that move far the point where its features are 0, and their shape; 0: none can."""
+        return sample.count_deciding_tasks()
 
     def learn(self, sample: Sample) -> list[float]:
         """Return what ``apply`` needs to know of the data; raise ValueError if they have too few different values."""
@@ -56,6 +73,10 @@ class Basis(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 class _Scale(Basis, frozen=True):
     center: bool = True
     scale: bool = True
+
+    def count_deciding_tasks(self, sample: Sample) -> tuple[int, int]:
+        of_centre, of_unit = sample.count_deciding_tasks()
+        return of_centre * self.center, of_unit * self.scale
 
     def learn(self, sample: Sample) -> list[float]:
         count, mean, deviation = sample.find_scale()
@@ -83,6 +104,9 @@ class _Polynomials(Basis, frozen=True):
     def width(self) -> int:
         return self.degree
 
+    def count_deciding_tasks(self, sample: Sample) -> tuple[int, int]:
+        return (0, 0) if self.raw else sample.count_deciding_tasks()
+
     def learn(self, sample: Sample) -> list[float]:
         """Return a centre, a unit, and the coefficients of polynomials that are orthonormal over all rows."""
         size = self.degree + 1
@@ -107,6 +131,7 @@ class _Splines(Basis, frozen=True, rename={"boundary": "Boundary.knots"}):
     knots: tuple[float, ...] | float = ()
     degree: _Degree = 3
     boundary: tuple[float, float] | None = None
+    begins_with_line: ClassVar[bool] = False
     _constraints: ClassVar[int] = 0
 
     @property
@@ -114,18 +139,38 @@ class _Splines(Basis, frozen=True, rename={"boundary": "Boundary.knots"}):
         least = self.degree - self._constraints
         return np.size(self.knots) + least if np.size(self.knots) else max(self.df or 0, least)
 
+    @property
+    def bounds(self) -> tuple[float, float]:
+        return self.boundary or (-np.inf, np.inf)
+
+    @property
+    def _inner_count(self) -> int:
+        return self.width - self.degree + self._constraints
+
+    @property
+    def _has_given_knots(self) -> bool:
+        return bool(self.boundary and (np.size(self.knots) or not self._inner_count))
+
+    def count_deciding_tasks(self, sample: Sample) -> tuple[int, int]:
+        return (0, 0) if self._has_given_knots else (1, 1)  # A single row moves an end, and a single task a knot.
+
     def learn(self, sample: Sample) -> list[float]:
         """Return the knots with both ends. Those that are not given are equally spaced quantiles."""
-        inner = self.width - self.degree + self._constraints
-        if self.boundary and (np.size(self.knots) or not inner):
-            knots: Vec = np.empty(inner + 2)
-        else:
-            knots = sample.find_quantiles(np.linspace(0, 1, inner + 2))
+        shares = np.linspace(0, 1, self._inner_count + 2)
+        knots = shares if self._has_given_knots else sample.find_quantiles(shares)
         if np.size(self.knots):
             knots[1:-1] = np.sort(np.ravel(self.knots))
         if self.boundary:
             knots[[0, -1]] = self.boundary
-        if not (np.diff(knots) > 0).all():
+        inner = knots[1:-1]
+        for end in () if np.size(self.knots) else knots[[0, -1]]:
+            # Where many values are equal, a quantile may be an end. R moves it an eighth of the way to the next knot.
+            distances = inner - end
+            is_at_end = np.abs(distances) <= _ROUNDING * (knots[-1] - knots[0])
+            if is_at_end.any():
+                inner[is_at_end] = end + min(distances[~is_at_end], key=abs) / 8
+        is_continuous = (inner[self.degree :] > inner[: -self.degree]).all()
+        if not (is_continuous and (knots[0] < knots[1:]).all() and (knots[:-1] < knots[-1]).all()):
             raise ValueError
         return [*knots.tolist()]
 

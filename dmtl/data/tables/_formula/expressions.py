@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ast
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import lru_cache, reduce
 from typing import Any, NamedTuple
 
@@ -19,7 +19,7 @@ from dmtl._inputs.text import tidy, visible
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables._formula.bases import BASES, Basis
 
-__all__ = ["Call", "Column", "Learner", "Node", "list_columns", "parse_expression", "walk"]
+__all__ = ["Call", "Column", "Learner", "Node", "is_logical", "list_columns", "parse_expression", "strip_line", "walk"]
 
 _LONGEST = 500
 """The most characters of an expression, which also bounds its depth."""
@@ -31,14 +31,7 @@ _FUNCTIONS: dict[tuple[str, int], Callable[..., Any]] = {
     ("ifelse", 3): np.where,
 }
 """The functions of numbers, by their name and their number of arguments."""
-_OPERATORS: dict[type, Callable[..., Any]] = {
-    ast.Add: np.add,
-    ast.Sub: np.subtract,
-    ast.Mult: np.multiply,
-    ast.Div: np.divide,
-    ast.Pow: np.power,
-    ast.USub: np.negative,
-    ast.UAdd: np.positive,
+_CONDITIONS: dict[type, Callable[..., Any]] = {
     ast.And: np.logical_and,
     ast.Or: np.logical_or,
     ast.Lt: np.less,
@@ -47,6 +40,16 @@ _OPERATORS: dict[type, Callable[..., Any]] = {
     ast.GtE: np.greater_equal,
     ast.Eq: np.equal,
     ast.NotEq: np.not_equal,
+}
+_OPERATORS: dict[type, Callable[..., Any]] = {
+    ast.Add: np.add,
+    ast.Sub: np.subtract,
+    ast.Mult: np.multiply,
+    ast.Div: np.divide,
+    ast.Pow: np.power,
+    ast.USub: np.negative,
+    ast.UAdd: np.positive,
+    **_CONDITIONS,
 }
 _CATEGORIES = ("C", "factor", "as.factor", "relevel")
 _TREATMENTS = ("Treatment", "contr.treatment")
@@ -64,6 +67,8 @@ class Column(NamedTuple):
     """Not None if the formula declares it to hold categories; these levels come first."""
     level: str | None = None
     """Not None for the indicator of this category."""
+    lists_all: bool = False
+    """Whether R would take the rows of other levels than the ``first_levels`` for gaps."""
 
 
 class Call(NamedTuple):
@@ -116,6 +121,20 @@ def list_columns(*texts: str) -> tuple[str, ...]:
     """Return the names of the columns in some expressions, each once."""
     nodes = [node for text in texts if text for tree in parse_expression(text) for node in walk(tree)]
     return tuple(dict.fromkeys(node.name for node in nodes if isinstance(node, Column)))
+
+
+def is_logical(node: Node, logical_columns: Collection[str]) -> bool:
+    """Return whether an expression is true or false. As in R, it then has two levels and not two numbers."""
+    if isinstance(node, Call) and node.function is np.positive:
+        return is_logical(node.arguments[0], logical_columns)
+    if isinstance(node, Call):
+        return node.function in _CONDITIONS.values()
+    return isinstance(node, Column) and node.name in logical_columns
+
+
+def strip_line(node: Node) -> Node:
+    """Return the innermost expression of which the first feature of this one is a linear function."""
+    return strip_line(node.argument) if isinstance(node, Learner) and node.basis.begins_with_line else node
 
 
 class _Translator:
@@ -188,12 +207,16 @@ class _Translator:
         if not isinstance(column, Column) or len(given) + len(named) > 1 or named.keys() - {"ref", "levels"}:
             raise ValueError(f"{name} takes a column, and may take a reference level as in {name}(arm, ref='B')")
         levels = [level for value in (*given, *named.values()) for level in np.array(value, object).ravel()]
-        return Column(column.name, tuple(dict.fromkeys((*map(str, levels), *(column.first_levels or ())))))
+        first_levels = tuple(dict.fromkeys((*map(str, levels), *(column.first_levels or ()))))
+        lists_all = name == "factor" and bool(levels) and "ref" not in named
+        return Column(column.name, first_levels, lists_all=lists_all or column.lists_all)
 
     def _read_constant(self, tree: ast.expr) -> Any:
         match tree:
             case ast.Constant(int() | float() | str() as value):
                 return value
+            case ast.Name() if self._spell(tree) in ("T", "F"):
+                return self._spell(tree) == "T"
             case ast.UnaryOp(ast.USub(), ast.Constant(int() | float() as number)):
                 return -number
             case ast.List(items) | ast.Tuple(items):

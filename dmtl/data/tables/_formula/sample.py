@@ -36,6 +36,8 @@ _LARGEST = 20.0
 """A task counts as at most so many times the rows of the median task."""
 _ROUNDING = 1e-10
 """A deviation below this share of the mean is that of a constant."""
+_MOVED = 0.15
+"""A mean or a deviation has moved far if it has changed by more than this share of the deviation."""
 _SEARCH_RANGE = 1e6
 _SEARCH_POINTS = 65
 _SEARCH_STEPS = 12
@@ -56,6 +58,34 @@ class AgreedSample:
 
     def find_scale(self) -> tuple[float, float, float]:
         """Return the number of values, their mean and their deviation; raise ValueError if they are all equal."""
+        counts, means, variances = self._ask_scales()
+        count = fsum(counts)
+        mean = fsum(counts * means) / count
+        variance = fsum(counts * (variances + (means - mean) ** 2)) / count
+        if not variance > (_ROUNDING * mean) ** 2:
+            raise ValueError
+        return count, mean, variance**0.5
+
+    def count_deciding_tasks(self) -> tuple[int, int]:
+        """Return the fewest tasks that move the mean far, and the same of the deviation; 0 if no minority does.
+
+        The tasks that pull hardest are left out one by one, for either statistic and in either direction.
+        """
+        _, mean, deviation = self.find_scale()
+        counts, means, variances = self._ask_scales()
+        shifts = (means - mean) / deviation
+        sums = counts * np.array([np.ones(len(counts)), shifts, variances / deviation**2 + shifts**2])
+        pulls = np.array([sums[1], sums[2] - counts])
+        orders = np.argsort(np.concatenate((pulls, -pulls)))
+        # The last axis is the number of tasks that are left out.
+        rows, totals, squares = sums[:, orders].cumsum(axis=2)[..., ::-1][..., : (len(counts) + 1) // 2]
+        centres = totals / rows
+        units = np.sqrt(np.maximum(squares / rows - centres**2, 0.0))
+        of_centre, of_unit = (np.abs([centres, units - 1]) > _MOVED * units).any(axis=1).argmax(axis=1).tolist()
+        return of_centre, of_unit
+
+    def _ask_scales(self) -> tuple[Vec, Vec, Vec]:
+        """Return the say, the mean and the variance of each task that has a say."""
         reports = self._ask("mean and variance", 0, 3, lambda x: [len(x), x.mean(), x.var()])
         reports = reports[reports[:, 2] >= 0]
         scale = common_scale([Statistics(report[1:2], report[2:]) for report in reports]) if len(reports) else None
@@ -63,13 +93,7 @@ class AgreedSample:
             raise self._refuse_small_sites()
         distances = np.hypot(reports[:, 1] - scale.mean[0], np.sqrt(reports[:, 2])) / scale.deviation[0]
         counts, means, variances = reports[distances <= _FAR].T
-        counts = _limit_counts(counts)
-        count = fsum(counts)
-        mean = fsum(counts * means) / count
-        variance = fsum(counts * (variances + (means - mean) ** 2)) / count
-        if not variance > (_ROUNDING * mean) ** 2:
-            raise ValueError
-        return count, mean, variance**0.5
+        return _limit_counts(counts), means, variances
 
     def find_moments(self, order: int) -> Vec:
         """Return the means (order + 1,) of the powers 0 to ``order`` of the standardised values."""

@@ -1,25 +1,41 @@
 """From the text of a formula to its response, terms and groups.
 
-formulaic divides the text into tokens, expands the operators, and decides which categories lose their first level. It
-gets a placeholder for each column and expression, so it never sees anything that it could run.
+formulaic divides the text into tokens, builds the tree of the operators, and decides which categories lose their first
+level. It gets a placeholder for each column and expression, so it never sees anything that it could run. The operators
+are expanded here, because that must stop as soon as there are too many terms.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
-from math import prod
+from itertools import product
 from typing import Any, NamedTuple
+
+import numpy as np
 
 from dmtl._inputs.text import visible
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
-from dmtl.data.tables._formula.expressions import Column, Learner, Node, list_columns, parse_expression
+from dmtl.data.tables._formula.expressions import (
+    Call,
+    Column,
+    Learner,
+    Node,
+    list_columns,
+    parse_expression,
+    strip_line,
+)
 
-__all__ = ["Factor", "Formula", "Response", "parse_formula", "plan_coding"]
+__all__ = ["MOST_FEATURES", "Factor", "Formula", "Response", "parse_formula", "plan_coding"]
 
-_MOST_TERMS = 2000
+MOST_FEATURES = 5000
+"""Of a whole formula. Its features are dense, and no mixed model takes so many."""
+_MOST_PRODUCTS = 100 * MOST_FEATURES
+"""The most pairs of terms that one operator may form, of which most can be equal."""
+_UNKNOWN_COLUMNS = "d0"
+"""The placeholder of a dot before the table is read."""
 _EXAMPLE = "y ~ dose * arm + log(age) + (1 + dose | site)"
 _GROUPING = re.compile(r"\(((?:[^()|]|\([^()|]*\))*)(\|+)([^()|]*)\)")
 
@@ -31,12 +47,19 @@ class Factor(NamedTuple):
     tree: Node
 
     @property
+    def name(self) -> str:
+        """Its name in a summary."""
+        return self.tree.name if isinstance(self.tree, Column) else self.text
+
+    @property
     def width(self) -> int:
         """The number of its features, unless it holds categories."""
         return self.tree.basis.width if isinstance(self.tree, Learner) else 1
 
 
 Term = tuple[Factor, ...]
+_Terms = dict[frozenset[str], tuple[str, ...]]
+"""The placeholders of some terms, by their set."""
 
 
 class Response(NamedTuple):
@@ -46,6 +69,12 @@ class Response(NamedTuple):
     expression: str
     failures: str = ""
     """The second argument of ``cbind``; the expression is then the first."""
+
+    @property
+    def is_factor(self) -> bool:
+        """Whether the formula declares it to hold classes."""
+        (tree,) = parse_expression(self.expression)
+        return isinstance(tree, Column) and tree.first_levels is not None
 
 
 class Formula(NamedTuple):
@@ -63,6 +92,15 @@ class Formula(NamedTuple):
     level: str
     """The column that names groups of rows within a task; empty if there is none."""
     has_dot: bool
+    random_lines: tuple[Term, ...] = ()
+    """The terms whose first feature alone differs between tasks, as that of poly(x, 2) does for (x | site)."""
+
+    @property
+    def implies_counts(self) -> bool:
+        """Whether the offset is the logarithm of an exposure unless a loss is named: the response is no logarithm."""
+        logarithms = (np.log, np.log2, np.log10, np.log1p)
+        is_logarithm = _adds(parse_expression(self.response.expression)[0], logarithms)
+        return bool(self.offset) and _adds(parse_expression(self.offset)[0], [np.log]) and not is_logarithm
 
     @property
     def predictors(self) -> tuple[str, ...]:
@@ -139,7 +177,8 @@ class _Parser:
 
         self._text = text
         self._other_columns = other_columns
-        self._factors: list[Factor] = []
+        self._placeholders: dict[Node, str] = {}
+        self._factors: dict[str, Factor] = {}
         self._offsets: list[str] = []
         self._has_dot = False
         self._right = " ".join(map(self._replace_token, tokenize(text.partition("~")[2])))
@@ -154,60 +193,133 @@ class _Parser:
         special = [term for term in expanded if any(name[0] != "f" for name in term)]
         if any(len(term) > 1 for term in special) or len(special) < bool(groupings) + len(self._offsets):
             raise _refuse(self._text, "combines a grouping term or an offset with another term", "Join them by +")
-        terms = [term for term in expanded if term not in special]
+        terms = [term for term in expanded if term[0][0] == "f"]
         task, slopes, level = self._read_groupings(groupings)
-        random = [term for term in terms if {*term} in map(set, slopes)]
-        if len(random) < len(slopes) and not (self._has_dot and self._other_columns is None):
-            raise _refuse(self._text, "has a random slope without its fixed effect", "Add that term outside the group")
+        fixed_terms = {frozenset(term): self._look_up(term) for term in terms}
+        lines = {strip_line(term[0].tree): term for term in fixed_terms.values() if len(term) == 1}
+        random = []
+        random_lines = []
+        for slope in slopes:
+            first, *others = self._look_up(slope)
+            if frozenset(slope) in fixed_terms:
+                random.append(fixed_terms[frozenset(slope)])
+            elif not others and first.width == 1 and strip_line(first.tree) in lines:
+                random_lines.append(lines[strip_line(first.tree)])
+            elif not (self._has_dot and self._other_columns is None):
+                way = "Add that term outside the group"
+                raise _refuse(self._text, "has a random slope without its fixed effect", way)
         offset = " + ".join(f"({offset})" for offset in self._offsets) if self._offsets[1:] else "".join(self._offsets)
-        fixed_terms = tuple(map(self._look_up, terms))
-        random_terms = tuple(map(self._look_up, random))
-        return Formula(self._text, response, fixed_terms, offset, task, random_terms, level, self._has_dot)
+        return Formula(
+            self._text,
+            response,
+            (*fixed_terms.values(),),
+            offset,
+            task,
+            (*random,),
+            level,
+            self._has_dot,
+            (*random_lines,),
+        )
 
     def _replace_token(self, token: Any) -> str:
         text: str = token.token
         if text == ".":
             self._has_dot = True
-            return f"( {' + '.join(self._add_factor(f'`{name}`') for name in self._other_columns or ()) or 1} )"
+            columns = [self._add_factor(f"`{name}`") for name in self._other_columns or ()]
+            return f"( {' + '.join(columns) or _UNKNOWN_COLUMNS} )"
         if offset := token.kind.value == "python" and re.fullmatch(r"offset\((.+)\)", text, re.DOTALL):
             _name_single(offset[1])
             self._offsets.append(offset[1])
             return f"o{len(self._offsets)}"
         if token.kind.value in ("name", "python"):
             return self._add_factor(f"`{text}`" if token.kind.value == "name" else text)
-        if not re.fullmatch(r"\d|[-+*/:^|()]+", text):
+        if not re.fullmatch(r"[0-9]{1,2}|[-+*/:^|()]+", text):
             raise _refuse(self._text, f"has {text!r} between its terms", "Put arithmetic into I(), as in I(dose / 10)")
         return text
 
     def _add_factor(self, text: str) -> str:
         _name_single(text)
         (tree,) = parse_expression(text)
-        trees = [factor.tree for factor in self._factors]
-        if tree not in trees:
-            self._factors.append(Factor(text, tree))
-        return f"f{[*trees, tree].index(tree)}"
+        placeholder = self._placeholders.setdefault(tree, f"f{len(self._placeholders)}")
+        self._factors.setdefault(placeholder, Factor(text, tree))
+        self._check_size(len(self._factors))
+        return placeholder
 
     def _look_up(self, term: Sequence[str]) -> Term:
-        return tuple(self._factors[int(name[1:])] for name in term)
+        return tuple(self._factors[name] for name in term)
 
     def _expand(self, text: str) -> list[tuple[str, ...]]:
         """Return the placeholders of each term but the intercept, main effects first."""
-        import formulaic
         from formulaic.parser import DefaultFormulaParser
 
-        if _bound_terms(DefaultFormulaParser().get_ast(text)) > _MOST_TERMS:
-            raise _refuse(self._text, f"may expand to more than {_MOST_TERMS:,} terms", "Name fewer interactions")
-        parsed: Any = formulaic.Formula(text)
-        terms = [tuple(factor.expr for factor in term.factors) for term in parsed]
-        if ("1",) not in terms or any(name.isdecimal() for term in terms if term != ("1",) for name in term):
-            way = "Leave out 0, -1 and other numbers: the model and each grouping term have an intercept"
-            raise _refuse(self._text, "removes an intercept or multiplies a term", way)
-        return [term for term in terms if term != ("1",)]
+        expanded = self._expand_tree(DefaultFormulaParser().get_ast(text)).values()
+        terms = _collect(
+            tuple(name for name in term if name != _UNKNOWN_COLUMNS) for term in expanded if term != ("1",)
+        )
+        if any(name.isdecimal() for term in terms for name in term):
+            raise self._refuse_numbers()
+        return sorted(filter(None, terms.values()), key=len)
+
+    def _expand_tree(self, tree: Any) -> _Terms:
+        operations = []
+        while len(getattr(tree, "args", ())) == 2:  # A long sum is too deep for a recursion.
+            operations.append((tree.operator.symbol, tree.args[1]))
+            tree = tree.args[0]
+        if hasattr(tree, "args"):
+            terms = self._combine({}, tree.operator.symbol, self._expand_tree(tree.args[0]))
+        else:
+            terms = _collect([(tree.token,)])
+        for operator, right in reversed(operations):
+            terms = self._combine(terms, operator, self._expand_tree(right))
+            self._check_size(len(terms) - 1)
+        return terms
+
+    def _combine(self, left: _Terms, operator: str, right: _Terms) -> _Terms:
+        """Return the terms that an operator makes, perhaps in ``left``."""
+        if operator == "-":
+            if frozenset("1") in right:
+                raise self._refuse_numbers()
+            for key in right:
+                left.pop(key, None)
+            return left
+        if operator == "+":
+            left.update({key: term for key, term in right.items() if key not in left})
+            return left
+        if not (left and right):
+            raise _refuse(self._text, f"has no term left on one side of {operator}", "Leave that part out")
+        if operator in ("^", "**"):
+            exponent = " ".join(name for term in right.values() for name in term)
+            if not (exponent.isdecimal() and int(exponent)):
+                raise _refuse(self._text, "has an exponent that is no number from 1 on", "Write it as in (a + b + c)^2")
+            power = left
+            for _ in range(min(int(exponent), len(left)) - 1):
+                power = self._multiply(power.values(), left.values())
+            return power
+        parents = [tuple(name for term in left.values() for name in term)] if operator == "/" else left.values()
+        products = self._multiply(parents, right.values())
+        kept = {"*": [*left.values(), *right.values()], "/": [*left.values()]}.get(operator, [])
+        return _collect([*kept, *products.values()])
+
+    def _multiply(self, left: Collection[tuple[str, ...]], right: Collection[tuple[str, ...]]) -> _Terms:
+        self._check_size(len(left) * len(right), _MOST_PRODUCTS)
+        products = _collect(first + second for first, second in product(left, right))
+        self._check_size(len(products))
+        return products
+
+    def _check_size(self, count: int, most: int = MOST_FEATURES) -> None:
+        if count > most:
+            raise _refuse(self._text, f"has more than {MOST_FEATURES:,} terms", "Name fewer columns or interactions")
+
+    def _refuse_numbers(self) -> ConfigError:
+        way = "Leave out 0, -1 and other numbers: the model and each grouping term have an intercept"
+        return _refuse(self._text, "removes an intercept or multiplies a term", way)
 
     def _read_groupings(self, groupings: Sequence[tuple[str, str, str]]) -> tuple[str, list[tuple[str, ...]], str]:
         """Return the column of the tasks, the terms that differ between them, and the column of the level within."""
         slopes_of: dict[frozenset[str], list[tuple[str, ...]]] = {}
         for slopes, bar, groups in groupings:
+            if "o" in slopes + groups:
+                raise _refuse(self._text, "has an offset in a grouping term", "Add it outside the group")
             if bar != "|":
                 raise _refuse(
                     self._text, "asks for uncorrelated effects", "Write | for ||, which learns the correlation"
@@ -233,16 +345,20 @@ class _Parser:
         return "".join(outer), slopes_of[outer], "".join(inner[0] - outer if inner else "")
 
 
-def _bound_terms(tree: Any) -> int:
-    """Return a bound on the number of terms that formulaic forms while it expands a tree."""
-    if not hasattr(tree, "args"):
-        return 1
-    sizes = [*map(_bound_terms, tree.args)]
-    if tree.operator.symbol in ("^", "**"):
-        exponent = str(tree.args[1])
-        return min(int(sizes[0] ** (int(exponent) if exponent.isdecimal() else 1)), _MOST_TERMS + 1)
-    products = prod(sizes) if tree.operator.symbol in ("*", ":") else 0
-    return products if tree.operator.symbol == ":" else sum(sizes) + products
+def _adds(node: Node, functions: Collection[object]) -> bool:
+    """Return whether an expression is a call of one of these functions, or a sum or difference with such a call."""
+    if isinstance(node, Call) and node.function in (np.add, np.subtract, np.positive, np.negative):
+        return any(_adds(argument, functions) for argument in node.arguments)
+    return isinstance(node, Call) and node.function in functions
+
+
+def _collect(terms: Iterable[tuple[str, ...]]) -> _Terms:
+    """Return each of some terms once, as it is first spelt, and without repeated factors."""
+    collected: _Terms = {}
+    for term in terms:
+        if (key := frozenset(term)) not in collected:
+            collected[key] = tuple(dict.fromkeys(term))
+    return collected
 
 
 def _name_single(text: str) -> str:

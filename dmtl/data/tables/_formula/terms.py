@@ -26,7 +26,7 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
     """Of a column of categories: 1 if the reference level has no indicator, and otherwise 0."""
 
 
-class Term(msgspec.Struct, frozen=True):
+class Term(msgspec.Struct, frozen=True, omit_defaults=True):
     """A term of a formula."""
 
     name: str
@@ -34,6 +34,8 @@ class Term(msgspec.Struct, frozen=True):
     """Each product has a feature for every combination of the columns of its parts."""
     features: tuple[str, ...]
     is_random: bool = False
+    has_random_line: bool = False
+    """Whether its first feature differs between tasks, although the others may not."""
 
 
 class Terms(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -63,7 +65,11 @@ class Terms(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def random_features(self) -> tuple[int, ...]:
         """The numbers of the features that a grouping term names."""
-        is_random = [term.is_random for term in self.terms for _ in term.features]
+        is_random = [
+            term.is_random or (term.has_random_line and not index)
+            for term in self.terms
+            for index in range(len(term.features))
+        ]
         return tuple(np.flatnonzero(is_random).tolist())
 
     def compute_features(self, cells: Cells) -> Mat:
@@ -83,8 +89,13 @@ class Terms(msgspec.Struct, frozen=True, omit_defaults=True):
         return np.concatenate(blocks, axis=1)
 
 
-def name_features(parts: Sequence[Part], categories: Mapping[str, Sequence[str]]) -> list[str]:
-    """Return the names of the features of a product, in which the first part changes fastest."""
+def name_features(
+    parts: Sequence[Part], categories: Mapping[str, Sequence[str]], labels: Mapping[Part, str]
+) -> list[str]:
+    """Return the names of the features of a product, in which the first part changes fastest.
+
+    A part that is not among the ``labels`` is named by its text.
+    """
 
     def name_columns(part: Part) -> list[str]:
         if part.first_level is not None:
@@ -92,7 +103,7 @@ def name_features(parts: Sequence[Part], categories: Mapping[str, Sequence[str]]
         (tree,) = parse_expression(part.text)
         if isinstance(tree, Learner) and tree.basis.width > 1:
             return [f"{part.text}[{number + 1}]" for number in range(tree.basis.width)]
-        return [tree.name if isinstance(tree, Column) else part.text]
+        return [tree.name if isinstance(tree, Column) else labels.get(part, part.text)]
 
     return [":".join(reversed(names)) for names in product(*map(name_columns, reversed(parts)))]
 
