@@ -19,7 +19,7 @@ from dmtl.cli.options import check_code, reader
 from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError, unknown
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import plan
-from dmtl.experiment.registry import BUILTIN
+from dmtl.experiment.registry import names
 from dmtl.formats.table import FORMAT
 from dmtl.results.folder import replacing, writing
 from dmtl.runtime.mpi.watchdog import is_first
@@ -28,7 +28,7 @@ from dmtl.study._figures import draw
 from dmtl.study._former_stars import FIRST_FORMAT_WITH_T_TESTS, restore_former_stars
 from dmtl.study._references import count_ranks, has_open_bound, make_reference, set_open_bounds
 from dmtl.study._results import GRID, Grid, Result, read_format, read_grid
-from dmtl.study.grid import Study, combinations, parse_over, read_study
+from dmtl.study.grid import Study, combinations, name_setting, parse_over, read_study
 from dmtl.study.page import write_page
 from dmtl.study.runs import DIVERGED, FILE, Done, compute, estimate, key_of, known, run_on_mpi, run_once, shown
 from dmtl.study.statistics import METHOD, Layout, summarise
@@ -37,7 +37,12 @@ from dmtl.study.tables import formatted
 __all__ = ["count_runs", "free_cores", "is_study", "print_study", "report_study", "start_study", "study_of"]
 
 NONE = "none"
-"""an attack that is none: no rank is Byzantine"""
+"""the value that leaves an option out; with the attack 'none' no rank is Byzantine"""
+_OPTIONAL = (
+    *("attack", "poison", "compressor", "features", "shift", "time_varying", "private", "tune", "stop", "start_from"),
+    *("link", "splits", "join", "slow", "assignments"),
+)
+"""The settings that have no other value for being left out."""
 TABLE = "results.csv"
 """a line for each run and rank"""
 
@@ -128,6 +133,10 @@ def _plan_runs(study: Study, number: int, dry: bool, mpi: bool) -> tuple[Grid, d
 
     A study over Byzantine ranks also has runs in which each rank learns alone.
     """
+    for transport in study.over.get("transport", [study.fixed.get("transport", "auto")]):
+        if transport != "auto" and (transport in ("sync", "async")) != mpi:
+            remedy = "Leave out --mpi" if mpi else "Add --mpi"
+            raise ConfigError(f"transport is {transport!r}, and a study runs sync and async with --mpi. {remedy}.")
     why = []
     runs: dict[str, Mapping[str, Any]] = {}
     chosen: dict[str, dict[str, Any]] = {}
@@ -229,9 +238,14 @@ def report_study(
     partner = parse_over(against, "--against")
     if any(len(values) > 1 for values in partner.values()):
         raise ConfigError("--against takes one value of each setting. Write --against algorithm=local.")
-    names = tuple(name.strip() for name in rows.split(",") if name.strip())
+    row_settings = tuple(name_setting(name) for name in rows.split(",") if name.strip())
     single = {name: values[0] for name, values in partner.items()}
-    layout = Layout(names, columns, metric, parse_over(where, "--where"), single, worst)
+    worst_of = [name_setting(name) for name in worst.split(",")]
+    worst_setting = ",".join(name for name in worst_of if name != "rank")
+    restrictions = parse_over(where, "--where")
+    layout = Layout(
+        row_settings, name_setting(columns), metric, restrictions, single, worst_setting, "rank" in worst_of
+    )
     table = summarise(results, grid.over, _choose_layout(grid, layout))
     if read_format(path) < FIRST_FORMAT_WITH_T_TESTS:
         table = restore_former_stars(table, results)
@@ -265,20 +279,23 @@ def _choose_layout(grid: Grid, given: Layout) -> Layout:
 def _settings(study: Study, chosen: Mapping[str, Any]) -> dict[str, Any]:
     """Return the configuration of one run."""
     given = {**study.fixed, **chosen}
-    if given.get("attack") == NONE:
-        for key in ("attack", "byzantine", "poison"):
+    if given.get("attack") == NONE or (given.get("poison") == NONE and "attack" not in given):
+        for key in ("byzantine", "poison"):
             given.pop(key, None)
+    if isinstance(assignment := chosen.get("assignments"), str):
+        given["assignments"] = (*study.fixed.get("assignments", ()), *[assignment] * (assignment != NONE))
+    given = {key: value for key, value in given.items() if not (key in _OPTIONAL and value == NONE)}
     method, _, screen = str(given.get("algorithm", "")).rpartition("/")
-    is_screen = re.split("[:+]", screen)[0] in {*BUILTIN["screen"], *BUILTIN["pre-screen"]}
-    if method and is_screen:  # Otherwise the slash belongs to a path.
+    is_screen = bool(method) and re.split("[:+]", screen)[0] in {"auto", *names("screen"), *names("pre-screen")}
+    if is_screen:  # Otherwise the slash belongs to a path.
         if "screen" in given:
             raise ConfigError(f"the algorithm {given['algorithm']!r} names its screen. Leave out the setting 'screen'.")
         given |= {"algorithm": method, "screen": screen}
-    allowed = {*Config.__struct_fields__, "attack", "poison", "config"}
+    allowed = {*Config.__struct_fields__, "attack", "poison", "config", "assignments"}
     if wrong := next((key for key in given if key not in allowed), ""):
         raise unknown("setting", wrong, allowed)
     given = {key: str(value) if key == "byzantine" else value for key, value in given.items()}
-    several = {key: (given[key],) for key in ("partition", "splits") if isinstance(given.get(key), str)}
+    several = {key: (given[key],) for key in ("partition", "splits", "assignments") if isinstance(given.get(key), str)}
     return reader(given | several)()
 
 
@@ -343,9 +360,9 @@ def _try_plan(raw: Mapping[str, Any]) -> tuple[Config | None, str]:
 
 
 def _write(path: Path, rows: Sequence[Mapping[str, Any]]) -> None:
-    names = dict.fromkeys(name for row in rows for name in row)
+    columns = dict.fromkeys(name for row in rows for name in row)
     with writing(path.parent), replacing(path) as binary, TextIOWrapper(binary, "utf-8", newline="") as file:
-        writer = csv.DictWriter(file, names, lineterminator="\n")
+        writer = csv.DictWriter(file, columns, lineterminator="\n")
         writer.writeheader()
         writer.writerows({name: csv_cell(value) for name, value in row.items()} for row in rows)
 

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from math import ceil
 from pathlib import Path
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
-from numpy.typing import NDArray
+from numpy.typing import ArrayLike, NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
@@ -19,7 +19,7 @@ from dmtl.results.report.formatting import shorten
 from dmtl.results.report.lettering import add_fallback_fonts, literal
 from dmtl.study._results import Result
 from dmtl.study.statistics import ALONE, METHOD, Row, Table, places
-from dmtl.study.tables import compares_data, describe_others
+from dmtl.study.tables import BEYOND, compares_data, describe_others
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -56,7 +56,10 @@ def draw(table: Table, path: Path, columns: int, results: Sequence[Result] = ())
             figure = _draw_points(table, WIDTHS[columns])
         notes = describe_others(table)
         if table.seeds > 1 and not compares_data(table):
-            notes.insert(0, f"Means over honest ranks, with 95 % intervals over {table.seeds} seeds.")
+            ranks = "Worst honest rank of each run" if table.layout.worst_rank else "Means over honest ranks"
+            notes.insert(0, f"{ranks}, with 95 % intervals over {table.seeds} seeds.")
+        if any(cell.beyond for cell in table.cells.values()):
+            notes.append(f"Ringed: {BEYOND}.")
         if notes:
             text = fill(literal(" ".join(notes)), int(18 * figure.get_figwidth()), break_on_hyphens=False)
             figure.supxlabel(text, fontsize=6.5, color="0.3")
@@ -83,14 +86,11 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
     ceiling = _CEILING * np.quantile(means, 0.25, method="lower") if not layout.against else np.inf
     for axes, panel in zip(grid.flat, panels, strict=False):
         settings = dict(zip(names, panel, strict=True))
-        shares = {
-            result.settings["byzantine"]: 100 * result.share
-            for result in results
-            if result.ranks and settings.items() <= result.settings.items()
-        }
+        shares = _find_shares(results, settings)
         for row in (row for row in table.rows if layout.group_of(row) == panel):
-            points = [(shares[one], *table.cells[row, one][:2]) for one in shares if (row, one) in table.cells]
-            _draw_line(axes, np.array(sorted(points)).reshape(-1, 3), ceiling, labels[row], lines)
+            cells = {one: table.cells[row, one] for one in shares if (row, one) in table.cells}
+            points = [(shares[one], cell.mean, cell.spread, cell.beyond) for one, cell in cells.items()]
+            _draw_line(axes, np.array(sorted(points)).reshape(-1, 4), ceiling, labels[row], lines)
         title = ", ".join(value if name == "topology" else f"{name} {value}" for name, value in settings.items())
         axes.set_title(fill(literal(title), int(13 * width / across)), fontsize=8)
         axes.set_xlabel("Byzantine ranks, %")
@@ -110,6 +110,17 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
     return figure
 
 
+def _find_shares(results: Sequence[Result], panel: Mapping[str, str]) -> dict[str, float]:
+    """Return the percentage of each column's Byzantine ranks; runs with the attack 'none' have none, and do not say."""
+    settings = {(name, value) for name, value in panel.items() if name not in ("attack", "poison")}
+    shares: dict[str, float] = {}
+    for result in results:
+        if result.ranks and settings <= result.settings.items():
+            column = result.settings["byzantine"]
+            shares[column] = max(100 * result.share, shares.get(column, 0.0))
+    return shares
+
+
 def _name_line(names: Row, row: Row) -> str:
     """Return the algorithm of a row and its screen, if it has one; or all its values if it has neither."""
     method = [value for name, value in zip(names, row, strict=True) if name in METHOD] or row
@@ -117,8 +128,8 @@ def _name_line(names: Row, row: Row) -> str:
 
 
 def _draw_line(axes: Axes, points: NDArray[np.float64], ceiling: float, label: str, labels: Sequence[str]) -> None:
-    """Draw ``points`` (share, mean, spread) of one line; those above the ``ceiling`` become marks at the top."""
-    shares, means, spreads = points.T
+    """Draw ``points`` (share, mean, spread, ring) of a line; those above the ``ceiling`` become marks at the top."""
+    shares, means, spreads, rings = points.T
     if label == ALONE:
         axes.plot(shares, means, "k--", linewidth=1.1, label="learning alone")
         axes.fill_between(shares, means - spreads, means + spreads, color="black", alpha=0.08, linewidth=0)
@@ -132,10 +143,18 @@ def _draw_line(axes: Axes, points: NDArray[np.float64], ceiling: float, label: s
     marker = _MARKERS[index % len(_MARKERS)]
     axes.plot(shares, means, color=colour, marker=marker, linewidth=1.3, markersize=3.5, label=literal(label))
     axes.vlines(shares, means - spreads, means + spreads, color=colour, linewidth=0.8)
+    _draw_rings(axes, shares[rings > 0], means[rings > 0], colour)
     if beyond.any():
         edge: dict[str, Any] = {"transform": axes.get_xaxis_transform(), "clip_on": False}
         axes.plot(shares[beyond], np.ones(beyond.sum()), "x", color=colour, markersize=4, **edge)
+        _draw_rings(axes, shares[beyond & (rings > 0)], np.ones(beyond.sum())[rings[beyond] > 0], colour, **edge)
         axes.plot([], [], "x", color="0.3", markersize=4, label=_BEYOND)
+
+
+def _draw_rings(axes: Axes, across: ArrayLike, up: ArrayLike, colour: Any = "black", **look: Any) -> None:
+    """Mark the points of cells that are beyond a guarantee."""
+    if np.size(across):
+        axes.scatter(across, up, s=60, facecolors="none", edgecolors=[colour], linewidths=0.7, zorder=3, **look)
 
 
 def _scale_logarithmically(axes: Axes, lowest: float, highest: float) -> None:
@@ -158,6 +177,8 @@ def _draw_points(table: Table, width: float) -> Figure:
         heights = np.arange(len(table.rows)) + step * (index - (len(table.columns) - 1) / 2)
         label = literal(column) or None
         bars = axes.errorbar(means, heights, xerr=np.nan_to_num(spreads), fmt="o", markersize=3, label=label)
+        rings = np.array([(row, column) in table.cells and table.cells[row, column].beyond for row in table.rows])
+        _draw_rings(axes, means[rings], heights[rings])
         for height in heights[np.isinf(means)]:
             edge: dict[str, Any] = {"transform": axes.get_yaxis_transform(), "color": bars[0].get_color()}
             axes.text(0.99, height, "diverged", ha="right", va="center", fontsize=6, **edge)
@@ -171,7 +192,7 @@ def _draw_points(table: Table, width: float) -> Figure:
 
 
 def _name_metric(table: Table) -> str:
-    name = literal(metric_text(table.layout.metric))
+    name = literal(metric_text(table.layout.metric)) + ", worst rank" * table.layout.worst_rank
     return f"difference in {name}" if table.layout.against else name
 
 
@@ -209,6 +230,8 @@ def _draw_places(table: Table, width: float) -> Figure:
     for index, (name, mean) in enumerate(zip(names, means, strict=True)):
         axes.plot([mean, mean], [0, index + 1], color="0.7", linewidth=0.8, zorder=1)
         axes.plot(mean, index + 1, "o", color="black", markersize=3)
+        if any(cell.beyond and ", ".join(row) == name for (row, _), cell in table.cells.items()):
+            _draw_rings(axes, [mean], [index + 1])
         axes.annotate(f" {literal(name)} {mean:.2f}", (mean, index + 1), va="center", fontsize=7)
     for above, (first, last) in enumerate(groups):
         axes.plot([means[first], means[last]], [-0.5 - 0.5 * above] * 2, color="black", linewidth=2.5)

@@ -20,7 +20,7 @@ def restore_former_stars(table: Table, results: Sequence[Result]) -> Table:
     from scipy.stats import wilcoxon
 
     layout = table.layout
-    if layout.where or layout.against or layout.worst or len(layout.rows) != 1:
+    if layout.where or layout.against or layout.worst or layout.worst_rank or len(layout.rows) != 1:
         return table
     sign = find_sign(layout.metric)
     errors = defaultdict[tuple[Row, str], dict[tuple[object, ...], float]](dict)
@@ -28,7 +28,8 @@ def restore_former_stars(table: Table, results: Sequence[Result]) -> Table:
         position = (result.settings[layout.rows[0]],), result.settings.get(layout.columns, "")
         run = (result.seed, *(result.settings[name] for name in table.others))
         for rank, metrics in result.ranks.items():
-            errors[position][*run, rank] = sign * float(np.array(metrics[layout.metric], float))
+            if layout.metric in metrics:
+                errors[position][*run, rank] = sign * float(np.array(metrics[layout.metric], float))
     cells = {position: cell._replace(best=False) for position, cell in table.cells.items()}
     for column in table.columns:
         positions = [position for position in errors if position[1] == column and np.isfinite(cells[position].mean)]

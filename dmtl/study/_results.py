@@ -22,6 +22,8 @@ _FACTS = ("rank", "task", "byzantine", "rounds", "bytes", "seconds")
 """What a run stores about a rank beside its metrics."""
 _RENAMED = {"byzantine": "is_byzantine", "task": "task_name", "rounds": "rounds_run"}
 """The column of such a fact in the table of a study that varies the setting of the same name."""
+_BEYOND = ("forced: ", "the bound of ")
+"""How the warnings begin that a run is beyond the guarantee of its screen or method."""
 
 Ranks = Mapping[int, Mapping[str, float | None]]
 """The metrics of ranks, by rank and name."""
@@ -41,6 +43,8 @@ class Result(NamedTuple):
     """The share of its ranks that are Byzantine."""
     powerless: bool = False
     """Whether their attack had no way to act on the method."""
+    beyond: bool = False
+    """Whether it ran beyond the guarantee of its screen or method."""
 
 
 class Grid(NamedTuple):
@@ -66,9 +70,11 @@ class Grid(NamedTuple):
     def list_rows(self, done: Mapping[str, Done]) -> list[dict[str, Any]]:
         """Return a row for each run and rank, with settings, facts and metrics, in the order of the study."""
         renamed = {name: column for name, column in _RENAMED.items() if name in self.over}
+        has_marks = any(map(_is_beyond, done.values()))
         return [
             {**values, **{renamed.get(name, name): value for name, value in row.items()}}
             | {f"alone_{name}": value for name, value in alone.get(row["rank"], {}).items()}
+            | ({"beyond_guarantee": _is_beyond(run)} if has_marks else {})
             for values, run, alone in self._match(done)
             for row in run.rows
         ]
@@ -83,7 +89,7 @@ class Grid(NamedTuple):
                 share = 1 - len(honest) / len(run.rows) if honest else 0.0
                 same_ranks = {rank: alone[rank] for rank in honest or alone if rank in alone}
                 powerless = any(warning.startswith(POWERLESS) for warning in run.warnings)
-                results.append(Result(settings, values["seed"], honest, same_ranks, share, powerless))
+                results.append(Result(settings, values["seed"], honest, same_ranks, share, powerless, _is_beyond(run)))
         return results
 
     def _match(self, done: Mapping[str, Done]) -> list[tuple[Mapping[str, Any], Done, Ranks]]:
@@ -114,6 +120,10 @@ def read_format(folder: Path) -> int:
     except (OSError, ValueError):
         return FORMAT
     return checked(stored.get("format", 2), folder) if isinstance(stored, dict) else FORMAT
+
+
+def _is_beyond(run: Done) -> bool:
+    return any(warning.startswith(_BEYOND) for warning in run.warnings)
 
 
 def _list_honest(run: Done) -> Ranks:

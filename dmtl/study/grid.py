@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import tomllib
 from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
 from itertools import product
 from typing import Any, NamedTuple
 
 from dmtl._inputs.files import read_input
 from dmtl.core.errors import ConfigError
+from dmtl.experiment.options import experiment
 
-__all__ = ["Study", "combinations", "parse_over", "read_study"]
+__all__ = ["Study", "combinations", "name_setting", "parse_over", "read_study"]
 
-_OPTIONS = {"compress": "compressor", "split": "splits"}
-"""options whose setting has another name"""
-_REFUSED = ("out", "name", "overwrite", "resume", "seed", "transport", "checkpoint_every", "trace")
+_REFUSED = ("out", "name", "overwrite", "resume", "seed", "checkpoint_every", "trace")
 """settings that are up to the study"""
 
 
@@ -48,8 +48,8 @@ def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[
         raise ConfigError(
             f"study {path!r} has no table 'over' of lists. Write [over] and algorithm = ['local', 'mocha']."
         )
-    known = {_name_setting(key): value for key, value in file.items()} | dict(fixed)
-    chosen = {_name_setting(key): [str(value) for value in values] for key, values in varied.items()} | dict(over)
+    known = {name_setting(key): value for key, value in file.items()} | dict(fixed)
+    chosen = {name_setting(key): [str(value) for value in values] for key, values in varied.items()} | dict(over)
     if not chosen:
         raise ConfigError("the study compares nothing. Write --over algorithm=local,laplacian.")
     if wrong := next((key for key in _REFUSED if key in known or key in chosen), ""):
@@ -57,7 +57,10 @@ def read_study(path: str, fixed: Mapping[str, Any], over: Mapping[str, Sequence[
     count = count if seeds is None else seeds
     if not (isinstance(count, int) and count >= 1):
         raise ConfigError(f"seeds is {count!r}. It is a number of at least 1.")
-    return Study({key: value for key, value in known.items() if key not in chosen}, chosen, count)
+    # Assignments that vary come after those that do not, and replace none.
+    return Study(
+        {key: value for key, value in known.items() if key not in chosen.keys() - {"assignments"}}, chosen, count
+    )
 
 
 def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[str]]:
@@ -70,13 +73,15 @@ def parse_over(texts: Sequence[str], option: str = "--over") -> dict[str, list[s
         key, equals, values = text.partition("=")
         if not (equals and values):
             raise ConfigError(f"{option} {text!r} has no values. Write {option} algorithm=local,laplacian.")
-        parts = by_key.setdefault(_name_setting(key.strip()), [])
-        for part in values.split(","):
-            head, assigned, _ = part.partition("=")
-            if parts and assigned and ":" not in head:
+        name = name_setting(key)
+        first, *rest = values.split(",")
+        parts = [first.strip()]
+        for part in rest:
+            if _continues(name, parts[-1], part):
                 parts[-1] += f",{part}"
             else:
                 parts.append(part.strip())
+        by_key.setdefault(name, []).extend(parts)
     return by_key
 
 
@@ -87,7 +92,21 @@ def combinations(study: Study) -> Iterator[dict[str, Any]]:
             yield {**dict(zip(study.over, values, strict=True)), "seed": seed}
 
 
-def _name_setting(option: str) -> str:
-    """Return the name of an option's setting."""
-    name = option.replace("-", "_")
-    return _OPTIONS.get(name, name)
+def name_setting(option: str) -> str:
+    """Return the name of the setting of an option of ``dmtl run``, such as ``task`` for ``loss``."""
+    name = option.strip().replace("-", "_")
+    return _list_options().get(name, name)
+
+
+@cache
+def _list_options() -> dict[str, str]:
+    options = vars(experiment(lambda: None))["__click_params__"]
+    return {flag.removeprefix("--").replace("-", "_"): option.name for option in options for flag in option.opts}
+
+
+def _continues(setting: str, value: str, part: str) -> bool:
+    """Return whether the ``part`` after a comma is a further setting of the same ``value``."""
+    head, assigned, _ = part.strip().partition("=")
+    if setting in ("stop", "assignments") or not assigned or ":" in head:
+        return False
+    return setting not in ("link", "tune") or (value != "none" and f",{head}=" not in f",{value}")

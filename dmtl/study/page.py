@@ -11,7 +11,7 @@ import numpy as np
 from dmtl.results.folder import json_value, writing
 from dmtl.results.report.metrics import METRICS
 from dmtl.study._results import Result
-from dmtl.study.statistics import LEVEL, measured
+from dmtl.study.statistics import LEVEL, Layout, combine_ranks, measured
 
 __all__ = ["write_page"]
 
@@ -21,7 +21,7 @@ MOST_SEEDS = 60
 
 
 def write_page(results: Sequence[Result], over: Mapping[str, Sequence[str]], path: Path) -> None:
-    """Write the means over the honest ranks of each run, and what shows them."""
+    """Write the mean and the worst of the honest ranks of each run, and what shows them."""
     from scipy.stats import t
 
     names = sorted(measured(results), key=lambda name: (METRICS.index(name) if name in METRICS else 9, name))
@@ -29,7 +29,9 @@ def write_page(results: Sequence[Result], over: Mapping[str, Sequence[str]], pat
         {
             "seed": result.seed,
             "over": result.settings,
-            "metrics": {name: _mean([metrics.get(name) for metrics in result.ranks.values()]) for name in names},
+            "beyond": result.beyond,
+            "metrics": {name: _combine(result, Layout((), metric=name)) for name in names},
+            "worst": {name: _combine(result, Layout((), metric=name, worst_rank=True)) for name in names},
         }
         for result in results
     ]
@@ -42,6 +44,7 @@ def write_page(results: Sequence[Result], over: Mapping[str, Sequence[str]], pat
         path.write_text(text, encoding="utf-8")
 
 
-def _mean(values: Sequence[float | None]) -> float | None:
+def _combine(result: Result, layout: Layout) -> float | None:
+    values = [metrics[layout.metric] for metrics in result.ranks.values() if layout.metric in metrics]
     known = [value for value in values if value is not None]
-    return float(np.mean(known)) if known and len(known) == len(values) else None
+    return combine_ranks(known, layout) if known and len(known) == len(values) else None

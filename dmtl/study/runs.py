@@ -17,15 +17,13 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
-from functools import cache, partial
+from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
 from resource import RUSAGE_CHILDREN, RUSAGE_SELF, getrusage
 from tempfile import TemporaryDirectory
 from time import perf_counter
 from typing import Any, NamedTuple
-
-import msgspec
 
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.results.folder import json_value, writing
@@ -70,26 +68,11 @@ Run = Callable[[str, Mapping[str, Any]], Done]
 
 def key_of(raw: Mapping[str, Any]) -> str:
     """Return a digest of all that can change a result: the settings, and the files that they name."""
-    from dmtl.experiment.config import digest, load
-    from dmtl.experiment.user_code import files
+    from dmtl.experiment.config import digest, identity, load
+    from dmtl.study._files import hash_files
 
     config = load(raw)
-    hasher = hashlib.sha256(digest(config).encode())
-    named = [spec.get("path") for spec in (config.data, config.topology, config.time_varying or {})]
-    for path in [*filter(None, named), *files(msgspec.to_builtins(config))]:
-        hasher.update(_content(str(Path(path).expanduser())))
-    return hasher.hexdigest()
-
-
-@cache
-def _content(path: str) -> bytes:
-    """Return a digest of a file, or of all files in a folder."""
-    file_path, hasher = Path(path), hashlib.sha256()
-    for file in sorted(file_path.rglob("*")) if file_path.is_dir() else [file_path]:
-        if file.is_file():
-            with file.open("rb") as opened:
-                hasher.update(hashlib.file_digest(opened, "sha256").digest())
-    return hasher.digest()
+    return hashlib.sha256(digest(config).encode() + hash_files(identity(config))).hexdigest()
 
 
 def run_once(key: str, raw: Mapping[str, Any]) -> Done:

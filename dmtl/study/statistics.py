@@ -27,6 +27,7 @@ __all__ = [
     "Places",
     "Row",
     "Table",
+    "combine_ranks",
     "find_sign",
     "interval",
     "measured",
@@ -45,6 +46,8 @@ ALONE = "alone"
 
 Row = tuple[str, ...]
 """The values of the settings that make the rows."""
+_Figure = tuple[Mapping[str, str], int, float]
+"""The settings and the seed of a run, and what its honest ranks have reached."""
 _Sample = dict[tuple[Any, ...], float]
 """The mean of each run in a cell, by its seed and its values of the settings that are averaged."""
 
@@ -59,6 +62,8 @@ class Cell(NamedTuple):
     """whether it is better than all its competitors, by paired t-tests with Holm's correction"""
     worst: str = ""
     """the value of the setting ``Layout.worst`` that the cell shows"""
+    beyond: bool = False
+    """whether one of its runs was beyond the guarantee of its screen or method"""
 
 
 class Layout(NamedTuple):
@@ -75,6 +80,12 @@ class Layout(NamedTuple):
     """If given, each run counts by its difference from the run that has these values and is otherwise the same."""
     worst: str = ""
     """The setting of whose values each cell shows the worst."""
+    worst_rank: bool = False
+    """Whether a run counts by its worst honest rank, and not by their mean."""
+
+    def locate(self, settings: Mapping[str, str]) -> tuple[Row, str]:
+        """Return the row and the column of the runs with these settings."""
+        return tuple(settings[name] for name in self.rows), settings.get(self.columns, "")
 
     def group_of(self, row: Row) -> Row:
         """Return what a row has in common with its competitors."""
@@ -115,16 +126,18 @@ def summarise(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     _check(layout, over, with_reference=any(result.alone for result in results))
     chosen = [one for one in results if all(one.settings[name] in values for name, values in layout.where.items())]
     names = sorted(measured(chosen))
+    is_metric_given = bool(layout.metric)
     layout = layout._replace(metric=layout.metric or next((name for name in METRICS if name in names), "loss"))
-    for result in chosen:
-        if any(layout.metric not in metrics for metrics in result.ranks.values()):
-            where = ", ".join(f"{name}={value}" for name, value in result.settings.items())
-            raise ConfigError(f"runs with {where} have no {layout.metric!r}. The study has: {', '.join(names)}.")
+    lacking = [result for result in chosen if result.ranks and layout.metric not in measured([result])]
+    # Only runs with a backdoor have its success. But a default must not leave out runs with another kind of target.
+    if lacking and not (is_metric_given and layout.metric in names):
+        where = ", ".join(f"{name}={value}" for name, value in lacking[0].settings.items())
+        raise ConfigError(f"runs with {where} have no {layout.metric!r}. The study has: {', '.join(names)}.")
     others = [name for name in over if name not in (*layout.rows, layout.columns)]
     candidates = defaultdict[tuple[Row, str], dict[str, _Sample]](lambda: defaultdict(dict))
     counted = list(_measure(chosen, results, layout))
     for settings, seed, value in counted:
-        position = tuple(settings[name] for name in layout.rows), settings.get(layout.columns, "")
+        position = layout.locate(settings)
         pair = (seed, *(settings[name] for name in others if name != layout.worst))
         candidates[position][settings.get(layout.worst, "")][pair] = value
     if not candidates:
@@ -135,6 +148,7 @@ def summarise(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     samples = {}
     cells = {}
     partial = False
+    beyond = {layout.locate(result.settings) for result in chosen if result.beyond}
     groups = defaultdict[tuple[Row, str], list[tuple[Row, str]]](list)
     for (row, column), by_value in candidates.items():
         groups[layout.group_of(row), column].append((row, column))
@@ -148,7 +162,7 @@ def summarise(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
             partial |= 0 < len(common) < len(sample)
             seeds[position] = _average_by_seed({pair: sample[pair] for pair in sample if pair in common or not common})
             diverged = [value for value in sample.values() if np.isinf(value)]
-            cells[position] = interval(diverged[:1] or seeds[position])._replace(worst=worst)
+            cells[position] = interval(diverged[:1] or seeds[position])._replace(worst=worst, beyond=position in beyond)
             if diverged:
                 del seeds[position]
         if common and (best := _find_best(seeds, layout.metric)):
@@ -248,40 +262,63 @@ def _check(layout: Layout, over: Mapping[str, Sequence[str]], with_reference: bo
             raise ConfigError(f"the study has no {name}={value}. Its values of {name} are: {'; '.join(allowed)}.")
 
 
-def _measure(
-    chosen: Sequence[Result], results: Sequence[Result], layout: Layout
-) -> Iterator[tuple[Mapping[str, str], int, float]]:
-    """Yield the settings, the seed and the mean of the ``chosen`` runs, and of their references where these have rows.
+def _measure(chosen: Sequence[Result], results: Sequence[Result], layout: Layout) -> Iterator[_Figure]:
+    """Yield the figures of the ``chosen`` runs that have the metric, and those of learning alone if that has a row.
 
-    With ``layout.against`` the mean is that of the differences from a partner among all ``results``, at the ranks that
-    are honest in both. A run without a partner is left out.
+    With ``layout.against`` a rank's value is its difference from a partner among all ``results``, at the ranks that are
+    honest in both. A run without a partner is left out.
     """
     partners = {(result.seed, *result.settings.values()): result.ranks for result in results}
     worst = find_sign(layout.metric) * np.inf
-
-    def average(ranks: Ranks, chosen_ranks: Iterable[int]) -> float:
-        return float(np.array([ranks[rank].get(layout.metric) for rank in chosen_ranks], float).mean())
-
-    # A diverged run does not know its honest ranks, so the reference of a later run has to replace its own.
-    for result in sorted(chosen, key=lambda result: bool(result.ranks)):
+    if "algorithm" in layout.rows and not layout.against:
+        yield from _measure_alone(chosen, layout)
+    for result in chosen:
         settings = result.settings
-        seed = result.seed
-        ranks = result.ranks
-        if not layout.against:
-            yield settings, seed, average(ranks, ranks) if ranks else worst
-            if result.alone and "algorithm" in layout.rows:
-                labels = {name: "" for name in METHOD if name in layout.rows} | {"algorithm": ALONE}
-                yield {**settings, **labels}, seed, average(result.alone, result.alone)
-            continue
-        partner = partners.get((seed, *{**settings, **layout.against}.values()))
-        if layout.against.get("algorithm") == ALONE:
-            partner = result.alone or None
-        if partner is None:
-            continue
-        if not (ranks and partner):
-            yield settings, seed, -worst if ranks else worst
-        elif shared := [rank for rank in ranks if rank in partner]:
-            yield settings, seed, average(ranks, shared) - average(partner, shared)
+        values = _select(result.ranks, layout.metric)
+        if layout.against:
+            partner = partners.get((result.seed, *{**settings, **layout.against}.values()))
+            if layout.against.get("algorithm") == ALONE:
+                partner = result.alone or None
+            if partner is None:
+                continue
+            if result.ranks and not partner:
+                yield settings, result.seed, -worst
+            theirs = _select(partner, layout.metric)
+            values = {rank: value - theirs[rank] for rank, value in values.items() if rank in theirs}
+        if values or not result.ranks:
+            yield settings, result.seed, combine_ranks([*values.values()], layout) if values else worst
+
+
+def _measure_alone(chosen: Sequence[Result], layout: Layout) -> Iterator[_Figure]:
+    """Yield the figures of learning alone. Each method has a baseline with its own training, and the best counts."""
+    labels = {name: "" for name in METHOD if name in layout.rows} | {"algorithm": ALONE}
+
+    def locate(result: Result) -> tuple[tuple[str, str], ...]:
+        return tuple({**result.settings, **labels}.items())
+
+    # A diverged run does not know its honest ranks.
+    honest = {(locate(result), result.seed): result.ranks for result in chosen if result.ranks}
+    by_method = defaultdict[tuple[tuple[str, str], ...], dict[Row, dict[int, float]]](lambda: defaultdict(dict))
+    for result in chosen:
+        values = _select(result.alone, layout.metric)
+        ranks = honest.get((locate(result), result.seed), values)
+        if own := [value for rank, value in values.items() if rank in ranks]:
+            by_method[locate(result)][tuple(result.settings.values())][result.seed] = combine_ranks(own, layout)
+    sign = find_sign(layout.metric)
+    for settings, baselines in by_method.items():
+        best = min(baselines.values(), key=lambda by_seed: (-len(by_seed), sign * np.mean([*by_seed.values()])))
+        yield from ((dict(settings), seed, value) for seed, value in best.items())
+
+
+def _select(ranks: Ranks, metric: str) -> dict[int, float]:
+    """Return the value of each rank that has the metric; NaN where it is not finite."""
+    return {rank: float(np.array(metrics[metric], float)) for rank, metrics in ranks.items() if metric in metrics}
+
+
+def combine_ranks(values: Sequence[float], layout: Layout) -> float:
+    """Return the mean of the values of a run's honest ranks, or the worst if the layout asks for that."""
+    sign = find_sign(layout.metric)
+    return float(sign * np.max(sign * np.array(values)) if layout.worst_rank else np.mean(values))
 
 
 def find_sign(metric: str) -> int:

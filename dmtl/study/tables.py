@@ -1,8 +1,9 @@
-"""The table of a study as text, Markdown, LaTeX and CSV."""
+"""The table of a study as text, Markdown, LaTeX, CSV and JSON."""
 
 from __future__ import annotations
 
 import csv
+import json
 import re
 from collections.abc import Callable, Mapping, Sequence
 from io import StringIO
@@ -12,10 +13,14 @@ from types import MappingProxyType
 
 from dmtl._inputs import text as texts
 from dmtl.core.errors import ConfigError
+from dmtl.results.folder import json_value
 from dmtl.results.report.formatting import divide_columns, fold_to_terminal, number, terminal_width
 from dmtl.study.statistics import ALONE, Cell, Table, places
 
-__all__ = ["FORMATS", "aligned", "compares_data", "describe_others", "formatted", "legend", "markdown"]
+__all__ = ["BEYOND", "FORMATS", "aligned", "compares_data", "describe_others", "formatted", "legend", "markdown"]
+
+BEYOND = "beyond the guarantee of the screen or method"
+"""What the mark of a cell means."""
 
 
 def formatted(table: Table, form: str) -> str:
@@ -29,7 +34,8 @@ def legend(table: Table, escaped: Callable[[str], str] = texts.visible) -> str:
     """Return the sentences that a reader of the table needs, with its names ``escaped``."""
     layout = table.layout
     interval = f" +- 95 % interval over {table.seeds} seeds" if table.seeds > 1 else ""
-    sentences = [f"{escaped(layout.metric)}: mean over honest ranks{interval}."]
+    ranks = "worst honest rank of each run" if layout.worst_rank else "mean over honest ranks"
+    sentences = [f"{escaped(layout.metric)}: {ranks}{interval}."]
     if layout.columns:
         sentences.append(f"Columns: {escaped(layout.columns)}.")
     sentences += map(escaped, describe_others(table))
@@ -43,6 +49,8 @@ def legend(table: Table, escaped: Callable[[str], str] = texts.visible) -> str:
         sentences.append("Runs that a row of a column lacks are left out of its other rows.")
     if any(isinf(cell.mean) for cell in table.cells.values()):
         sentences.append("diverged: in at least one of the runs.")
+    if any(cell.beyond for cell in table.cells.values()):
+        sentences.append(f"(!): {BEYOND} in at least one of the runs.")
     if any(cell.best for cell in table.cells.values()):
         shared = " and ".join(layout.group_of(layout.rows))
         rivals = f" with the same {escaped(shared)}" if shared else ""
@@ -97,13 +105,15 @@ def aligned(lines: Sequence[Sequence[str]], names: int = 1) -> str:
     return "\n\n".join(parts)
 
 
-def _lines(table: Table, cell: Callable[[Cell], str], escaped: Callable[[str], str]) -> list[list[str]]:
-    """Return the head and the rows, with their names ``escaped``."""
+def _lines(
+    table: Table, cell: Callable[[Cell], str], escaped: Callable[[str], str], mark: str = " (!)"
+) -> list[list[str]]:
+    """Return the head and the rows, with their names ``escaped``, and a ``mark`` on cells beyond a guarantee."""
 
     def show(value: Cell | None) -> str:
         if value is None:
             return "-"
-        return "diverged" if isinf(value.mean) else cell(value)
+        return ("diverged" if isinf(value.mean) else cell(value)) + mark * value.beyond
 
     head = [*table.layout.rows, *(column or table.layout.metric for column in table.columns)]
     rows = [[*map(escaped, row), *(show(table.cells.get((row, one))) for one in table.columns)] for row in table.rows]
@@ -130,30 +140,51 @@ def _latex(table: Table) -> str:
         text = re.sub(r"e([+-]\d+)", lambda match: rf" \cdot 10^{{{int(match[1])}}}", _plain(entry, r"\pm"))
         return rf"$\mathbf{{{text}}}$" if entry.best else f"${text}$"
 
-    head, *rows = _lines(table, cell, texts.latex)
+    head, *rows = _lines(table, cell, texts.latex, r"\,\dag{}")
     columns = "l" * len(table.layout.rows) + "r" * len(table.columns)
     body = " \\\\\n".join(" & ".join(line) for line in rows)
+    note = ""
+    if any(entry.beyond for entry in table.cells.values()):  # The legend is a comment, which no reader sees.
+        note = f"\\multicolumn{{{len(columns)}}}{{l}}{{\\footnotesize \\dag{{}} {BEYOND}}} \\\\\n"
     return (
         f"% {legend(table, texts.latex)}\n\\begin{{tabular}}{{{columns}}}\n\\toprule\n"
-        f"{' & '.join(head)} \\\\\n\\midrule\n{body} \\\\\n\\bottomrule\n\\end{{tabular}}\n"
+        f"{' & '.join(head)} \\\\\n\\midrule\n{body} \\\\\n\\bottomrule\n{note}\\end{{tabular}}\n"
     )
 
 
-def _csv(table: Table) -> str:
+def _list_cells(table: Table) -> list[dict[str, str | float]]:
+    """Return the settings and the figures of each cell."""
     layout = table.layout
-    file = StringIO()
-    writer = csv.writer(file, lineterminator="\n")
-    notes = " ".join(describe_others(table))
-    extra = [name for name, content in ((f"worst_{layout.worst}", layout.worst), ("note", notes)) if content]
-    writer.writerow([*layout.rows, *filter(None, [layout.columns]), "mean", "spread", "best", *extra])
+    has_marks = any(cell.beyond for cell in table.cells.values())
+    records = []
     for row, column in product(table.rows, table.columns):
         if cell := table.cells.get((row, column)):
-            values = [*row, *filter(None, [column]), cell.mean, cell.spread, int(cell.best)]
-            writer.writerow(map(texts.csv_cell, [*values, *filter(None, [cell.worst, notes])]))
+            record: dict[str, str | float] = dict(zip(layout.rows, row, strict=True))
+            record |= {layout.columns: column} if layout.columns else {}
+            record |= {"mean": cell.mean, "spread": cell.spread, "best": int(cell.best)}
+            record |= {f"worst_{layout.worst}": cell.worst} if layout.worst else {}
+            record |= {"beyond_guarantee": int(cell.beyond)} if has_marks else {}
+            records.append(record)
+    return records
+
+
+def _csv(table: Table) -> str:
+    notes = " ".join(["Worst honest rank of each run."] * table.layout.worst_rank + describe_others(table))
+    records = [record | {"note": notes} if notes else record for record in _list_cells(table)]
+    file = StringIO()
+    writer = csv.writer(file, lineterminator="\n")
+    writer.writerow(records[0])
+    writer.writerows(map(texts.csv_cell, record.values()) for record in records)
     return file.getvalue()
 
 
+def _json(table: Table) -> str:
+    cells = [{**record, "diverged": int(isinf(float(record["mean"])))} for record in _list_cells(table)]
+    content = {"metric": table.layout.metric, "seeds": table.seeds, "cells": cells, "legend": legend(table)}
+    return json.dumps(json_value(content), indent=1) + "\n"
+
+
 FORMATS: Mapping[str, Callable[[Table], str]] = MappingProxyType(
-    {"text": _text, "markdown": _markdown, "latex": _latex, "csv": _csv}
+    {"text": _text, "markdown": _markdown, "latex": _latex, "csv": _csv, "json": _json}
 )
 """name -> function"""

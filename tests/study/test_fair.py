@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 import csv
+import json
 import re
 import shlex
 import tomllib
 from io import StringIO
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from dmtl.cli.main import cli
 from dmtl.experiment.config import load
 from dmtl.experiment.specs import describe_screen, make_screen
 from dmtl.study._references import make_reference, set_open_bounds
-from dmtl.study.runs import run_once
+from dmtl.study._results import Result
+from dmtl.study.grid import parse_over
+from dmtl.study.runs import key_of, run_once
+from dmtl.study.statistics import Layout, summarise
 
 NETWORK = {"data": "synthetic:rows=30,features=4", "task": "mlp:hidden=4,batch=8", "ranks": 3, "rounds": 4}
 
@@ -116,3 +121,142 @@ def test_an_open_bound_is_the_number_of_byzantine_neighbours(screen, byzantine, 
     raw = {"topology": "complete", "screen": screen, "byzantine": byzantine, "attack": "alie"}
     chain = describe_screen(make_screen(load(set_open_bounds(raw, 10)).screen))
     assert [spec.get("b", spec.get("f")) for spec in chain] == bounds
+
+
+@pytest.fixture
+def figures(monkeypatch):
+    from matplotlib.figure import Figure
+
+    drawn = []
+    monkeypatch.setattr(Figure, "savefig", lambda figure, *_, **__: drawn.append(figure))
+    return drawn
+
+
+def test_every_format_marks_the_cells_beyond_a_guarantee_and_no_others(capsys, figures):
+    methods = "algorithm=diffusion/cs-plus,diffusion/cs-plus:b=1"
+    rows = study(f"--ranks 8 --topology complete --rounds 3 --attack alie --over byzantine=0,2 --over {methods}")
+    marked = {("diffusion/cs-plus:b=1", "2")}
+
+    def report(options: str) -> str:
+        capsys.readouterr()
+        command(f"report study {options}")
+        return capsys.readouterr().out
+
+    def select(records) -> set[tuple[str, str]]:
+        return {(one["algorithm"], one["byzantine"]) for one in records if one["beyond_guarantee"] in ("True", "1", 1)}
+
+    assert select(rows) == marked
+    assert select(csv.DictReader(StringIO(report("--format csv")))) == marked
+    assert select(json.loads(report("--json"))["cells"]) == marked
+    for form, mark in (("text", "(!)"), ("markdown", "(!)"), ("latex", r"\dag{}")):
+        printed = "\n".join(line for line in report(f"--format {form}").splitlines() if not line.startswith("%"))
+        assert printed.count(mark) == 2  # the cell and its explanation
+        assert re.search(rf"b=1.*\d.*\d(\$\\,| ){re.escape(mark)}[ |\\]*$", printed, re.MULTILINE)
+        assert "beyond the guarantee" in " ".join(printed.split())
+    report("--html")
+    page = json.loads(re.search(r'json">(.*)</script>', Path("study", "study.html").read_text())[1])
+    assert {(run["over"]["algorithm"], run["over"]["byzantine"]) for run in page["runs"] if run["beyond"]} == marked
+    report("--rows byzantine --columns algorithm --figure points.png")
+    for figure in (figures[0], figures[-1]):
+        (rings,) = [part for part in figure.axes[0].collections if type(part).__name__ == "PathCollection"]
+        assert len(rings.get_offsets()) == 1
+
+
+def test_the_figure_does_not_depend_on_the_order_of_the_attacks(figures):
+    for attacks in ("none,sign-flip", "sign-flip,none"):
+        study(f"--ranks 5 --rounds 3 --over byzantine=0,40% --over attack={attacks}")
+    first, last = ([line.get_xydata().tolist() for line in figure.axes[0].lines] for figure in figures[::2])
+    assert first == last
+    assert [share for share, _ in first[0]] == [0, 40]
+
+
+def test_a_table_shows_the_worst_honest_rank_and_the_best_of_the_baselines():
+    rng = np.random.default_rng(0)
+    together = rng.random((2, 3, 4))
+    alone = rng.random((2, 3, 4)) + np.array([0, 1])[:, None, None]
+
+    def by_rank(values):
+        return {rank: {"test_error": value} for rank, value in enumerate(values)}
+
+    results = [
+        Result({"algorithm": "ab"[method]}, seed, by_rank(together[method, seed]), by_rank(alone[method, seed]), 0.0)
+        for method, seed in np.ndindex(2, 3)
+    ]
+    over = {"algorithm": ["a", "b"]}
+    layout = Layout(("algorithm",), worst_rank=True)
+    for ordered in (results, results[::-1]):
+        table = summarise(ordered, over, layout)
+        expected = [*together.max(axis=2).mean(axis=1), alone[0].max(axis=1).mean()]
+        assert [table.cells[row, ""].mean for row in table.rows] == pytest.approx(expected)
+    harm = summarise(results, over, layout._replace(against={"algorithm": "alone"}))
+    assert [harm.cells[row, ""].mean for row in harm.rows] == pytest.approx((together - alone).max(axis=2).mean(axis=1))
+
+
+def test_reports_and_tables_show_the_success_of_a_backdoor(capsys, figures):
+    given = "--data digits --ranks 3 --test 0.9 --loss mlp:hidden=4 --rounds 2 --algorithm auto --attack backdoor"
+    rows = study(f"{given} --over byzantine=0,1")
+    successes = [float(row["backdoor_success"]) for row in rows[3:] if row["is_byzantine"] == "False"]
+    for options, expected in (("", np.mean(successes)), ("--worst rank", max(successes))):
+        command(f"report study --metric backdoor_success --json {options}")
+        (cell,) = json.loads(capsys.readouterr().out)["cells"]
+        assert (cell["byzantine"], cell["mean"]) == ("1", pytest.approx(expected))
+    command(f"run {given} --byzantine 1 -q --out run")
+    command("report run")
+    assert f"success of the backdoor is {np.mean(successes):.1%}" in " ".join(capsys.readouterr().out.split())
+
+
+@pytest.mark.parametrize(
+    ("settings", "file"),
+    [
+        ({"data": "sites/a/0.csv,target=y"}, "sites/a/0.csv"),
+        ({"data": "file:path=sites/a"}, "sites/a/0.csv"),
+        ({"data": "file:sites/{task}/0.csv"}, "sites/a/0.csv"),
+        ({"data": "file:~/sites/{host}/{rank}.csv"}, "sites/a/0.csv"),
+        ({"data": "own.py:Rows:folder=sites"}, "sites/a/0.csv"),
+        ({"topology": "graph.txt"}, "graph.txt"),
+        ({"time_varying": "file:graph.txt"}, "graph.txt"),
+        ({"start_from": "sites"}, "sites/a/0.csv"),
+        ({"screen": "own.py:Screen"}, "own.py"),
+        ({"task": "torch:module=own.py:Net"}, "beside.py"),
+        ({"algorithm": "parcel.inner:Method"}, "parcel/inner.py"),
+        ({"byzantine": 1, "attack": "sleeper:inner=(own.py:Attack:z=1)"}, "parcel/inner.py"),
+    ],
+)
+def test_a_run_is_another_when_a_file_that_it_reads_has_changed(settings, file, tmp_path, monkeypatch):
+    def write(name: str, text: str) -> None:
+        Path(name).parent.mkdir(parents=True, exist_ok=True)
+        Path(name).write_text(text)
+
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for name in ("sites/a/0.csv", "graph.txt", "parcel/__init__.py", "parcel/inner.py"):
+        write(name, "1")
+    write("own.py", "import beside")
+    write("beside.py", "from parcel import inner")
+    before = key_of(settings)
+    for name in ("unrelated.py", "sites/.hidden", "sites/a/out/study.json", "sites/a/out/runs.jsonl", file):
+        write(name, Path(file).read_text())
+    assert key_of(settings) == before
+    write(file, "22")
+    assert key_of(settings) != before
+
+
+@pytest.mark.parametrize(
+    "over",
+    [
+        "loss=least-squares,least-squares:l2=auto",
+        "algorithm=laplacian,laplacian/auto",
+        "compress=none,bfloat16",
+        "link=drop=0.1,age=2,drop=0.5",
+        "late=none,1@2",
+        "stop=settled=50%,settled=0.001%",
+        "held-out=0,0.5",
+        "set=algorithm.step_size=0.1,algorithm.step_size=0.2",
+        "transport=simulated,simulated-async --slow 1:3x",
+    ],
+)
+def test_an_option_varies_under_its_documented_name(over, capsys):
+    assert [len(values) for values in parse_over(over.split()[:1]).values()] == [2]
+    study(f"--data synthetic:rows=20 --ranks 4 --rounds 60 --set test=0.4 --over {over}")
+    command(f"report study --rows {over.partition('=')[0]} --json")
+    first, second = json.loads(capsys.readouterr().out)["cells"]
+    assert first["mean"] != second["mean"]

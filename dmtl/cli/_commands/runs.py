@@ -79,7 +79,7 @@ def rejoin(run_folder: str, rank: int, trust_code: bool, quiet: bool) -> int:
 @click.option("--rows", default="", metavar="SETTING,..", help="Of a study: the settings whose values make the rows.")
 @click.option("--columns", default="", metavar="SETTING", help="Of a study: the setting with a column for each value.")
 @click.option("--metric", default="", help="Of a study: the numbers to compare. Default: the test error.")
-@click.option("--format", "form", default="text", help="Of a study: text, markdown, latex or csv. Default: text.")
+@click.option("--format", "form", default="text", help="Of a study: text, markdown, latex, csv or json. Default: text.")
 @click.option("--figure", default="", metavar="FILE", help="Of a study: draw the table into a PDF, SVG or PNG file.")
 @click.option(
     "--width", type=click.IntRange(1, 2), default=1, help="Width of the figure in columns of a paper. Default: 1."
@@ -91,7 +91,12 @@ def rejoin(run_folder: str, rank: int, trust_code: bool, quiet: bool) -> int:
     metavar="SETTING=A",
     help="Of a study: show the differences from the runs with this value, paired by seed.",
 )
-@click.option("--worst", default="", metavar="SETTING", help="Of a study: show its worst value, not the mean over all.")
+@click.option(
+    "--worst",
+    default="",
+    metavar="SETTING",
+    help="Of a study: show its worst value, not the mean over all. With rank, or SETTING,rank: the worst honest rank.",
+)
 def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, out: str | None, **study: Any) -> None:
     """Show and compare the results of runs, or of a study.
 
@@ -100,6 +105,8 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
     from dmtl.cli.study import is_study, report_study
 
     if len(runs) == 1 and is_study(runs[0]):
+        if as_json:
+            study["form"] = "json"
         report_study(runs[0], html, out, **study)
         return
     from dmtl.cli.report import print_report

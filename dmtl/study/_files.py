@@ -1,0 +1,119 @@
+"""The contents of all files that a run reads, so that a study notices when one of them changes."""
+
+from __future__ import annotations
+
+import ast
+import glob
+import hashlib
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
+from importlib.machinery import PathFinder
+from os.path import expanduser, isdir, isfile
+from pathlib import Path
+from typing import Any
+
+from dmtl.experiment.user_code import files, is_place
+
+__all__ = ["hash_files"]
+
+_PLACEHOLDER = re.compile(r"\{(?:task|rank|host)\}")
+_IMPORT_PATH = re.compile(r"(?:^|[=,(\"'])([^=,()\"':]+):[A-Za-z_]")
+"""Finds FILE.py or package.module, also of a component that is a setting of another."""
+
+
+def hash_files(settings: Mapping[str, Any]) -> bytes:
+    """Return the digests of the data, graphs, earlier models and code that the ``settings`` of a run name."""
+    digests = []
+    for key in ("data", "topology", "time_varying"):
+        spec = settings.get(key) or {"name": ""}
+        # Any setting of the user's own component may be a path; a value without a key is that of the first setting.
+        paths = [value for name, value in spec.items() if name in ("", "path") or is_place(spec["name"])]
+        digests += [_hash_path(path) for path in paths if path and isinstance(path, str)]
+    if settings.get("start_from"):
+        digests.append(_hash_path(settings["start_from"]))
+    sources: set[Path] = set()
+    for module in {*files(settings), *(name for text in _list_texts(settings) for name in _IMPORT_PATH.findall(text))}:
+        _collect_module(module, sources)
+    return b"".join(digests) + b"".join(_hash_file(str(source)) for source in sorted(sources))
+
+
+def _hash_path(path: str) -> bytes:
+    """Return a digest of a file, or of the names and contents in a folder or pattern; nothing if there are none."""
+    path = expanduser(path)
+    if isfile(path):
+        return _hash_file(path)
+    hasher = hashlib.sha256()
+    matches = sorted(glob.glob("*".join(map(glob.escape, _PLACEHOLDER.split(path)))))
+    for match in matches:
+        for file in _list_folder(match) if isdir(match) else [match]:
+            hasher.update(repr(file).encode() + _hash_file(file))
+    return hasher.digest() if matches else b""
+
+
+def _list_folder(folder: str) -> list[str]:
+    """Return the visible files below a folder, except those of studies, which may be written beside the data."""
+    root = glob.escape(folder.rstrip("/"))
+    paths = sorted(glob.glob(f"{root}/**", recursive=True))
+    studies = tuple(path.removesuffix("study.json") for path in glob.glob(f"{root}/*/**/study.json", recursive=True))
+    return [path for path in paths if isfile(path) and not path.startswith(studies)]
+
+
+def _hash_file(path: str) -> bytes:
+    try:
+        status = Path(path).stat()
+        return _read_digest(path, (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns))
+    except OSError:  # The run says so, if it needs the file.
+        return b""
+
+
+@lru_cache(maxsize=2**16)
+def _read_digest(path: str, version: tuple[int, ...]) -> bytes:
+    """Return the digest of a file, which is read once for each ``version``."""
+    with Path(path).open("rb") as file:
+        return hashlib.sha256(hashlib.file_digest(file, "sha256").digest()).digest()
+
+
+def _list_texts(value: Any) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, Mapping | list | tuple):
+        for part in value.values() if isinstance(value, Mapping) else value:
+            yield from _list_texts(part)
+
+
+def _collect_module(module: str, sources: set[Path]) -> None:
+    """Add the files of FILE.py or package.module to ``sources``, without running any."""
+    if module.endswith(".py"):
+        _collect_imports(Path(module), Path(module).parent, sources)
+        return
+    top = module.partition(".")[0]
+    spec = PathFinder.find_spec(top, [*sys.path, str(Path.cwd())]) if top.isidentifier() else None
+    if spec and (location := next(iter(spec.submodule_search_locations or ()), spec.origin)):
+        _collect_package(top, Path(location).parent, sources)
+
+
+def _collect_package(name: str, root: Path, sources: set[Path]) -> None:
+    if name != "dmtl":
+        for file in (root / f"{name}.py", *(root / name).rglob("*.py")):
+            _collect_imports(file, root, sources)
+
+
+def _collect_imports(file: Path, root: Path, sources: set[Path]) -> None:
+    """Add a file to ``sources``, and what it imports from ``root``, unless that is a folder of installed libraries."""
+    if file in sources or not isfile(file):
+        return
+    sources.add(file)
+    if root.name in ("site-packages", "dist-packages") or root == Path(ast.__file__).parent:
+        return
+    try:
+        tree = ast.parse(file.read_bytes())
+    except (OSError, SyntaxError, ValueError):  # The run says what is wrong with it.
+        return
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Import):
+            for alias in node.names:
+                _collect_package(alias.name.partition(".")[0], root, sources)
+        elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+            _collect_package(node.module.partition(".")[0], root, sources)
