@@ -16,6 +16,7 @@ from dmtl.data.pool import Pool
 from dmtl.data.sparse import known_means
 from dmtl.data.split import division, is_training
 from dmtl.data.tables._notes import list_names
+from dmtl.experiment._checked_run import datasets_of
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.specs import make
@@ -45,15 +46,18 @@ def read_site(config: Config) -> Pool | None:
 def site_lines(pool: Pool, config: Config) -> list[Line]:
     """Report on the one site whose rows these are."""
     label = pool.labels[0] if pool.labels else "this site"
-    return [*_common_lines(pool), _site_line(pool, config, {label: (0, np.arange(len(pool.y)))})]
+    rows = np.arange(len(pool.y))
+    parts = division(pool, rows, config.test, config.held_out, config.seed, 0)
+    return [*_common_lines(pool), _site_line(pool, {label: (rows, parts)})]
 
 
 def run_lines(plan: Plan) -> list[Line]:
     """Report on the first sites of a run; nothing if its tasks keep nothing from each other."""
     if plan.pool.min_count == 1 or not plan.several_tasks:
         return []
-    sites = {plan.label(rank): (rank, rows) for rank, rows in enumerate(plan.rows[:_MOST_SITES])}
-    return [*_common_lines(plan.pool), _site_line(plan.pool, plan.config, sites)]
+    get_parts = datasets_of(plan).parts
+    sites = {plan.label(rank): (rows, get_parts(rank)) for rank, rows in enumerate(plan.rows[:_MOST_SITES])}
+    return [*_common_lines(plan.pool), _site_line(plan.pool, sites)]
 
 
 def _common_lines(pool: Pool) -> list[Line]:
@@ -69,13 +73,13 @@ def _common_lines(pool: Pool) -> list[Line]:
     ]
 
 
-def _site_line(pool: Pool, config: Config, sites: dict[str, tuple[int, NDArray[np.int64]]]) -> Line:
-    """Report on some sites, each with its rank and its rows."""
+def _site_line(pool: Pool, sites: dict[str, tuple[NDArray[np.int64], NDArray[np.int64]]]) -> Line:
+    """Report on some sites, each with its rows and their parts."""
     gate = Gate(pool.min_count)
     values = {}
     lines = []
-    for label, (rank, rows) in sites.items():
-        training = rows[is_training(division(pool, rows, config.test, config.held_out, config.seed, rank))]
+    for label, (rows, parts) in sites.items():
+        training = rows[is_training(parts)]
         count = len(training) if pool.weights is None else int(np.count_nonzero(pool.weights[training]))
         lines.append(f"{visible(label)}: {len(rows)} rows, {count} for training; {_describe_statistics(gate, count)}")
         texts = {}

@@ -196,6 +196,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     preprocessing : {"robust", "plain"}, default="robust"
         With ``"plain"``, as in runs of format 3, any one rank may decide the scale of a rare feature, and `start_from`
         does not match features by name.
+    shared_rows : {"together", "apart"}, optional
+        How tasks with the same rows, such as several targets, divide them. By default a row is a test row of all or of
+        none. With ``"apart"``, as up to release 0.5.0, each task draws its own, and test errors are too low.
 
     Raises
     ------
@@ -263,6 +266,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     interface: str = "auto"
     returns: bool = True
     preprocessing: Literal["robust", "plain"] = "robust"
+    shared_rows: Literal["together", "apart"] | None = None
 
     def __post_init__(self) -> None:
         for key in _SPELLED:
@@ -350,6 +354,8 @@ def identity(config: Config) -> dict[str, Any]:
     for key in ("compressor", "features", "private", "shift", "start_from", "stream", "tune"):
         if not plain[key]:  # An unused setting must not change the digest of a stored run.
             plain.pop(key)
+    if plain["shared_rows"] != "together":  # Only runs that have such rows get this value, from their plan.
+        del plain["shared_rows"]
     if plain["weights"] == "auto":  # The digests of stored runs name the default "metropolis".
         plain["weights"] = "metropolis"
     return plain

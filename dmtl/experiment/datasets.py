@@ -27,6 +27,7 @@ from dmtl.data._auto_features import coarsen_report, is_dictionary, make_diction
 from dmtl.data._dictionary import Dictionary, agree_on_marginals, describe_marginals
 from dmtl.data._disclosure import ROWS_PER_PARAMETER, Gate
 from dmtl.data._gaps import KnownValues, Population, describe_known, estimate_population
+from dmtl.data._shared_rows import divide_together
 from dmtl.data.collective import ROWS, OwnRanks
 from dmtl.data.features import mapped
 from dmtl.data.pool import Dataset, Pool, Shift
@@ -304,6 +305,8 @@ class Datasets:
         settings = self.config.test, self.config.held_out, self.config.seed
         if not (self.config.test or self.config.held_out or self.has_halves):
             return lambda rank: np.full(len(self.rows[rank]), FIRST_HALF, np.int64)
+        if self.config.shared_rows == "together":
+            return divide_together(self.pool, self.rows, *settings).__getitem__
 
         def split_many(ranks: Sequence[int]) -> Iterable[tuple[int, NDArray[np.int64]]]:
             return zip(ranks, divisions(self.pool, [self.rows[rank] for rank in ranks], *settings, ranks), strict=True)

@@ -21,14 +21,15 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, as_task
 from dmtl.core.types import Method
 from dmtl.data._auto_features import AutoFeatures
+from dmtl.data._shared_rows import has_shared_rows
 from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
 from dmtl.experiment._checked_run import Plan, choose_rounds, tasks_of, vary
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment.bounds import void_bounds
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
-from dmtl.experiment.stages.data import NATURAL, given_rows, read_rows, with_scales
+from dmtl.experiment.stages.data import NATURAL, Rows, given_rows, read_rows, with_scales
 from dmtl.experiment.stages.method import learning
 from dmtl.experiment.stages.network import Byzantine, broadcast_links, fixed_size, graph_of, network_on
 from dmtl.network.conditions import ANY_TIME
@@ -40,6 +41,7 @@ __all__ = ["Byzantine", "Draft", "Plan", "plan", "plan_for_runner"]
 
 CROWD = 1000
 """From this many ranks on, a run evaluates a fifth as often, because one evaluation costs several rounds."""
+_FIRST_FORMAT_WITH_SHARED_ROWS = 5
 
 
 class Draft(NamedTuple):
@@ -157,6 +159,21 @@ def _make_plan(
     return vary(run, config=final_config, warnings=warnings, last_third=last_third)
 
 
+def _choose_division(config: Config, data: Rows) -> tuple[str | None, list[str]]:
+    """Return the setting ``shared_rows`` for these data, and a warning if tasks divide the same rows differently."""
+    # A source whose tasks can be read one by one has no row in two of them, and no process could know if it had.
+    if data.local_rows_only or not has_shared_rows(data.pool) or make("data", config.data).splits:
+        return None, []
+    is_earlier = true_format(config) < _FIRST_FORMAT_WITH_SHARED_ROWS
+    if config.shared_rows == "together" or not (config.shared_rows or is_earlier):
+        return "together", []
+    warning = (
+        "tasks have the same rows, and each draws its own test rows, as up to release 0.5.0. Neighbours train on them, "
+        "so test errors are too low. Start a new run to correct that."
+    )
+    return config.shared_rows, [warning] if config.test and data.pool.test is None else []
+
+
 def _run_stages(
     config: Config, ranks: int, collective: Collective | None, tasks: Sequence[Task], caller: _Caller
 ) -> Plan:
@@ -195,7 +212,8 @@ def _run_stages(
     shift = optional("shift", config.shift)
     changes = {"features": explicit("features", features), "shift": explicit("shift", shift), **data.settings}
     several_tasks = changes["partition"] == NATURAL and data.pool.task_count > 1
-    staged_config = msgspec.structs.replace(network.config, **changes)
+    shared_rows, division_warnings = _choose_division(config, data) if not tasks else (None, [])
+    staged_config = msgspec.structs.replace(network.config, **changes, shared_rows=shared_rows)
 
     def assemble(chosen: Method) -> Plan:
         chosen_config = staged_config
@@ -213,7 +231,7 @@ def _run_stages(
             pool=data.pool,
             rows=data.rows,
             task=data.task,
-            warnings=(*learner.warnings, *data.warnings, *network.warnings),
+            warnings=(*learner.warnings, *data.warnings, *division_warnings, *network.warnings),
             conditions=network.conditions,
             changing=network.changing,
             features=features.drawn(data.pool.x.shape[1], config.seed) if features and not has_dictionary else None,

@@ -103,6 +103,29 @@ def assign_folds(plan: Plan, count: int) -> NDArray[np.int64]:
         part = np.empty(len(first), np.int64)
         part[order] = np.arange(len(first)) * parts // len(first)
         folds[rows] = rng.permutation(count)[part[group]]
+    return _align_folds(plan, folds, gate) if plan.config.shared_rows == "together" else folds
+
+
+def _align_folds(plan: Plan, folds: NDArray[np.int64], gate: Gate) -> NDArray[np.int64]:
+    """Return the folds in which a group that several tasks share has the fold that the smallest of them has drawn.
+
+    Where that leaves a task a fold that is too small for its site, or one with all its rows, these are always learnt.
+    """
+    every = np.concatenate(sorted(plan.rows, key=len))
+    _, first, groups = np.unique(plan.pool.group[every], return_index=True, return_inverse=True)
+    fold_of_group = folds[every[first]]
+    group_of_row = np.zeros(len(folds), np.int64)
+    group_of_row[every] = groups
+    least = gate.count_needed(plan.dataset(0).x.shape[1] + 1)
+    before = fold_of_group[:0]
+    while not np.array_equal(before, fold_of_group):
+        before = fold_of_group.copy()
+        for rows in plan.rows:
+            own = np.unique(group_of_row[rows])
+            own = own[fold_of_group[own] != _CALIBRATION]
+            _, member, sizes = np.unique(fold_of_group[own], return_inverse=True, return_counts=True)
+            fold_of_group[own[((sizes < least) | (sizes == len(own)))[member]]] = _ALWAYS_LEARNT
+    folds[every] = fold_of_group[groups]
     return folds
 
 

@@ -33,7 +33,7 @@ _CONVERGED = 0.02
 """change of the mean loss in the last third of a run that has converged; mini-batches never come to rest"""
 _RISEN = 2.0
 """times the first mean loss above which a run gets a warning; a smaller rise may be the noise of mini-batches"""
-TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "seed", "ranks")
+TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "seed", "ranks", "shared_rows")
 """settings that two runs must share, or their errors are not of the same tasks and test rows"""
 TRAINING_SETTINGS = ("held_out", "standardise")
 """settings that change what a rank learns from, and not what it is tested on"""
