@@ -148,3 +148,18 @@ def test_a_rank_whose_file_does_not_fit_leaves_no_other_waiting(mpirun, tmp_path
     assert done.returncode == 2, done.stderr
     assert done.stderr.count("error") == 1, done.stderr
     assert re.search(message, done.stderr), done.stderr
+
+
+@pytest.mark.parametrize("secret", ["", "0123456789abcdef" * 2], ids=["no secret", "secret"])
+def test_ranks_have_the_noise_of_a_simulation_only_if_it_knows_their_secret(mpirun, secret, tmp_path, monkeypatch):
+    """All ranks know the seed, so noise from it would not protect their rows."""
+    method = "private-coordinate-descent:epsilon=0.5,step_size=0.1"
+    run = ("run", "--data", "synthetic:rows=20,features=4", "--algorithm", method, "--rounds", "2")
+    monkeypatch.setenv("DMTL_SITE_SECRET", secret)
+    job = mpirun(2, "-m", "dmtl", *run, "--out", str(tmp_path / "job"))
+    assert job.returncode == 0, job.stderr
+    assert "not private" not in job.stderr
+    assert dmtl(*run, "--ranks", "2", "--out", str(tmp_path / "simulated")).code == 0
+    for rank in range(2):
+        real, simulated = (final(tmp_path / name, rank)["model.x"] for name in ("job", "simulated"))
+        assert (real == simulated).tolist() == [bool(secret)] * len(real)
