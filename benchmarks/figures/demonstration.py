@@ -2,9 +2,9 @@
 
     python benchmarks/figures/demonstration.py [--seeds 1] [--out docs/images/demonstration.png]
 
-Runs in the simulator, whose models have the same bits as those of MPI ranks. A cell is the mean test RMSE of the honest
-ranks. The seed decides which years are for testing, the graph, and which two ranks are Byzantine. The picture is that
-of seed 0, and is drawn only with --out.
+Runs in the simulator, whose models have the same bits as those of MPI ranks. A cell is the mean test RMSE of the eight
+honest ranks. The seed decides which years are for testing, the graph, and which two ranks are Byzantine. The
+picture is that of seed 0, and is drawn only with --out.
 """
 
 from __future__ import annotations
@@ -17,9 +17,8 @@ from tempfile import TemporaryDirectory
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from benchmarks.harness import parser, table
-from benchmarks.suites.demonstration import STEPS, name_change, read_steps, run_steps
+from benchmarks.suites.demonstration import STEPS, compute_errors, name_change, read_steps, run_steps
 from dmtl.results.report.figures import COLOURS, RED, new_figure, png
-from dmtl.results.report.formatting import number
 from dmtl.results.report.reader import Run
 from dmtl.results.report.summary import RunReport
 from dmtl.results.report.trust_map import draw_trust
@@ -41,10 +40,11 @@ def draw(runs: Sequence[Run], summaries: Sequence[RunReport]) -> bytes:
     above.legend(handles.values(), handles.keys(), loc="outside lower center", ncols=2, frameon=False, markerscale=0.6)
     axes = below.add_subplot()
     names = [f"{step.name}: {name_change(step, run)}" for step, run in zip(STEPS, runs, strict=True)]
-    fills = ["0.6" if one.gain is None else COLOURS[0] if one.gain > 0 else RED for one in summaries]
-    bars = axes.barh(names, [summary.error for summary in summaries], color=fills)
+    errors = compute_errors(runs)
+    fills = ["0.6", *(COLOURS[0] if error < errors[0] else RED for error in errors[1:])]
+    bars = axes.barh(names, errors, color=fills)
     verdicts = [f" (attack: {one.defence.verdict})" if one.defence else "" for one in summaries]
-    axes.bar_label(bars, [number(one.error) + text for one, text in zip(summaries, verdicts, strict=True)], padding=4)
+    axes.bar_label(bars, [f"{error:.2f}{text}" for error, text in zip(errors, verdicts, strict=True)], padding=4)
     axes.set_xlabel("test RMSE of the honest ranks; lower is better")
     axes.margins(x=0.35, y=0.02)
     axes.invert_yaxis()
@@ -66,8 +66,8 @@ def main() -> None:
             print(f"seed {seed}: {warning}", file=sys.stderr)
         if given.out and seed == 0:
             given.out.write_bytes(draw(runs, summaries))
-        for row, summary in zip(rows, summaries, strict=True):
-            row.append(number(summary.error))
+        for row, error in zip(rows, compute_errors(runs), strict=True):
+            row.append(f"{error:.2f}")
     print(table(["step", *(f"seed {seed}" for seed in range(given.seeds))], rows))
 
 

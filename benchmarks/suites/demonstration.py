@@ -14,6 +14,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
+from statistics import fmean
 from typing import TYPE_CHECKING, Any, NamedTuple, get_args
 
 from dmtl.attacks.forge import Aim
@@ -45,18 +46,18 @@ class Step(NamedTuple):
     name: str
     change: Mapping[str, Any]
     opening: str
-    """How its sentence begins. The run supplies all that can be said about the result."""
+    """How its sentence begins. The run supplies the rest."""
 
 
 STEPS = (
-    Step("1-alone", {"algorithm": "local"}, "When each state learns alone"),
-    Step("2-together", {"algorithm": "laplacian"}, "When neighbours pull their models together"),
-    Step("3-attacked", {"byzantine": "2", "attack": "sign-flip:3"}, "When two ranks send their models times -3"),
-    Step("4-screened", {"screen": "trimmed-mean:b=2"}, "When each rank drops the two highest and lowest values"),
+    Step("1-alone", {"algorithm": "local"}, "Alone"),
+    Step("2-together", {"algorithm": "laplacian"}, "With gossip"),
+    Step("3-attacked", {"byzantine": "2", "attack": "sign-flip:3"}, "With two Byzantine ranks"),
+    Step("4-screened", {"screen": "trimmed-mean:b=2"}, "With a trimmed mean"),
     Step("5-primal-dual", {"algorithm": "empirical-bayes", "screen": "average"}, "With the primal-dual method"),
-    Step("6-auto", {"algorithm": "auto"}, "With auto, which exchanges summaries and no models"),
-    Step("7-forged", {"attack": FORGERIES}, f"Under the worst of {len(FORGERIES)} ways to forge summaries"),
-    Step("8-ring", {"topology": "ring"}, "With two neighbours in place of six"),
+    Step("6-auto", {"algorithm": "auto"}, "With auto, which sends summaries"),
+    Step("7-forged", {"attack": FORGERIES}, "With forged summaries"),
+    Step("8-ring", {"topology": "ring"}, "On a ring"),
 )
 
 
@@ -112,43 +113,38 @@ def name_change(step: Step, run: Run) -> str:
     return f"{'method' if setting == 'algorithm' else setting} {value.partition(':')[0]}"
 
 
-def describe_steps(summaries: Sequence[RunReport]) -> Iterator[str]:
-    """Yield a sentence on each step: what has become of the error, and of the attack."""
-    from dmtl.results.report.formatting import number
+def compute_errors(runs: Sequence[Run]) -> list[float]:
+    """Return the mean test RMSE of each step, to two decimals, over the ranks that are honest in all steps."""
+    byzantine = {rank for run in runs for rank in run.byzantine}
+    return [round(fmean(rank.last("test_rmse") for rank in run.ranks if rank.rank not in byzantine), 2) for run in runs]
 
-    before = None
-    for step, summary in zip(STEPS, summaries, strict=True):
-        error = number(summary.error)
-        if before is None:
-            course = f"is {error}"
-        elif error == number(before):
-            course = f"stays at {error}"
-        else:
-            course = f"{'falls' if summary.error < before else 'rises'} to {error}"
-        defence = f", and {summary.defence.sentence}" if summary.defence else ""
-        yield f"{step.name.partition('-')[0]}. {step.opening}, the error {course}{defence}."
-        before = summary.error
+
+def describe_steps(errors: Sequence[float]) -> Iterator[str]:
+    """Yield a sentence on each step, which says what has become of the error."""
+    for number, (step, error, before) in enumerate(zip(STEPS, errors, [None, *errors], strict=False), 1):
+        course = "is" if before in (None, error) else "falls to" if error < before else "rises to"
+        yield f"{number}. {step.opening}, the error {course} {error:.2f}."
 
 
 def print_report(out: Path) -> None:
     """Print one table and a sentence for each step, and write the page."""
     from dmtl.results.report._fitted import read_fitted
-    from dmtl.results.report.formatting import fold_to_terminal, number
     from dmtl.results.report.page import write_page
     from dmtl.study.tables import aligned
 
     runs, summaries, warnings = read_steps(out)
+    errors = compute_errors(runs)
     lines = [["step", "what changes", "screen", "the attack", "error", "gain"]]
-    for step, run, summary in zip(STEPS, runs, summaries, strict=True):
+    for step, run, summary, error in zip(STEPS, runs, summaries, errors, strict=True):
         screen = "none" if summary.screen == "average" else summary.screen.partition(":")[0]
         verdict = summary.defence.verdict if summary.defence else "-"
-        numbers = [number(summary.error), number(summary.gain, sign=True)]
+        numbers = [f"{error:.2f}", f"{errors[0] - error:+.2f}"]
         lines.append([step.name, name_change(step, run), screen, verdict, *numbers])
     print(f"\n{aligned(lines, 4)}\n")
-    print("error: mean test RMSE of the honest ranks, about in percent of the product.")
-    print("gain: by how much it is below that of the same ranks alone.\n")
-    for sentence in describe_steps(summaries):
-        print(fold_to_terminal(sentence, "   "), flush=True)
+    print("error: mean test RMSE of the same eight honest ranks, about in percent of the product.")
+    print("gain: the error of step 1 minus that of this step.\n")
+    for sentence in describe_steps(errors):
+        print(sentence, flush=True)
     for sentence in warnings:
         print(f"demonstration: warning: {sentence}", file=sys.stderr)
     fitted = read_fitted(runs, [summary.name for summary in summaries])

@@ -30,6 +30,8 @@ MOST_NAMES = 60
 _FEW = 12
 """Up to so many ranks a random graph is drawn on a circle, where no link crosses a rank or its name."""
 UNJUDGED = "#bbbbbb"
+_FAINT = 0.3
+"""The opacity of the other links in a run that has links from Byzantine ranks."""
 
 
 def trust_colours(unjudged: str = UNJUDGED) -> Colormap:
@@ -85,18 +87,21 @@ def _draw_arrows(axes: Axes, run: Run, rank: RankRun, positions: Positions, look
     byzantine = rank.rank in run.byzantine
     for source, trust in zip(rank.sources, rank.trust.tolist(), strict=True):
         unjudged = np.isnan(trust)
-        width = 2.0 if source in run.byzantine else 0.9
+        is_attack = source in run.byzantine and not byzantine
+        width = 2.6 if is_attack else 0.9
         arrow = FancyArrowPatch(
             (positions[source][0], positions[source][1]),
             (positions[rank.rank][0], positions[rank.rank][1]),
             connectionstyle="arc3,rad=0.08",
             arrowstyle="-|>",
-            mutation_scale=5 if many else 8,
+            mutation_scale=5 if many else 12 if is_attack else 8,
+            alpha=_FAINT if run.byzantine and not is_attack else 1.0,
             linewidth=0.4 if many or byzantine else width,
             color=UNJUDGED if unjudged else colours.to_rgba(np.array([trust]))[0],
             shrinkA=size**0.5 / 2,
             shrinkB=size**0.5 / 2 + 1,
-            zorder=1 if unjudged or byzantine else 2 - trust / 2,  # Links with little trust are on top.
+            # Links from Byzantine ranks are on top, and then those with little trust.
+            zorder=2.5 if is_attack else 1 if unjudged or byzantine else 2 - trust / 2,
         )
         axes.add_patch(arrow)
 
