@@ -4,7 +4,7 @@
 
 FOLDER is that of real_tasks.py. An entry is the squared error on test rows (Landmine: the logistic loss) in percent of
 the best entry of its data set, a mean over seeds; 'worst' is the largest of them. Drawn tasks are those of
-recovered.py, 20 tasks with 40 features and 14 or 20 training rows, some with two outliers. Behind a slash stands the
+drawn_tasks.py, 20 tasks with 40 features and 14 or 20 training rows, some with two outliers. Behind a slash stands the
 share of the outliers, and of the other tasks, whose second part is not 0. Intercepts are free.
 """
 
@@ -25,9 +25,9 @@ from dmtl.core.strengths import absolute
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
+from benchmarks.accuracy.drawn_tasks import INLIERS, D, T, draw
 from benchmarks.accuracy.real_tasks import SETS, Penalised, Stacked
 from benchmarks.accuracy.real_tasks_data import Rows
-from benchmarks.accuracy.recovered import INLIERS, D, T, draw
 from benchmarks.harness import parser, require_data, say, table
 
 RIDGE = 1e-3
