@@ -30,6 +30,7 @@ ELSEWHERE = {
     "run --data exam --ranks 4": "65 tasks on four processes: tests/mpi/test_groups.py",
     "--transport async": "tests/mpi/test_async_run.py",
     "-- python train.py": "a script of the user: tests/cli/test_batch.py",
+    "dmtl doctor --ranks 2": "the launcher and the library: tests/mpi/test_doctor.py",
     "dmtl rejoin": "a rank that joins a running network: tests/mpi/test_return.py",
     "dmtl launch": "ranks connected by TCP: tests/mpi/test_hosts.py",
     "file:/local/": "a file on each host: tests/mpi/test_own_rows.py",
@@ -75,6 +76,7 @@ def folder(tmp_path, monkeypatch):
         (tmp_path / name).write_text("\n".join(",".join(map(str, row)) for row in rows))
     (tmp_path / "experiment.toml").write_text('data = "synthetic:rows=20"\nranks = 8\n')
     (tmp_path / "dmtl.sif").touch()
+    (tmp_path / "clinics.edges").write_text(block("docs/graphs.md", "north south"))
     (tmp_path / "own.py").write_text(block("docs/python.md", "class Halfway"))
     (tmp_path / "compare.toml").write_text(block("docs/experiments.md", "[over]"))
     return tmp_path
@@ -135,6 +137,15 @@ def test_the_estimator_of_the_python_page_finds_the_law_of_its_rows():
     scope = {"dmtl": package, "X": rows, "y": expected + rng.normal(size=120)}
     exec(block("docs/python.md", "MultiTaskRegressor("), scope)
     np.testing.assert_allclose(scope["predicted"], expected[:5], atol=1.0)  # the noise
+
+
+def test_the_graph_of_the_graphs_page_places_each_clinic_on_its_node():
+    rng = np.random.default_rng(0)
+    table = pd.DataFrame({"clinic": np.tile(["west", "north", "south", "east"], 20), "age": rng.normal(size=80)})
+    table["dose"] = 2 * table["age"] + rng.normal(size=80)
+    scope = {"dmtl": package, "table": table}
+    exec(block("docs/graphs.md", "nx.Graph("), scope)
+    assert scope["model"].tasks == ("north", "south", "east", "west")
 
 
 def test_the_simulation_of_the_python_page_finds_the_law_of_its_rows():

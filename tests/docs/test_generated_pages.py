@@ -1,0 +1,19 @@
+"""The parts of the manual that scripts write are those that the scripts write today."""
+
+import re
+import runpy
+
+from dmtl.experiment.registry import names
+from tests.support.pages import ROOT
+
+
+def test_the_index_of_papers_is_current_and_has_every_method_that_is_not_ours():
+    page = (ROOT / "docs/papers.md").read_text("utf-8")
+    assert page == runpy.run_path(str(ROOT / "docs/site/papers.py"))["write_page"]()
+    without_paper = set(names("algorithm")) - set(re.findall(r"\|`(.+?)`\|", page))
+    assert without_paper == {"auto", "bounded-pull", "empirical-bayes", "local", "median-pull", "mixed-model"}
+
+
+def test_the_table_of_graphs_is_current():
+    table = runpy.run_path(str(ROOT / "benchmarks/figures/graphs.py"))["tabulate"]()
+    assert table in (ROOT / "docs/graphs.md").read_text("utf-8")
