@@ -7,9 +7,7 @@ from collections.abc import Collection, Sequence
 from dmtl._inputs.text import list_some
 from dmtl.algorithms.coupled.local import Local
 from dmtl.core.errors import ConfigError
-from dmtl.experiment._safeguard import BUILT_IN, name_defence
 from dmtl.experiment.plan import Plan
-from dmtl.experiment.settings import DEFAULTS
 from dmtl.experiment.specs import make
 from dmtl.network._cuts import find_parts, find_small_cut
 from dmtl.network.weights import links_of
@@ -31,7 +29,7 @@ def find_cut_off(plan: Plan) -> list[int]:
 
 
 def warn_of_cuts(plan: Plan, is_fit: bool = False) -> list[str]:
-    """Return at most one warning. A run that has no Byzantine rank and has asked for no defence gets none."""
+    """Return at most one warning. A run that has neither a Byzantine rank nor a screen gets none."""
     if cut_off := find_cut_off(plan):
         return [
             f"the Byzantine ranks cut the graph: honest {_name(cut_off)} can reach the largest group only through "
@@ -39,8 +37,7 @@ def warn_of_cuts(plan: Plan, is_fit: bool = False) -> list[str]:
         ]
     links = plan.topology.mixing.links
     graph = plan.config.topology["name"]
-    is_chosen = is_fit or graph != DEFAULTS["topology"]
-    expects_attack = plan.byzantine or not plan.screen.linear or (is_chosen and BUILT_IN in name_defence(plan))
+    expects_attack = plan.byzantine or not plan.screen.linear
     is_expander = graph == "random-regular" and links.degree.min() >= _SAFE_DEGREE
     if not expects_attack or is_expander or isinstance(plan.method, Local) or not (cut := find_small_cut(links)):
         return []
