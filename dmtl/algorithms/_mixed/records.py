@@ -133,6 +133,11 @@ class Author:
 
         return Ed25519PrivateKey.from_private_bytes(hmac.digest(self._seed, b"key", "sha256"))
 
+    @property
+    def public_key(self) -> bytes:
+        """The key by which others check its signatures."""
+        return self._key.public_key().public_bytes_raw()
+
     def write(self, summary: Summary, pass_number: int) -> bytes:
         """Return the content of a record. Its nonce keeps the announced hash from giving the summary away."""
         upper = summary.curvature[_index_upper_triangle(len(summary.linear))]
@@ -141,7 +146,7 @@ class Author:
 
     def announce(self, first: Summary, signs: bool = True) -> bytes:
         """Return the seal of the ``first`` summary as bytes. Only a rank that ``signs`` later ones needs a key."""
-        key = self._key.public_key().public_bytes_raw() if signs else bytes(HASH_BYTES)
+        key = self.public_key if signs else bytes(HASH_BYTES)
         return hashlib.sha256(self.write(first, 0)).digest() + key
 
     def sign(self, message: bytes) -> bytes:
