@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from itertools import accumulate
+
 import msgspec
 
+from dmtl.data.tables._formula.expressions import list_columns
 from dmtl.data.tables._formula.terms import Terms
 
 __all__ = ["Schema"]
@@ -44,3 +48,20 @@ class Schema(msgspec.Struct, frozen=True, omit_defaults=True):
     """whether the target is a count or a share of successes, which the run has learnt as two weighted classes"""
     formula: Terms | None = None
     """how the columns become features; None: each is one, or has one for each category"""
+
+    def locate_terms(self) -> dict[str, range]:
+        """Return the features of each term of the formula, or else those of each column."""
+        if self.formula:
+            widths = {term.name: len(term.features) for term in self.formula.terms}
+        else:
+            widths = {name: len(self.categories.get(name, [name])) for name in self.columns}
+        ends = accumulate(widths.values())
+        return {name: range(end - width, end) for (name, width), end in zip(widths.items(), ends, strict=True)}
+
+    def list_plain_numbers(self) -> list[int]:
+        """Return the features that are a column of numbers as it was given, on which no other feature depends."""
+        terms = self.formula.terms if self.formula else ()
+        parts = [part for term in terms for parts in term.products for part in parts if part.first_level is None]
+        uses = Counter(name for part in parts for name in list_columns(part.text))
+        names = {name for name in self.columns if name not in self.categories and uses[name] <= 1}
+        return [features[0] for name, features in self.locate_terms().items() if name in names]

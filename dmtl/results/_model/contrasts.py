@@ -51,13 +51,7 @@ def columns_of_features(facts: Facts) -> dict[str, list[int]]:
     """
     if not (facts.schema and facts.schema.columns) or facts.schema.formula:
         return {name: [feature] for feature, name in enumerate(_feature_names(facts))}
-    columns = dict[str, list[int]]()
-    start = 0
-    for name in facts.schema.columns:
-        width = len(facts.schema.categories.get(name, [name]))
-        columns[name] = list(range(start, start + width))
-        start += width
-    return columns
+    return {name: [*features] for name, features in facts.schema.locate_terms().items()}
 
 
 def effect_contrasts(model: Model) -> Contrasts:
