@@ -20,6 +20,8 @@ MOST_PARAMETERS = 64
 """Beyond this the certified intervals, whose cost grows with the third power, would take longer than the fit."""
 SAMPLE_MARGIN = 3.0
 """Standard deviations by which a random sample is taken to hold more than its share of the liars."""
+NEGLIGIBLE = 0.1
+"""Of a typical task's information about an effect. Flagged tasks that have less do not concern that effect."""
 CONTEXT_ALARMS = 0.01
 """The probability of a false note that effects within and between tasks differ."""
 SEPARATED_SCATTER = 0.1
@@ -83,6 +85,7 @@ def _certify_effects(findings: Findings, combinations: Mat, offsets: Vec, missin
         Certification.MISSING_SUMMARIES: missing > liars,
         Certification.MOVABLE_MEANING: harmless < byzantine,
         Certification.TOO_FEW_TASKS: ~findings.regression.determines(combinations) | (2 * liars >= len(fit.used)),
+        Certification.OUTVOTED: design.parameters <= MOST_PARAMETERS and _find_outvoted(findings, combinations, liars),
     }
     kinds = np.select([np.broadcast_to(applies, count) for applies in obstacles.values()], [*obstacles], -1.0)
     low = np.full(count, -np.inf)
@@ -99,6 +102,27 @@ def _certify_effects(findings: Findings, combinations: Mat, offsets: Vec, missin
         kinds[chosen] = np.where(np.isfinite(certificates.low), way, Certification.TOO_FEW_TASKS)
     counts = np.full(count, float(byzantine))
     return {"byzantine": counts, "low": low, "high": high, "sign_survives": sign_survives, "certification": kinds}
+
+
+def _find_outvoted(findings: Findings, combinations: Mat, liars: int) -> Mask:
+    """Return the effects (m,) for which the flagged tasks may have been judged by a majority of liars.
+
+    A fifth of all tasks can be most of those that have a rare treatment. So the part of an effect that the flagged
+    tasks inform is taken, and the information about it is counted among all tasks.
+    """
+    fit = findings.fit
+    is_flagged = ~findings.included[fit.used]
+    if not is_flagged.any():
+        return np.zeros(len(combinations), np.bool_)
+    whole = Regression(fit.tasks, fit.estimate, fit.design, fit.used, fit.strata)
+    directions = combinations @ whole.basis
+    flagged_rows = whole.x[is_flagged].reshape(-1, whole.x.shape[2])
+    parts = directions @ flagged_rows.T @ flagged_rows
+    information = np.square(whole.x @ parts.T).sum(axis=1)
+    largest = np.sort(information[~is_flagged], axis=0)[::-1][:liars].sum(axis=0)
+    is_informed = len(whole.x) * np.vecdot(parts, directions) > NEGLIGIBLE * np.vecdot(directions, directions)
+    is_outvoted: Mask = is_informed & (2 * largest > information.sum(axis=0))
+    return is_outvoted
 
 
 def _compare_strata(regression: Regression, combinations: Mat) -> tuple[Vec, Vec]:

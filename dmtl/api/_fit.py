@@ -158,17 +158,16 @@ def fit(
 
     trust = TrustLog()
 
-    def run(plan: Plan, backend: Backend) -> Outcome:
-        files = RunFiles(plan) if plan.config.out else None
+    def run(plan: Plan, backend: Backend, files: RunFiles | None) -> Outcome:
         observers = [trust] if plan.byzantine else []
         return Runner(plan, backend, observers, files=files, history=True, progress=False, measures_attack=True).run()
 
     try:
         with collect_rarely(), Stages(progress) as stages:
-            fitted = Fitter(request, stages).fit(run)
+            fitted = Fitter(request, stages).fit(run, writes=bool(out))
     except AgreedError as error:
         error.exit()
-    warn(warn_of_cuts(fitted.plan, is_fit=True))
+    warn(warn_of_cuts(fitted.plan))
     fitted.outcome.warn()
     if not fitted.models:
         raise TransportError("the fit has stopped, because it cannot go on without a rank that it has lost.")
@@ -177,7 +176,7 @@ def fit(
     summary = trained.summary()
     if fitted.plan.byzantine:
         trained.defence = judge_run(fitted.plan, trust.rounds, fitted.outcome.influences, summary)
-    warn([*describe_flagged(summary), *(note for note in summary.notes if note == NOT_CONVERGED)])
+    warn([*describe_flagged(summary), *([] if summary.converged else [NOT_CONVERGED])])
     return trained
 
 

@@ -50,7 +50,7 @@ class _BriefConsole(Console):
         if self._backend.first and not self._quiet:
             say(describe_target(self._plan))
             say(describe_method(self._plan))
-            for warning in (*warn_of_cuts(self._plan, is_fit=True), *self._powerless):
+            for warning in (*warn_of_cuts(self._plan), *self._powerless):
                 say(warning, warning=True)
 
     def on_evaluation(self, evaluation: Evaluation) -> None:
@@ -75,9 +75,9 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
 
     held = list[Message]()
 
-    def run(plan: Plan, backend: Backend) -> Outcome:
+    def run(plan: Plan, backend: Backend, files: RunFiles | None) -> Outcome:
         console = _BriefConsole(plan, backend, quiet, held)
-        runner = Runner(plan, backend, [console], files=RunFiles(plan), signals=True, progress=False)
+        runner = Runner(plan, backend, [console], files=files, signals=True, progress=False)
         # The judgement reads the files back. It can find only test errors, losses that should fall, and lost sites.
         return runner.run(judge=not quiet and bool(plan.config.test or minimises(plan) or plan.seat))
 
@@ -85,7 +85,7 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
     fitter = Fitter(request, stages, finalise=True)
     try:
         with stages:
-            fitted = fitter.fit(run)
+            fitted = fitter.fit(run, writes=True)
         code = fitted.outcome.exit_code
         has_result = fitted.models and fitter.backend.speaks()
         if has_result:

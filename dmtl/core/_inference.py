@@ -52,6 +52,8 @@ class Certification(enum.IntEnum):
     MISSING_SUMMARIES = 6
     MOVABLE_MEANING = 7
     """The liars could choose the loss, or the centre, unit or knots of a transform."""
+    OUTVOTED = 8
+    """The liars could be most of the tasks that inform the effect, so that the flagged ones are the honest ones."""
 
 
 class EffectRow(NamedTuple):
@@ -129,3 +131,7 @@ class Inference(NamedTuple):
     rows within a task over ``noise``."""
     is_sandwich: float = 0.0
     """1 if the covariance of the effects is estimated from the scatter of the tasks."""
+    own_model: Vec | None = None
+    """(d,) The model to which ``own_covariance`` belongs, if it is not the one that predicts."""
+    complete: Inference | None = None
+    """The same from the rows without gaps, if there are gaps. A state keeps it in a field of its own."""

@@ -35,9 +35,8 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
         return _plan_median_pull(auto, draft)
     obstacle = _find_obstacle_in_settings(auto, draft.config)
     if not obstacle:
-        plan, obstacle = try_mixed_model(
-            MixedModel(auto.random, auto.robust, auto.nearest, certify=auto.certify), draft
-        )
+        settings = {name: getattr(auto, name) for name in (*_MIXED_SETTINGS, "validation_folds")}
+        plan, obstacle = try_mixed_model(MixedModel(**settings, complete_rows=True), draft)
     if obstacle:
         plan = draft.assemble(_make_fallback(auto, obstacle))
         if not isinstance(tasks_of(plan).get(datasets_of(plan).ranks[0]), Likelihood | LinearTask):
@@ -47,7 +46,7 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
 
 def _plan_median_pull(auto: Auto, draft: Draft) -> Plan:
     """Return the plan for networks; raise ConfigError if ``auto`` has settings of the methods for linear models."""
-    if replace(auto, summaries=True) != Auto():
+    if replace(auto, summaries=True, validation_folds=0) != Auto():
         raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
     note = "'auto' chose 'median-pull', its method for neural networks."
     return vary(draft.assemble(MedianPull()), notes=(note,))

@@ -28,7 +28,7 @@ def find_cut_off(plan: Plan) -> list[int]:
     return sorted(rank for part in find_parts(plan.topology.mixing.links, plan.byzantine)[1:] for rank in part)
 
 
-def warn_of_cuts(plan: Plan, is_fit: bool = False) -> list[str]:
+def warn_of_cuts(plan: Plan) -> list[str]:
     """Return at most one warning. A run that has neither a Byzantine rank nor a screen gets none."""
     if cut_off := find_cut_off(plan):
         return [

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -12,7 +12,6 @@ import numpy as np
 
 from dmtl._inputs.advice import advise
 from dmtl._mixed.coding import Coding
-from dmtl._mixed.own_task import OwnTask
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed.byzantine import ByzantineGossip, FitRehearsal, falsify
 from dmtl.algorithms._mixed.gossip import Gossip
@@ -21,13 +20,13 @@ from dmtl.algorithms._mixed.records import Codec
 from dmtl.algorithms._mixed.schedule import Schedule, count_passes, plan_schedule
 from dmtl.algorithms._mixed.selection import Selection, count_affordable, count_former_nearest, make_tie_breaker
 from dmtl.algorithms._mixed.session import Session
-from dmtl.core._summary import Conduct, Summary
+from dmtl.core._summary import Conduct, Forgery, Summary
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
-from dmtl.data.collective import Collective, OwnRanks
 from dmtl.data.sparse import entries
 from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
+from dmtl.experiment._row_subsets import add_subsets
 from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
@@ -35,7 +34,7 @@ from dmtl.experiment.stages.data import GivenTasks
 from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES
 
-__all__ = ["SITE_SECRET", "may_share", "plan_fold", "plan_mixed_model", "try_mixed_model"]
+__all__ = ["SITE_SECRET", "plan_mixed_model", "try_mixed_model"]
 
 T = TypeVar("T")
 
@@ -73,36 +72,7 @@ def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
     return plan, ""
 
 
-def plan_fold(
-    plan: Plan,
-    fold: int,
-    own_tasks: Mapping[int, OwnTask],
-    collective: Collective | None,
-    reports: bool = False,
-    withholding: Collection[int] = (),
-) -> Plan:
-    """Return the plan of a finished run for other rows, on the new ``collective`` of its process.
-
-    With ``reports`` its ranks end with effects and flags. The ranks in ``withholding`` send no summary.
-    """
-    assert isinstance(plan.algorithm, Gossip)
-    assert isinstance(plan.method, MixedModel)
-    session = plan.algorithm.session
-    schedule = session.schedule
-    if not _find_obstacle_to_joint_rounds(plan, plan.method):
-        schedule = _make_joint_schedule(session.design)
-    rounds = schedule.rounds
-    config = msgspec.structs.replace(
-        plan.config, rounds=rounds, eval_every=rounds, checkpoint_every=0, trace=False, timeline=False
-    )
-    algorithm = Gossip(session.for_fold(fold, own_tasks, schedule, reports))
-    algorithm.session.design = session.design._replace(has_filled_gaps=False)
-    own = OwnRanks(collective, plan.process) if collective else None
-    setup = partial(_seal, own=own, withholding=withholding)
-    return vary(plan, config=config, algorithm=algorithm, seat=collective, setup=setup)
-
-
-def may_share(plan: Plan, rank: int, design: Design) -> bool:
+def _may_share(plan: Plan, rank: int, design: Design) -> bool:
     """Return whether a rank of this process has enough rows for a summary."""
     return datasets_of(plan).may_disclose(rank, design.features)
 
@@ -152,11 +122,11 @@ def _ask_for_offers(plan: Plan, design: Design) -> Sequence[tuple[bool, bool]]:
     """Return whether each rank shares a summary, and whether that has rows with gaps. It is collective."""
 
     def offer(rank: int) -> tuple[bool, bool]:
-        shares = may_share(plan, rank, design)
+        shares = _may_share(plan, rank, design)
         datasets = datasets_of(plan)
         return shares, shares and not datasets.is_complete and bool(np.isnan(entries(datasets.unscaled(rank).x)).any())
 
-    return _gather(plan, plan.own, "shares a summary", offer, tuple[bool, bool])
+    return _gather(plan, "shares a summary", offer, tuple[bool, bool])
 
 
 def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int]:
@@ -176,23 +146,23 @@ def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int
         certify=method.certify or links.size // 5,
         sampled_share=selection.count / links.size if selection.is_sample else 1.0,
         has_filled_gaps=any(has_gaps for _, has_gaps in _ask_for_offers(plan, design)),
+        deciding_tasks=_list_deciding_tasks(plan, design),
     )
-    codec = Codec(design, config.dtype)
+    # Mapped features have curves in place of effects.
+    has_complete = method.complete_rows and design.has_filled_gaps and not config.features
+    codec = Codec(design, config.dtype, 1 + has_complete + method.validation_folds)
     if is_joint:
-        schedule = _make_joint_schedule(design)
+        schedule = Schedule(slots=1, passes=count_passes(design), period=1, delay=0, is_joint=True)
     else:
         changing = plan.changing is not None
         schedule = plan_schedule(selection, design, codec.record_bytes, plan.conditions, changing, is_former)
     schedule = schedule.stretch(draft.given_rounds or (PACED_ROUNDS if config.pace else 0))
-    spec = config.algorithm | {"flooding": "processes" if is_joint else "ranks"}
+    spec = config.algorithm | {"flooding": "processes" if is_joint else "ranks", "complete_rows": has_complete}
     config = msgspec.structs.replace(config, rounds=draft.given_rounds or schedule.rounds, algorithm=spec)
     warnings = (*plan.warnings, *filter(None, [describe_unfinished(method, config, schedule.rounds)]))
     algorithm = Gossip(Session(codec, schedule, selection))
-    return vary(plan, config=config, algorithm=algorithm, warnings=warnings, setup=_prepare), schedule.rounds
-
-
-def _make_joint_schedule(design: Design) -> Schedule:
-    return Schedule(slots=1, passes=count_passes(design), period=1, delay=0, is_joint=True)
+    setup = partial(_prepare, has_complete=has_complete, folds=method.validation_folds)
+    return vary(plan, config=config, algorithm=algorithm, warnings=warnings, setup=setup), schedule.rounds
 
 
 def _choose_joint_rounds(plan: Plan, method: MixedModel, design: Design, draft: Draft) -> bool:
@@ -222,53 +192,57 @@ def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
     return next((clause for clause, is_present in obstacles.items() if is_present), "")
 
 
-def _prepare(plan: Plan) -> Mapping[int, Gossip]:
-    """Summarise the rows of the ranks of this process, and ``_seal`` the summaries."""
+def _prepare(plan: Plan, has_complete: bool, folds: int) -> Mapping[int, Gossip]:
+    """Summarise the rows of the ranks of this process, and announce the seals of all ranks.
+
+    Returns the algorithms of the Byzantine ranks that forge summaries.
+    """
     if not isinstance(plan.algorithm, Gossip):  # The survivors of a failure announce nothing anew.
         return {}
+    session = plan.algorithm.session
     tasks = {rank: tasks_of(plan).get(rank) for rank in datasets_of(plan).ranks}
     site_secret = os.environb.get(SITE_SECRET.encode(), b"")
-    plan.algorithm.session.prepare(tasks, site_secret, true_format(plan.config) < FIRST_FORMAT_WITH_SAMPLES)
-    return _seal(plan, plan.own)
+    session.prepare(tasks, site_secret, true_format(plan.config) < FIRST_FORMAT_WITH_SAMPLES)
+    sharing = {rank for rank in tasks if _may_share(plan, rank, session.design)}
+    session.subsets = add_subsets(plan, session.subsets[0], has_complete, folds, sharing)
 
-
-def _seal(plan: Plan, own: OwnRanks | None, withholding: Collection[int] = ()) -> Mapping[int, Gossip]:
-    """Announce the seals of all ranks; return the algorithms of the Byzantine ranks that forge summaries."""
-    assert isinstance(plan.algorithm, Gossip)
-    session = plan.algorithm.session
     attacks = {rank: byzantine.attack for rank, byzantine in plan.byzantine.items() if byzantine.attack}
     conducts = {rank: conduct for rank, attack in attacks.items() if (conduct := attack._conduct_with_summaries())}
     session.byzantine = frozenset(plan.byzantine)
     session.droppers = frozenset(rank for rank, conduct in conducts.items() if conduct.relay == "drop")
-    senders = {
-        rank for rank in session.selection.senders & session.own_tasks.keys() if may_share(plan, rank, session.design)
-    }
-    senders.difference_update(withholding)
-    forgers = _prepare_forgers(plan, own, session, conducts, senders) if conducts else {}
+    senders = sharing & session.selection.senders
+    forged = {rank: session.summarise_first(rank) for rank in senders.intersection(conducts)}
+    forgeries: dict[int, list[Forgery | None]] = {rank: [] for rank in forged}
+    for index in range(len(session.subsets)) if conducts else ():
+        of_subset = _forge_first(plan, session, index, conducts, senders)
+        for rank, summaries in forged.items():
+            forgery, summaries[index] = of_subset.get(rank, (None, summaries[index]))
+            forgeries[rank].append(forgery)
 
     def announce(rank: int) -> bytes:
-        return session.announce(rank, forgers[rank][1] if rank in forgers else None) if rank in senders else b""
+        return session.announce(rank, forged.get(rank)) if rank in senders else b""
 
-    session.accept(_gather(plan, own, "seal of the summary", announce, bytes))
-    return {rank: algorithm for rank, (algorithm, _) in forgers.items()}
+    session.accept(_gather(plan, "seal of the summary", announce, bytes))
+    return {rank: ByzantineGossip(session, conducts[rank], tuple(own)) for rank, own in forgeries.items()}
 
 
-def _prepare_forgers(
-    plan: Plan, own: OwnRanks | None, session: Session, conducts: Mapping[int, Conduct], senders: set[int]
-) -> dict[int, tuple[Gossip, Callable[[Summary], Summary]]]:
-    """Return the algorithm and the first forgery of each forging rank among the ``senders`` of this process."""
+def _forge_first(
+    plan: Plan, session: Session, index: int, conducts: Mapping[int, Conduct], senders: set[int]
+) -> dict[int, tuple[Forgery, Summary]]:
+    """Return the forgery and the false first summary of one subset, for the forging ``senders`` of this process."""
+    subset = session.subsets[index]
 
     def flatten(rank: int) -> bytes:
-        if rank not in senders:
+        if rank not in senders or not subset.find_shared(rank):
             return b""
-        summary = session.own_tasks[rank].first_summary
+        summary = subset.summarise_first(rank)
         return np.concatenate(
             (summary.curvature.ravel(), summary.linear, summary[2:4], summary.dispersion_sums)
         ).tobytes()
 
     size = session.design.parameters
     summaries = {}
-    for rank, data in enumerate(_gather(plan, own, "summary for a simulated attacker", flatten, bytes)):
+    for rank, data in enumerate(_gather(plan, f"summary for a simulated attacker, {index}", flatten, bytes)):
         if len(data) == 8 * (size * size + size + 2 + session.design.dispersion_numbers):
             curvature, linear, (squares, rows), sums = np.split(np.frombuffer(data), np.cumsum([size * size, size, 2]))
             summaries[rank] = Summary(curvature.reshape(size, size), linear, float(squares), int(rows), sums)
@@ -278,17 +252,16 @@ def _prepare_forgers(
         return {}
     rehearsal = FitRehearsal(summaries, colluders, session.design)
     distinct = dict.fromkeys(conducts[rank] for rank in own_colluders)
-    forgeries = {conduct: conduct.forge(rehearsal, plan.config.seed) for conduct in distinct}
-    forgers: dict[int, tuple[Gossip, Callable[[Summary], Summary]]] = {}
-    for rank in own_colluders:
-        forgery = forgeries[conducts[rank]][rank]
-        forge = partial(falsify, forgery=forgery, mean=rehearsal.mean, noise=rehearsal.noise, design=session.design)
-        forgers[rank] = (ByzantineGossip(session, conducts[rank], forgery), forge)
-    return forgers
+    by_conduct = {conduct: conduct.forge(rehearsal, plan.config.seed) for conduct in distinct}
+    forgeries = {rank: by_conduct[conducts[rank]][rank] for rank in own_colluders}
+    return {
+        rank: (forgery, falsify(subset.summarise_first(rank), forgery, rehearsal.mean, rehearsal.noise, session.design))
+        for rank, forgery in forgeries.items()
+    }
 
 
-def _gather(plan: Plan, own: OwnRanks | None, topic: str, fact: Callable[[int], T], kind: type[T]) -> Sequence[T]:
-    return own.ask(topic, fact, kind) if own else [fact(rank) for rank in range(plan.topology.size)]
+def _gather(plan: Plan, topic: str, fact: Callable[[int], T], kind: type[T]) -> Sequence[T]:
+    return plan.own.ask(topic, fact, kind) if plan.own else [fact(rank) for rank in range(plan.topology.size)]
 
 
 def _describe_design(plan: Plan, method: MixedModel) -> Design:
@@ -322,6 +295,14 @@ def _find_coding(plan: Plan, slopes: int) -> Coding | None:
     level, unit = datasets_of(plan).units(rank)
     coding = describe_coding(plan.pool.schema, scale.mean, scale.deviation, level / unit)
     return coding if len(scale.mean) == slopes else None
+
+
+def _list_deciding_tasks(plan: Plan, design: Design) -> tuple[int, ...]:
+    """Return the pool's ``deciding_tasks`` of the features that have an effect, which the first levels have not."""
+    if not design.coding:
+        return ()
+    references = {1 + levels[0] for levels in design.coding.levels}
+    return tuple(count for index, count in enumerate(plan.pool.deciding_tasks) if index not in references)
 
 
 def _find_random_features(plan: Plan, text: str, count: int) -> tuple[int, ...] | None:

@@ -1,7 +1,7 @@
 """What a mixed model adds to a model file: the uncertainty of the rank's own model, and the population.
 
 The arrays are named ``own.FIELD`` and ``population.FIELD``, after the fields of ``OwnPosterior`` and
-``Population``.
+``Population``. Those of the complete rows of a table with gaps have the prefix ``complete.`` as well.
 """
 
 from __future__ import annotations
@@ -54,6 +54,8 @@ class OwnPosterior(NamedTuple):
     """None for a task that was in no run."""
     factor: NDArray[np.float32] | None = None
     """The lower triangle of a Cholesky factor of the covariance, row by row, which a large model stores instead."""
+    model: Vec | None = None
+    """(d,) The model that has this uncertainty, if it is not the one that predicts."""
 
 
 class Population(NamedTuple):
@@ -142,7 +144,7 @@ def _expand_factor(factor: NDArray[np.float32], size: int) -> Mat:
 
 def own_arrays(own: OwnPosterior) -> dict[str, NDArray[Any]]:
     """Return the arrays that store an ``OwnPosterior``."""
-    fields = {"noise": own.noise, "freedom": own.freedom, "verdict": own.verdict}
+    fields = {"noise": own.noise, "freedom": own.freedom, "verdict": own.verdict, "model": own.model}
     arrays = {
         f"own.{name}": np.array(value, np.float64, ndmin=1) for name, value in fields.items() if value is not None
     }
@@ -171,7 +173,8 @@ def read_own(arrays: Mapping[str, Any], size: int) -> OwnPosterior | None:
         arrays = {**arrays, "own.covariance": _expand_factor(factor, size)}
     if "own.covariance" not in arrays:
         return None
-    own = OwnPosterior(**_read_fields(arrays, "own", {"covariance": (size, size), "noise": (), "freedom": ()}))
+    shapes: dict[str, tuple[int, ...]] = {"covariance": (size, size), "noise": (), "freedom": ()}
+    own = OwnPosterior(**_read_fields(arrays, "own", shapes | ({"model": (size,)} if "own.model" in arrays else {})))
     if own.noise < 0 or own.freedom <= 0:
         raise ValueError("its residual variance is negative or has no degrees of freedom")
     if "own.verdict" not in arrays:

@@ -9,6 +9,7 @@ filling               (p,) replaces missing features, where the data had gaps
 marginals             (g + 1, p) of --features auto: the agreed distribution of each feature; see ``_dictionary``
 statistics.0 ..       (s,) means and variances of the batch norms of a network, where it has any
 own.*, population.*   of a mixed model; see ``_stored_inference``
+complete.*            the same from the rows without gaps
 
 The metadata ``dmtl`` is ``Facts`` as JSON, ``dmtl.format`` the number of the format, and ``dmtl.tasks`` the names of
 the tasks in the population.
@@ -82,6 +83,8 @@ class Facts(msgspec.Struct, frozen=True):
     """whether a population that lacks some tasks is a random sample, and not that of the nearest ones"""
     has_gaps: bool = False
     """whether the process of this task has filled gaps in its features"""
+    has_complete_rows: bool = False
+    """whether the tasks have also sent summaries of their rows without gaps"""
 
 
 class Model(NamedTuple):
@@ -106,6 +109,9 @@ class Model(NamedTuple):
     """what the rank knows about all tasks; in a large run only a few ranks of each process store it"""
     marginals: Mat | None = None
     """(g + 1, p) from which the map of ``--features auto`` is made"""
+    complete_own: OwnPosterior | None = None
+    complete_population: Population | None = None
+    """``own`` and ``population`` of the rows without gaps, which give the effects and flags but do not predict"""
 
     @property
     def dictionary(self) -> Dictionary | None:
@@ -187,7 +193,11 @@ def _model(facts: Facts, arrays: Mapping[str, Any], tasks: Sequence[str]) -> Mod
     size = models.shape[1]
     own = read_own(arrays, size)
     population = read_population(arrays, size, tasks)
-    return model._replace(own=own, population=population, marginals=_read_marginals(facts, arrays))
+    model = model._replace(own=own, population=population, marginals=_read_marginals(facts, arrays))
+    complete = {name.removeprefix("complete."): array for name, array in arrays.items() if name.startswith("complete.")}
+    return model._replace(
+        complete_own=read_own(complete, size), complete_population=read_population(complete, size, tasks)
+    )
 
 
 def _read_marginals(facts: Facts, arrays: Mapping[str, Any]) -> Mat | None:

@@ -63,8 +63,8 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "attack forge": {"relay": "drop"},
     },
     5: {
-        "algorithm mixed-model": {"flooding": "ranks", "certify": 0},
-        "algorithm auto": {"certify": 0},
+        "algorithm mixed-model": {"flooding": "ranks", "certify": 0, "complete_rows": False, "validation_folds": 0},
+        "algorithm auto": {"certify": 0, "validation_folds": 0},
         "algorithm drom": {"significance": 0.0},
         "data file": {"trials": "", "formula": "", "outvote": False, "counted_rows": False},
     },

@@ -130,7 +130,11 @@ def _silence(plan: Plan) -> Plan:
     if not plan.method._planner:
         return silent
     # Such a method keeps a session for each run. Joint rounds cannot leave out the messages of single ranks.
-    method = replace(plan.method, flooding="ranks") if isinstance(plan.method, MixedModel) else plan.method
+    method = plan.method
+    if isinstance(method, MixedModel):  # The folds matter only through the size of the messages, which sets the rounds.
+        method = replace(
+            method, flooding="ranks", validation_folds=0 if plan.steps_jointly else method.validation_folds
+        )
     draft = Draft(config, 0 if plan.steps_jointly else config.rounds, True, lambda _: silent)
     replanned: Plan = resolve_name(method._planner)(method, draft)
     return replanned

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dmtl.core.errors import ResultsError
 from dmtl.core.node import Node, NodeState
@@ -31,14 +31,20 @@ from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.observers import Observer
 
+if TYPE_CHECKING:
+    from dmtl.results._model.validation import Described
+
 __all__ = ["RunFiles", "RunningFiles"]
 
 
 class RunFiles(Observer):
     """Writes the files of a run. All processes call ``check``, ``claim`` and ``open`` together, in this order."""
 
-    def __init__(self, plan: Plan, resume: Path | None = None) -> None:
-        """``resume`` is the folder of the run that goes on; None: a new run."""
+    def __init__(self, plan: Plan, resume: Path | None = None, is_fit: bool = False) -> None:
+        """``resume`` is the folder of the run that goes on; None: a new run. A run with folds always ``is_fit``."""
+        self._is_fit = is_fit or bool(plan.config.algorithm.get("validation_folds"))
+        self.fit: Described | None = None
+        """the models and the record of a finished fit"""
         self.folder = run_folder(plan.config)
         self.resume = resume
         self._plan = plan
@@ -180,6 +186,7 @@ class RunFiles(Observer):
         stack.callback(files.close)
         self._checkpoints = Checkpointer(files, backend.reached_by_all, self._plan.run_identity)
         made = backend.together(lambda: begin_all(files, self._plan, backend.nodes, self._number, self._resumed))
+        self._nodes = backend.nodes
         self._recorders = {node.view.rank: recorder for node, recorder in zip(backend.nodes, made, strict=True)}
         for rank in self._recorders if self._resumed is not None else ():
             (self.folder / unwritten_marker(rank)).unlink(missing_ok=True)
@@ -231,7 +238,13 @@ class RunFiles(Observer):
             recorder.note("stopped", round=state.view.round, signal=signal)
 
     def finish(self, states: States, influences: Mapping[int, Influence]) -> None:
-        """Write the final states, the models and the last events."""
+        """Write the final states, the models and the last events, and before them the record of a fit."""
+        if self._is_fit:
+            from dmtl.results._model.fit_record import write_fit_record  # Other runs need not load these two.
+            from dmtl.results._model.validation import describe_fit
+
+            self.fit = describe_fit(self._plan, self._nodes, states)
+            write_fit_record(self.folder, self._plan.held[0], self.fit.record)
         finish_all(list(self._recorders.values()), states, influences)
 
 

@@ -8,8 +8,9 @@ import pytest
 from scipy.special import expit
 
 import dmtl
-from dmtl.api._fitting import runs
-from dmtl.api._fitting.complete_rows import choose_left_out
+from dmtl.data._disclosure import Gate
+from dmtl.experiment import _mixed_setup
+from dmtl.experiment._row_subsets import choose_left_out
 from tests.support.commands import dmtl as command
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
@@ -40,7 +41,8 @@ def test_the_effects_are_those_of_a_table_of_the_complete_rows(loss, tmp_path):
     summary = model.summary()
     assert summary.complete_rows == len(table.dropna())
     assert f"{summary.complete_rows} complete rows of 7 tasks" in summary.notes[0]
-    assert sum(task.rows for task in summary.tasks) == len(table)
+    assert sum(task.rows or 0 for task in summary.tasks) == len(table.dropna())
+    assert [task.name for task in summary.tasks if task.withheld] == ["3"]
     assert model.task_effects["treated"].to_numpy() == pytest.approx(model.effects.estimate["treated"], abs=1e-3)
     assert dmtl.load(tmp_path / "model").summary() == summary == pickle.loads(pickle.dumps(model)).summary()
 
@@ -48,15 +50,15 @@ def test_the_effects_are_those_of_a_table_of_the_complete_rows(loss, tmp_path):
 def test_predictions_and_their_errors_are_those_of_the_filled_rows(monkeypatch):
     table = confounded()
     model = fit(table, folds=2)
-    monkeypatch.setattr(runs, "has_biased_effects", lambda plan: False)
+    monkeypatch.setattr(_mixed_setup, "_ask_for_offers", lambda plan, design: [(True, False)] * 8)
     filled = fit(table, folds=2)
     assert np.array_equal(model.predict(table), filled.predict(table))
     assert model.summary().validation == filled.summary().validation
     assert model.effects.low["treated"] < 0 < filled.effects.low["treated"]
 
 
-def test_a_table_without_gaps_has_no_further_run(monkeypatch):
-    monkeypatch.delattr(runs, "plan_complete_rows")
+def test_a_table_without_gaps_has_no_further_summary(monkeypatch):
+    monkeypatch.delattr("dmtl.experiment._row_subsets._make_complete")
     assert fit(confounded().dropna()).summary().complete_rows is None
 
 
@@ -65,18 +67,29 @@ def test_without_complete_rows_a_note_says_that_the_effects_may_be_biased():
     summary = fit(table.assign(other=np.where(table.severity.isna(), table.index % 5, np.nan))).summary()
     assert summary.complete_rows is None
     assert any("Too few rows are complete" in note for note in summary.notes)
+    assert not any(effect.certified for effect in summary.effects)
+
+
+def test_a_site_that_the_effects_leave_out_is_flagged():
+    table = confounded(sites=12, rows=40)
+    table["y"] += 15 * table.severity.fillna(table.index.to_series() % 3 - 1) + 3 * table.treated * (table.site == 3)
+    tasks = fit(table).summary().tasks
+    assert [task.name for task in tasks if task.flagged] == [task.name for task in tasks if not task.weight] == ["3"]
 
 
 @pytest.mark.parametrize("rows", [12, 17, 18, 30])
-def test_a_summary_and_the_difference_of_two_have_enough_rows_or_none(rows):
+def test_a_summary_and_its_difference_from_what_else_is_sent_have_enough_rows_or_none(rows):
     counts = np.arange(rows + 2) < rows
-    for gaps in range(rows + 1):
-        has_gap = np.arange(rows + 2) < gaps
-        left_out = choose_left_out(has_gap, counts, 9, np.random.default_rng(0))
-        assert left_out[has_gap].all()
-        sent = np.count_nonzero(counts & ~left_out)
-        expected = rows - max(gaps, 9) if gaps else rows
-        assert sent == (expected if expected >= 9 else 0)
+    for incomplete in range(rows + 1):
+        gaps = np.column_stack((np.arange(rows + 2) < incomplete, np.zeros(rows + 2, bool)))
+        left_out = choose_left_out(gaps, counts, np.arange(rows + 2), Gate(3), 3, np.random.default_rng(0))
+        expected = rows - incomplete - 3 * (0 < incomplete < 3)
+        assert (left_out is None) == (expected < 9)
+        if left_out:
+            assert left_out.rows[gaps[:, 0]].all()
+            assert np.count_nonzero(counts & ~left_out.rows) == expected
+            assert left_out.is_private == (0 < incomplete < 9)
+            assert all(known == 0 or known >= 3 for known in (~gaps[left_out.rows]).sum(axis=0))
 
 
 def write_sites(table, folder):
@@ -85,10 +98,18 @@ def write_sites(table, folder):
     return f"{folder},min_count=3"
 
 
-def test_a_site_with_one_gap_leaves_out_as_many_rows_as_a_summary_needs(tmp_path):
-    table = confounded().fillna(0.0)
+@pytest.mark.parametrize("loss", ["least-squares", "logistic"])
+def test_a_site_with_one_gap_keeps_that_row_and_three_others_out_of_all_its_summaries(loss, tmp_path):
+    table = confounded(loss).fillna(0.0)
     table.loc[5, "severity"] = np.nan
-    assert dmtl.fit(write_sites(table, tmp_path), "y", folds=0).summary().complete_rows == len(table) - 3 * 3
+    data = write_sites(table, tmp_path)
+    summary = dmtl.fit(data, "y").summary()
+    assert (summary.complete_rows, summary.validation.rows) == (len(table) - 4, len(table))
+    config = dmtl.Config(data=f"{data},target=y,missing=mean", test=0.0, algorithm="auto:validation_folds=5")
+    whole, complete, *folds = dmtl.plan(config).node(0).algorithm.session.summarise_first(0)
+    assert whole.rows == complete.rows == 56
+    assert sum(whole.rows - fold.rows for fold in folds) == 56
+    assert min(whole.rows - fold.rows for fold in folds) >= 9
 
 
 def test_sites_that_are_too_small_to_send_change_nothing_for_the_others(tmp_path):
@@ -110,8 +131,10 @@ def test_large_weights_that_count_as_rows_get_a_note(loss, weight, has_note):
     assert any("read as that number of rows" in note for note in summary.notes) == has_note
 
 
-def test_the_summary_of_a_run_says_that_its_effects_rest_on_filled_gaps(tmp_path):
+def test_a_run_certifies_nothing_from_filled_gaps(tmp_path):
     confounded().to_csv(tmp_path / "t.csv", index=False)
     data = f"{tmp_path / 't.csv'},task=site,target=y,missing=mean"
-    assert command("run", "--data", data, "--algorithm", "auto", "--out", str(tmp_path / "run")).code == 0
-    assert any("rest on filled gaps" in note for note in dmtl.load(tmp_path / "run").summary().notes)
+    assert command("run", "--data", data, "--algorithm", "mixed-model", "--out", str(tmp_path / "run")).code == 0
+    summary = dmtl.load(tmp_path / "run").summary()
+    assert any("rest on filled gaps" in note for note in summary.notes)
+    assert all("filled gaps" in effect.not_certified for effect in summary.effects)

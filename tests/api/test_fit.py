@@ -7,9 +7,10 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.api._fitting import runs
-from dmtl.api._fitting.held_out import assign_folds
+from dmtl.api._fitting.request import Request
+from dmtl.experiment._folds import assign_folds
 from dmtl.experiment.config import load
+from dmtl.results._model import validation
 from tests.mpi.conftest import mpirun  # noqa: F401  # a fixture
 from tests.support.commands import dmtl as command
 from tests.support.sites import draw_sites
@@ -134,20 +135,16 @@ def test_a_file_a_folder_and_both_kinds_of_frames_give_the_same_summary(tmp_path
 def test_held_out_and_calibration_rows_enter_nothing_that_predicts_them(monkeypatch):
     table = draw_sites(4, 12)
     calls = []
-    run_fold = runs.Fitter._run_summary_fold
-
-    def spy(self, folds, fold):
-        calls.append((folds._plan, run_fold(self, folds, fold)))
-        return calls[-1][1]
-
-    monkeypatch.setattr(runs.Fitter, "_run_summary_fold", spy)
+    add_scores = validation.add_scores
+    monkeypatch.setattr(validation, "add_scores", lambda *given: calls.append(given[1]) or add_scores(*given))
     dmtl.fit(table, "dose", "site", folds=2, calibration=0.25)
-    (planned, before), _ = calls
-    folds = assign_folds(planned, 2)
+    request = Request(data=table, target="dose", task="site", calibration=0.25)
+    folds = assign_folds(request.plan(request.read_settings(), None), 2)
     assert (folds < 0).sum() == 12
     table.loc[folds <= 0, "dose"] += np.random.default_rng(0).normal(0, 5, (folds <= 0).sum())
     dmtl.fit(table, "dose", "site", folds=2, calibration=0.25)
-    for rank, after in calls[2][1].items():
+    before = {name: own[0] for name, own in calls[0].items()}
+    for rank, (after, _) in calls[1].items():
         assert not np.array_equal(after.targets, before[rank].targets)
         for way in ("model", "alone", "pooled"):
             # The unit of the targets comes from all rows, and changes nothing but the rounding.
@@ -182,7 +179,7 @@ def test_a_site_in_other_units_is_named_and_the_error_is_given_with_and_without_
 def test_tasks_beyond_the_nearest_are_judged_by_their_own_ranks():
     table = draw_sites(24, 12)
     table.loc[table.site == "s12", "dose"] *= 1000
-    with pytest.warns(UserWarning, match="cut off"), pytest.warns(UserWarning, match="task 's12' does not fit"):
+    with pytest.warns(UserWarning, match="task 's12' does not fit"):
         model = dmtl.fit(table, "dose", "site", folds=0, algorithm="auto:nearest=9", topology="ring")
     summary = model.summary()
     assert "rest on the 9 tasks nearest to 's0', of 24" in summary.notes[0]

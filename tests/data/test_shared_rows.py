@@ -10,10 +10,10 @@ import pandas as pd
 import pytest
 
 import dmtl
-from dmtl.api._fitting.held_out import assign_folds
 from dmtl.cli.main import cli
 from dmtl.data.split import TEST, is_training
 from dmtl.experiment._checked_run import datasets_of
+from dmtl.experiment._folds import assign_folds
 from dmtl.experiment.config import load
 from dmtl.results.report.reader import read_run
 

@@ -9,9 +9,9 @@ import numpy as np
 
 from dmtl._mixed.fit import Fit, Prior
 from dmtl._mixed.groups import pack_sums, unpack_sums
+from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.summary import Design, PseudoRows, factorise
 from dmtl.algorithms._mixed.gossip import Gossip
-from dmtl.algorithms._mixed.records import Record
 from dmtl.algorithms._mixed.state import State
 from dmtl.algorithms._mixed.store import Store
 from dmtl.core._summary import Conduct, Forgery, Rehearsal, Summary
@@ -109,15 +109,16 @@ class ByzantineGossip(Gossip):
     """The algorithm of a rank that forges its summaries, and may drop those of others or equivocate."""
 
     conduct: Conduct
-    forgery: Forgery
+    forgeries: tuple[Forgery | None, ...]
+    """For each subset; None where the rank withholds its summary."""
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with the sealed forgery; an equivocating rank has its true summary as well."""
         state = super().init(x0, task, view)
         if self.conduct.relay != "equivocate":
             return state
-        true_summary = self.session.own_tasks[view.rank].first_summary
-        return state._replace(store=state.store.add(self.session.issue(view.rank, true_summary, 0)))
+        true_summaries = self.session.summarise_first(view.rank)
+        return state._replace(store=state.store.add(self.session.issue(view.rank, true_summaries, 0)))
 
     def send(self, state: State, view: View) -> Block:
         """Send each neighbour what the conduct allows it to see."""
@@ -137,12 +138,10 @@ class ByzantineGossip(Gossip):
             messages[index] = self.pack([record for record in chosen if record not in hidden], width)
         return messages
 
-    def issue_next(self, rank: int, prior: Prior, model: Vec, pass_number: int) -> list[Record]:
+    def summarise(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:
         """Forge the summary anew around the current population."""
-        session = self.session
-        true_summary = session.own_tasks[rank].summarise(prior, model)
-        forged = falsify(true_summary, self.forgery, prior.mean, prior.noise, session.design)
-        records = session.issue(rank, forged, pass_number)
-        if self.conduct.relay == "equivocate":
-            records += session.issue(rank, true_summary, pass_number)
-        return records
+        (true_summary,) = super().summarise(rank, index, posterior)
+        forged = self.session.first_summaries[rank][index]
+        if posterior and (forgery := self.forgeries[index]):
+            forged = falsify(true_summary, forgery, posterior[0].mean, posterior[0].noise, self.session.design)
+        return (forged, true_summary) if self.conduct.relay == "equivocate" else (forged,)

@@ -19,8 +19,7 @@ from math import ceil
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms._mixed.conclusions import Conclusions
-from dmtl.algorithms._mixed.records import Record, factorise_records
+from dmtl.algorithms._mixed.records import Record
 from dmtl.algorithms._mixed.schedule import TURNS, count_hops
 from dmtl.algorithms._mixed.session import Session
 from dmtl.algorithms._mixed.state import State
@@ -66,12 +65,12 @@ class ProcessFlooding(JointRounds):
         for (kept, reachable), indices in self._group_by_records(states, passes).items():
             records = [record for record in self._store.records if record.origin in reachable]
             records = self._session.keep_connected(self._members[indices[0]].view.rank, records)
-            factorise_records(records)
-            conclusions = Conclusions(records, sorted(kept), self._session.design, self._session.withholding)
+            subsets = range(len(self._session.subsets))
+            conclusions = (self._session.conclude(records, kept, subset) for subset in subsets)  # one fit at a time
             members = [self._members[index] for index in indices]
-            posteriors = self._session.fit_own(conclusions, [member.view.rank for member in members], passes)
-            for index, (algorithm, task, view), posterior in zip(indices, members, posteriors, strict=True):
-                after[index] = algorithm.end_pass(states[index], passes, conclusions, posterior, task, view)
+            ended = members[0].algorithm.end_pass(members, [states[index] for index in indices], passes, conclusions)
+            for index, state in zip(indices, ended, strict=True):
+                after[index] = state
         return after
 
     def _flood(self, own: Sequence[Record], passes: int, swap: Swap) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from math import ceil
 from typing import Any, ClassVar, cast
@@ -17,8 +17,9 @@ from dmtl.algorithms._mixed.records import Record
 from dmtl.algorithms._mixed.session import Session
 from dmtl.algorithms._mixed.state import NO_INFERENCE, State, keep_own_part
 from dmtl.algorithms._mixed.store import Store
-from dmtl.core._inference import Inference
-from dmtl.core._joint import GatherHashes, JointRounds
+from dmtl.core._inference import EffectRow, Inference
+from dmtl.core._joint import GatherHashes, JointRounds, Member
+from dmtl.core._summary import Summary
 from dmtl.core.types import Algorithm, Block, Inbox, Mix, Needs, Task, Vec, View
 
 __all__ = ["NEEDS", "Gossip"]
@@ -48,9 +49,13 @@ class Gossip(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at the model of learning alone, with the rank's own first summary."""
         session = self.session
-        model = session.to_classes @ session.own_tasks[view.rank].alone
+        alone = [(session.to_classes @ own.own_tasks[view.rank].alone).astype(x0.dtype) for own in session.subsets]
+        folds = [model for model, subset in zip(alone, session.subsets, strict=True) if subset.kind == "fold"]
         store = Store(session.codec, tuple(session.issue_first(view.rank)))
-        return State(model.astype(x0.dtype), store, 0, 0, np.ones(len(view.sources)), 0.0, NO_INFERENCE)
+        has_complete = any(subset.kind == "complete" for subset in session.subsets)
+        complete = NO_INFERENCE._replace(own_model=np.zeros(0)) if has_complete else None
+        fold_models = np.array(folds) if folds else None
+        return State(alone[0], store, 0, 0, np.ones(len(view.sources)), 0.0, NO_INFERENCE, complete, fold_models)
 
     def send(self, state: State, view: View) -> Block:
         """Send the same records to all neighbours."""
@@ -79,52 +84,76 @@ class Gossip(Algorithm[State]):
         passes = schedule.count_passes_ending(view.round)
         if passes <= state.passes:
             return state
-        conclusions = session.conclude(view.rank, state.store.records, passes)
-        (posterior,) = session.fit_own(conclusions, [view.rank], passes)
-        return self.end_pass(state, passes, conclusions, posterior, task, view)
+        conclusions = session.conclude_all(view.rank, state.store.records, passes)
+        return self.end_pass([Member(self, task, view)], [state], passes, conclusions)[0]
 
     def end_pass(
-        self,
-        state: State,
-        passes: int,
-        conclusions: Conclusions,
-        posterior: tuple[Prior, OwnModel] | None,
-        task: Task,
-        view: View,
-    ) -> State:
-        """Return the state after so many ``passes``, with what ``Session.fit_own`` has made of the conclusions."""
+        self, members: Sequence[Member], states: Sequence[State], passes: int, of_subsets: Iterable[Conclusions]
+    ) -> list[State]:
+        """Return the states after so many ``passes``, of ranks that have the same conclusions about each subset."""
         session = self.session
         is_last = passes == session.schedule.passes
-        store = Store(session.codec) if is_last else state.store
-        sent = 0 if is_last else state.sent
-        trust = np.array([conclusions.weight_of(source) for source in view.sources])
-        if posterior is None or conclusions.fit is None:
-            return state._replace(store=store, sent=sent, passes=passes, trust=trust)
-        prior, own = posterior
-        model = state.x
-        cooperation = state.cooperation
-        inference = state.inference
-        if len(conclusions.fit.used) > 1 or trust.any() or session.design.is_classical:
-            model = (session.to_classes @ own.model).astype(state.x.dtype)
-            cooperation = own.cooperation
-        if not is_last:
-            store = store.add(self.issue_next(view.rank, prior, own.model, passes))
-        elif session.reports:
-            inference = conclusions.report(view.rank, own)
-            if not session.keeps_population(view.rank, conclusions):
-                inference = keep_own_part(inference, view.rank)
-        return State(model, store, sent, passes, trust, cooperation, inference)
+        ranks = [member.view.rank for member in members]
+        after = [state._replace(passes=passes) for state in states]
+        versions: list[list[tuple[Summary, ...]]] = [[] for _ in members]
+        issues = not is_last
+        for index, conclusions in enumerate(of_subsets):
+            issues &= index > 0 or conclusions.fit is not None
+            posteriors = session.fit_own(session.subsets[index], conclusions, ranks, passes)
+            for at, ((algorithm, _, view), posterior) in enumerate(zip(members, posteriors, strict=True)):
+                after[at] = self._learn(after[at], index, conclusions, posterior and posterior[1], view)
+                if issues and view.rank in session.first_summaries:
+                    versions[at].append(algorithm.summarise(view.rank, index, posterior))
+        if is_last:
+            return [state._replace(store=Store(session.codec), sent=0) for state in after]
+        for at, rank in enumerate(ranks):
+            for summaries in zip(*versions[at], strict=True):
+                after[at] = after[at]._replace(store=after[at].store.add(session.issue(rank, summaries, passes)))
+        return after
 
-    def issue_next(self, rank: int, prior: Prior, model: Vec, pass_number: int) -> list[Record]:
-        """Return the rank's records of a later pass."""
-        return self.session.issue(rank, self.session.own_tasks[rank].summarise(prior, model), pass_number)
+    def _learn(self, state: State, index: int, conclusions: Conclusions, own: OwnModel | None, view: View) -> State:
+        """Return the state with what the rank takes from the fit of the subset at ``index``."""
+        session = self.session
+        kind = session.subsets[index].kind
+        if kind == "all":
+            state = state._replace(trust=np.array([conclusions.weight_of(source) for source in view.sources]))
+        if own is None or conclusions.fit is None:
+            return state
+        has_company = len(conclusions.fit.used) > 1 or any(map(conclusions.weight_of, view.sources))
+        if has_company or session.design.is_classical:
+            model = (session.to_classes @ own.model).astype(state.x.dtype)
+            if kind == "all":
+                state = state._replace(x=model, cooperation=own.cooperation)
+            elif kind == "fold" and state.fold_models is not None:
+                fold_models = state.fold_models.copy()
+                fold_models[index - len(session.subsets)] = model  # The folds are the last subsets.
+                state = state._replace(fold_models=fold_models)
+        if kind == "fold" or state.passes < session.schedule.passes:
+            return state
+        inference = conclusions.report(view.rank, own)
+        if kind == "all":
+            keeps_all = session.keeps_population(view.rank, conclusions)
+            return state._replace(inference=inference if keeps_all else keep_own_part(inference, view.rank))
+        errors = inference.effect_table[:, EffectRow._fields.index("error")]
+        if len(errors) and np.isinf(errors).all():
+            return state
+        inference = inference if len(state.inference.mean) else keep_own_part(inference, view.rank)
+        return state._replace(complete=inference._replace(own_model=session.to_classes @ own.model))
+
+    def summarise(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:
+        """Return the rank's summary of a subset for a later pass; only an equivocating rank has several."""
+        subset = self.session.subsets[index]
+        if posterior and (shared := subset.find_shared(rank)):
+            return (shared.summarise(posterior[0], posterior[1].model),)
+        return (subset.summarise_first(rank),)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the weight of each neighbour's summary, and the probability that the task is like the others."""
         return {"trust": state.trust, "cooperation": state.cooperation}
 
     def _inference(self, state: State, task: Task) -> Inference | None:
-        return state.inference if len(state.inference.own_covariance) else None
+        complete = state.complete if state.complete and len(state.complete.own_covariance) else None
+        return state.inference._replace(complete=complete) if len(state.inference.own_covariance) else None
 
     def _joint_rounds(self) -> type[JointRounds] | None:
         return ProcessFlooding if self.session.schedule.is_joint else None
@@ -139,7 +168,7 @@ class Gossip(Algorithm[State]):
     def _shorten_final(self, state: State) -> State | None:
         passes = self.session.schedule.passes
         if state.passes == passes:
-            return state._replace(passes=passes + 1, inference=cast(Inference, None))
+            return state._replace(passes=passes + 1, inference=cast(Inference, None), complete=None)
         return state if state.passes < passes else None
 
     def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:

@@ -47,6 +47,10 @@ class MixedModel(Method):
     """who relays; 'processes' needs reliable links and one round a pass, and is the choice of auto above 32 ranks"""
     certify: int = 0
     """lying tasks against which the second interval of each effect holds; 0: a fifth of the tasks"""
+    complete_rows: bool = False
+    """whether the effects come from the rows without gaps, whose summaries are then sent too; 'auto' gives true"""
+    validation_folds: int = 0
+    """folds of a cross-validation, whose summaries are then sent too; 0: none"""
 
     needs: ClassVar[Needs] = NEEDS
     planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
@@ -59,6 +63,10 @@ class MixedModel(Method):
             raise ConfigError(f"'mixed-model' has nearest={self.nearest}. Give at least 2 tasks, or 0 for the default.")
         if self.certify < 0:
             raise ConfigError(f"certify is {self.certify}. Give a number of tasks that may lie, or 0 for a fifth.")
+        if self.validation_folds not in (0, *range(2, 101)):
+            raise ConfigError(
+                f"validation_folds is {self.validation_folds}. Give a number from 2 to 100, or 0 for none."
+            )
 
     def exposure(self) -> str:
         """Return what false summaries do without the screen."""
@@ -95,5 +103,7 @@ class Auto(EmpiricalBayes):
     """whether summaries of a rank's rows may leave it"""
     certify: int = 0
     """as for 'mixed-model'"""
+    validation_folds: int = 0
+    """as for 'mixed-model', if that is chosen"""
 
     _planner: ClassVar[str] = "dmtl.experiment._auto:plan_auto"

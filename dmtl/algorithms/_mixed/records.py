@@ -7,13 +7,15 @@ accepted only with that hash. So it is the same for everyone, and was fixed befo
 of later passes, which classes, counts and groups of rows need, are signed. Two different signed summaries of one pass
 prove that their author equivocates.
 
+A record has the summaries of all ``subsets`` of its task's rows, under that one hash or signature.
+
 A rank's secrets are derived from its rows and from a secret of its site, so that a resumed or returning rank has them
 again without a file of keys. The rows enter rounded, because their last bits differ between processors.
 
 Messages are arrays of floating-point numbers. A record is written into them as whole numbers of three or six bytes,
 which single and double precision hold exactly:
 
-    origin + 1, pass, hash of the content | content: summary, origin, pass, nonce | signature
+    origin + 1, pass, hash of the content | content: summaries, origin, pass, nonce | signature
 """
 
 from __future__ import annotations
@@ -21,8 +23,8 @@ from __future__ import annotations
 import hashlib
 import hmac
 import struct
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -79,7 +81,7 @@ class Seal(NamedTuple):
 
 @dataclass(frozen=True, eq=False)
 class Record:
-    """An authentic summary of one task in one pass."""
+    """The authentic summaries of one task in one pass."""
 
     origin: int
     pass_number: int
@@ -88,12 +90,37 @@ class Record:
     words: Vec
     """The record as it is sent."""
     summary: Summary
+    """That of all rows, unless ``select`` has put another here."""
     design: Design
+    further: tuple[bytes, ...] = ()
+    """Those of the other subsets, which are read only while they are fitted."""
+
+    def select(self, index: int) -> Record:
+        """Return the record with the summary of the subset at ``index``."""
+        return replace(self, summary=_parse_summary(self.further[index - 1], self.design)) if index else self
 
     @cached_property
     def pseudo_rows(self) -> PseudoRows | None:
         """The summary as the fit reads it, or None if it is impossible."""
         return factorise(self.summary, self.design)
+
+
+def _write_summary(summary: Summary) -> bytes:
+    upper = summary.curvature[_index_upper_triangle(len(summary.linear))]
+    numbers = np.concatenate((upper, summary.linear, summary.dispersion_sums, [summary.squares, summary.rows]))
+    return numbers.astype("<f8").tobytes()
+
+
+def _parse_summary(content: bytes, design: Design) -> Summary:
+    parameters = design.parameters
+    numbers = np.frombuffer(content, "<f8")
+    curvature = np.zeros((parameters, parameters))
+    upper = _index_upper_triangle(parameters)
+    curvature[upper] = numbers[: len(upper[0])]
+    curvature.T[upper] = numbers[: len(upper[0])]
+    rows = int(numbers[-1]) if np.isfinite(numbers[-1]) else 0
+    vectors = numbers[len(upper[0]) : -2]
+    return Summary(curvature, vectors[:parameters], float(numbers[-2]), rows, vectors[parameters:])
 
 
 def factorise_records(records: Iterable[Record]) -> None:
@@ -123,10 +150,6 @@ class Author:
         self._seed = hmac.digest(site_secret, rows + str(rank).encode(), "sha256")
         self._nonce = hmac.digest(self._seed, b"nonce", "sha256")
 
-    def for_fold(self, fold: int) -> Author:
-        """Return other secrets for a fold of a cross-validation."""
-        return Author(self.rank, f"fold {fold} of rank ".encode(), self._seed)
-
     @cached_property
     def _key(self) -> Ed25519PrivateKey:
         from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -138,14 +161,12 @@ class Author:
         """The key by which others check its signatures."""
         return self._key.public_key().public_bytes_raw()
 
-    def write(self, summary: Summary, pass_number: int) -> bytes:
-        """Return the content of a record. Its nonce keeps the announced hash from giving the summary away."""
-        upper = summary.curvature[_index_upper_triangle(len(summary.linear))]
-        numbers = np.concatenate((upper, summary.linear, summary.dispersion_sums, [summary.squares, summary.rows]))
-        return numbers.astype("<f8").tobytes() + _TRAILER.pack(self.rank, pass_number, self._nonce)
+    def write(self, summaries: Sequence[Summary], pass_number: int) -> bytes:
+        """Return the content of a record. Its nonce keeps the announced hash from giving the summaries away."""
+        return b"".join(map(_write_summary, summaries)) + _TRAILER.pack(self.rank, pass_number, self._nonce)
 
-    def announce(self, first: Summary, signs: bool = True) -> bytes:
-        """Return the seal of the ``first`` summary as bytes. Only a rank that ``signs`` later ones needs a key."""
+    def announce(self, first: Sequence[Summary], signs: bool = True) -> bytes:
+        """Return the seal of the ``first`` summaries as bytes. Only a rank that ``signs`` later ones needs a key."""
         key = self.public_key if signs else bytes(HASH_BYTES)
         return hashlib.sha256(self.write(first, 0)).digest() + key
 
@@ -157,12 +178,13 @@ class Author:
 class Codec:
     """Writes records into messages, and reads and checks them."""
 
-    def __init__(self, design: Design, dtype: DTypeLike) -> None:
+    def __init__(self, design: Design, dtype: DTypeLike, subsets: int = 1) -> None:
         self.design = design
         self.dtype = np.dtype(dtype)
         self._word_bytes = 3 * self.dtype.itemsize // 4
         parameters = design.parameters
-        self._content_bytes = 8 * (parameters * (parameters + 3) // 2 + design.dispersion_numbers + 2) + _TRAILER.size
+        self._summary_bytes = 8 * (parameters * (parameters + 3) // 2 + design.dispersion_numbers + 2)
+        self._content_bytes = subsets * self._summary_bytes + _TRAILER.size
         self.header_words = 2 + -(-HASH_BYTES // self._word_bytes)
         self.record_words = self.header_words + -(-(self._content_bytes + SIGNATURE_BYTES) // self._word_bytes)
         self.record_bytes = self.record_words * self.dtype.itemsize
@@ -171,9 +193,9 @@ class Codec:
         """Return the hash of a record's content, which for a first summary is that of its seal."""
         return (self._decode(record.words[2 : self.header_words]) or b"")[:HASH_BYTES]
 
-    def issue(self, author: Author, summary: Summary, pass_number: int, run: bytes) -> Record:
+    def issue(self, author: Author, summaries: Sequence[Summary], pass_number: int, run: bytes) -> Record:
         """Return a record of the rank's own; ``run`` identifies the run, so that no other can replay it."""
-        content = author.write(summary, pass_number)
+        content = author.write(summaries, pass_number)
         signature = bytes(SIGNATURE_BYTES)
         if pass_number:
             signature = author.sign(run + hashlib.sha256(content).digest())
@@ -214,16 +236,10 @@ class Codec:
             self._encode(content + signature),
         )
         words = np.concatenate(parts).astype(self.dtype)
-        parameters = self.design.parameters
-        numbers = np.frombuffer(content[: -_TRAILER.size], "<f8")
-        curvature = np.zeros((parameters, parameters))
-        upper = _index_upper_triangle(parameters)
-        curvature[upper] = numbers[: len(upper[0])]
-        curvature.T[upper] = numbers[: len(upper[0])]
-        rows = int(numbers[-1]) if np.isfinite(numbers[-1]) else 0
-        vectors = numbers[len(upper[0]) : -2]
-        summary = Summary(curvature, vectors[:parameters], float(numbers[-2]), rows, vectors[parameters:])
-        return Record(origin, pass_number, words[: self.header_words].tobytes(), words, summary, self.design)
+        size = self._summary_bytes
+        first, *further = (content[start : start + size] for start in range(0, len(content) - _TRAILER.size, size))
+        header = words[: self.header_words].tobytes()
+        return Record(origin, pass_number, header, words, _parse_summary(first, self.design), self.design, (*further,))
 
     def _encode(self, data: bytes) -> Any:
         count = -(-len(data) // self._word_bytes)

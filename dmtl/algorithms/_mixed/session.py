@@ -7,7 +7,7 @@ process, and ranks that hold the same records share one fit, with the bits that 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import cast
 
 import numpy as np
@@ -19,6 +19,7 @@ from dmtl.algorithms._mixed.conclusions import Conclusions
 from dmtl.algorithms._mixed.records import Author, Codec, Record, Seal, digest_rows, factorise_records
 from dmtl.algorithms._mixed.schedule import Schedule
 from dmtl.algorithms._mixed.selection import Selection
+from dmtl.algorithms._mixed.subsets import Subset
 from dmtl.core._joint import GatherHashes
 from dmtl.core._summary import Summary
 from dmtl.core.errors import CompatibilityError
@@ -41,25 +42,30 @@ class Session:
         self.to_classes = to_classes(codec.design)
         self.schedule = schedule
         self.selection = selection
-        self.reports = True
-        """Whether the ranks end with effects and flags. A fold of a cross-validation needs only their models."""
-        self.own_tasks: dict[int, OwnTask] = {}
-        """What the ranks of this process compute from their rows."""
+        self.subsets = [Subset("all", codec.design)]
+        """Those whose summaries a record holds, in its order."""
         self.byzantine: frozenset[int] = frozenset()
         self.droppers: frozenset[int] = frozenset()
         """The simulated Byzantine ranks that relay only the records of their kind."""
         self.withholding: frozenset[int] = frozenset()
         """The ranks that have announced that they send no summary."""
+        self.first_summaries: dict[int, list[Summary]] = {}
+        """What each rank of this process has sealed."""
         self._authors: dict[int, Author] = {}
-        self._first_summaries: dict[int, Summary] = {}
+        self._first_headers: set[bytes] = set()
         self._announcements: list[bytes] = []
         self._seals: dict[int, Seal] = {}
         self._run = b""
         self._records: dict[bytes, Record] = {}
         self._reachable: dict[int, frozenset[int]] = {}
-        self._conclusions: dict[tuple[frozenset[bytes], frozenset[int]], Conclusions] = {}
+        self._conclusions: dict[tuple[frozenset[bytes], frozenset[int]], list[Conclusions]] = {}
         self._best_informed = (0.0, 0)
         """The arrived share and the negated number of the last rank that has kept the population."""
+
+    @property
+    def own_tasks(self) -> dict[int, OwnTask]:
+        """What the ranks of this process compute from all their rows."""
+        return self.subsets[0].own_tasks
 
     def prepare(self, tasks: Mapping[int, Task], site_secret: bytes = b"", has_exact_secrets: bool = False) -> None:
         """Take the tasks of the ranks of this process; ``has_exact_secrets`` is explained by ``digest_rows``."""
@@ -72,21 +78,16 @@ class Session:
                 )
             self._authors[rank] = Author(rank, digest_rows(rows, has_exact_secrets), site_secret)
         likelihoods = cast(list[Likelihood], list(tasks.values()))
-        self.own_tasks = dict(zip(tasks, make_own_tasks(likelihoods, self.design, compares_alone=False), strict=True))
+        self.own_tasks.update(zip(tasks, make_own_tasks(likelihoods, self.design, compares_alone=False), strict=True))
 
-    def for_fold(self, fold: int, own_tasks: Mapping[int, OwnTask], schedule: Schedule, reports: bool) -> Session:
-        """Return the session of a fold of a cross-validation, in which the ranks of this process have other rows."""
-        session = Session(self.codec, schedule, self.selection)
-        session.reports = reports
-        session.own_tasks = dict(own_tasks)
-        session._authors = {rank: author.for_fold(fold) for rank, author in self._authors.items()}
-        return session
+    def summarise_first(self, rank: int) -> list[Summary]:
+        """Return the true first summary of each subset of a rank's rows."""
+        return [subset.summarise_first(rank) for subset in self.subsets]
 
-    def announce(self, rank: int, forge: Callable[[Summary], Summary] | None = None) -> bytes:
-        """Return the seal of a rank's first summary, which a Byzantine rank may ``forge``."""
-        summary = self.own_tasks[rank].first_summary
-        self._first_summaries[rank] = forge(summary) if forge else summary
-        return self._authors[rank].announce(self._first_summaries[rank], signs=self.schedule.passes > 1)
+    def announce(self, rank: int, forged: list[Summary] | None = None) -> bytes:
+        """Return the seal of a rank's first summaries, which a Byzantine rank may have ``forged``."""
+        self.first_summaries[rank] = forged or self.summarise_first(rank)
+        return self._authors[rank].announce(self.first_summaries[rank], signs=self.schedule.passes > 1)
 
     def accept(self, announcements: Sequence[bytes]) -> None:
         """Keep what all ranks have announced before round 0."""
@@ -112,19 +113,16 @@ class Session:
         self.accept(self._announcements)
 
     def issue_first(self, rank: int) -> list[Record]:
-        """Return the record of the summary that a rank has sealed."""
-        own = self.own_tasks[rank]
-        summary = self._first_summaries.get(rank) or own.first_summary
-        records = self.issue(rank, summary, 0)
-        if records and summary is own.rows and own.pseudo_rows and own.pseudo_rows.x.any():
-            vars(records[0])["pseudo_rows"] = own.pseudo_rows  # It need not be factorised again.
+        """Return the record of the summaries that a rank has sealed."""
+        records = self.issue(rank, self.first_summaries.get(rank, ()), 0)
+        self._first_headers.update(record.header for record in records)
         return records
 
-    def issue(self, rank: int, summary: Summary, pass_number: int) -> list[Record]:
+    def issue(self, rank: int, summaries: Sequence[Summary], pass_number: int) -> list[Record]:
         """Return a record of a rank of this process; none if the rank has announced that it shares nothing."""
         if rank not in self._seals:
             return []
-        record = self.codec.issue(self._authors[rank], summary, pass_number, self._run)
+        record = self.codec.issue(self._authors[rank], summaries, pass_number, self._run)
         return [self._records.get(record.header, record)]
 
     def receive(self, rank: int, inbox: Inbox, known: Collection[bytes]) -> list[Record]:
@@ -194,22 +192,35 @@ class Session:
             frontier += new
         return [record for record in records if record.origin in linked]
 
-    def conclude(self, rank: int, records: Sequence[Record], passes: int) -> Conclusions:
-        """Return the conclusions from the records of the first ``passes``."""
-        records = self.keep_connected(rank, [record for record in records if record.pass_number < passes])
+    def conclude(self, records: Sequence[Record], kept: Collection[int], index: int) -> Conclusions:
+        """Return the conclusions about the subset at ``index``, for ranks that want these ``kept`` tasks."""
+        subset = self.subsets[index]
+        records = [record.select(index) for record in records]
+        withheld = {record.origin for record in records if index and not (record.pass_number or record.summary.rows)}
+        records = [record for record in records if record.origin not in withheld]
+        for record in records:
+            own = subset.find_shared(record.origin) if record.header in self._first_headers else None
+            is_true = own and self.first_summaries[record.origin][index] is own.rows
+            if own and is_true and own.pseudo_rows and own.pseudo_rows.x.any():
+                vars(record)["pseudo_rows"] = own.pseudo_rows  # It need not be factorised again.
         factorise_records(records)
+        return Conclusions(records, sorted(kept), subset.design, self.withholding | withheld)
+
+    def conclude_all(self, rank: int, records: Sequence[Record], passes: int) -> list[Conclusions]:
+        """Return the conclusions about each subset from a rank's own records of the first ``passes``."""
+        records = self.keep_connected(rank, [record for record in records if record.pass_number < passes])
         kept = self.selection.find_kept(rank)
         key = (frozenset(record.header for record in records), kept)
-        conclusions = self._conclusions.pop(key, None) or Conclusions(
-            records, sorted(kept), self.design, self.withholding
-        )
+        conclusions = self._conclusions.pop(key, None) or [
+            self.conclude(records, kept, index) for index in range(len(self.subsets))
+        ]
         self._conclusions[key] = conclusions
         if len(self._conclusions) > REMEMBERED_FITS:
             del self._conclusions[next(iter(self._conclusions))]
         return conclusions
 
     def fit_own(
-        self, conclusions: Conclusions, ranks: Sequence[int], passes: int
+        self, subset: Subset, conclusions: Conclusions, ranks: Sequence[int], passes: int
     ) -> Sequence[tuple[Prior, OwnModel] | None]:
         """Return the prior and the posterior of each of these ranks; None where there is no population.
 
@@ -217,7 +228,7 @@ class Session:
         """
         if conclusions.fit is None:
             return [None] * len(ranks)
-        own_tasks = [self.own_tasks[rank] for rank in ranks]
+        own_tasks = [subset.own_tasks[rank] for rank in ranks]
         priors = [conclusions.prior_for(rank) for rank in ranks]
         posteriors = fit_own_tasks(own_tasks, priors, conclusions.arrived_share)
         if passes == self.schedule.passes and (reduced := conclusions.leave_out_suspects(self.selection.links)):

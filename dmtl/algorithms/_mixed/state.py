@@ -9,7 +9,7 @@ import numpy as np
 
 from dmtl.algorithms._mixed.store import Store
 from dmtl.core._inference import Inference
-from dmtl.core.arrays import Vec
+from dmtl.core.arrays import Mat, Vec
 
 __all__ = ["NO_INFERENCE", "State", "keep_own_part"]
 
@@ -31,6 +31,10 @@ class State(NamedTuple):
     """The probability that the task is like the others."""
     inference: Inference
     """Its arrays are empty until the last pass has ended. In a large run most ranks keep only their own part."""
+    complete: Inference | None = None
+    """The same from the complete rows, and empty if these determine no effect. None in a run without that subset."""
+    fold_models: Mat | None = None
+    """(folds, d) The model that has learnt from the rows outside each fold."""
 
     @property
     def relation(self) -> Vec:

@@ -20,12 +20,12 @@ from dmtl.data.file import File, continue_schema
 from dmtl.data.pool import Dataset, Pool
 from dmtl.data.split import divided
 from dmtl.data.tables.streams import stem
-from dmtl.experiment._stored_inference import OwnPosterior, Population, own_arrays, population_arrays
+from dmtl.experiment._stored_inference import OwnPosterior, Population
 from dmtl.experiment.saved_models import Facts, Model
 from dmtl.experiment.specs import make
 from dmtl.formats.durable import make_folder
-from dmtl.formats.table import FORMAT
 from dmtl.results._model.evaluate import model_inputs
+from dmtl.results._model.model_file import pack_arrays
 from dmtl.results._model.new_rows import file_spec
 from dmtl.results._model.new_tasks import best_informed, population_model
 from dmtl.results.folder import replacing, writing
@@ -66,7 +66,7 @@ def adapt_to_rows(
         rows = np.flatnonzero((pool.task == number) | (len(names) == 1))
         adapted[name] = _adapt(prior, population, name, divided(pool, rows, np.zeros(len(rows), np.int64)))
     # The other notes say how the columns are read, which the run has decided.
-    return adapted, [note for note in pool.notes if "not seen" in note or "left out" in note]
+    return adapted, [note for note in pool.notes if note not in pool.column_notes]
 
 
 def _adapt(prior: Model, population: Population, name: str, data: Dataset) -> Model:
@@ -108,6 +108,7 @@ def _read_rows(facts: Facts, data: Any, task_column: str) -> Pool:
         "missing": "mean",
         "group": "none",
         "test": "none",
+        "counted_rows": True,
     }
     source: File
     if isinstance(data, str | os.PathLike):
@@ -119,8 +120,6 @@ def _read_rows(facts: Facts, data: Any, task_column: str) -> Pool:
 
 def write_adapted(folder: Path, models: Mapping[str, Model], overwrite: bool) -> None:
     """Write a file for each model; raise ResultsError if the folder holds anything else, or cannot be written."""
-    from safetensors.numpy import save
-
     with writing(folder):
         earlier = [*folder.iterdir()] if folder.is_dir() else []
         if any(not path.match("rank-*.safetensors") for path in earlier):
@@ -131,26 +130,10 @@ def write_adapted(folder: Path, models: Mapping[str, Model], overwrite: bool) ->
             raise ResultsError(f"{folder} has results already. Give --overwrite, or another --out.")
         make_folder(folder)
         for number, model in enumerate(models.values()):
-            arrays, metadata = _contents(model, with_population=number == 0)
+            model = model._replace(facts=msgspec.structs.replace(model.facts, layers=()))
             with replacing(folder / f"rank-{number:04d}.safetensors") as file:
-                file.write(save({name: np.ascontiguousarray(array) for name, array in arrays.items()}, metadata))
+                file.write(
+                    pack_arrays(model._replace(population=None, complete_population=None) if number else model, {})
+                )
         for path in {*earlier} - {folder / f"rank-{number:04d}.safetensors" for number in range(len(models))}:
             path.unlink()
-
-
-def _contents(model: Model, with_population: bool) -> tuple[dict[str, Any], dict[str, str]]:
-    """Return the arrays and the metadata of an adapted model's file."""
-    assert model.own is not None
-    assert model.population is not None
-    facts = msgspec.structs.replace(model.facts, layers=())
-    metadata = {"dmtl": msgspec.json.encode(facts).decode(), "dmtl.format": str(FORMAT)}
-    arrays = {"model.0": model.models[0], "shares": model.shares, "mean": model.mean, "deviation": model.deviation}
-    if model.filling is not None:
-        arrays["filling"] = model.filling
-    if model.marginals is not None:
-        arrays["marginals"] = model.marginals
-    arrays |= own_arrays(model.own)
-    if with_population:
-        arrays |= population_arrays(model.population)
-        metadata["dmtl.tasks"] = msgspec.json.encode(model.population.names).decode()
-    return arrays, metadata

@@ -29,6 +29,7 @@ _NOT_CERTIFIED = {
     Certification.TOO_FEW_TASKS: "too few tasks would be left to say anything if {count} of them lied",
     Certification.FILLED_GAPS: "the effects rest on filled gaps, which can bias them",
     Certification.MISSING_SUMMARIES: "many summaries never arrived, and lying tasks may have chosen which",
+    Certification.OUTVOTED: "{count} lying tasks could outvote the others that inform it, and have them flagged",
     Certification.MOVABLE_MEANING: (
         "{count} of the tasks could change its meaning, through the loss or the centre, unit or knots of a transform. "
         "Name the loss, or write these numbers into the formula"
@@ -138,7 +139,8 @@ def list_task_effects(
     )
     for name, model in models.items():
         if model.own and not model.facts.byzantine:
-            own = figures[name][0] if name in figures and len(population.effect_table) else model.shares @ model.models
+            own = model.shares @ model.models if model.own.model is None else model.own.model
+            own = figures[name][0] if name in figures and len(population.effect_table) else own
             figures[name] = own, np.sqrt(variances(matrix, model.own.covariance))
     quantiles = repeat(float(ndtri(_UPPER)))
     return {

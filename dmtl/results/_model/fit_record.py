@@ -31,6 +31,7 @@ __all__ = [
     "pool_class_scores",
     "pool_scores",
     "read_fit_record",
+    "restore_stored_effects",
     "write_fit_record",
 ]
 
@@ -55,9 +56,8 @@ class TaskRecord(msgspec.Struct, frozen=True):
     calibration: tuple[float, ...] = ()
     """Conformity scores of the rows that entered no fit and no message, ascending."""
     complete: TaskSummary | None = None
-    """Its effects in the run on the complete rows; None without gaps."""
     population: FitSummary | None = None
-    """The summary of that run without its tasks, which the best informed task of each process keeps."""
+    """Only release 0.5.0 has written these two; see ``restore_stored_effects``."""
 
 
 class FitRecord(msgspec.Struct, frozen=True):
@@ -106,11 +106,31 @@ def read_fit_record(folder: Path, models: Mapping[str, Model]) -> FitRecord:
             notes += record.notes
             folds = record.folds
             format_number = record.format
-    if not tasks and any(model.population and model.facts.has_gaps for model in models.values()):
+    described = [model.facts for model in models.values() if model.population]
+    if not tasks and any(facts.has_gaps and not facts.has_complete_rows for facts in described):
         notes.append("The effects rest on filled gaps, which can bias them. 'dmtl fit' takes them from complete rows.")
+    if described and any(folder.glob(".lost.*")):
+        from dmtl.results._sites import site_warnings  # It loads the planner, which a prediction does not need.
+
+        notes += [sentence[0].upper() + sentence[1:] for sentence in site_warnings(folder)]
     return FitRecord(
         format_number, folds, tuple(dict.fromkeys(notes)), {name: tasks[name] for name in models if name in tasks}
     )
+
+
+def restore_stored_effects(summary: FitSummary, record: FitRecord, informed: str) -> FitSummary:
+    """Return the summary that release 0.5.0 gave for a table with gaps, and any other as it is.
+
+    That release kept the effects of the complete rows in the record, and the population's with the ``informed`` task.
+    """
+    stored = record.tasks[informed].population if informed in record.tasks else None
+    if not stored:
+        return summary
+    tasks = []
+    for task in summary.tasks:
+        own = (task.name in record.tasks and record.tasks[task.name].complete) or TaskSummary(task.name)
+        tasks.append(msgspec.structs.replace(task, weight=own.weight, level=own.level, effects=own.effects))
+    return msgspec.structs.replace(stored, tasks=tuple(tasks))
 
 
 def limit_weights(tasks: Sequence[TaskRecord]) -> list[TaskRecord]:

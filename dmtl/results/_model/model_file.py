@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import msgspec
 import numpy as np
 
@@ -11,6 +13,7 @@ from dmtl.core.types import Mat, Vec
 from dmtl.experiment._checked_run import datasets_of
 from dmtl.experiment._stored_inference import (
     OwnPosterior,
+    Population,
     compress_own,
     own_arrays,
     population_arrays,
@@ -23,7 +26,7 @@ from dmtl.experiment.saved_models import Facts, Model
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES, FORMAT
 from dmtl.results._model.model_choice import trains_one_model
 
-__all__ = ["model_of", "pack_model", "pack_predictors"]
+__all__ = ["model_of", "pack_arrays", "pack_model", "pack_predictors"]
 
 
 def model_of(plan: Plan, node: Node, state: NodeState) -> Model | None:
@@ -76,24 +79,38 @@ def _describe_model(plan: Plan, node: Node, models: Mat, shares: Vec, inference:
         one_model=trains_one_model(config.algorithm["name"], config.private),
         has_sample=config.algorithm.get("nearest") == 0 and true_format(config) >= FIRST_FORMAT_WITH_SAMPLES,
         has_gaps=not data.is_complete,
+        has_complete_rows=bool(config.algorithm.get("complete_rows")),
     )
-    own = None
-    population = None
-    if inference is not None:
-        index = int(inference.ranks.searchsorted(rank))
-        verdict = verdict_at(inference, index) if rank in inference.ranks[index : index + 1].tolist() else None
-        own = compress_own(OwnPosterior(inference.own_covariance, inference.own_noise, inference.own_freedom, verdict))
-        if len(inference.effects):
-            names = [*map(plan.label, inference.ranks.tolist())]
-            population = read_population(population_arrays(inference), len(models[0]), names)
+    own, population = _split_inference(plan, rank, inference, len(models[0]))
+    complete = _split_inference(plan, rank, inference and inference.complete, len(models[0]))
     statistics = np.array([node.task.statistics(model) for model in models])
     dictionary = data.agree_on_dictionary()
     marginals = dictionary.marginals if dictionary else None
     shares = np.asarray(shares, np.float64)
-    return Model(facts, np.asarray(models), shares, *scale, filling, statistics, own, population, marginals)
+    return Model(facts, np.asarray(models), shares, *scale, filling, statistics, own, population, marginals, *complete)
+
+
+def _split_inference(
+    plan: Plan, rank: int, inference: Inference | None, size: int
+) -> tuple[OwnPosterior | None, Population | None]:
+    """Return what an inference says about the rank's own model of ``size`` parameters, and about all tasks."""
+    if inference is None:
+        return None, None
+    index = int(inference.ranks.searchsorted(rank))
+    verdict = verdict_at(inference, index) if rank in inference.ranks[index : index + 1].tolist() else None
+    own = compress_own(OwnPosterior(inference.own_covariance, inference.own_noise, inference.own_freedom, verdict))
+    own = own._replace(model=inference.own_model)
+    if not len(inference.effects):
+        return own, None
+    return own, read_population(population_arrays(inference), size, [*map(plan.label, inference.ranks.tolist())])
 
 
 def _pack(model: Model, node: Node) -> bytes:
+    return pack_arrays(model, {name: node.task.layers[name].where for name in model.facts.layers})
+
+
+def pack_arrays(model: Model, places: Mapping[str, slice]) -> bytes:
+    """Return the file of a model, whose named layers have these ``places`` among its parameters."""
     from safetensors.numpy import save
 
     arrays = {"shares": model.shares, "mean": model.mean, "deviation": model.deviation}
@@ -102,7 +119,7 @@ def _pack(model: Model, node: Node) -> bytes:
         arrays["filling"] = model.filling
     if model.marginals is not None:
         arrays["marginals"] = model.marginals
-    layers = {f".{name}": node.task.layers[name].where for name in model.facts.layers} or {"": slice(None)}
+    layers = {f".{name}": where for name, where in places.items()} or {"": slice(None)}
     for number, parameters in enumerate(model.models):
         arrays |= {f"model.{number}{name}": parameters[where] for name, where in layers.items()}
         if model.statistics.size:
@@ -112,4 +129,8 @@ def _pack(model: Model, node: Node) -> bytes:
     if model.population:
         arrays |= population_arrays(model.population)
         metadata["dmtl.tasks"] = msgspec.json.encode(model.population.names).decode()
+    complete = own_arrays(model.complete_own) if model.complete_own else {}
+    if model.complete_population:
+        complete |= population_arrays(model.complete_population)
+    arrays |= {f"complete.{name}": array for name, array in complete.items()}
     return save({name: np.ascontiguousarray(array) for name, array in arrays.items()}, metadata)

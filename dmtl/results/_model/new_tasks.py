@@ -36,7 +36,7 @@ def population_model(model: Model, population: Population) -> Model:
     noise = population.noise * (1 + population.dispersion)
     own = OwnPosterior(population.mean_covariance + population.between, noise, dof)
     filling = None if model.filling is None else model.mean
-    return model._replace(models=population.mean[None], shares=np.ones(1), filling=filling, own=own)
+    return model._replace(models=population.mean[None], shares=np.ones(1), filling=filling, own=own, complete_own=None)
 
 
 def typical_model(models: Mapping[str, Model]) -> Model | None:

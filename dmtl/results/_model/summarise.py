@@ -23,7 +23,14 @@ from dmtl.results._model.contrasts import (
 )
 from dmtl.results._model.curves import compute_curves, name_features
 from dmtl.results._model.effects import estimate_effects, list_population_effects, list_task_effects
-from dmtl.results._model.fit_record import FitRecord, TaskRecord, limit_weights, pool_class_scores, pool_scores
+from dmtl.results._model.fit_record import (
+    FitRecord,
+    TaskRecord,
+    limit_weights,
+    pool_class_scores,
+    pool_scores,
+    restore_stored_effects,
+)
 from dmtl.results._model.model_choice import list_names
 from dmtl.results._model.new_tasks import best_informed, typical_model
 from dmtl.results._model.summary import (
@@ -41,7 +48,10 @@ from dmtl.results.baseline import LINEAR_LOSSES
 
 __all__ = ["summarise"]
 
-_WITHHELD = "it has too few rows to send a summary"
+_TOO_FEW_COMPLETE = (
+    "The effects rest on filled gaps, which can bias them. Too few rows are complete; leave out the columns with the "
+    "most gaps."
+)
 _REASONS = {
     Flag.MISSING: "its summary never arrived, or it has too few rows to send one",
     Flag.IMPOSSIBLE: "its summary was rejected, because no rows can have it",
@@ -69,20 +79,35 @@ def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummar
         references={column: levels[0] for column, levels in categories.items() if levels},
     )
     informed = best_informed(models)
-    summary = _with_population(summary, models, *informed) if informed else _without_population(summary, models)
-    stored = record.tasks.get(informed[0].facts.label) if informed else None
-    if stored and stored.population:
-        summary = replace(stored.population, tasks=tuple(_from_complete_rows(task, record) for task in summary.tasks))
-    if small := [task.name for task in summary.tasks if task.reason == _WITHHELD]:
-        note = f"Tasks that are too small to send a summary only learn from the others: {list_names(small, 5)}."
+    if not informed:
+        return DisplayedSummary(**asdict(_with_validation(_without_population(summary, models), models, record)))
+    model, population = informed
+    if model.complete_population:
+        summary = _from_complete_rows(summary, models, model, model.complete_population)
+    else:
+        summary = _with_population(summary, models, model, population)
+        if model.facts.has_complete_rows:
+            summary = replace(summary, notes=(*summary.notes, _TOO_FEW_COMPLETE))
+    summary = restore_stored_effects(summary, record, model.facts.label)
+    if small := [task.name for task in summary.tasks if task.withheld]:
+        which = "have too few complete rows" if model.complete_population else "are too small"
+        note = f"Tasks that {which} to send a summary only learn from the others: {list_names(small, 5)}."
         summary = replace(summary, notes=(*summary.notes, note))
     return DisplayedSummary(**asdict(_with_validation(summary, models, record)))
 
 
-def _from_complete_rows(task: TaskSummary, record: FitRecord) -> TaskSummary:
-    """Return a task with the effects that go with the population's; only its own folder has them."""
-    complete = (task.name in record.tasks and record.tasks[task.name].complete) or TaskSummary(task.name)
-    return replace(task, weight=complete.weight, level=complete.level, effects=complete.effects)
+def _from_complete_rows(
+    summary: FitSummary, models: Mapping[str, Model], model: Model, population: Population
+) -> FitSummary:
+    """Return the summary of the ``population`` of the rows without gaps."""
+    complete = {name: one._replace(own=one.complete_own or one.own) for name, one in models.items()}
+    summary = _with_population(summary, complete, model, population)
+    rows = [task.rows for task in summary.tasks if task.rows]
+    note = (
+        f"The effects rest on {sum(rows):,} complete rows of {len(rows):,} tasks, because filled gaps would bias them. "
+        "They assume that gaps do not depend on the target. The models that predict have learnt from all rows."
+    )
+    return replace(summary, complete_rows=sum(rows), notes=(note, *summary.notes))
 
 
 def _with_validation(summary: FitSummary, models: Mapping[str, Model], record: FitRecord) -> FitSummary:
@@ -189,6 +214,7 @@ def _with_population(
         between=_between(model.facts, contrasts, centre, population),
         tasks=tuple(tasks),
         notes=(*notes, *caveats),
+        converged=bool(population.converged),
     )
 
 
@@ -244,7 +270,7 @@ def _judge_tasks(informed: Model, population: Population, models: Mapping[str, M
             tasks.append(TaskSummary(name))
             continue
         if verdict.flag == Flag.WITHHELD:
-            tasks.append(TaskSummary(name, reason=_WITHHELD, weight=0.0))
+            tasks.append(TaskSummary(name, reason="it has too few rows to send a summary", weight=0.0, withheld=True))
             continue
         own = models[name].own if name in models and not models[name].facts.byzantine else None
         if verdict.flag == Flag.MISSING and own and own.verdict and own.verdict.rows:

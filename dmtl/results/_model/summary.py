@@ -72,6 +72,8 @@ class TermTest(msgspec.Struct, frozen=True):
     dof: float | None = None
     f: float | None = None
     p: float | None = None
+    at: tuple[str, ...] = ()
+    """Where the effects are tested if the term is part of an interaction, such as ``age=0`` or ``arm=placebo``."""
 
 
 class Between(msgspec.Struct, frozen=True):
@@ -177,6 +179,8 @@ class TaskSummary(msgspec.Struct, frozen=True):
     """Its cross-validated errors, in the folder of that task."""
     cut_off: bool = False
     """Whether it is honest and sent a summary that never reached the tasks on which the population figures rest."""
+    withheld: bool = False
+    """Whether it has too few rows, or with gaps too few complete rows, to send a summary."""
 
 
 class Validation(msgspec.Struct, frozen=True):
@@ -230,6 +234,8 @@ class FitSummary(msgspec.Struct, frozen=True, kw_only=True):
     """A joint test for each term with several effects."""
     dispersion: float | None = None
     """Counts with the mean mu have the variance mu + dispersion mu^2; None for other targets."""
+    converged: bool = True
+    """False if the estimate of the variances between tasks has stopped short of the maximum."""
 
     @property
     def flagged(self) -> tuple[TaskSummary, ...]:

@@ -64,7 +64,7 @@ def _heading(summary: FitSummary) -> Iterator[str]:
     if summary.sampled_tasks:
         size += f", effects from a random sample of {summary.sampled_tasks:,} of them"
     if rows:
-        size += f", {_count(rows, 'row')}"
+        size += f", {_count(rows, 'complete row' if rows == summary.complete_rows else 'row')}"
     method = f"method {summary.method}, " if summary.method else ""
     yield visible(f"{summary.target} by {summary.task_column}: {size}; {method}loss {summary.loss}")
 
@@ -91,10 +91,9 @@ def _describe_terms(summary: FitSummary) -> Iterator[str]:
     if not summary.terms:
         return
     rows = [["", "effects", "F", "degrees of freedom", "p"]]
-    rows += [
-        [term.name, str(term.effects), _number(term.f), _number(term.dof, 10), _format_p_value(term.p)]
-        for term in summary.terms
-    ]
+    for term in summary.terms:
+        name = term.name + (f" at {', '.join(term.at)}" if term.at else "")
+        rows.append([name, str(term.effects), _number(term.f), _number(term.dof, 10), _format_p_value(term.p)])
     yield "Tests that all effects of a term are zero"
     yield from _table(rows)
 

@@ -58,7 +58,7 @@ def upgrade_state(stored: Arrays, start: Callable[[Vec | None], Arrays], plan: P
     number = checked(stored["format"].tolist(), "it") if "format" in stored else unnumbered
     if number == FORMAT:
         is_shortened = "model.passes" in stored and "model.inference.ranks" not in stored
-        return {**_select(start(None), ["model.inference.*"]), **stored} if is_shortened else stored
+        return {**_select(start(None), ["model.inference.*", "model.complete.*"]), **stored} if is_shortened else stored
     first = start(None)
     added = [pattern for later in range(number + 1, FORMAT + 1) for pattern in ARRAYS.get(later, ())]
     if number > 1:

@@ -173,6 +173,15 @@ def test_an_effect_is_certified_only_where_the_argument_holds(settings, missing,
     assert "deciding_tasks" not in settings or effects.sign_survives[1] == 3
 
 
+def test_a_treatment_is_not_certified_where_liars_outvote_the_treated_sites():
+    rng = np.random.default_rng(0)
+    study = add_liars(rng, draw_plain(rng, 80, treated=0.2), 20, "treatment", shift=6)
+    findings = Findings(fit_study(study))
+    assert findings.flags[0][:80].any()
+    kinds = [Certification(kind).name for kind in list_effects(findings).certification]
+    assert kinds == ["SEARCHED", "SEARCHED", "OUTVOTED"]
+
+
 def test_a_random_sample_is_certified_against_its_share_of_the_liars_and_a_margin():
     study = draw_plain(np.random.default_rng(0), 100)
     sampled = tabulate(study, certify=160, sampled_share=0.1)

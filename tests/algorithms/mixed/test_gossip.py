@@ -39,8 +39,8 @@ def make_author(rank, secret=b""):
 @pytest.mark.parametrize("pass_number", [0, 1])
 def test_a_record_arrives_with_its_bits_and_no_word_of_it_can_be_changed(dtype, pass_number):
     codec = Codec(DESIGN, dtype)
-    seals = {3: Seal.parse(make_author(3).announce(SUMMARY))}
-    words = codec.issue(make_author(3), SUMMARY, pass_number, b"run").words
+    seals = {3: Seal.parse(make_author(3).announce([SUMMARY]))}
+    words = codec.issue(make_author(3), [SUMMARY], pass_number, b"run").words
     arrived = codec.read(words, seals, b"run").summary
     assert all(np.array_equal(ours, theirs) for ours, theirs in zip(arrived, SUMMARY, strict=True))
     for index in range(len(words)):
@@ -53,13 +53,13 @@ def test_a_record_arrives_with_its_bits_and_no_word_of_it_can_be_changed(dtype, 
 def test_a_record_cannot_be_invented_replayed_or_written_after_its_seal():
     codec = Codec(DESIGN, np.float64)
     author = make_author(3, b"secret of the site")
-    seals = {3: Seal.parse(author.announce(SUMMARY))}
+    seals = {3: Seal.parse(author.announce([SUMMARY]))}
     other = SUMMARY._replace(squares=10.0)
-    assert codec.read(codec.issue(author, other, 1, b"run").words, seals, b"run") is not None
-    assert codec.read(codec.issue(author, other, 0, b"run").words, seals, b"run") is None
-    assert codec.read(codec.issue(author, other, 1, b"another run").words, seals, b"run") is None
-    assert codec.read(codec.issue(make_author(3), other, 1, b"run").words, seals, b"run") is None
-    assert codec.read(codec.issue(make_author(4), other, 1, b"run").words, seals, b"run") is None
+    assert codec.read(codec.issue(author, [other], 1, b"run").words, seals, b"run") is not None
+    assert codec.read(codec.issue(author, [other], 0, b"run").words, seals, b"run") is None
+    assert codec.read(codec.issue(author, [other], 1, b"another run").words, seals, b"run") is None
+    assert codec.read(codec.issue(make_author(3), [other], 1, b"run").words, seals, b"run") is None
+    assert codec.read(codec.issue(make_author(4), [other], 1, b"run").words, seals, b"run") is None
 
 
 @pytest.mark.parametrize(

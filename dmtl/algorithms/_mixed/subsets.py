@@ -1,0 +1,54 @@
+"""The subsets of the rows that one run fits side by side: all rows, the complete rows, and those outside each fold.
+
+A record holds a task's summaries of all subsets. So they have one seal, arrive together or not at all, and are in the
+same checkpoint. Each subset has a screen and a population of its own.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Literal, NamedTuple
+
+import numpy as np
+
+from dmtl._mixed.own_task import OwnTask
+from dmtl._mixed.summary import Design
+from dmtl.core._summary import Summary
+from dmtl.core.arrays import Mat, Vec
+
+__all__ = ["Subset", "TestRows"]
+
+
+class TestRows(NamedTuple):
+    """The rows of one task in one fold, in the user's units."""
+
+    targets: Vec
+    weights: Vec
+    predict: Callable[[Vec], Mat]
+
+
+@dataclass(eq=False)
+class Subset:
+    """What the ranks of one process compute from one subset of their rows."""
+
+    kind: Literal["all", "complete", "fold"]
+    design: Design
+    own_tasks: dict[int, OwnTask] = field(default_factory=dict)
+    substitutes: dict[int, OwnTask | None] = field(default_factory=dict)
+    """For a rank that may not disclose its rows of this subset, those that it summarises instead, if any."""
+    test_rows: dict[int, Callable[[], TestRows]] = field(default_factory=dict)
+    """Of a fold. They are taken when they are predicted, which saves memory."""
+    pooled: Vec | None = None
+    """Of a fold, one model for the training rows of all tasks; None if they have different scales."""
+
+    def find_shared(self, rank: int) -> OwnTask | None:
+        """Return the rows that a rank summarises."""
+        return self.substitutes.get(rank, self.own_tasks[rank])
+
+    def summarise_first(self, rank: int) -> Summary:
+        """Return the summary of a rank's first pass, which has no rows if the rank withholds it."""
+        if shared := self.find_shared(rank):
+            return shared.first_summary
+        size = self.design.parameters
+        return Summary(np.zeros((size, size)), np.zeros(size), 0.0, 0, np.zeros(self.design.dispersion_numbers))
