@@ -44,7 +44,6 @@ from dmtl.experiment.config import read_file
 from dmtl.experiment.recovery import Handling, handling
 from dmtl.formats.host_files import members
 from dmtl.results.files import list_ranks, read_arrays, read_events
-from dmtl.runtime.links.failures import is_silence
 from dmtl.runtime.simulated import run_nodes
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
@@ -294,7 +293,7 @@ def judged(case: Case, code: int | None, printed: str, folder: Path, hit: bool) 
     if STOPPED in printed:
         return ("", "stopped and said why") if code == 4 or not has_ulfm() else ("exit code", f"{code} after a stop")
     # Other launchers report a rank that was killed after its work, and any may report one that a signal has ended.
-    silent = [one for own in files for one in own if one["event"] == "lost" and is_silence(one["why"])]
+    silent = [one for own in files for one in own if one["event"] == "lost" and one["kind"] == "silence"]
     cut_off = code == 4 and silent and "goes on without rank" in printed
     if code and not cut_off and not (hit and (case.act.startswith("SIG") or not has_ulfm())):
         return "exit code", f"{code}, although all survivors have finished"

@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 
+from dmtl._inputs.kinds import Kind
 from dmtl.cli._console import plural, say
 from dmtl.cli.check import cores
 from dmtl.cli.options import reader
@@ -103,7 +104,7 @@ def measure(runs: Iterable[tuple[Place, dict[str, Any]]], folder: Path, jobs: in
     errors = defaultdict[Place, tuple[float, ...]](tuple)
     for key, (cell, _) in wanted.items():
         rows = [row for row in done[key].rows if not row["byzantine"]]
-        if not rows and not done[key].why.startswith("diverged"):
+        if not rows and Kind.DIVERGED not in done[key].kinds:
             raise ConfigError(f"{cell[0]!r} cannot run: {done[key].why}")
         measured = [row.get("test_error", row.get("test_rmse")) for row in rows]
         finite = [error for error in measured if error is not None]

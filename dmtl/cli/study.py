@@ -11,6 +11,7 @@ from io import TextIOWrapper
 from pathlib import Path
 from typing import Any
 
+from dmtl._inputs.kinds import Kind, find_kind
 from dmtl._inputs.text import csv_cell
 from dmtl.cli._console import format_bytes, plural, say
 from dmtl.cli._diagnosis import local_ranks
@@ -30,7 +31,7 @@ from dmtl.study._references import count_ranks, has_open_bound, make_reference, 
 from dmtl.study._results import GRID, Grid, Result, read_format, read_grid
 from dmtl.study.grid import Study, combinations, name_setting, parse_over, read_study
 from dmtl.study.page import write_page
-from dmtl.study.runs import DIVERGED, FILE, Done, compute, estimate, key_of, known, run_on_mpi, run_once, shown
+from dmtl.study.runs import FILE, Done, compute, estimate, key_of, known, run_on_mpi, run_once, shown
 from dmtl.study.statistics import METHOD, Layout, summarise
 from dmtl.study.tables import formatted
 
@@ -180,8 +181,8 @@ def _list_settings(study: Study, number: int, mpi: bool) -> Iterator[tuple[dict[
 
 def _read_done(folder: Path, runs: Mapping[str, Mapping[str, Any]]) -> dict[str, Done]:
     """Return those of the ``runs`` that a folder has, except refusals that --force now overrides."""
-    stored = known(folder).items()
-    return {key: run for key, run in stored if key in runs and not (runs[key].get("force") and "--force" in run.why)}
+    stored = {key: run for key, run in known(folder).items() if key in runs}
+    return {key: run for key, run in stored.items() if not (runs[key].get("force") and Kind.NEEDS_FORCE in run.kinds)}
 
 
 def _write_paper(folder: Path, grid: Grid, results: Sequence[Result], quiet: bool) -> None:
@@ -251,7 +252,7 @@ def report_study(
         table = restore_former_stars(table, results)
     print(formatted(table, form), end="")
     done = [runs[key] for key in grid.runs if key in runs]
-    _say_reasons([one.why for one in done if one.why.startswith(DIVERGED)], False)
+    _say_reasons([one.why for one in done if Kind.DIVERGED in one.kinds], False)
     _warn(done, False)
     if figure:
         draw(table, Path(figure), width, results)
@@ -328,8 +329,8 @@ def free_cores() -> int:
 def _say_reasons(reasons: Iterable[str], quiet: bool) -> None:
     """Print why runs have no results, each kind of reason once."""
     for count, example, reason in _group(filter(None, reasons)):
-        if reason.startswith(DIVERGED):
-            _say(f"{plural(count, 'run')} diverged{example}: {reason.removeprefix(DIVERGED)}", quiet)
+        if find_kind(reason) == Kind.DIVERGED:
+            _say(f"{plural(count, 'run')} diverged{example}: {reason.removeprefix('diverged: ')}", quiet)
         else:
             _say(f"left out {count}{example}: {reason}", quiet)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from dmtl._inputs.kinds import Kind, mark
 from dmtl.algorithms._mixed.method import MixedModel
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.algorithms.coupled.local import Local
@@ -11,9 +12,8 @@ from dmtl.attacks.silent import Silent
 from dmtl.core.types import Method
 from dmtl.experiment.stages.network import Byzantine
 
-__all__ = ["POWERLESS", "find_powerless", "warn_of_powerless"]
+__all__ = ["find_powerless", "warn_of_powerless"]
 
-POWERLESS = "the attack has no way to act"
 """The beginning of the warning. Studies store it, and recognise such runs by it."""
 
 
@@ -37,4 +37,5 @@ def warn_of_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> lis
     remedy = "'forge' or a dmtl.SummaryAttack" if isinstance(method, MixedModel) else "an attack on messages"
     unintended = {rank: faults for rank, faults in byzantine.items() if not isinstance(faults.attack, Silent)}
     reasons = dict.fromkeys(find_powerless(method, unintended).values())
-    return [f"{POWERLESS}: {reason}. To test the defence, use {remedy}." for reason in reasons]
+    sentences = (f"the attack has no way to act: {reason}. To test the defence, use {remedy}." for reason in reasons)
+    return [mark(Kind.POWERLESS, sentence) for sentence in sentences]

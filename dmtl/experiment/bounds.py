@@ -12,6 +12,7 @@ from typing import TypeVar
 
 import numpy as np
 
+from dmtl._inputs.kinds import Kind, mark
 from dmtl.algorithms.common.forces import BoundedForce, Capped
 from dmtl.attacks.minimisers import minimiser
 from dmtl.core.errors import CompatibilityError
@@ -81,10 +82,11 @@ def void_bounds(
     if headroom[worst] > 0:
         reason = f"messages may move the model of rank {worst} by {radius:.3g}, and its length is {norm:.3g}"
         remedy = f"Lower {method.limit} below {getattr(method, method.limit) * headroom[worst]:.2g}, raise l2, or use"
-    return [
+    warning = (
         f"the bound of {name!r} is void on these data for {len(vacuous)} of {len(attacked)} neighbours of Byzantine "
         f"ranks: {reason}. {remedy} --algorithm auto."
-    ]
+    )
+    return [mark(Kind.VOID_BOUND, warning)]
 
 
 def exposed(topology: Topology, byzantine: Collection[int]) -> dict[int, int]:

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from dmtl._inputs.kinds import Kind, find_kind
 from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ResultsError
 from dmtl.formats.host_files import last_run
@@ -39,7 +40,8 @@ class Gap(msgspec.Struct):
 
     neighbour: int
     first: int
-    why: str
+    kind: str
+    """a value of ``Kind``"""
     end: int | None = None
     """the first round of the new edge; None: there was none"""
 
@@ -77,13 +79,13 @@ def find_gaps(events: Iterable[Mapping[str, Any]], rounds: float = inf) -> list[
         if event["event"] == "returned" and neighbour in open_gaps and round < rounds:
             open_gaps.pop(neighbour).end = round
         elif event["event"] == "lost" and neighbour not in open_gaps:
-            why = str(event.get("why", ""))
+            kind = str(event.get("kind") or find_kind(str(event.get("why", ""))))
             earlier = next((gap for gap in reversed(gaps) if gap.neighbour == neighbour), None)
             if earlier and round <= _end(earlier):  # The new edge was never used.
                 earlier.end = None
                 open_gaps[neighbour] = earlier
-            elif not why.startswith("has left"):
-                open_gaps[neighbour] = Gap(neighbour, round, why)
+            elif kind != Kind.LEFT:
+                open_gaps[neighbour] = Gap(neighbour, round, kind)
                 gaps.append(open_gaps[neighbour])
     return gaps
 
@@ -118,7 +120,7 @@ def site_warnings(folder: Path, with_dead: bool = True) -> list[str]:
     for site in sites.values():  # A rank that a signal has stopped says so itself, and was not cut off.
         site.gaps = [gap for gap in site.gaps if gap.first < stopped_at.get(gap.neighbour, inf)]
         if not with_dead:
-            site.gaps = [gap for gap in site.gaps if gap.why != "died" or gap.end is not None]
+            site.gaps = [gap for gap in site.gaps if gap.kind != Kind.DIED or gap.end is not None]
     for rank in unwritten:
         sites[rank].unwritten = not sites[rank].finished
     return describe_sites(sites, byzantine)
@@ -194,7 +196,7 @@ def _describe_edges(gaps: Mapping[int, list[Gap]], isolated: set[int], sites: Ma
             continue
         described.update((neighbour, rank) for rank in ranks)
         losses = [gap for rank in ranks for gap in missed[neighbour][rank]]
-        if all(gap.why == "died" and gap.end is None for gap in losses):
+        if all(gap.kind == Kind.DIED and gap.end is None for gap in losses):
             went_on = all(sites[rank].finished for rank in ranks)
             yield describe_deaths({neighbour: min(gap.first for gap in losses)}, went_on, sites)
             continue

@@ -22,6 +22,7 @@ from pathlib import Path
 from signal import Signals
 from typing import Any, Self
 
+from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.algorithms.coupled._privacy import draw_noise_from
 from dmtl.core.growth import Growth
 from dmtl.core.node import Node
@@ -36,7 +37,6 @@ from dmtl.runtime.abilities import NO_FOLDER, ONE_PROCESS, VIRTUAL_CLOCK, Way, c
 from dmtl.runtime.backend import Backend, States, minimises
 from dmtl.runtime.deaths import Deaths
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.links.failures import is_silence
 from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import History, Message, Observer, Outcome, Reason
 from dmtl.runtime.progress import ProgressBar
@@ -281,7 +281,7 @@ class Runner:
         if all(node.view.rank in byzantine for node in self.nodes):
             return False
         gaps = find_gaps(self._edge_events, self.round) if self._edge_events else []
-        return any(gap.end is None and is_silence(gap.why) and gap.neighbour not in byzantine for gap in gaps)
+        return any(gap.end is None and gap.kind == Kind.SILENCE and gap.neighbour not in byzantine for gap in gaps)
 
     @property
     def halted(self) -> bool:
@@ -397,6 +397,8 @@ class Runner:
 
     def note(self, event: str, about: Collection[int] | None = None, **values: Any) -> None:
         """Write an event, if there is a folder; see ``Run.note``."""
+        if event == "lost":
+            values |= {"why": str(values["why"]), "kind": find_kind(values["why"]).value}
         if event in ("lost", "returned"):
             neighbours = about or [values["neighbour"]]
             self._edge_events += [{**values, "event": event, "neighbour": rank} for rank in neighbours]

@@ -7,12 +7,12 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from dmtl._inputs.kinds import Kind
 from dmtl.core.errors import ResultsError
-from dmtl.experiment._powerless import POWERLESS
 from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
 from dmtl.results.folder import replacing, writing
-from dmtl.study.runs import DIVERGED, Done
+from dmtl.study.runs import Done
 
 __all__ = ["GRID", "Grid", "Ranks", "Result", "read_format", "read_grid"]
 
@@ -22,8 +22,6 @@ _FACTS = ("rank", "task", "byzantine", "rounds", "bytes", "seconds")
 """What a run stores about a rank beside its metrics."""
 _RENAMED = {"byzantine": "is_byzantine", "task": "task_name", "rounds": "rounds_run"}
 """The column of such a fact in the table of a study that varies the setting of the same name."""
-_BEYOND = ("forced: ", "the bound of ")
-"""How the warnings begin that a run is beyond the guarantee of its screen or method."""
 
 Ranks = Mapping[int, Mapping[str, float | None]]
 """The metrics of ranks, by rank and name."""
@@ -84,11 +82,11 @@ class Grid(NamedTuple):
         results = []
         for values, run, alone in self._match(done):
             honest = _list_honest(run)
-            if honest or run.why.startswith(DIVERGED):
+            if honest or Kind.DIVERGED in run.kinds:
                 settings = {name: values[name] for name in self.over}
                 share = 1 - len(honest) / len(run.rows) if honest else 0.0
                 same_ranks = {rank: alone[rank] for rank in honest or alone if rank in alone}
-                powerless = any(warning.startswith(POWERLESS) for warning in run.warnings)
+                powerless = Kind.POWERLESS in run.kinds
                 results.append(Result(settings, values["seed"], honest, same_ranks, share, powerless, _is_beyond(run)))
         return results
 
@@ -123,7 +121,7 @@ def read_format(folder: Path) -> int:
 
 
 def _is_beyond(run: Done) -> bool:
-    return any(warning.startswith(_BEYOND) for warning in run.warnings)
+    return Kind.FORCED in run.kinds or Kind.VOID_BOUND in run.kinds
 
 
 def _list_honest(run: Done) -> Ranks:

@@ -25,11 +25,11 @@ from tempfile import TemporaryDirectory
 from time import perf_counter
 from typing import Any, NamedTuple
 
+from dmtl._inputs.kinds import Kind, find_kind, mark
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.results.folder import json_value, writing
 
 __all__ = [
-    "DIVERGED",
     "FILE",
     "Done",
     "Run",
@@ -44,8 +44,6 @@ __all__ = [
 
 FILE = "runs.jsonl"
 """in the folder of a study: a line for each run"""
-DIVERGED = "diverged: "
-"""how the reason begins for which a run that has diverged is left out"""
 AHEAD = 3
 """runs that wait for each worker"""
 
@@ -58,8 +56,13 @@ class Done(NamedTuple):
     rows: list[dict[str, Any]]
     """one for each rank; none if the run was left out"""
     why: str = ""
-    """why it was left out; a run that has diverged says so first"""
+    """why it was left out"""
     warnings: Sequence[str] = ()
+
+    @property
+    def kinds(self) -> list[Kind]:
+        """The kind of the reason and of each warning."""
+        return [*map(find_kind, (self.why, *self.warnings))]
 
 
 Run = Callable[[str, Mapping[str, Any]], Done]
@@ -90,9 +93,9 @@ def run_once(key: str, raw: Mapping[str, Any]) -> Done:
         warnings = runner.warnings
         outcome = runner.run()
     except DivergedError as error:
-        return Done(key, [], f"{DIVERGED}{error}", warnings)
+        return Done(key, [], mark(Kind.DIVERGED, f"diverged: {error}"), warnings)
     except ConfigError as error:
-        return Done(key, [], str(error))
+        return Done(key, [], mark(find_kind(error.args[0]), str(error)))
     seconds, rows = perf_counter() - began, []
     last = Evaluation(runner.nodes, outcome.states)
     for node, state, metrics in zip(last.nodes, last.states, last.numbers, strict=True):
@@ -130,7 +133,7 @@ def run_on_mpi(key: str, raw: Mapping[str, Any]) -> Done:
     lines = ended.stderr.splitlines()
     errors, warnings = (_after(lines, f"dmtl: {kind}: ") for kind in ("error", "warning"))
     if ended.returncode == DivergedError.exit_code:  # its last evaluations are no result
-        return Done(key, [], f"{DIVERGED}{next(iter(errors), '')}", warnings)
+        return Done(key, [], mark(Kind.DIVERGED, f"diverged: {next(iter(errors), '')}"), warnings)
     if rows:
         missed = [line for line in _after(lines, "dmtl: ") if line.startswith("did not terminate")]
         return Done(key, rows, warnings=[*warnings, *missed])
@@ -164,7 +167,12 @@ def known(folder: Path) -> dict[str, Done]:
     for file in sorted(folder.glob("runs*.jsonl")):
         for line in file.read_text(encoding="utf-8").splitlines():
             try:
-                done = Done(**json.loads(line))
+                stored = dict(json.loads(line))
+                kinds = stored.pop("kinds", ())
+                done = Done(**stored)
+                if kinds:
+                    why, *warnings = map(mark, map(Kind, kinds), (done.why, *done.warnings))
+                    done = done._replace(why=why, warnings=warnings)
             except (ValueError, TypeError):
                 continue
             by_key[done.key] = done
@@ -184,7 +192,7 @@ def compute(
             file.write("\n")
         for done in _compute(todo, jobs, run):
             with writing(folder):
-                file.write(json.dumps(done._asdict()) + "\n")
+                file.write(json.dumps(done._asdict() | {"kinds": done.kinds}) + "\n")
                 file.flush()
             yield done
 

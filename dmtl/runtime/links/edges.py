@@ -21,15 +21,16 @@ from time import monotonic, sleep
 
 import numpy as np
 
+from dmtl._inputs.kinds import Kind, mark
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
 from dmtl.runtime.links._connector import Connector
-from dmtl.runtime.links.failures import OnLoss, log_stall
+from dmtl.runtime.links.failures import OnLoss, describe_silence, log_stall
 from dmtl.runtime.links.link import Link
 
 __all__ = ["LEFT", "Edges"]
 
-LEFT = "has left"
+LEFT = mark(Kind.LEFT, "has left")
 """why a neighbour is lost that has ended or stopped in an orderly way"""
 
 PATIENCE_WITH_HEARTBEATS = 8
@@ -216,7 +217,7 @@ class Edges:
         quiet = now - max(began, link.last_sign)
         longest = (PATIENCE_WITH_HEARTBEATS + link.chain) * self._patience
         late = self._patience and (quiet > self._patience or now - began > longest)
-        return f"did not answer for {now - began:.0f} s" if late else ""
+        return describe_silence(now - began) if late else ""
 
     def _give_up(self, rank: int, round: int, why: str) -> None:
         self.links.pop(rank).drop()

@@ -7,6 +7,7 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from dmtl._inputs.kinds import Kind, mark
 from dmtl.core.types import LostEdge
 
 if TYPE_CHECKING:
@@ -18,17 +19,17 @@ __all__ = [
     "FLOODS",
     "TOO_LONG",
     "OnLoss",
+    "describe_silence",
     "failed_ranks",
     "fault_tolerant",
     "handle_of",
-    "is_silence",
     "log_stall",
     "name_ranks",
     "pid_space",
 ]
 
-DIED = "died"
-DROPPED = "has given up the edge"
+DIED = mark(Kind.DIED, "died")
+DROPPED = mark(Kind.SILENCE, "has given up the edge")
 FLOODS = "sent more than it was asked for"
 TOO_LONG = "sent a message that is too long"
 
@@ -36,9 +37,9 @@ OnLoss = Callable[[int, LostEdge], None]
 """Called with a neighbour whose edge was given up."""
 
 
-def is_silence(why: str) -> bool:
-    """Return whether an edge was lost because one end has waited in vain for the other, which may well be alive."""
-    return why == DROPPED or why.startswith("did not answer")
+def describe_silence(seconds: float) -> str:
+    """Return why an edge is given up whose other end has not answered for so long."""
+    return mark(Kind.SILENCE, f"did not answer for {seconds:.0f} s")
 
 
 def fault_tolerant(environment: Mapping[str, str] = os.environ) -> bool:

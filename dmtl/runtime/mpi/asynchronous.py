@@ -38,7 +38,7 @@ from mpi4py import MPI
 
 from dmtl.core.node import Node
 from dmtl.core.types import Exchange, Inbox, LostEdge, Outbox
-from dmtl.runtime.links.failures import FLOODS, OnLoss
+from dmtl.runtime.links.failures import FLOODS, OnLoss, describe_silence
 from dmtl.runtime.links.pacing import Delay, DelayedSource, Source
 from dmtl.runtime.mpi.remote import Incoming, Outgoing
 from dmtl.runtime.mpi.requests import CHECK_ROUNDS, Discard
@@ -234,7 +234,7 @@ class AsynchronousExchange(Exchange):
             for rank in waiting:
                 quiet = monotonic() - progress[rank]
                 if quiet > self._patience:
-                    self._give_up(rank, f"did not answer for {quiet:.0f} s")
+                    self._give_up(rank, describe_silence(quiet))
             self.drain()
             sleep(_PAUSE)
 

@@ -37,6 +37,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from msgspec.structs import replace
 
+from dmtl._inputs.kinds import Kind, mark
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.core.node import Node
 from dmtl.core.types import Exchange, LostEdge
@@ -326,7 +327,7 @@ class MpiBackend(Connected):
         for rank in self.notices.flooding:  # It may neither slow this rank down nor be waited for.
             self.exchange.give_up(rank, FLOODS)
         for rank in self._find_finished():
-            self.exchange.give_up(rank, f"has left after {self.notices.heard[rank].round} rounds")
+            self.exchange.give_up(rank, mark(Kind.LEFT, f"has left after {self.notices.heard[rank].round} rounds"))
         if heard and not self.signals.number and (number := majority_signal(self.notices)):
             signal.raise_signal(number)  # It takes the same way as a signal from outside.
         if self.signals.number:

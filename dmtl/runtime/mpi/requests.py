@@ -53,7 +53,16 @@ from dmtl.core.errors import RevokedError, TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
 from dmtl.runtime.links.edges import Edges
-from dmtl.runtime.links.failures import DIED, FLOODS, TOO_LONG, OnLoss, failed_ranks, fault_tolerant, log_stall
+from dmtl.runtime.links.failures import (
+    DIED,
+    FLOODS,
+    TOO_LONG,
+    OnLoss,
+    describe_silence,
+    failed_ranks,
+    fault_tolerant,
+    log_stall,
+)
 
 __all__ = [
     "CHECK_ROUNDS",
@@ -428,7 +437,7 @@ class Connections:
             quiet = now - max(self._since, self._last_heartbeat.get(peer, 0.0))
             longest = (PATIENCE_WITH_HEARTBEATS + self._chain.get(peer, 0)) * self._patience
             if quiet > self._patience or now - self._since > longest:
-                self._give_up(peer, f"did not answer for {now - self._since:.0f} s")
+                self._give_up(peer, describe_silence(now - self._since))
 
     def _give_up(self, peer: int, reason: str) -> None:
         if peer not in self.lost:  # The first reason counts.

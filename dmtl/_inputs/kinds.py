@@ -1,0 +1,54 @@
+"""The kinds of the sentences on which code decides, so that their words are free to change."""
+
+from __future__ import annotations
+
+import enum
+import re
+
+__all__ = ["Kind", "find_kind", "mark"]
+
+
+class Kind(enum.StrEnum):
+    """What a sentence reports. The values are stored beside it."""
+
+    OTHER = ""
+    DIVERGED = "diverged"
+    NEEDS_FORCE = "needs-force"
+    FORCED = "forced"
+    VOID_BOUND = "void-bound"
+    POWERLESS = "powerless"
+    DIED = "died"
+    LEFT = "left"
+    SILENCE = "silence"
+    """One end of an edge has waited in vain for the other, which may well be alive."""
+
+
+_RELEASED_WORDS = {
+    Kind.DIVERGED: "diverged: ",
+    Kind.FORCED: "forced: ",
+    Kind.VOID_BOUND: "the bound of ",
+    Kind.POWERLESS: "the attack has no way to act",
+    Kind.NEEDS_FORCE: r".* To run it anyway, add --force\.$",
+    Kind.DIED: "died$",
+    Kind.LEFT: "has left",
+    Kind.SILENCE: "did not answer|has given up the edge",
+}
+"""How to recognise a sentence that an earlier release has stored, or that a job has printed."""
+
+
+class _Marked(str):
+    kind: Kind
+
+
+def mark(kind: Kind, sentence: str) -> str:
+    """Return the sentence with its kind."""
+    marked = _Marked(sentence)
+    marked.kind = kind
+    return marked
+
+
+def find_kind(sentence: str) -> Kind:
+    """Return the kind of a sentence."""
+    if isinstance(sentence, _Marked):
+        return sentence.kind
+    return next((kind for kind, words in _RELEASED_WORDS.items() if re.match(words, sentence)), Kind.OTHER)
