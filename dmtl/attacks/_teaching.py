@@ -3,19 +3,24 @@
 from __future__ import annotations
 
 from abc import abstractmethod
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
 
 from dmtl.attacks._checks import check_choice, check_factor, check_finite
 from dmtl.attacks._received import Rushing, honest_rows, honest_targets
+from dmtl.attacks.minimisers import TargetVectors
 from dmtl.core._classifier import Classifier
 from dmtl.core.types import Block, Inbox, Mat, Task, Vec, View
 
-__all__ = ["Backdoor", "Creep", "Edge", "Teach", "find_direction", "scale_like_honest"]
+__all__ = ["DISGUISED", "Backdoor", "Creep", "Edge", "Steer", "Teach"]
 
 Lesson = Literal["labels", "ascent"]
+AIM_MEMORY = 0.8
+"""the weight of earlier directions in that of a steered message"""
 
 
 def find_direction(lesson: Lesson, target: Mat, own: Mat, task: Task) -> Mat:
@@ -37,6 +42,53 @@ def scale_like_honest(direction: Mat, honest: Block, index: int, own: Mat) -> Ma
     distance = np.median([np.linalg.norm(other - honest[index]) for other in others])
     step: Mat = direction * (distance / (np.linalg.norm(direction) or 1.0))
     return step
+
+
+@dataclass(frozen=True, slots=True)
+class Steer(Rushing):
+    """Steer each target steadily up the attacker's loss: what 'forge' does against methods that pull trained models.
+
+    A message heads for its target's model, plus a share of the way to the other honest ones, plus a step along the
+    signs of the recent directions. The memory holds, for each target, its last model, the last message to it, and the
+    discounted sum of the directions.
+    """
+
+    scale: float = 1.0
+    """the length of the step, in honest differences"""
+    disguise: float = 0.0
+    """the share of the way to the other honest models, by which a message lacks what its target has learnt"""
+    pace: float = np.inf
+    """how many times as fast as its target's model a message may change"""
+    aim: Callable[[Mat, Mat, Task], Mat] | None = None
+    """(the target's message, the attacker's honest one, its task) -> direction; None: the gradient"""
+
+    def init(self, task: Task, view: View) -> TargetVectors:
+        return TargetVectors(np.zeros((0, 0)))
+
+    def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
+        honest = inbox.messages[honest_rows(inbox, view)]
+        shape = (3, *outbox.shape)
+        remembered = memory.rows.reshape(shape).copy() if memory.rows.size else np.zeros(shape)
+        last_models, last_messages, directions = remembered
+        malicious = outbox.copy()
+        aim = self.aim or partial(find_direction, "ascent")
+        for row, index in honest_targets(inbox, view):
+            target = honest[index]
+            direction = aim(target, outbox[row], task)
+            directions[row] = AIM_MEMORY * directions[row] + direction / (np.linalg.norm(direction) or 1.0)
+            others = (honest.sum(axis=0) - target + outbox[row]) / len(honest)
+            step = scale_like_honest(np.sign(directions[row]), honest, index, outbox[row])
+            way = target + self.disguise * (others - target) + self.scale * step - last_messages[row]
+            pace = np.linalg.norm(way) / (np.linalg.norm(target - last_models[row]) or 1.0)
+            if last_models[row].any():
+                malicious[row] = last_messages[row] + way / max(1.0, pace / self.pace)
+            last_models[row] = target
+            last_messages[row] = malicious[row]
+        return malicious, TargetVectors(remembered.reshape(-1, outbox.shape[2]))
+
+
+DISGUISED = Steer(scale=0.6, disguise=0.25, pace=1.3)
+"""The most harmful steering that was found among those that pass the checks of 'median-pull'."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,9 +177,19 @@ class Backdoor(_AtTheEdge):
 
     value: float = 3.0
     """of the features in the trigger, after any standardisation"""
+    paced: bool = False
+    """whether it knows the checks of 'median-pull', and changes its messages as slowly as 'forge' does"""
 
     def __post_init__(self) -> None:
         check_finite("backdoor", "value", self.value, "that of the features in the trigger")
+
+    def init(self, task: Task, view: View) -> Any:
+        return DISGUISED.init(task, view) if self.paced else ()
+
+    def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
+        if self.paced:
+            return Steer(1.0, 0.5, DISGUISED.pace, self._aim)(outbox, inbox, memory, task, view)
+        return _AtTheEdge.__call__(self, outbox, inbox, memory, task, view)
 
     def _aim(self, target: Mat, own: Mat, task: Task) -> Mat:
         if not (isinstance(task, Classifier) and task.classes and task.dim == target.shape[1]):

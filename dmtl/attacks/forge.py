@@ -10,13 +10,13 @@ import numpy as np
 from dmtl.attacks._checks import check_choice
 from dmtl.attacks._echo import victims
 from dmtl.attacks._primal_dual import Echo, Pull, shift_votes
-from dmtl.attacks._received import Rushing, honest_rows, honest_targets
+from dmtl.attacks._received import Rushing
 from dmtl.attacks._summaries import SummarySearch
-from dmtl.attacks._teaching import find_direction, scale_like_honest
+from dmtl.attacks._teaching import DISGUISED, Steer
 from dmtl.attacks.minimisers import TargetVectors
 from dmtl.core._summary import Conduct, Relay
 from dmtl.core.random import NETWORK, Purpose, stream
-from dmtl.core.types import Algorithm, Attack, Block, Inbox, Mask, Mat, Task, Vec, View
+from dmtl.core.types import Algorithm, Attack, Block, Inbox, Task, View
 
 __all__ = ["Forge"]
 
@@ -27,10 +27,6 @@ MARGIN = 0.5
 """share of the largest accepted distance that is sent: the target's screen is not quite that of the copy"""
 BLIND = 4.0
 """the distance where a method has no votes, and no screen of its own to ask"""
-STEPS = (3.0, 2.0, 1.4, 1.0, 0.7, 0.5, 0.25, 0.1)
-"""lengths of a step up the loss that are tried, in median distances; a longer one shifts a median no further"""
-ENOUGH = 0.9
-"""the trust at which such a step counts as accepted"""
 _CREDULOUS = 10 * np.array([-1.0, -1.0, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0])
 """change of the votes of 'empirical-bayes' that says that tasks are alike, and that neighbours may pull hard"""
 
@@ -51,8 +47,9 @@ class Forge(Rushing):
     the fold that should be free of its rows, so that it overrates the common part.
     It knows the method and its honest neighbours' messages of this round, and no other rank's rows.
 
-    Against 'median-pull' and 'bounded-pull', whatever the aim, u is the gradient of the attacker's own loss at x_i, as
-    for teach:lesson=ascent. It takes the largest of eight values of c from 0.1 to 3 that its copy would trust.
+    Against 'median-pull' and 'bounded-pull', whatever the aim, c = 1 and u holds the signs of the recent gradients of
+    the attacker's own loss at x_i. Against the checks of 'median-pull', which 'auto' switches on, it takes short steps:
+    c = 0.6, from a quarter of the way to the other honest models, and hardly faster than the target moves.
 
     Against 'mixed-model' it forges its own summary, and seals and signs it correctly. It rehearses the screened fit
     with five or six forgeries of its aim and takes the most harmful: towards zero or scattered (erase), one false
@@ -77,7 +74,7 @@ class Forge(Rushing):
         return Conduct(SummarySearch(self.aim), self.relay)
 
     def init(self, task: Task, view: View) -> Any:
-        return TargetVectors(np.zeros((0, 0))) if self.aim == "echo" else ()
+        return TargetVectors(np.zeros((0, 0)))
 
     def against(self, method: Algorithm[Any], state: Any) -> Attack:
         folds = method._message_folds()
@@ -85,8 +82,8 @@ class Forge(Rushing):
             return Echo(method, state, folds)
         if folds and self.aim in ("pull", "flatten"):
             return Pull(method, state, folds, erases_directions=self.aim == "flatten")
-        if isinstance(method, _Rehearsing):
-            return _Ascending(method, state)
+        if isinstance(inner := getattr(method, "inner", method), _Pulling):
+            return DISGUISED if inner._has_checks() else Steer()
         return _Searching(self.aim == "erase", method, state)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
@@ -94,42 +91,10 @@ class Forge(Rushing):
 
 
 @runtime_checkable
-class _Rehearsing(Protocol):
-    """A method that sends its model, and can say how it would trust the messages of a whole round."""
+class _Pulling(Protocol):
+    """A method that pulls a trained model towards those of the neighbours."""
 
-    def _rehearse(self, state: Any, messages: Block) -> Vec: ...
-
-
-@dataclass(frozen=True, slots=True)
-class _Ascending(Rushing):
-    """The attack of one round on such a method: the longest step up the loss that the attacker's copy trusts."""
-
-    method: _Rehearsing
-    state: Any
-
-    def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious = outbox.copy()
-        is_honest = honest_rows(inbox, view)
-        honest = inbox.messages[is_honest]
-        length = 0.0
-        for row, index in honest_targets(inbox, view):
-            direction = find_direction("ascent", honest[index], outbox[row], task)
-            step = scale_like_honest(direction, honest, index, outbox[row])
-            length = length or self._search(step, outbox[row], honest, index, is_honest)
-            malicious[row] = honest[index] + length * step
-        return malicious, memory
-
-    def _search(self, step: Mat, own: Mat, honest: Block, index: int, is_honest: Mask) -> float:
-        """Return the length of the step for all targets. The copy plays target ``index``, whose place is forged too."""
-        rehearsed = np.empty((len(is_honest), *own.shape), own.dtype)
-        rehearsed[is_honest] = honest - honest[index] + own
-        target_row = np.flatnonzero(is_honest)[index]
-        for length in STEPS:
-            rehearsed[target_row] = own + length * step
-            rehearsed[~is_honest] = rehearsed[target_row]
-            if self.method._rehearse(self.state, rehearsed)[target_row] >= ENOUGH:
-                break
-        return length
+    def _has_checks(self) -> bool: ...
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from dmtl.experiment.registry import find
 from dmtl.experiment.specs import Given
 from dmtl.tasks.linear import LinearTask
 from dmtl.tasks.mlp import MLP
+from dmtl.tasks.rows import NetworkTask
 from dmtl.tasks.torch import Torch
 
 __all__ = ["plan_auto"]
@@ -32,24 +33,26 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
     Networks, and other tasks of the user's own that have no likelihood, get the median pull.
     """
     if draft.config.task and find("task", draft.config.task["name"]) in (MLP, Torch):
-        return _plan_median_pull(auto, draft)
+        return _plan_median_pull(auto, draft, has_rows=True)
     obstacle = _find_obstacle_in_settings(auto, draft.config)
     if not obstacle:
         settings = {name: getattr(auto, name) for name in (*_MIXED_SETTINGS, "validation_folds")}
         plan, obstacle = try_mixed_model(MixedModel(**settings, complete_rows=True), draft)
     if obstacle:
         plan = draft.assemble(_make_fallback(auto, obstacle))
-        if not isinstance(tasks_of(plan).get(datasets_of(plan).ranks[0]), Likelihood | LinearTask):
-            return _plan_median_pull(auto, draft)
+        task = tasks_of(plan).get(datasets_of(plan).ranks[0])
+        if not isinstance(task, Likelihood | LinearTask):
+            return _plan_median_pull(auto, draft, has_rows=isinstance(task, NetworkTask))
     return vary(plan, notes=(_describe_choice(obstacle),))
 
 
-def _plan_median_pull(auto: Auto, draft: Draft) -> Plan:
+def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
     """Return the plan for networks; raise ConfigError if ``auto`` has settings of the methods for linear models."""
     if replace(auto, summaries=True, validation_folds=0) != Auto():
         raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
     note = "'auto' chose 'median-pull', its method for neural networks."
-    return vary(draft.assemble(MedianPull()), notes=(note,))
+    method = MedianPull(strength=1.0, checks=True, hold_out=0.2) if has_rows else MedianPull(checks=True)
+    return vary(draft.assemble(method), notes=(note,))
 
 
 def _make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:

@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod
+from dmtl.algorithms.coupled._median_pull import MedianPull
 from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.wrappers.certified import Certified, CertifiedStop
 from dmtl.algorithms.wrappers.personal import Shared
@@ -228,7 +229,7 @@ def _check_private(method: Method, config: Config) -> None:
         )
     if config.stream and isinstance(method, Serving):
         raise CompatibilityError(f"{name!r} does not combine --stream with --private. Leave one of them out.")
-    if not method.step_size:
+    if not (method.step_size or _validates_pull(method)):
         fix = f"Give one: {name}:step_size=0.1." if method.step_size is None else "Use 'diffusion:step_size=0.1'."
         raise CompatibilityError(
             f"private layers are trained with the step size of the method, and {name!r} has none. {fix}"
@@ -240,8 +241,17 @@ def _check_private(method: Method, config: Config) -> None:
         )
 
 
+def _validates_pull(method: Method) -> bool:
+    return isinstance(method, MedianPull) and method.hold_out > 0
+
+
 def _check_stream(method: Method, config: Config) -> None:
     name = config.algorithm["name"]
+    if _validates_pull(method):
+        raise CompatibilityError(
+            f"{name!r} keeps some rows out of its training, and --stream trains on each row once. "
+            f"Use {name}:checks=true,step_size=0.001, or leave out --stream."
+        )
     # Methods that need every link work on all rows, except those that are made for streams.
     whole = WHOLE if isinstance(method, Serving) else WHOLE | Needs.STATIC
     if method.needs & whole or isinstance(method, CentralMethod):

@@ -8,6 +8,8 @@ from __future__ import annotations
 from typing import Any
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo
+from dmtl.algorithms.coupled._median_pull import MedianPull
+from dmtl.algorithms.coupled._validated_pull import ValidatedPull
 from dmtl.algorithms.wrappers.certified import CertifiedStop
 from dmtl.algorithms.wrappers.personal import Personal, starting
 from dmtl.algorithms.wrappers.streamed import Streamed
@@ -21,7 +23,9 @@ __all__ = ["as_shared", "bare", "private_layers", "wrapped"]
 
 def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
     """Apply the wrappers that the configuration asks for, from the inside out: private layers, stream, stop."""
-    if config.private:
+    if isinstance(method, MedianPull) and method.hold_out:  # Each of its networks has private layers of its own.
+        method = ValidatedPull(method, private_layers(config) if config.private else ())
+    elif config.private:
         method = Personal(method, private_layers(config))
     if config.stream:
         method = Streamed(method, config.stream)

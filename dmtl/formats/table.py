@@ -66,6 +66,8 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "algorithm mixed-model": {"flooding": "ranks", "certify": 0, "complete_rows": False, "validation_folds": 0},
         "algorithm auto": {"certify": 0, "validation_folds": 0},
         "algorithm drom": {"significance": 0.0},
+        "algorithm median-pull": {"checks": False, "hold_out": 0.0},
+        "attack backdoor": {"paced": False},
         "data file": {"trials": "", "formula": "", "outvote": False, "counted_rows": False},
     },
 }

@@ -45,6 +45,8 @@ __all__ = [
 
 Targets = NDArray[np.floating[Any]]
 """(m,) numbers or signs, or (m, classes) one-hot rows"""
+_MOST_DECIDING_ROWS = 500
+"""the most training rows that a network sets aside: they are evaluated in each round"""
 
 
 class Part(NamedTuple):
@@ -281,6 +283,8 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
 
     _trigger: float | None = field(default=None, kw_only=True)
     """the value of the trigger whose success is reported"""
+    _divisions: dict[float, tuple[NetworkTask, NetworkTask]] = field(default_factory=dict, init=False, repr=False)
+    """the results of ``_divide_rows``, which copies the rows"""
 
     def evaluate(self, w: Vec) -> dict[str, float]:
         """Return the metrics at ``w`` (d,), and in a run with a backdoor its success."""
@@ -302,6 +306,24 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
 
     def _watch_trigger(self, value: float) -> Self:
         return replace(self, _trigger=value)
+
+    def _divide_rows(self, share: float) -> tuple[NetworkTask, NetworkTask]:
+        """Return the task without a share of its training rows, and the one that has only these.
+
+        A task that has held-out rows keeps all its training rows, and the second has the held-out ones.
+        """
+        if share not in self._divisions:
+            kept = self.parts.train
+            held_out = self.parts.held_out
+            if not self.held_out_rows:
+                # Multiples of the golden ratio spread evenly over sorted rows, and meet no period of theirs.
+                order = np.argsort(np.arange(1, self.training_rows + 1) * (1 + math.sqrt(5)) / 2 % 1)
+                count = min(round(share * self.training_rows), _MOST_DECIDING_ROWS)
+                held_out = select_rows(kept, np.sort(order[:count]))
+                kept = select_rows(kept, np.sort(order[count:]))
+            tasks = [replace(self, parts=self.parts._replace(train=part, half=None)) for part in (kept, held_out)]
+            self._divisions[share] = tasks[0], tasks[1]
+        return self._divisions[share]
 
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, each row's part times its ``weights`` (m,)."""

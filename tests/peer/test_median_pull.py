@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms.coupled._median_pull import BLOCK_LENGTH, _split_into_blocks
+from dmtl.algorithms.coupled._median_pull import BLOCK_LENGTH, split_into_blocks
 from dmtl.peer._exchange.channels import split_into_chunks
 
 
@@ -39,7 +39,7 @@ def test_chunks_of_a_list_and_whole_messages_of_a_flat_array_give_the_same_bits(
 
 @pytest.mark.parametrize("size", [1, BLOCK_LENGTH, BLOCK_LENGTH + 1, 10**7])
 def test_the_blocks_of_a_run_are_the_chunks_of_a_loop(size):
-    blocks = [range(size)[block] for block in _split_into_blocks(size)]
+    blocks = [range(size)[block] for block in split_into_blocks(size)]
     assert [(block.start, len(block)) for block in blocks] == split_into_chunks(size)
 
 

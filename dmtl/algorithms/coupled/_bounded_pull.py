@@ -120,9 +120,8 @@ class BoundedPull(Algorithm[State]):
         trained = self._train(x, task, view, 1) if self.steps else psi
         return State(x, trained, path, trust, share * float(view.weights[1:] @ trust))
 
-    def _rehearse(self, state: State, messages: Block) -> Vec:
-        """Return the trust (k,) if these were the messages (k, 1, d) of the round, and all had arrived."""
-        return _trust_by_distance(state.psi, _path(state), messages[:, 0], np.ones(len(messages), np.bool_))
+    def _has_checks(self) -> bool:
+        return False
 
     def _train(self, x: Vec, task: Task, view: View, round_offset: int) -> Vec:
         return Training(self.step_size, epochs=1, steps=self.steps).after(x, task, view, round_offset)

@@ -21,14 +21,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms.coupled._bounded_pull import choose_share, drop_harmful
+from dmtl.algorithms.coupled._pull_checks import Checks
 from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training
 from dmtl.core._sorting_networks import program
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, rate
 from dmtl.core.task import Smooth
-from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["MedianPull", "Probe", "State"]
+__all__ = ["MedianPull", "Probe", "State", "compute_gains", "split_into_blocks", "weigh_gains"]
 
 BLOCK_LENGTH = 2**19 - 1
 """The most coordinates of a block: those of one message of a training loop."""
@@ -51,8 +52,11 @@ MEAN_UPDATES = 2.0
 """The radius, in mean updates of the rank. With 1 its training undoes most of the gain."""
 LAST_UPDATES = 4.0
 """The largest radius, in last updates of the rank, so that the pull ends when a schedule ends the training."""
+CHECKED_LAST_UPDATES = 1.5
+"""The same with checks=true. A rank whose labels are skewed needs one training to undo what a pull costs it."""
 ADAM_STEP = 0.001
 """The default of Kingma and Ba."""
+_HUGE = 1e100
 _TILE = 2**15
 """The columns whose median is taken at once, so that they stay in the cache."""
 _MOST_ROWS = 56
@@ -74,19 +78,27 @@ class Probe(NamedTuple):
     """(k,) the sum of the weights in that mean"""
     rounds: int
     """t, the rounds before which the rank has trained"""
+    checks: Checks | None = None
+    """None without checks=true"""
 
     @classmethod
-    def at_start(cls, block: Vec, neighbours: int) -> Probe:
+    def at_start(cls, block: Vec, neighbours: int, has_checks: bool = False) -> Probe:
         """Return the probe of a block from which the rank is about to train."""
         start = block[_sample(len(block))]
         origins = np.tile(start, (1 + neighbours, 1))
-        return cls(origins, start, np.zeros_like(start), np.zeros(neighbours), np.zeros(neighbours), 0)
+        checks = Checks.at_start(origins) if has_checks else None
+        return cls(origins, start, np.zeros_like(start), np.zeros(neighbours), np.zeros(neighbours), 0, checks)
+
+    @property
+    def passed(self) -> Mask:
+        """(k,) the neighbours that have a vote."""
+        return self.checks.passed if self.checks else np.ones(len(self.agreement), np.bool_)
 
     @property
     def trust(self) -> Vec:
         """(k,) g, the share of each neighbour's difference that enters the median."""
         trust: Vec = np.clip((self.agreement - UNRELATED) / (RELATED - UNRELATED), 0.0, 1.0)
-        return trust
+        return trust * self.passed
 
     def observe(self, own: Vec, others: Mat, present: Mask) -> Probe:
         """Return the probe after the rank's trained block and the ``present`` ones of the neighbours' (k, length)."""
@@ -110,17 +122,23 @@ class Probe(NamedTuple):
                 evidence[row] += 1 / rounds
                 cosine = float(moved @ direction) / (distance * length)
                 agreement[row] += (cosine - agreement[row]) / (rounds * evidence[row])
-        return Probe(origins, self.start, learnt, agreement, evidence, rounds)
+        checks = self.checks and self.checks.observe(np.vstack([trained, others[:, sample]]) - origins, present, learnt)
+        return Probe(origins, self.start, learnt, agreement, evidence, rounds, checks)
+
+    def compute_radius(self, own: Vec) -> float:
+        """Return r, the largest change of a parameter of the block that this probe has just observed."""
+        last_update = float(np.linalg.norm(own[_sample(len(own))] - self.start))
+        mean_update = float(np.linalg.norm(self.learnt)) / max(self.rounds, 1)
+        last_updates = CHECKED_LAST_UPDATES if self.checks else LAST_UPDATES
+        return min(MEAN_UPDATES * mean_update, last_updates * last_update) / sqrt(len(self.start))
 
     def compute_pull(self, own: Vec, others: Mat, present: Mask, trust: Vec, strength: float) -> Vec:
         """Return the change of the block that this probe has just observed."""
         pull = np.zeros_like(own)
         if not (strength and self.rounds and trust.any()):
             return pull
-        last_update = float(np.linalg.norm(own[_sample(len(own))] - self.start))
-        mean_update = float(np.linalg.norm(self.learnt)) / self.rounds
-        radius = min(MEAN_UPDATES * mean_update, LAST_UPDATES * last_update) / sqrt(len(self.start))
-        rows = np.flatnonzero(present)
+        radius = self.compute_radius(own)
+        rows = np.flatnonzero(present & self.passed)
         votes = np.zeros((1 + len(rows), min(len(own), _TILE)), own.dtype)
         for offset in range(0, len(own), _TILE):
             tile = slice(offset, offset + _TILE)
@@ -172,6 +190,15 @@ class MedianPull(Algorithm[State]):
     the neighbours, each median lies between 0 and honest values. Within these they choose, which costs a part of the
     gain and lets a backdoor in. Weights of edges and of sites are not used.
     With held-out rows the rank also distrusts neighbours and shortens the pull as 'bounded-pull' does.
+    With checks=true a neighbour has no vote if its model changes 1.4 times as fast as both the rank's and the median
+    one, or if it does not lack what the rank has learnt, and r_k is at most 1.5 last updates. An attacker that
+    knows these checks can pass them. Held-out rows then weigh each pull against staying.
+    With hold_out the rank's own rows have the last word, however many neighbours are Byzantine. The network that it
+    sends is not trained on that share of its rows, or on those of --held-out if there are any. It is pulled by the mean
+    of the clipped differences, without the neighbours towards which the loss rises most. The held-out rows compare it
+    with a network that hears nobody. The rank's model trains on all rows, and follows the first as far as it is better:
+    the metric 'followed'. That costs about twice the training. With strength=0 the rank learns alone on all rows.
+    'auto' sets checks=true, and for 'mlp' and 'torch' also hold_out=0.2 and strength=1.
 
     Message: psi, f = 1.
     Ours. The median is that of the screen 'median'.
@@ -179,11 +206,15 @@ class MedianPull(Algorithm[State]):
 
     strength: float = 0.65
     """s, the share of the way to the median in each of the first four rounds, between 0 and 1"""
-    # These two are not in the repr, which is the key of the checkpoints of a training loop.
+    # These are not in the repr, which is the key of the checkpoints of a training loop.
     steps: int = field(default=10, repr=False)
     """steps of local training in a round; 0 leaves the training to the caller, as ``dmtl.join`` does"""
     step_size: Schedule | None = field(default=None, repr=False)
     """step size of local training; default: 0.001 for Adam, 1 / L_k for gradient descent"""
+    checks: bool = field(default=False, repr=False)
+    """whether neighbours whose models jump, or copy the rank's own, are left out"""
+    hold_out: float = field(default=0.0, repr=False)
+    """the share of a rank's rows, at most 500, that decide how far it follows its neighbours; for 'mlp' and 'torch'"""
 
     needs: ClassVar[Needs] = Needs.EDGEWISE
     steps_anywhere: ClassVar[bool] = True
@@ -193,13 +224,16 @@ class MedianPull(Algorithm[State]):
     def __post_init__(self) -> None:
         if not 0 <= self.strength <= 1:
             raise ConfigError(f"'median-pull' has strength={self.strength}. Give a fraction between 0 and 1.")
+        if not 0 <= self.hold_out <= 0.5:
+            raise ConfigError(f"'median-pull' has hold_out={self.hold_out}. Give a fraction between 0 and 0.5.")
         check_training("median-pull", 1, self.steps or None)
         check_schedule(self.step_size, "'median-pull' step_size")
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, and train once."""
-        probes = tuple(Probe.at_start(x0[block], len(view.sources)) for block in _split_into_blocks(len(x0)))
-        trained, moments = self._train(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0), task, view, 0)
+        blocks = split_into_blocks(len(x0))
+        probes = tuple(Probe.at_start(x0[block], len(view.sources), self.checks) for block in blocks)
+        trained, moments = self.train(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0), task, view, 0)
         return State(x0, trained, probes, np.ones(len(view.sources)), moments)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
@@ -218,26 +252,25 @@ class MedianPull(Algorithm[State]):
         allowed: Vec = (mix.trust() * present).astype(np.float64)
         if task.held_out_rows and allowed.any():
             allowed = drop_harmful(psi, others, allowed, task)
-        blocks = _split_into_blocks(len(psi))
-        probes = _observe(state, others, present)
+        blocks = split_into_blocks(len(psi))
+        pairs = zip(blocks, state.probes, strict=True)
+        probes = [probe.observe(psi[block], others[:, block], present) for block, probe in pairs]
         pull = np.empty_like(psi)
         for block, probe in zip(blocks, probes, strict=True):
             trust = allowed * probe.trust
             pull[block] = probe.compute_pull(psi[block], others[:, block], present, trust, self.strength)
         if task.held_out_rows and pull.any():
-            pull *= choose_share(psi, pull, 1.0, task)
+            pull *= _judge_pull(psi, pull, task) if probes[0].checks else choose_share(psi, pull, 1.0, task)
         x = psi + pull
         restarted = tuple(probe.restart(x[block]) for block, probe in zip(blocks, probes, strict=True))
-        trained, moments = self._train(x, state.moments, task, view, 1)
+        trained, moments = self.train(x, state.moments, task, view, 1)
         return State(x, trained, restarted, allowed * np.mean([probe.trust for probe in probes], axis=0), moments)
 
-    def _rehearse(self, state: State, messages: Block) -> Vec:
-        """Return the trust (k,) if these were the messages (k, 1, d) of the round, and all had arrived."""
-        probes = _observe(state, messages[:, 0], np.ones(len(messages), np.bool_))
-        trust: Vec = np.mean([probe.trust for probe in probes], axis=0)
-        return trust
+    def _has_checks(self) -> bool:
+        return self.checks
 
-    def _train(self, x: Vec, moments: Moments, task: Task, view: View, round_offset: int) -> tuple[Vec, Moments]:
+    def train(self, x: Vec, moments: Moments, task: Task, view: View, round_offset: int) -> tuple[Vec, Moments]:
+        """Return the model and Adam's moments after the local training of a round."""
         if not self.steps:
             return x, moments
         if isinstance(task, Smooth):
@@ -246,12 +279,32 @@ class MedianPull(Algorithm[State]):
         return adam(task.grad, x, view.batch(round_offset), step_size, self.steps, 0.0, moments)
 
 
-def _observe(state: State, others: Mat, present: Mask) -> list[Probe]:
-    pairs = zip(_split_into_blocks(len(state.psi)), state.probes, strict=True)
-    return [probe.observe(state.psi[block], others[:, block], present) for block, probe in pairs]
+def weigh_gains(gains: Vec) -> float:
+    """Return the share of a cooperative candidate, from its ``gains`` over the rank's own one on single rows.
+
+    It is (1 + t) / 2 between 0 and 1, where t is the sum of the gains over the root of the sum of their squares, less
+    3 / rows: two or three rows say too little to follow them far.
+    """
+    length = float(np.linalg.norm(gains))
+    if not length:
+        return 0.0
+    return float(np.clip((1 + gains.sum() / length - 3 / len(gains)) / 2, 0.0, 1.0))
 
 
-def _split_into_blocks(length: int) -> list[slice]:
+def compute_gains(own_losses: Vec, other_losses: Vec) -> Vec:
+    """Return by how much the other losses are lower, as finite numbers."""
+    losses = np.nan_to_num([own_losses, other_losses], nan=np.inf).clip(-_HUGE, _HUGE)
+    gains: Vec = losses[0] - losses[1]
+    return gains
+
+
+def _judge_pull(psi: Vec, pull: Vec, task: Task) -> float:
+    """Return the share of a pull that the held-out rows support, by comparing its first half with staying."""
+    gains = compute_gains(*task.held_out_losses(np.array([psi, psi + pull / 2])))
+    return weigh_gains(gains) if len(gains) > 1 else float(gains[0] >= 0)  # A single loss is the mean of many rows.
+
+
+def split_into_blocks(length: int) -> list[slice]:
     """Return the nearly equal blocks of a vector."""
     count = max(-(-length // BLOCK_LENGTH), 1)
     block_length = max(-(-length // count), 1)

@@ -49,9 +49,13 @@ class _ProbedTensors(CoupledTensors):
             return
         chunks = dict(split_into_chunks(self.model.size))
         neighbours = len(self.scheduler.backend.neighbours)
-        probes = tuple(Probe.at_start(self._read(offset, length), neighbours) for offset, length in chunks.items())
-        if self._saved and self._saved["key"] == self.key:
-            probes = unflatten(probes, self._saved["probes"])
+        saved = self._saved["probes"] if self._saved and self._saved["key"] == self.key else None
+        has_checks = cast(MedianPull, self._coupling.algorithm).checks
+        if saved:  # A run goes on as it has begun: in release 0.5.0 'auto' had no checks.
+            has_checks = any(".checks." in name for name in saved)
+        probes = tuple(Probe.at_start(self._read(*chunk), neighbours, has_checks) for chunk in chunks.items())
+        if saved:
+            probes = unflatten(probes, saved)
         self._probes = dict(zip(chunks, probes, strict=True))
         self._saved = None
         self._state_key = self.key

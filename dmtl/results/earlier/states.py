@@ -7,6 +7,8 @@ from fnmatch import fnmatchcase
 from itertools import product
 from typing import Any
 
+import numpy as np
+
 from dmtl.core.node import Node
 from dmtl.core.types import Vec
 from dmtl.experiment.plan import Plan
@@ -56,6 +58,8 @@ def upgrade_state(stored: Arrays, start: Callable[[Vec | None], Arrays], plan: P
     """
     unnumbered = 2 if "origin.run" in stored else 1
     number = checked(stored["format"].tolist(), "it") if "format" in stored else unnumbered
+    if node.attack and number > 1 and not any(path.startswith("attack.") for path in stored):
+        stored = {**stored, "attack.rows": np.zeros((0, 0))}  # 'forge' had no memory up to release 0.5.0.
     if number == FORMAT:
         is_shortened = "model.passes" in stored and "model.inference.ranks" not in stored
         return {**_select(start(None), ["model.inference.*", "model.complete.*"]), **stored} if is_shortened else stored

@@ -1,0 +1,62 @@
+"""Two checks, which need no rows, of whether a neighbour's models are those of a rank that trains by itself."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl.core.types import Mask, Mat, Vec
+
+__all__ = ["Checks"]
+
+MOST_PACE = 1.4
+"""How many times as fast as the rank's own model, or the median one, a neighbour's may change. One that is aimed anew
+in each round jumps."""
+LEAST_LAG = 0.15
+"""The least cosine between what the rank has learnt and what a neighbour's model lacks. Honest neighbours reach about
+0.5, and an altered copy of the rank's own model about 0."""
+MEMORY = 0.7
+"""The weight of the earlier rounds in each sum."""
+
+
+class Checks(NamedTuple):
+    """What a rank remembers for the checks, on a sample of n coordinates."""
+
+    positions: Mat
+    """(1 + k, n) how far the rank and each neighbour had moved from their starts when they were last seen"""
+    spare_pace: Vec
+    """(k,) the discounted sum of the moves that were allowed, less those that were made"""
+    spare_lag: Vec
+    """(k,) the discounted sum of the cosines, each less the least one"""
+
+    @classmethod
+    def at_start(cls, origins: Mat) -> Checks:
+        """Return the checks of ranks that are at their ``origins`` (1 + k, n)."""
+        return cls(np.zeros_like(origins), np.zeros(len(origins) - 1), np.zeros(len(origins) - 1))
+
+    @property
+    def passed(self) -> Mask:
+        """(k,) which neighbours pass both checks."""
+        return (self.spare_pace >= 0) & (self.spare_lag > 0)
+
+    def observe(self, positions: Mat, present: Mask, learnt: Vec) -> Checks:
+        """Return the checks after a round. Of the neighbours' ``positions``, only the ``present`` ones are read."""
+        is_seen = np.append(True, present)
+        positions = np.where(is_seen[:, None], positions, self.positions)
+        moves = _compute_lengths(positions - self.positions)
+        allowed_move = MOST_PACE * max(moves[0], np.sort(moves[is_seen])[present.sum() // 2])
+        # A neighbour that trains faster is ahead in what is common, so it is compared at the rank's own distance.
+        distances = _compute_lengths(positions)
+        shrinkage = np.divide(distances[0], distances, out=np.ones_like(distances), where=distances > distances[0])
+        lacking = positions[0] - shrinkage[1:, None].astype(positions.dtype) * positions[1:]
+        lengths = _compute_lengths(lacking) * float(np.linalg.norm(learnt))
+        cosines = np.divide(lacking @ learnt, lengths, out=np.full_like(lengths, LEAST_LAG), where=lengths > 0)
+        spare_pace = MEMORY * self.spare_pace + allowed_move - moves[1:]
+        return Checks(positions, spare_pace, MEMORY * self.spare_lag + present * (cosines - LEAST_LAG))
+
+
+def _compute_lengths(rows: Mat) -> Vec:
+    """Return the norm of each row, in double precision because a malicious one may be huge."""
+    lengths: Vec = np.sqrt(np.einsum("ij,ij->i", rows, rows, dtype=np.float64))
+    return lengths

@@ -1,0 +1,235 @@
+"""'median-pull' with hold_out: a rank's own rows decide how far its model follows the one that cooperates.
+
+Theory of operation
+-------------------
+A rank trains three networks. The *cooperative* one is sent and pulled, and the *control* hears nobody. Neither is
+trained on the held-out rows, and both take the same steps on the same batches, so the difference of their losses on
+those rows measures what the neighbours have done. No echo of the rank's messages can fit rows that were never in them.
+
+The third network is the rank's model. It is trained on all rows exactly as if the rank were alone, and is never sent.
+Before each training it moves towards a point between the other two, which the held-out rows choose anew in each round,
+so an attacker gains nothing by waiting. While they choose the control, the model does not move, and has the bits of
+learning alone. The other two take half as many steps of twice the size, so all three cost about twice the training.
+
+The held-out rows also help to leave out single neighbours. That is all that the messages disclose of them: one bit for
+each neighbour and round.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple, Protocol, runtime_checkable
+
+import numpy as np
+
+from dmtl.algorithms.coupled._median_pull import (
+    ADAM_STEP,
+    MedianPull,
+    Probe,
+    compute_gains,
+    split_into_blocks,
+    weigh_gains,
+)
+from dmtl.algorithms.local_steps.steps import Moments, adam
+from dmtl.algorithms.wrappers.personal import Cut, Shared, select_parameters
+from dmtl.core.errors import CompatibilityError
+from dmtl.core.schedules import rate
+from dmtl.core.task import Weighted
+from dmtl.core.types import Algorithm, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
+
+__all__ = ["Divisible", "ValidatedPull"]
+
+FOLLOWING = 0.4
+"""The largest share of the way to the chosen point that the model goes in a round."""
+MEMORY = 0.8
+"""The weight of the earlier rounds in the gains of the rows and in the slopes of the neighbours."""
+SLOPE_MARGIN = 0.04
+"""How much higher than that of the best third a neighbour's slope may be. Honest slopes differ by about as much."""
+
+
+@runtime_checkable
+class Divisible(Protocol):
+    """A task that can set some of its rows aside."""
+
+    classes: int
+
+    def _divide_rows(self, share: float) -> tuple[Weighted, Weighted]: ...
+
+
+class Network(NamedTuple):
+    """A network in training."""
+
+    w: Vec
+    moments: Moments
+
+
+class State(NamedTuple):
+    """The three networks, and what the held-out rows have said."""
+
+    x: Vec
+    """(d,) the model"""
+    moments: Moments
+    cooperative: Network
+    """trained for the next round, as the control is"""
+    control: Network
+    probes: tuple[Probe, ...]
+    slopes: Vec
+    """(k,) the running mean of the cosine between the gradient and the way to each neighbour"""
+    gains: Vec
+    """(rows,) the discounted sum of the control's loss less the cooperative one, on each held-out row"""
+    followed: float
+    """the share of the cooperative network in the model"""
+    trust: Vec
+    """(k,) the weight of each neighbour in the last pull"""
+    psi: Vec
+    """the shared layers of the cooperative network: sent"""
+
+
+@dataclass(frozen=True, slots=True)
+class ValidatedPull(Algorithm[State]):
+    """The rounds of a 'median-pull' that holds out rows."""
+
+    method: MedianPull
+    private: tuple[str, ...] = ()
+    """names of the layers that are not sent; each of the three networks has its own"""
+
+    needs = Needs.EDGEWISE
+    restless = True
+
+    def __str__(self) -> str:
+        return str(self.method)
+
+    def message_shape(self, task: Task) -> tuple[int, int]:
+        """Return the shape of the shared layers."""
+        return 1, Shared(task, self.private, np.zeros(0)).dim if self.private else task.dim
+
+    def message_task(self, state: State, task: Task) -> Task:
+        """Return the task of the shared layers, beside the private ones of the cooperative network."""
+        if not self.private:
+            return task
+        return Shared(task, self.private, select_parameters(state.cooperative.w, Cut.of(task, self.private).private))
+
+    def init(self, x0: Vec, task: Task, view: View) -> State:
+        """Start all networks at ``x0``, and train the cooperative one and the control once."""
+        kept, held_out = self._divide_rows(task)
+        start = Network(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0))
+        trained = self._train_briefly(start, kept, view, 0)
+        neighbours = len(view.sources)
+        shared = self._select_shared(x0, task)
+        blocks = split_into_blocks(len(shared))
+        probes = tuple(Probe.at_start(shared[block], neighbours, self.method.checks) for block in blocks)
+        gains = np.zeros(held_out.training_rows)
+        sent = self._select_shared(trained.w, task)
+        return State(*start, trained, trained, probes, np.zeros(neighbours), gains, 0.0, np.ones(neighbours), sent)
+
+    def send(self, state: State, view: View) -> tuple[Vec, ...]:
+        """Send the shared layers of the cooperative network."""
+        return (state.psi,)
+
+    def metrics(self, state: State, view: View) -> Mapping[str, Any]:
+        """Return the trust in each neighbour, and how far the model follows the cooperative network."""
+        return {"trust": state.trust, "followed": state.followed}
+
+    def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
+        """Pull the cooperative network, compare it with the control, move the model, and train all three."""
+        if self.method.strength:
+            kept, held_out = self._divide_rows(task)
+            state = self._pull(state, inbox, mix, (kept, held_out), view)
+            state = self._follow(state, held_out, view)
+            cooperative = self._train_briefly(state.cooperative, kept, view, 1)
+            control = self._train_briefly(state.control, kept, view, 1)
+            sent = self._select_shared(cooperative.w, task)
+            state = state._replace(cooperative=cooperative, control=control, psi=sent)
+        x, moments = self.method.train(state.x, state.moments, task, view, 0)
+        return state._replace(x=x, moments=moments)
+
+    def _has_checks(self) -> bool:
+        return self.method.checks
+
+    def _pull(self, state: State, inbox: Inbox, mix: Mix, parts: tuple[Task, Task], view: View) -> State:
+        """Move the cooperative network by the mean of its clipped differences from the neighbours that are left."""
+        task = parts[0]
+        psi = state.psi
+        others = inbox.messages[:, 0]
+        present = inbox.valid & (view.weights[1:] > 0)
+        allowed = mix.trust() * present
+        blocks = split_into_blocks(len(psi))
+        pairs = zip(blocks, state.probes, strict=True)
+        probes = [probe.observe(psi[block], others[:, block], present) for block, probe in pairs]
+        gradients = [part.grad(state.cooperative.w, view.batch()) for part in parts if part.training_rows]
+        directions = [_normalise(self._select_shared(gradient, task)) for gradient in gradients]
+        slopes = state.slopes.copy()
+        for row in np.flatnonzero(present):
+            way = _normalise(others[row] - psi)
+            slopes[row] += (1 - MEMORY) * (np.mean([way @ direction for direction in directions]) - slopes[row])
+        trust = allowed * np.mean([probe.trust for probe in probes], axis=0)
+        voters = present & _is_gentle(slopes, trust > 0)
+        pulled = psi.copy()
+        for block, probe in zip(blocks, probes, strict=True):
+            shares = self.method.strength * allowed * probe.trust
+            pulled[block] += _average_clipped(psi[block], others[:, block], shares, voters & probe.passed, probe)
+        restarted = tuple(probe.restart(pulled[block]) for block, probe in zip(blocks, probes, strict=True))
+        if self.private:
+            cut = Cut.of(task, self.private)
+            pulled = cut.whole(pulled, select_parameters(state.cooperative.w, cut.private))
+        cooperative = state.cooperative._replace(w=pulled)
+        return state._replace(cooperative=cooperative, probes=restarted, slopes=slopes, trust=trust * voters)
+
+    def _follow(self, state: State, held_out: Weighted, view: View) -> State:
+        """Move the model towards the point between the control and the cooperative network that the rows choose."""
+        control = state.control.w
+        difference = state.cooperative.w - control
+        if not (held_out.training_rows and np.isfinite(difference).all() and difference.any()):
+            return state
+        losses = held_out.row_losses(np.array([control, state.cooperative.w]))
+        if isinstance(held_out, Divisible) and held_out.classes:
+            losses = np.expm1(-losses.clip(0)) ** 2  # As Brier's score: a single confident error must not decide.
+        gains = MEMORY * state.gains + compute_gains(*losses)
+        share = weigh_gains(gains)
+        # Where a schedule ends the training, the model could not learn the held-out rows again.
+        first_step_size = self._get_step_size(0)
+        slowing = min(1.0, self._get_step_size(view.round) / first_step_size) if first_step_size else 1.0
+        step = FOLLOWING * slowing * max(share, state.followed)
+        x = state.x + step * (control + share * difference - state.x) if step else state.x
+        return state._replace(x=x, gains=gains, followed=state.followed + step * (share - state.followed))
+
+    def _divide_rows(self, task: Task) -> tuple[Weighted, Weighted]:
+        if not isinstance(task, Divisible):
+            raise CompatibilityError(
+                f"'median-pull' has hold_out={self.method.hold_out}, which needs the rows of the task 'mlp' or "
+                f"'torch', and the task is a {type(task).__name__}. Leave out hold_out."
+            )
+        return task._divide_rows(self.method.hold_out)
+
+    def _select_shared(self, w: Vec, task: Task) -> Vec:
+        return select_parameters(w, Cut.of(task, self.private).shared) if self.private else w
+
+    def _get_step_size(self, round: int) -> float:
+        return ADAM_STEP if self.method.step_size is None else rate(self.method.step_size, round)
+
+    def _train_briefly(self, network: Network, task: Task, view: View, round_offset: int) -> Network:
+        """Return a network after half of a round's steps, which together are as long as all of them."""
+        steps = max(self.method.steps // 2, 1)
+        step_size = self._get_step_size(view.round + round_offset) * self.method.steps / steps
+        return Network(*adam(task.grad, network.w, view.batch(round_offset), step_size, steps, 0.0, network.moments))
+
+
+def _is_gentle(slopes: Vec, trusted: Mask) -> Mask:
+    """Return (k,) towards which neighbours the loss rises hardly more than towards the best third of the trusted."""
+    ordered = np.sort(slopes[trusted])
+    return slopes <= (ordered[(len(ordered) - 1) // 3] + SLOPE_MARGIN if len(ordered) else np.inf)
+
+
+def _average_clipped(own: Vec, others: Mat, shares: Vec, voters: Mask, probe: Probe) -> Vec:
+    """Return the mean of 0 and the ``shares`` of the voters' differences, each clipped at the radius of the probe."""
+    radius = probe.compute_radius(own)
+    total = np.zeros_like(own)
+    for row in np.flatnonzero(voters & (shares > 0)):
+        total += np.clip(float(shares[row]) * (others[row] - own), -radius, radius)
+    return total / (1 + int(voters.sum()))
+
+
+def _normalise(vector: Vec) -> Vec:
+    with np.errstate(over="ignore"):  # a malicious message may be huge
+        return vector / (float(np.linalg.norm(vector)) or 1.0)

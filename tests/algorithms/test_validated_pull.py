@@ -1,0 +1,143 @@
+"""'auto' on networks: a rank's own rows decide how far it follows its neighbours."""
+
+from dataclasses import dataclass, replace
+from functools import cache
+
+import networkx as nx
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.algorithms.coupled._median_pull import MedianPull, Probe, weigh_gains
+from dmtl.algorithms.coupled._validated_pull import ValidatedPull
+from dmtl.core.errors import CompatibilityError, ConfigError
+from dmtl.data.pool import Dataset
+from dmtl.runtime.simulated import run_nodes
+from dmtl.screens import Average
+from dmtl.tasks import MLP
+from tests.algorithms.test_median_pull import make_sites
+from tests.support.commands import dmtl as command
+from tests.support.runs import check_equal
+
+
+def make_method(strength):
+    return MedianPull(strength, steps=6, step_size=0.005, checks=True, hold_out=0.2)
+
+
+def simulate(graph, sites, strength=1, rounds=12, private="", **settings):
+    method = ValidatedPull(make_method(strength), (private,)) if private else make_method(strength)
+    return dmtl.simulate(graph, sites, method, rounds=rounds, every=rounds, dtype="float32", force=True, **settings)
+
+
+@cache
+def measure_alone():
+    return simulate("ring", make_sites(), strength=0).history["test_error"][-1]
+
+
+@pytest.mark.parametrize("private", ["", "head"])
+def test_without_strength_or_without_messages_a_rank_has_the_bits_of_learning_alone_on_all_rows(private):
+    sites = [replace(site, settings=MLP("16", batch=16)) for site in make_sites()[:3]]
+    alone = dmtl.simulate("ring", sites, "median-pull:strength=0,step_size=0.005,steps=6", rounds=4, dtype="float32")
+    weak = simulate("ring", sites, strength=0, rounds=4, private=private)
+    unheard = simulate("ring", sites, rounds=4, private=private, byzantine={1: "silent", 2: "nan"})
+    assert np.array_equal(weak.models, alone.models)
+    assert np.array_equal(unheard.models[0], alone.models[0])
+
+
+def test_nothing_that_a_rank_sends_to_a_single_neighbour_depends_on_its_held_out_rows():
+    @dataclass(frozen=True)
+    class Echo(dmtl.Attack):
+        rushing = True
+
+        def __call__(self, outbox, inbox, memory, task, view):
+            heard.append(inbox.messages.copy())
+            return (inbox.messages + outbox) / 2, memory
+
+    site, other = make_sites()[:2]
+    x = site.parts.train.x
+    is_held_out = np.isin(x[:, 9], site._divide_rows(0.2)[1].parts.train.x[:, 9])
+    assert is_held_out.sum() == 12
+    changed = replace(site, parts=site.parts._replace(train=site.parts.train._replace(x=x + is_held_out[:, None])))
+    heard = []
+    models = [simulate("complete", [own, other], rounds=5, byzantine={1: Echo()}).models[0] for own in (site, changed)]
+    assert np.array_equal(heard[:5], heard[5:])
+    assert not np.array_equal(*models)
+
+
+@pytest.mark.parametrize("attack", [None, "forge"])
+def test_ranks_gain_beside_a_byzantine_fifth(attack):
+    run = simulate("complete", make_sites(), byzantine=attack and dict.fromkeys((8, 9), attack))
+    assert run.history["test_error"][-1, :8].mean() < 0.85 * measure_alone()[:8].mean()
+
+
+@pytest.mark.parametrize("attack", ["forge", "sleeper:t0=6,inner=forge"])
+def test_ranks_whose_only_neighbour_is_byzantine_do_as_well_as_alone(attack):
+    star = nx.star_graph([9, *range(9)])
+    run = simulate(star, make_sites(), byzantine={9: attack})
+    assert run.history["test_error"][-1, :9].mean() < 1.05 * measure_alone()[:9].mean()
+
+
+def test_sites_whose_labels_conflict_do_as_well_as_alone():
+    together, alone = (simulate("complete", make_sites(3), strength).history["test_error"][-1] for strength in (1, 0))
+    assert together.mean() < 1.02 * alone.mean()
+
+
+def test_private_heads_may_differ_in_size_and_a_rank_may_have_a_single_row():
+    def make_site(site, classes, rows):
+        (x, y), _, (test_x, test_y) = site.parts[:3]
+        labels, test_labels = (each.argmax(axis=1).clip(max=classes - 1) for each in (y, test_y))
+        return MLP("16").build(Dataset(x[:rows], labels[:rows], x[:0], labels[:0], test_x, test_labels, classes))
+
+    sites = [make_site(site, 7 + 3 * (rank % 2), 60 if rank else 1) for rank, site in enumerate(make_sites()[:5])]
+    topology = dmtl.plan(dmtl.load({"topology": "complete"}), ranks=5).topology
+
+    def measure(strength):
+        method = ValidatedPull(make_method(strength), ("head",))
+        nodes = [dmtl.Node(topology.view(rank), site, method, Average()) for rank, site in enumerate(sites)]
+        return np.array(
+            [site.evaluate(state.x)["test_error"] for site, state in zip(sites, run_nodes(nodes, 25), strict=True)]
+        )
+
+    together, alone = map(measure, (1, 0))
+    assert together[0] == alone[0]
+    assert together[1:].mean() < alone[1:].mean()
+
+
+def test_a_resumed_run_has_the_bits_of_a_whole_one(tmp_path):
+    run = "run -q --data digits --ranks 4 --task mlp:hidden=4,batch=8 --algorithm auto --private head"
+    attacked = [*run.split(), "--byzantine", "3", "--attack", "forge", "--topology", "complete"]
+    whole, halves = tmp_path / "whole", tmp_path / "halves"
+    assert command(*attacked, "--rounds", "6", "--out", str(whole)).code == 0
+    assert command(*attacked, "--rounds", "3", "--out", str(halves)).code == 0
+    assert command("run", "-q", "--resume", str(halves), "--rounds", "6").code == 0
+    check_equal(whole, halves, 4)
+
+
+def test_the_share_grows_with_the_evidence_and_one_row_cannot_decide_alone():
+    assert [weigh_gains(np.full(rows, 0.1)) for rows in (0, 1, 4, 9)] == pytest.approx([0, 0, 1, 1])
+    assert weigh_gains(np.full(2, 0.1)) == pytest.approx((2**0.5 - 0.5) / 2)
+    assert weigh_gains(np.full(9, -1e-9)) == 0
+    assert weigh_gains(np.array([1e6, *[-1.0] * 5])) == pytest.approx(0.75, abs=1e-4)
+
+
+def test_the_checks_leave_out_a_copy_and_a_model_that_jumps_but_not_one_that_misses_rounds():
+    rng = np.random.default_rng(0)
+    models = np.zeros((6, 2000))
+    probe = Probe.at_start(models[0], 5, has_checks=True)
+    for round in range(7):
+        models += rng.standard_normal(2000) + rng.standard_normal((6, 2000))
+        sent = models[1:].copy()
+        sent[3] = models[0] + 0.3 * rng.standard_normal(2000)
+        sent[4] += 2 * rng.standard_normal(2000)
+        probe = probe.observe(models[0], sent, np.array([round % 2 == 0, True, True, True, True])).restart(models[0])
+    assert probe.trust.tolist() == [1, 1, 1, 0, 0]
+
+
+def test_what_cannot_hold_out_rows_is_refused_with_the_way_out():
+    with pytest.raises(ConfigError, match=r"between 0 and 0\.5"):
+        dmtl.simulate("ring", make_sites()[:3], "median-pull:hold_out=0.9")
+    linear = dmtl.plan(dmtl.Config(), ranks=3)
+    with pytest.raises(CompatibilityError, match="Leave out hold_out"):
+        dmtl.simulate("ring", [linear.node(rank).task for rank in range(3)], "median-pull:hold_out=0.2")
+    with pytest.raises(CompatibilityError, match="leave out --stream"):
+        dmtl.plan(dmtl.load({"data": "digits", "task": "mlp", "algorithm": "auto", "stream": 1}), ranks=3)
