@@ -16,6 +16,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.types import Method
 from dmtl.experiment.settings import combine, gathered, spelled, to_spec
 from dmtl.peer._exchange.backend import PeerBackend, SingleRankBackend
+from dmtl.peer._tensors.names import BY_DEFAULT
 from dmtl.peer.options import MARK, read_options
 from dmtl.peer.peer import Peer, close_at_exit
 from dmtl.peer.pieces import Loop, coupling_of
@@ -59,7 +60,7 @@ def join(
     screen: Any = None,
     method: str | Method = AVERAGE,
     private: str | Sequence[str] = (),
-    buffers: bool | str | Sequence[str] = True,
+    buffers: bool | str | Sequence[str] = BY_DEFAULT,
     start: Literal["common", "own"] = "common",
     weight_limit: float | None = None,
     **settings: Any,
@@ -83,7 +84,8 @@ def join(
     private : str or sequence of str, default=()
         Names or patterns of layers that are not shared, such as ``"head"`` or ``"*.lora_B"``.
     buffers : bool, str or sequence of str, default=True
-        Whether running statistics are shared. Names or patterns select further buffers to share.
+        Whether running statistics are shared. Names or patterns select further buffers to share. Methods that keep a
+        model for each site share none, and ``"auto"`` refuses to be asked for it.
     start : {"common", "own"}, default="common"
         With "common", ranks that were initialised differently take the weights of one of them before the first step of
         an optimiser. With "own" they keep theirs.

@@ -82,7 +82,7 @@ class Peer:
         self._backend = turns
         self._loop = loop
         self._method = method
-        rules = SharingRules(tuple(private), buffers if isinstance(buffers, bool) else tuple(buffers))
+        rules = SharingRules(tuple(private), buffers if isinstance(buffers, int) else tuple(buffers))
         self._scheduler = ExchangeScheduler(turns, loop, weight_limit)
         self._scheduler.on_connect = lambda: refuse_ddp(self.size)
         self._models = ModelAverager(self._scheduler, rules, method if isinstance(method, Coupling) else None)

@@ -5,16 +5,18 @@ from __future__ import annotations
 import re
 from fnmatch import fnmatchcase
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from dmtl.core.errors import ConfigError
 from dmtl.runtime.observers import warn
 
 __all__ = [
+    "BY_DEFAULT",
     "BufferMonitor",
     "SharingRules",
     "make_sharding_error",
     "match_names",
+    "refuse_buffers",
     "select_buffers",
     "select_module_parameters",
     "select_optimizer_parameters",
@@ -26,6 +28,16 @@ _WRAPPER_PREFIX = re.compile(r"^(module\.|base_model\.model\.)+")
 """what wrappers put before all names"""
 _RUNNING = re.compile(r"(^|_)(running|moving|ema)(_|$)")
 _SHOWN = 12
+
+
+class _ByDefault(int):
+    """True, as a default that can be told from a value that the user has given."""
+
+    def __repr__(self) -> str:
+        return "True"
+
+
+BY_DEFAULT = cast(bool, _ByDefault(True))
 
 
 class SharingRules(NamedTuple):
@@ -86,7 +98,7 @@ def _index_module(module: Any, rules: SharingRules) -> _ModuleIndex:
     pairs = [*module.named_parameters(remove_duplicate=False), *module.named_buffers(remove_duplicate=False)]
     wrapped_names = tuple([name for name, _ in pairs])
     private = match_names(wrapped_names, rules.private)
-    extra_buffers = match_names(wrapped_names, () if isinstance(rules.buffers, bool) else rules.buffers, "buffers")
+    extra_buffers = match_names(wrapped_names, () if isinstance(rules.buffers, int) else rules.buffers, "buffers")
     ids = [id(tensor) for _, tensor in pairs]
     return _ModuleIndex(
         dict(sorted(zip(ids, _strip_wrappers(wrapped_names), strict=True), reverse=True)),
@@ -116,6 +128,15 @@ def select_buffers(module: Any, rules: SharingRules) -> dict[str, Any]:
     names, private, extra_buffers = _index_module(module, rules)
     shared = (_find_running_statistics(module) | extra_buffers) - private
     return {names[id(buffer)]: buffer for buffer in buffers if id(buffer) in shared}
+
+
+def refuse_buffers(module: Any, rules: SharingRules) -> None:
+    """Raise ConfigError if the user has asked to share buffers that the module has, which 'auto' cannot do."""
+    if rules.buffers is not BY_DEFAULT and (names := list(select_buffers(module, rules))):
+        raise ConfigError(
+            f"buffers={rules.buffers!r} asks to share {names[0]!r}, but with method='auto' each site has a model of "
+            f"its own, and keeps the buffers that belong to it. Leave out buffers, or use method='average'."
+        )
 
 
 class BufferMonitor:

@@ -14,7 +14,7 @@ from dmtl.peer._exchange.channels import split_into_chunks
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
 from dmtl.peer._tensors.arrays import FlatTensors, Signature, flatten_model, is_module
 from dmtl.peer._tensors.judging import Judge
-from dmtl.peer._tensors.names import BufferMonitor, SharingRules
+from dmtl.peer._tensors.names import BufferMonitor, SharingRules, refuse_buffers
 from dmtl.peer._training.probed import make_coupled_tensors
 from dmtl.peer._training.sharing import AveragedTensors, CoupledTensors
 from dmtl.peer._training.starts import InitialWeights
@@ -155,6 +155,8 @@ class ModelAverager:
 
         group: AveragedTensors | CoupledTensors
         if coupling:
+            if is_module(model) and coupling.name == "auto":
+                refuse_buffers(model, self._rules)
             group = make_coupled_tensors(scheduler, get_tensors, coupling)
             if repr(signature) in self._saved:
                 group.load_state_dict(self._saved.pop(repr(signature)))

@@ -10,7 +10,7 @@ from dmtl.algorithms.local_steps.outer import InnerOuter
 from dmtl.peer._exchange.scheduler import ExchangeScheduler
 from dmtl.peer._tensors.arrays import FlatTensors
 from dmtl.peer._tensors.judging import Judge
-from dmtl.peer._tensors.names import SharingRules, select_buffers, select_optimizer_parameters
+from dmtl.peer._tensors.names import SharingRules, refuse_buffers, select_buffers, select_optimizer_parameters
 from dmtl.peer._training.probed import make_coupled_tensors
 from dmtl.peer._training.rounds import OuterSteps
 from dmtl.peer._training.sharing import AveragedTensors, CoupledTensors, NamedTensors
@@ -64,6 +64,8 @@ class OptimizerHooks:
             optimizer.register_state_dict_post_hook(self._save_method_state)
             optimizer.register_load_state_dict_pre_hook(self._load_method_state)
         elif method:
+            if module is not None and method.name == "auto":
+                refuse_buffers(module, rules)
             self.group = make_coupled_tensors(scheduler, self._get_tensors, method, tag)
         else:
             self.group = AveragedTensors(scheduler, self._get_tensors, tag)
