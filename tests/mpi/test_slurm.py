@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -22,7 +23,7 @@ pytestmark = [pytest.mark.mpi, pytest.mark.slow, pytest.mark.skipif(bool(REASON)
 ROOT = Path(__file__).parent.parent.parent
 BIN = Path(sys.prefix, "bin")
 DATA = ("--data", "synthetic:rows=20,features=4")
-LONG = (*DATA, "--rounds", "6000", "--eval-every", "100")
+LONG = (*DATA, "--rounds", "2000", "--eval-every", "100")
 
 
 @pytest.fixture(scope="module")
@@ -32,6 +33,15 @@ def cluster(tmp_path_factory):
     with slurm_cluster(tmp_path_factory.mktemp("slurm")) as running:
         running.environment["PYTHONPATH"] = str(ROOT)
         yield running
+
+
+@pytest.fixture
+def gate(gate, cluster, monkeypatch):
+    """Jobs crawl once they have ``begun``, so that they still run when they are interrupted."""
+    monkeypatch.setitem(cluster.environment, "GATE", os.environ["GATE"])
+    monkeypatch.setitem(cluster.environment, "PYTHONPATH", f"{os.environ['PYTHONPATH']}{os.pathsep}{ROOT}")
+    gate.slow_down(250)
+    return gate
 
 
 def program(folder: Path, name: str, before: str = ":") -> None:
@@ -64,9 +74,10 @@ def check_as_in_one_process(cluster: Cluster, folder: Path, *run: str) -> None:
         assert got.tobytes() == expected.tobytes()
 
 
-def check_requeued(cluster, tmp_path, number):
+def check_requeued(cluster, gate, tmp_path, number):
     """The job is requeued once and ends like an uninterrupted run in one process."""
     cluster.until(lambda: cluster.job(number)["Restarts"] == "1")
+    gate.open()
     job = ended(cluster, number)
     printed = (tmp_path / "printed").read_text()
     assert (job["JobState"], job["ExitCode"], job["Restarts"]) == ("COMPLETED", "0:0", "1"), printed
@@ -81,27 +92,27 @@ def test_a_job_runs_on_all_nodes_with_the_results_of_one_process(cluster, tmp_pa
     check_as_in_one_process(cluster, tmp_path, *DATA)
 
 
-def test_a_job_whose_time_is_over_is_requeued_and_ends_like_an_uninterrupted_one(cluster, tmp_path):
+def test_a_job_whose_time_is_over_is_requeued_and_ends_like_an_uninterrupted_one(cluster, gate, tmp_path):
     number = submit(cluster, tmp_path, *LONG)
     begun(cluster, tmp_path)
     cluster.ask("scancel", "--batch", "--signal=USR1", number)  # as Slurm does --warn-before the limit
-    check_requeued(cluster, tmp_path, number)
+    check_requeued(cluster, gate, tmp_path, number)
 
 
-def test_a_job_that_loses_a_node_is_requeued_and_ends_like_an_uninterrupted_one(cluster, tmp_path):
+def test_a_job_that_loses_a_node_is_requeued_and_ends_like_an_uninterrupted_one(cluster, gate, tmp_path):
     number = submit(cluster, tmp_path, *LONG)
     begun(cluster, tmp_path)
     cluster.kill("n2")
-    check_requeued(cluster, tmp_path, number)
+    check_requeued(cluster, gate, tmp_path, number)
 
 
-def test_fewer_processes_than_tasks_are_requeued_and_end_like_one_process(cluster, tmp_path):
+def test_fewer_processes_than_tasks_are_requeued_and_end_like_one_process(cluster, gate, tmp_path):
     size = ("--nodes", "2", "--ranks", "2", "--time", "10", "--directive=--comment='two words'")
     number = sbatch(cluster, tmp_path, *size, "--", "run", "--out", "out", "--ranks", "6", *LONG)
     assert cluster.ask("squeue", "--noheader", "--job", number, "--format=%k") == "two words"
     begun(cluster, tmp_path)
     cluster.ask("scancel", "--batch", "--signal=USR1", number)
-    check_requeued(cluster, tmp_path, number)
+    check_requeued(cluster, gate, tmp_path, number)
 
 
 TRAINING = """
@@ -142,6 +153,7 @@ def test_slurm_takes_an_array_beyond_its_limit_with_a_throttle(cluster, tmp_path
     assert (job["ArrayTaskId"], job["ArrayTaskThrottle"]) == ("1-1000%7", "7")
 
 
+@pytest.mark.usefixtures("gate")
 def test_a_cancelled_job_is_not_requeued(cluster, tmp_path):
     number = submit(cluster, tmp_path, *LONG)
     begun(cluster, tmp_path)
