@@ -7,28 +7,30 @@ share the computation.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl._mixed import screen
+from dmtl._mixed.camps import SMALLEST_CAMP, find_camp
 from dmtl._mixed.classical import estimate_classical
 from dmtl._mixed.dispersion import estimate_dispersion
 from dmtl._mixed.groups import Strata, measure_strata
-from dmtl._mixed.population import MANY_PARAMETERS, Estimate, Scales, estimate_population
+from dmtl._mixed.population import MANY_PARAMETERS, WIDTHS, Scales, estimate_population
 from dmtl._mixed.summary import ROUNDING, Design, PseudoRows, Tasks, stack_tasks
 from dmtl._mixed.units import Units, find_other_units
 from dmtl.core.arrays import Mask, Mat, Vec
 
-__all__ = ["WIDTHS", "Fit", "Prior"]
+__all__ = ["WIDTHS", "Camp", "Fit", "Prior"]
 
-WIDTHS = np.array([0.4, 1.0, 3.0, 10.0, 40.0, 200.0, 2000.0])
-"""Factors of the covariance between tasks. A mixture of them gives the population heavy tails."""
 WIDTH_COUNTS = np.array([0.5, 4.0, 0.5, 0.15, 0.05, 0.02, 0.01])
 """The Dirichlet prior of their shares."""
 WIDTH_ITERATIONS = 20
 """The prior keeps the shares near their start, so they converge within so many steps."""
+MOST_CAMPS = 4
 LATENT_VARIANCE = 3.0
 """Stands for the variance of the targets where these are classes or counts."""
 LARGE_TARGETS = 9.0
@@ -58,6 +60,22 @@ class Prior(NamedTuple):
     """The power of a task's relative noise, where that is above 1, by which its deviation is wider."""
     dispersion: float = 0.0
     """See ``dmtl._mixed.dispersion``."""
+    rivals: tuple[Prior, ...] = ()
+    """What parts of the other tasks say, if they disagree."""
+
+
+class Camp(NamedTuple):
+    """Some tasks of a fit, and their own population."""
+
+    members: NDArray[np.int64]
+    """Ascending."""
+    fit: Fit
+
+    def prior_for(self, task: int | None) -> Prior:
+        """Return the prior from the members other than a task."""
+        index = int(np.searchsorted(self.members, task or 0))
+        is_member = index < len(self.members) and self.members[index] == task
+        return self.fit.describe_others(index if is_member else None)
 
 
 class Fit:
@@ -102,20 +120,15 @@ class Fit:
 
     def prior_for(self, task: int | None) -> Prior:
         """Return the prior of a task from the others alone; with None that of a task which is not among the n."""
+        return self.describe_others(task)._replace(rivals=tuple(camp.prior_for(task) for camp in self.camps))
+
+    def describe_others(self, task: int | None) -> Prior:
+        """Return that prior without rivals."""
         estimate = self.estimate
-        mean = estimate.mean.value
-        uncertainty = estimate.mean.covariance
-        index = None
-        if self.design.is_classical:  # the textbook predictor takes the fitted mean as known
-            uncertainty = np.zeros_like(uncertainty)
-        elif task is not None and self.used[task]:
-            index = int(self.used[:task].sum())
-            mean, uncertainty = leave_out(estimate, index)
-        between = self.convert(estimate.covariance(index))
-        model = self.origin + self.to_model @ mean
+        mean, between, uncertainty = self.leave_out(task)
         return Prior(
-            model,
-            between,
+            self.origin + self.to_model @ mean,
+            self.convert(between),
             self.convert(uncertainty),
             self.width_shares,
             estimate.noise,
@@ -123,6 +136,54 @@ class Fit:
             estimate.coupling,
             self.dispersion,
         )
+
+    def leave_out(self, task: int | None) -> tuple[Vec, Mat, Mat]:
+        """Return the mean, the covariance between tasks and that of the mean without a task, by Woodbury's identity."""
+        estimate = self.estimate
+        mean = estimate.mean
+        if self.design.is_classical:  # the textbook predictor takes the fitted mean as known
+            return mean.value, estimate.covariance(), np.zeros_like(mean.covariance)
+        if task is None or not self.used[task]:
+            return mean.value, estimate.covariance(), mean.covariance
+        index = self._places[task]
+        x = estimate.rows.x[index] * np.sqrt(estimate.weights[index])
+        projected = x @ mean.covariance
+        remaining = (1 + 1e-12) * np.eye(len(x)) - projected @ x.T
+        covariance = mean.covariance + projected.T @ np.linalg.solve(remaining, projected)
+        value = mean.value - estimate.weights[index] * covariance @ mean.scores[index]
+        return value, estimate.covariance(index), covariance
+
+    @cached_property
+    def _places(self) -> list[int]:
+        places: list[int] = (np.cumsum(self.used) - 1).tolist()
+        return places
+
+    @cached_property
+    def camps(self) -> tuple[Camp, ...]:
+        """The groups into which the tasks fall, the largest first; none if they are one population.
+
+        A group is divided into its clearest camp and the rest, as long as it has one. Without the screen all tasks are
+        taken to be one population.
+        """
+        if not self.design.robust:
+            return ()
+        undivided = [Camp(np.arange(len(self.used)), self)]
+        camps: list[Camp] = []
+        while undivided:
+            group = undivided.pop(0)
+            parts = self._divide(group) if len(camps) + len(undivided) + 2 <= MOST_CAMPS else []
+            undivided += parts
+            if not parts and group.fit is not self:
+                camps.append(group)
+        return tuple(sorted(camps, key=lambda camp: -len(camp.members)))
+
+    def _divide(self, group: Camp) -> list[Camp]:
+        with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Hostile numbers can break the arithmetic.
+            if (is_member := find_camp(group.fit)) is not None:
+                parts = [group.members[is_member], group.members[~is_member]]
+                parts = [part for part in parts if len(part) >= SMALLEST_CAMP]
+                return [Camp(part, Fit([self._summaries[task] for task in part], self.design)) for part in parts]
+        return []
 
     @cached_property
     def dispersion(self) -> float:
@@ -179,15 +240,6 @@ class Fit:
             counts = memberships.sum(axis=0) + WIDTH_COUNTS
             shares = counts / counts.sum()
         return shares
-
-
-def leave_out(estimate: Estimate, index: int) -> tuple[Vec, Mat]:
-    """Return the population mean and its covariance without one task, by Woodbury's identity."""
-    x = estimate.rows.x[index] * np.sqrt(estimate.weights[index])
-    projected = x @ estimate.mean.covariance
-    remaining = (1 + 1e-12) * np.eye(len(x)) - projected @ x.T
-    covariance = estimate.mean.covariance + projected.T @ np.linalg.solve(remaining, projected)
-    return estimate.mean.value - estimate.weights[index] * covariance @ estimate.mean.scores[index], covariance
 
 
 def _standardise(columns: screen.Columns, design: Design) -> Mat:

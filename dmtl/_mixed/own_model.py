@@ -1,26 +1,21 @@
-"""A rank's own model: its rows under the prior that the other tasks give.
-
-The rank does not trust that prior blindly. It weighs several widths of it, and the model of learning alone, by how
-probable they make its rows. So a task that is unlike the others, or that has been told lies, falls back on itself.
-"""
+"""The candidates for classes and counts, by Laplace's approximation; ``own_least_squares`` has those for numbers."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.fit import WIDTHS, Prior
+from dmtl._mixed.alone import Alone
+from dmtl._mixed.fit import Prior
 from dmtl._mixed.likelihoods import expand, negative_log_likelihood
+from dmtl._mixed.population import WIDTHS
 from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
-from dmtl.core.arrays import Mat, Vec
+from dmtl.core.arrays import Block, Mat, Vec
 
-__all__ = ["FREE_LEVEL", "Alone", "OwnModel", "average_posteriors", "fit_own_model"]
+__all__ = ["Candidate", "OwnModel", "cooperate_by_laplace", "learn_alone_by_laplace", "moderate"]
 
-FREE_LEVEL = 30.0
-"""Prior variance of the intercept of a task that learns alone, in units of its noise."""
 SAME_WIDTH = 0.3
 """The logarithm of a factor of the prior's covariance that is too near to 1 to be worth a second search."""
 LEAST_GAIN = 1e-4
@@ -30,15 +25,13 @@ MOST_HALVINGS = 60
 MOST_NEWTON_STEPS = 30
 
 
-class Alone(NamedTuple):
-    """The rank's model without cooperation."""
+class Candidate(NamedTuple):
+    """One explanation of the rows of each of n tasks."""
 
-    model: Vec
-    """(d,)"""
-    variance: float
-    """The prior variance of a slope under which that is the posterior mode, in units of the noise."""
-    probability: float
-    """The prior probability that the task has nothing in common with the others."""
+    log_evidence: Vec
+    models: Mat
+    prior_covariances: Block
+    noises: Vec
 
 
 class OwnModel(NamedTuple):
@@ -50,44 +43,32 @@ class OwnModel(NamedTuple):
     """(d, d)"""
     noise: float
     cooperation: float
-    """The posterior probability that the task is like the others."""
+    """The posterior probability that the task is like the others, or like some of them."""
+    prior: Prior
+    """The likeliest of the priors that were offered."""
 
 
-class _Candidate(NamedTuple):
+class _Mode(NamedTuple):
     log_evidence: float
     model: Vec
     prior_covariance: Mat
 
-
-def average_posteriors(posteriors: Sequence[OwnModel]) -> OwnModel:
-    """Return the mean and the covariance of a mixture in which all these posteriors are equally probable."""
-    models, covariances, noises, cooperations = map(np.array, zip(*posteriors, strict=True))
-    deviations = models - models.mean(axis=0)
-    covariance = covariances.mean(axis=0) + deviations.T @ deviations / len(posteriors)
-    return OwnModel(models.mean(axis=0), covariance, float(noises.mean()), float(cooperations.mean()))
+    def as_candidate(self) -> Candidate:
+        return Candidate(np.array([self.log_evidence]), self.model[None], self.prior_covariance[None], np.ones(1))
 
 
-def fit_own_model(rows: Observations, prior: Prior, alone: Alone, design: Design) -> OwnModel:
-    """Return the posterior for classes or counts; ``own_least_squares`` has that for numbers."""
-    alone_mean = np.where(design.is_slope, 0.0, alone.model)
-    alone_covariance = np.diag(np.where(design.is_slope, alone.variance, FREE_LEVEL))
-    together = _cooperate_by_laplace(rows, prior, design)
-    cooperation = 1.0
-    separate = together
-    if alone.probability:
-        separate = _find_mode(rows, alone_mean, alone_covariance, alone.model)
-        log_odds = separate.log_evidence - together.log_evidence + np.log(alone.probability / (1 - alone.probability))
-        cooperation = float(np.exp(-np.logaddexp(0.0, log_odds)))
-    model: Vec = alone.model + cooperation * (together.model - alone.model)
-    likelier = together if cooperation >= 0.5 else separate
-    curvature = expand(rows, model).curvature
-    covariance = np.linalg.solve(np.eye(len(model)) + likelier.prior_covariance @ curvature, likelier.prior_covariance)
-    if rows.family == "bernoulli" and not design.is_classical:
-        model = _moderate(rows, model, covariance)
-    return OwnModel(model, (covariance + covariance.T) / 2, 1.0, cooperation)
+def learn_alone_by_laplace(rows: Observations, alone: Alone, design: Design) -> Candidate:
+    """Return the candidate of a task that learns alone."""
+    mean, root = alone.describe_prior(design)
+    return _find_mode(rows, mean, root @ root.T, alone.model)._replace(model=alone.model).as_candidate()
 
 
-def _moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
+def cooperate_by_laplace(rows: Observations, prior: Prior, design: Design) -> Candidate:
+    """Return the posterior mode at the width of the prior that the rows suggest."""
+    return _choose_width(rows, prior, design).as_candidate()
+
+
+def moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
     """Return a model whose probabilities are near the posterior's expected ones; the mode's are too confident.
 
     The skew of the likelihood takes the mode to the mean, and MacKay's factor then shrinks the scores by their
@@ -99,10 +80,9 @@ def _moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
     return moderated
 
 
-def _cooperate_by_laplace(rows: Observations, prior: Prior, design: Design) -> _Candidate:
-    """Return the posterior mode for classes or counts, at the width of the prior that the rows suggest."""
+def _choose_width(rows: Observations, prior: Prior, design: Design) -> _Mode:
     covariance = prior.between + prior.uncertainty
-    mode = _find_mode(rows, prior.mean, covariance, prior.mean)
+    mode = _find_mode(rows, prior.mean, covariance)
     if design.is_classical:
         return mode
     quadratic = expand(rows, mode.model)
@@ -118,18 +98,18 @@ def _cooperate_by_laplace(rows: Observations, prior: Prior, design: Design) -> _
     if abs(log_width) < SAME_WIDTH:
         return mode._replace(log_evidence=total)
     # The expansion does not hold far from the mode, so the evidence is that of the new one.
-    widened = _find_mode(rows, prior.mean, np.exp(log_width) * covariance, prior.mean)
+    widened = _find_mode(rows, prior.mean, np.exp(log_width) * covariance)
     share = np.interp(log_width, np.log(WIDTHS), prior.width_shares)
     return widened._replace(log_evidence=max(min(total, widened.log_evidence), widened.log_evidence + np.log(share)))
 
 
-def _find_mode(rows: Observations, mean: Vec, covariance: Mat, start: Vec) -> _Candidate:
+def _find_mode(rows: Observations, mean: Vec, covariance: Mat, start: Vec | None = None) -> _Mode:
     """Return the posterior mode by damped Newton steps, and Laplace's approximation of the evidence.
 
     The model is written as mean + covariance @ dual, which needs no inverse of a covariance that may be singular.
-    ``start`` is the mean, unless the covariance is diagonal.
+    The first step expands the loss at ``start``, by default at the mean.
     """
-    dual = (start - mean) / np.maximum(np.diagonal(covariance), 1e-300)
+    dual = np.zeros(len(mean))
 
     def objective(dual: Vec) -> float:
         deviation = covariance @ dual
@@ -137,7 +117,7 @@ def _find_mode(rows: Observations, mean: Vec, covariance: Mat, start: Vec) -> _C
 
     value = objective(dual)
     for _ in range(MOST_NEWTON_STEPS):
-        quadratic = expand(rows, mean + covariance @ dual)
+        quadratic = expand(rows, mean + covariance @ dual if start is None else start)
         system = np.eye(len(mean)) + quadratic.curvature @ covariance
         step = np.linalg.solve(system, quadratic.linear - quadratic.curvature @ mean) - dual
         gain = 0.0
@@ -148,6 +128,7 @@ def _find_mode(rows: Observations, mean: Vec, covariance: Mat, start: Vec) -> _C
                 value -= gain
                 break
             step /= 2
-        if gain < LEAST_GAIN:
+        if gain < LEAST_GAIN and start is None:
             break
-    return _Candidate(-value - float(np.linalg.slogdet(system)[1]) / 2, mean + covariance @ dual, covariance)
+        start = None
+    return _Mode(-value - float(np.linalg.slogdet(system)[1]) / 2, mean + covariance @ dual, covariance)

@@ -10,12 +10,14 @@ from typing import cast
 
 import numpy as np
 
+from dmtl._mixed.alone import Alone, find_own_scales, fit_ridges
 from dmtl._mixed.dispersion import report_counts
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.groups import GroupedRows
 from dmtl._mixed.likelihoods import class_contrasts, expand
-from dmtl._mixed.own_least_squares import fit_least_squares, fit_ridges
-from dmtl._mixed.own_model import Alone, OwnModel, fit_own_model
+from dmtl._mixed.own_model import OwnModel, learn_alone_by_laplace
+from dmtl._mixed.pooled import fit_ridge
+from dmtl._mixed.posterior import find_posteriors
 from dmtl._mixed.propagation import propagate
 from dmtl._mixed.summary import Design, PseudoRows, factorise_all
 from dmtl.core._observations import Observations
@@ -26,14 +28,8 @@ from dmtl.core.solved import Solved
 
 __all__ = ["OwnTask", "fit_own_tasks", "make_own_tasks", "make_tasks_from_sums", "summarise_numbers", "to_classes"]
 
-ALONE = 0.02
-"""The prior probability that a task has nothing in common with the others."""
 ENOUGH_ARRIVED = 0.8
 """Below this share, a fifth of all tasks is over a quarter of those that have arrived, which the screen cannot bear."""
-ALONE_BEHIND_CUT = 0.5
-"""Takes the place of ``ALONE`` then: the rank's own rows decide whether it cooperates."""
-HEDGE = 1.25
-"""Standard errors by which a rank then moves from learning alone. More would cost more under attack than it gains."""
 START_VARIANCE = 100.0
 """Of a slope of a loss with the default ridge and a few rows."""
 FIRST_LEVEL_VARIANCE = 4.0
@@ -47,53 +43,24 @@ class OwnTask:
     design: Design
     rows: Observations | Summary
     """Least squares needs only the summary of its rows."""
-    alone: Vec
-    """(d,) The model of learning alone."""
-    variance: float
-    """The prior variance of a slope under which that is the posterior mode, in units of the noise."""
+    ridge: Alone
     pseudo_rows: PseudoRows | None = None
     """Those of the summary, for least squares."""
     grouped_rows: GroupedRows | None = None
     """What the summary is made of, if it depends on the variance of groups of rows."""
+
+    @property
+    def alone(self) -> Vec:
+        """(d,) The model of learning alone."""
+        return self.ridge.model
 
     @cached_property
     def first_summary(self) -> Summary:
         """The summary before anything is known of the other tasks."""
         if isinstance(self.rows, Summary):
             return self.rows
-        return self._summarise(self.alone, self._first_mean, np.diag(self._first_variances), None)
-
-    @property
-    def _first_mean(self) -> Vec:
-        """With ``_first_variances``, in units of the noise, the prior before anything is known of the other tasks."""
-        return np.where(self.design.is_slope, 0.0, self.alone)
-
-    @property
-    def _first_variances(self) -> Vec:
-        return np.where(self.design.is_slope, self.variance, FIRST_LEVEL_VARIANCE)
-
-    def settle(self, posterior: OwnModel | None, prior: Prior, probability: float) -> OwnModel:
-        """Return what the rank takes of a ``posterior``, which is None if computing it among others has failed."""
-        if posterior is None:
-            with suppress(np.linalg.LinAlgError):
-                (posterior,) = _find_posteriors([self], [prior], probability)
-        if posterior and np.isfinite(posterior.model.sum() + posterior.covariance.sum()):
-            return self._hedge(posterior) if probability > ALONE else posterior
-        # A majority of liars can make a prior so extreme that the arithmetic breaks down. It is then of no use.
-        between = prior.noise * np.diag(self._first_variances)
-        own_prior = prior._replace(mean=self._first_mean, between=between, uncertainty=0 * between)
-        return _find_posteriors([self], [own_prior], probability)[0]._replace(model=self.alone, cooperation=0.0)
-
-    def _hedge(self, posterior: OwnModel) -> OwnModel:
-        """Move from learning alone no farther, in each principal direction, than the error that it has there.
-
-        The rank's rows cannot refute a prior in a direction in which they do not vary, and liars can aim there. Honest
-        tasks ask for about one standard error in every direction, and liars for many in a few.
-        """
-        precisions, directions = np.linalg.eigh(self.first_summary.curvature + np.diag(1 / self._first_variances))
-        limits = HEDGE * np.sqrt(posterior.noise / np.maximum(precisions, 1 / self._first_variances.max()))
-        change = np.clip((posterior.model - self.alone) @ directions, -limits, limits)
-        return posterior._replace(model=self.alone + directions @ change)
+        mean, root = self.ridge.describe_prior(self.design, FIRST_LEVEL_VARIANCE)
+        return self._summarise(self.alone, mean, root @ root.T, None)
 
     def summarise(self, prior: Prior, model: Vec) -> Summary:
         """Return the summary of a later pass, which is accurate near the rank's ``model`` under that ``prior``."""
@@ -144,8 +111,30 @@ def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: 
         is_start = design.is_classical and design.dispersion != "none" and not compares_alone
         solution = task.solution if is_start and isinstance(task, Solved) else None
         model, variance = task.alone() if solution is None else (solution.astype(np.float64), START_VARIANCE)
-        own_tasks.append(OwnTask(design, rows, model @ to_classes(design), variance))
+        centre = np.average(rows.x, axis=0, weights=rows.weights)[: design.features - design.has_intercept]
+        alone = Alone(model @ to_classes(design), np.full(design.parameters, variance), centre * design.has_intercept)
+        own_tasks.append(OwnTask(design, rows, alone if design.is_classical else _try_own_scale(rows, alone, design)))
     return own_tasks
+
+
+def _try_own_scale(rows: Observations, alone: Alone, design: Design) -> Alone:
+    """Return the ridge model of classes or counts on the task's own scale, if that has more evidence; see ``alone``."""
+    slopes = len(alone.centre)
+    variances = np.average((rows.x[:, :slopes] - alone.centre) ** 2, axis=0, weights=rows.weights)
+    variances *= variances > 1e-20 * alone.centre**2
+    (log_odds,), (scales,) = find_own_scales(variances[None], np.array([len(rows.y)]))
+    if log_odds <= 0 or design.groups:
+        return alone
+    to_model: Mat = np.eye(design.features)
+    to_model[:slopes, :slopes] /= scales
+    to_model[slopes:, :slopes] = -alone.centre / scales
+    with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):
+        model, own_variances = fit_ridge([rows._replace(x=rows.x @ to_model)], design)
+        to_model = np.kron(to_model, np.eye(design.scores))
+        own = Alone(to_model @ model, own_variances * np.diagonal(to_model) ** 2, alone.centre)
+        own_evidence, evidence = (learn_alone_by_laplace(rows, one, design).log_evidence[0] for one in (own, alone))
+        return own if own_evidence + log_odds > evidence else alone
+    return alone
 
 
 def summarise_numbers(rows: Observations) -> Summary:
@@ -156,12 +145,12 @@ def summarise_numbers(rows: Observations) -> Summary:
 
 def make_tasks_from_sums(summaries: Sequence[Summary], design: Design) -> list[OwnTask]:
     """Return the tasks of least squares with these summaries."""
-    ridges = fit_ridges(summaries, design.has_intercept)
+    ridges = fit_ridges(summaries, design.has_intercept, tries_own_scale=not design.groups)
     own_tasks = []
-    for summary, (model, variance), rows in zip(summaries, ridges, factorise_all(summaries, design), strict=True):
+    for summary, ridge, rows in zip(summaries, ridges, factorise_all(summaries, design), strict=True):
         # Rows whose features are all zero have no pseudo-rows.
         rows = rows or PseudoRows(np.zeros((1, design.parameters)), np.zeros(1), summary.squares, summary.rows)
-        own_tasks.append(OwnTask(design, summary, model, variance, rows))
+        own_tasks.append(OwnTask(design, summary, ridge, rows))
     return own_tasks
 
 
@@ -176,25 +165,10 @@ def fit_own_tasks(tasks: Sequence[OwnTask], priors: Sequence[Prior], arrived_sha
     if grouped := [task.grouped_rows for task in tasks if task.grouped_rows]:
         tasks = _make_grouped_tasks(grouped, dispersion, tasks[0].design)
     tasks = [task.with_dispersion(dispersion) for task in tasks]
+    rows = [task.pseudo_rows or cast(Observations, task.rows) for task in tasks]
     # Where few summaries have arrived, those who dropped the others may be too many of them.
-    probability = ALONE if arrived_share >= ENOUGH_ARRIVED else ALONE_BEHIND_CUT
-    if tasks[0].design.is_classical:
-        probability = 0.0
-    posteriors: Sequence[OwnModel | None] = [None] * len(tasks)
-    with suppress(np.linalg.LinAlgError):
-        posteriors = _find_posteriors(tasks, priors, probability)
-    parts = zip(tasks, posteriors, priors, strict=True)
-    return [task.settle(posterior, prior, probability) for task, posterior, prior in parts]
-
-
-def _find_posteriors(tasks: Sequence[OwnTask], priors: Sequence[Prior], probability: float) -> list[OwnModel]:
-    """Return the posteriors, given the prior ``probability`` that a task has nothing in common with the others."""
-    design = tasks[0].design
-    alone = [Alone(task.alone, task.variance, probability) for task in tasks]
-    if design.has_noise:
-        return fit_least_squares([cast(PseudoRows, task.pseudo_rows) for task in tasks], priors, alone, design)
-    parts = zip(tasks, priors, alone, strict=True)
-    return [fit_own_model(cast(Observations, task.rows), prior, own, design) for task, prior, own in parts]
+    is_cut_off = arrived_share < ENOUGH_ARRIVED
+    return find_posteriors(rows, [task.ridge for task in tasks], priors, tasks[0].design, is_cut_off)
 
 
 def to_classes(design: Design) -> Mat:

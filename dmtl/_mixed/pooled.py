@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 import numpy as np
 
+from dmtl._mixed.alone import SIGNAL_RATIOS, choose_signal_ratios, fit_ridges
 from dmtl._mixed.likelihoods import expand, negative_log_likelihood
-from dmtl._mixed.own_least_squares import SIGNAL_RATIOS, choose_signal_ratios, fit_ridges
-from dmtl._mixed.own_task import OwnTask
 from dmtl._mixed.summary import Design
+from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Vec
 
-__all__ = ["fit_pooled"]
+if TYPE_CHECKING:
+    from dmtl._mixed.own_task import OwnTask
+
+__all__ = ["fit_pooled", "fit_ridge"]
 
 MOST_EVALUATIONS = 60
 CONVERGED = 1e-8
@@ -27,12 +31,19 @@ def fit_pooled(tasks: Sequence[OwnTask], design: Design, add_up: Callable[[Vec],
 
     ``tasks`` are those of this process, and ``add_up`` returns the sum of a vector over all processes.
     """
+    return fit_ridge([task.rows for task in tasks], design, add_up)[0]
+
+
+def fit_ridge(
+    tables: Sequence[Observations | Summary], design: Design, add_up: Callable[[Vec], Vec] = np.asarray
+) -> tuple[Vec, Vec]:
+    """Return that model for some sets of rows, and the prior variances (d,) under which it is the posterior mode."""
     size = design.parameters
 
     def sum_expansions(model: Vec) -> Summary:
         """Return the summary of all rows at a model; for classes and counts its ``squares`` are their loss."""
         total = np.zeros(size * size + size + 2)
-        for rows in (task.rows for task in tasks):
+        for rows in tables:
             if not isinstance(rows, Summary):
                 rows = Summary(*expand(rows, model), negative_log_likelihood(rows, model), len(rows.y))
             total += np.concatenate((rows.curvature.ravel(), rows.linear, (rows.squares, rows.rows)))
@@ -41,7 +52,7 @@ def fit_pooled(tasks: Sequence[OwnTask], design: Design, add_up: Callable[[Vec],
 
     accepted: Vec = np.zeros(size)
     if design.has_noise:
-        return next(fit_ridges([sum_expansions(accepted)], design.has_intercept))[0]
+        return next(fit_ridges([sum_expansions(accepted)], design.has_intercept))[:2]
     model = accepted
     ridges: Vec = np.zeros(size)
     objective = np.inf
@@ -57,7 +68,7 @@ def fit_pooled(tasks: Sequence[OwnTask], design: Design, add_up: Callable[[Vec],
         model = np.linalg.solve(curvature, total.linear)
         if (model - accepted) @ curvature @ (model - accepted) < CONVERGED:
             break
-    return accepted
+    return accepted, 1 / ridges
 
 
 def _choose_ridge(total: Summary, design: Design) -> float:
@@ -75,4 +86,4 @@ def _choose_ridge(total: Summary, design: Design) -> float:
     spread = float(values.sum()) / (total.rows * design.scores) or 1.0
     ridges = spread / SIGNAL_RATIOS[:, None]
     log_evidence = (along**2 / (values + ridges) - np.log1p(values / ridges)).sum(axis=1) / 2
-    return spread / float(choose_signal_ratios(log_evidence[None])[0])
+    return spread / float(choose_signal_ratios(log_evidence[None])[0][0])

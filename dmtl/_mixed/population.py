@@ -23,8 +23,10 @@ from dmtl._mixed.summary import Design, Tasks
 from dmtl._mixed.variances import Variances
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-__all__ = ["Estimate", "Scales", "estimate_population"]
+__all__ = ["WIDTHS", "Estimate", "Scales", "estimate_population"]
 
+WIDTHS = np.array([0.4, 1.0, 3.0, 10.0, 40.0, 200.0, 2000.0])
+"""Factors of the covariance between tasks. A mixture of them gives the population heavy tails."""
 MOST_ITERATIONS = 20
 MANY_PARAMETERS = 100
 FEW_ITERATIONS = 8

@@ -17,6 +17,7 @@ __all__ = [
     "Statistics",
     "common_scale",
     "deviation_ratios",
+    "is_disputed",
     "own_scale",
     "standardise",
     "statistics",
@@ -29,6 +30,8 @@ _DISPUTED = 100.0
 """ratio of two variances beyond which they are not of the same scale"""
 _OTHER_UNITS = 1e4
 """ratio to the common variance, either way, beyond which a rank has other units"""
+_SWAMPED = 1e4
+"""own deviations between a rank's mean and the common one, beyond which its variation is lost in sums of products"""
 
 
 class Scale(NamedTuple):
@@ -84,6 +87,21 @@ def common_scale(ranks: Sequence[Statistics], robust: bool = True) -> Scale | No
         varying[((ratios > _OTHER_UNITS) | (ratios < 1 / _OTHER_UNITS)).any(axis=1)] = np.nan
         variance[partly_constant] = _choose_variances(varying[:, partly_constant], variance[partly_constant])
     return Scale(mean, np.sqrt(variance))
+
+
+def is_disputed(ranks: Sequence[Statistics]) -> bool:
+    """Return whether the ranks have no common scale, or only one that is worse than none for over a fifth of them.
+
+    A majority in other units moves the common mean so far from the other ranks that their features look constant.
+    """
+    scale = common_scale(ranks)
+    if scale is None:
+        return True
+    means, variances = (np.array(parts, np.float64) for parts in zip(*ranks, strict=True))
+    with np.errstate(invalid="ignore"):
+        limits = np.maximum(_SWAMPED * np.sqrt(variances), _DISPUTED * np.abs(means))
+        is_swamped = (variances > 0) & (np.abs(means - scale.mean) > limits)
+    return bool(5 * is_swamped.any(axis=1).sum() > len(ranks))
 
 
 def deviation_ratios(ranks: Sequence[Statistics], scale: Scale) -> Mat:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TypeVar
 
@@ -58,7 +59,7 @@ def plan_mixed_model(method: MixedModel, draft: Draft) -> Plan:
     _check_settings(plan.config)
     if obstacle := _find_obstacle(plan, method, is_chosen_by_auto=False):
         raise CompatibilityError(f"'mixed-model' cannot run, because {obstacle}. Use 'auto'.")
-    return _add_gossip(plan, method, draft)[0]
+    return _add_gossip(_drop_disputed_scales(plan, draft), method, draft)[0]
 
 
 def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
@@ -66,10 +67,23 @@ def try_mixed_model(method: MixedModel, draft: Draft) -> tuple[Plan, str]:
     plan = draft.assemble(method)
     if obstacle := _find_obstacle(plan, method, is_chosen_by_auto=True):
         return plan, obstacle
-    plan, needed = _add_gossip(plan, method, draft)
+    plan, needed = _add_gossip(_drop_disputed_scales(plan, draft), method, draft)
     if needed > plan.config.rounds:
         return plan, f"summaries need {needed} rounds on this graph and --rounds gives fewer"
     return plan, ""
+
+
+def _drop_disputed_scales(plan: Plan, draft: Draft) -> Plan:
+    """Return the plan in the user's own units where a majority has spoilt a scale that the user has not asked for.
+
+    The mixed model needs the same units on all ranks, but no particular ones: each fit scales its tasks itself.
+    """
+    if plan.config.features or plan.config.start_from or isinstance(plan.task, GivenTasks):
+        return plan
+    disputed = [name for name in datasets_of(plan).list_disputed_scales() if getattr(draft.config, name) == "auto"]
+    if not disputed:
+        return plan
+    return replace(plan, config=msgspec.structs.replace(plan.config, **dict.fromkeys(disputed, "none")))
 
 
 def _may_share(plan: Plan, rank: int, design: Design) -> bool:

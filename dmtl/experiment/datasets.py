@@ -31,7 +31,16 @@ from dmtl.data._shared_rows import divide_together
 from dmtl.data.collective import ROWS, OwnRanks
 from dmtl.data.features import mapped
 from dmtl.data.pool import Dataset, Pool, Shift
-from dmtl.data.scale import Scale, Statistics, common_scale, own_scale, standardise, statistics, with_targets
+from dmtl.data.scale import (
+    Scale,
+    Statistics,
+    common_scale,
+    is_disputed,
+    own_scale,
+    standardise,
+    statistics,
+    with_targets,
+)
 from dmtl.data.sparse import arrays, entries, is_sparse
 from dmtl.data.split import (
     FIRST_HALF,
@@ -445,9 +454,19 @@ class Datasets:
         """Return the scale of the targets on which all ranks agree, or None if there is no common one."""
         if self.config.targets != "common":
             return None
+        return common_scale(self._gather_target_statistics(), self.config.preprocessing == "robust")
+
+    @once
+    def _gather_target_statistics(self) -> list[Statistics]:
         local = self._measure(self.unscaled, lambda data: data.y[:, None].astype(np.float64))
-        by_rank = self._gather("targets", 1, local)
-        return common_scale(by_rank, self.config.preprocessing == "robust")
+        return self._gather("targets", 1, local)
+
+    def list_disputed_scales(self) -> list[str]:
+        """Return which of the settings ``standardise`` and ``targets`` ask for a disputed scale; it is collective."""
+        gathers = {"standardise": self._gather_feature_statistics, "targets": self._gather_target_statistics}
+        return [
+            name for name, gather in gathers.items() if getattr(self.config, name) == "common" and is_disputed(gather())
+        ]
 
     def _measure(self, data: Callable[[int], Dataset], columns: Callable[[Dataset], Mat]) -> BatchedCache[Statistics]:
         """Return a function from a rank to the statistics of some ``columns`` of its ``data``."""

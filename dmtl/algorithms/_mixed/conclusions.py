@@ -60,10 +60,11 @@ class Conclusions:
         """The share of the announced summaries that have arrived and are valid."""
         return len(self._chosen) / self._expected
 
-    def prior_for(self, rank: int) -> Prior:
-        """Return what the others say about the model of a rank."""
+    def prior_for(self, rank: int, reduced: Sequence[Conclusions] = ()) -> Prior:
+        """Return what the others say about the model of a rank, with the ``reduced`` conclusions as further rivals."""
         assert self.fit
-        return self.fit.prior_for(self._index.get(rank))
+        prior = self.fit.prior_for(self._index.get(rank))
+        return prior._replace(rivals=(*prior.rivals, *(others.prior_for(rank) for others in reduced)))
 
     def leave_out_suspects(self, links: Links) -> list[Conclusions]:
         """Return the conclusions without some or all of the tasks at a cut of the graph; none if it is not cut.

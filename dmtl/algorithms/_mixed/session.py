@@ -13,7 +13,7 @@ from typing import cast
 import numpy as np
 
 from dmtl._mixed.fit import Prior
-from dmtl._mixed.own_model import OwnModel, average_posteriors
+from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.own_task import ENOUGH_ARRIVED, OwnTask, fit_own_tasks, make_own_tasks, to_classes
 from dmtl.algorithms._mixed.conclusions import Conclusions
 from dmtl.algorithms._mixed.records import Author, Codec, Record, Seal, digest_rows, factorise_records
@@ -224,20 +224,14 @@ class Session:
     ) -> Sequence[tuple[Prior, OwnModel] | None]:
         """Return the prior and the posterior of each of these ranks; None where there is no population.
 
-        Where the graph is cut, the last of the ``passes`` averages the fits with and without the tasks at the cut.
+        Where the graph is cut, the fits without the tasks at the cut are further candidates in the last pass.
         """
         if conclusions.fit is None:
             return [None] * len(ranks)
-        own_tasks = [subset.own_tasks[rank] for rank in ranks]
-        priors = [conclusions.prior_for(rank) for rank in ranks]
-        posteriors = fit_own_tasks(own_tasks, priors, conclusions.arrived_share)
-        if passes == self.schedule.passes and (reduced := conclusions.leave_out_suspects(self.selection.links)):
-            alternatives = [
-                fit_own_tasks(own_tasks, [others.prior_for(rank) for rank in ranks], others.arrived_share)
-                for others in reduced
-            ]
-            posteriors = [average_posteriors(own) for own in zip(posteriors, *alternatives, strict=True)]
-        return list(zip(priors, posteriors, strict=True))
+        reduced = conclusions.leave_out_suspects(self.selection.links) if passes == self.schedule.passes else []
+        priors = [conclusions.prior_for(rank, reduced) for rank in ranks]
+        posteriors = fit_own_tasks([subset.own_tasks[rank] for rank in ranks], priors, conclusions.arrived_share)
+        return [(posterior.prior, posterior) for posterior in posteriors]
 
     def keeps_population(self, rank: int, conclusions: Conclusions) -> bool:
         """Return whether a rank keeps what it knows about all tasks, which grows with their number.

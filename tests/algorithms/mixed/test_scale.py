@@ -140,7 +140,7 @@ def test_the_ridge_from_sums_is_that_from_rows(bias):
     for task, own in zip(tasks, own_task.make_own_tasks(tasks, Design("gaussian", 4 + bias, 1, bias)), strict=True):
         model, variance = task.alone()
         np.testing.assert_allclose(own.alone, model, atol=1e-7)
-        assert own.variance == pytest.approx(variance, rel=1e-5)
+        assert own.ridge.variances[:4] == pytest.approx(variance, rel=1e-5)
 
 
 @pytest.mark.parametrize("loss", FAMILIES)

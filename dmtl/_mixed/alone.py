@@ -1,0 +1,169 @@
+"""Learning alone: a task's ridge model and the prior that goes with it, on a scale that no other task can spoil.
+
+A ridge treats all columns alike, so it depends on their scale. The agreed scale is the better one for few rows, but a
+majority in other units decides it. So where a task's columns differ widely in size on the agreed scale, the evidence of
+its rows chooses between that scale and its own. The prior is centred at the task's own means in either case.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl._mixed.evidence import normalise
+from dmtl._mixed.summary import Design, split_into_batches
+from dmtl.core._summary import Summary
+from dmtl.core.arrays import Block, Mat, Vec
+
+__all__ = [
+    "CANCELLATION",
+    "SIGNAL_RATIOS",
+    "Alone",
+    "choose_signal_ratios",
+    "find_own_scales",
+    "fit_ridges",
+    "stack_alone",
+]
+
+SIGNAL_RATIOS = np.geomspace(1e-4, 1e10, 14 * 16 + 1)
+"""The ratios of signal to noise among which the evidence chooses a ridge, as for ``l2=auto``."""
+CANCELLATION = 1e-13
+"""A centred sum of squares below this share of the uncentred one is rounding."""
+FREE_LEVEL = 30.0
+"""Prior variance of the score of a task's mean row if it learns alone, in units of its noise."""
+UNEVEN = 4.0
+"""The ratio of the deviations of two columns, beyond chance, from which on a task tries its own scale."""
+
+
+class Alone(NamedTuple):
+    """A model without cooperation. The arrays may have a first axis of tasks."""
+
+    model: Vec
+    """(d,)"""
+    variances: Vec
+    """(d,) The prior variances of the slopes under which that is the posterior mode, in units of the noise."""
+    centre: Vec
+    """(p,) The task's mean of each feature; zeros without an intercept."""
+
+    def describe_prior(self, design: Design, level_variance: float = FREE_LEVEL) -> tuple[Mat, Block]:
+        """Return the mean (d,) of the prior and a root (d, d) of its covariance, in units of the noise."""
+        deviations = np.sqrt(np.where(design.is_slope, self.variances, level_variance))
+        root = deviations[..., None, :] * np.eye(design.parameters)
+        mean = np.zeros_like(self.model)
+        if design.has_intercept:
+            scores = design.scores
+            for score in range(scores):
+                slopes = slice(score, -scores, scores)
+                level = self.model[..., score - scores] + np.vecdot(self.centre, self.model[..., slopes])
+                mean[..., score - scores] = level
+                root[..., score - scores, slopes] = -self.centre * deviations[..., slopes]
+        return mean, root
+
+
+def stack_alone(tasks: Sequence[Alone]) -> Alone:
+    """Return the models of several tasks as one with a first axis of tasks."""
+    return Alone(*map(np.array, zip(*tasks, strict=True)))
+
+
+def find_own_scales(variances: Mat, rows: Vec) -> tuple[Vec, Mat]:
+    """Return how uneven the columns of n tasks are, and their deviations (n, p), which are 1 for a constant column.
+
+    The first is the logarithm of the factor by which two deviations differ beyond ``UNEVEN``. Where it is positive, it
+    serves as the prior log odds of the task's own scale.
+    """
+    deviations = np.sqrt(np.where(variances > 0, variances, 1.0))
+    logarithms = np.log(deviations)
+    spans = logarithms.max(axis=1, where=variances > 0, initial=-np.inf)
+    spans -= logarithms.min(axis=1, where=variances > 0, initial=np.inf)
+    return spans - np.log(UNEVEN) * (1 + 4 / np.maximum(rows - 1, 1)), deviations
+
+
+def fit_ridges(summaries: Sequence[Summary], has_intercept: bool, tries_own_scale: bool = False) -> Iterator[Alone]:
+    """Yield the model of learning alone of each task of least squares. On the agreed scale it is that of ``l2=auto``.
+
+    With the centred sums C = X'X, g = X'y and t = y'y of m rows, a ridge L has the evidence
+    det(I + C / L)^(-1/2) (t - g'(C + L I)^-1 g)^(-(m - 1) / 2).
+    """
+    size = len(summaries[0].linear)
+    for batch in split_into_batches(summaries, size * max(size, len(SIGNAL_RATIOS))):
+        yield from map(Alone, *_fit_batch(batch, has_intercept, tries_own_scale))
+
+
+class _Centred(NamedTuple):
+    """The sums of n tasks around their own means."""
+
+    products: Block
+    gradients: Mat
+    totals: Vec
+    """(n,) 0 where all targets are equal."""
+    uncentred: Mat
+    """(n, p) The sums of squares of the columns that vary, which tell what is rounding."""
+    weights: Vec
+    rows: Vec
+
+
+def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, tries_own_scale: bool) -> Alone:
+    curvatures = np.array([summary.curvature for summary in summaries])
+    linear = np.array([summary.linear for summary in summaries])
+    squares = np.array([summary.squares for summary in summaries])
+    rows = np.array([summary.rows for summary in summaries])
+    slopes = linear.shape[1] - has_intercept
+    weights = curvatures[:, -1, -1] if has_intercept else rows
+    means = has_intercept * curvatures[:, -1, :slopes] / weights[:, None]
+    levels = has_intercept * linear[:, -1] / weights
+    uncentred = np.diagonal(curvatures, axis1=1, axis2=2)[:, :slopes]
+    products = curvatures[:, :slopes, :slopes] - weights[:, None, None] * means[:, :, None] * means[:, None, :]
+    varies = np.diagonal(products, axis1=1, axis2=2) > CANCELLATION * uncentred
+    products *= varies[:, :, None] & varies[:, None, :]
+    totals = squares - weights * levels**2
+    has_spread = totals > CANCELLATION * squares
+    gradients = (linear[:, :slopes] - means * (weights * levels)[:, None]) * varies * has_spread[:, None]
+    sums = _Centred(products, gradients, totals * has_spread, uncentred * varies, weights, rows)
+
+    models, variances, log_evidence = _solve(sums, np.ones_like(means), has_intercept)
+    log_odds, scales = find_own_scales(np.diagonal(products, axis1=1, axis2=2) / weights[:, None], rows)
+    is_uneven = log_odds > 0
+    if tries_own_scale and is_uneven.any():
+        uneven = _Centred(*(part[is_uneven] for part in sums))
+        own_models, own_variances, own_evidence = _solve(uneven, scales[is_uneven], has_intercept)
+        is_better = own_evidence + log_odds[is_uneven] > log_evidence[is_uneven]
+        better = np.flatnonzero(is_uneven)[is_better]
+        models[better] = own_models[is_better]
+        variances[better] = own_variances[is_better]
+    if has_intercept:
+        models = np.column_stack((models, levels - np.vecdot(means, models)))
+        variances = np.column_stack((variances, np.full(len(rows), FREE_LEVEL)))
+    return Alone(models, variances, means)
+
+
+def _solve(sums: _Centred, scales: Mat, has_intercept: bool) -> tuple[Mat, Mat, Vec]:
+    """Return the slopes, their prior variances and the log evidence of ridges on columns divided by ``scales``."""
+    values, vectors = np.linalg.eigh(sums.products / (scales[:, :, None] * scales[:, None, :]))
+    is_kept = values > CANCELLATION * (sums.uncentred / scales**2).sum(axis=1, keepdims=True)
+    values *= is_kept
+    along = np.vecdot(vectors.mT, (sums.gradients / scales)[:, None, :]) * is_kept
+    has_spread = sums.totals > 0
+    explained = along**2 / np.where(is_kept, values, 1.0) / np.where(has_spread, sums.totals, 1.0)[:, None]
+    dof = sums.rows - has_intercept
+    unexplained = np.maximum(1 - explained.sum(axis=1), 0.0) * (is_kept.sum(axis=1) < dof)
+    spreads = values.sum(axis=1) / sums.rows
+    spreads = np.where(spreads > 0, spreads, sums.weights / sums.rows)
+    stretches = 1 + (SIGNAL_RATIOS / spreads[:, None])[:, :, None] * values[:, None, :]
+    misfits = unexplained[:, None] + (explained[:, None, :] / stretches).sum(axis=2)
+    log_evidence = -(np.log(stretches).sum(axis=2) + dof[:, None] * np.log(np.maximum(misfits, 1e-300))) / 2
+    ratios, total_evidence = choose_signal_ratios(log_evidence * has_spread[:, None])
+    ridges = (spreads / ratios)[:, None]
+    slopes = np.vecdot(vectors, (along / (values + ridges))[:, None, :])
+    return slopes / scales, 1 / (ridges * scales**2), total_evidence
+
+
+def choose_signal_ratios(log_evidence: Mat) -> tuple[Vec, Vec]:
+    """Return (n,) the geometric posterior mean of ``SIGNAL_RATIOS``, and the log evidence of all of them together.
+
+    Each row has the evidence of each ratio. Under the prior every share of the variance that the features explain is
+    equally likely.
+    """
+    shares, total_evidence = normalise(log_evidence + np.log(SIGNAL_RATIOS) - 2 * np.log1p(SIGNAL_RATIOS))
+    return np.exp((shares * np.log(SIGNAL_RATIOS)).sum(axis=1)), total_evidence

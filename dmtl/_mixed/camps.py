@@ -1,0 +1,210 @@
+"""Camps: groups of tasks that resemble each other more than the population says, however few or many they are.
+
+Theory of operation
+-------------------
+The screen believes the majority. If that is false, or in other units, the other tasks still have common slopes. A camp
+is such a group: it has a mean of its own, and the population's variances times a factor. Its members are the tasks that
+the other members predict better than the population does. Classification EM finds it, from a few starts that the fit of
+the population suggests. It counts only if the mixture of camp and population predicts all tasks clearly better than the
+population alone, each task without its own summary.
+
+Levels and the size of the noise have no say, since honest tasks differ in both. Camps are only proposals: every rank
+weighs all of them on its own rows; see ``evidence``.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, NamedTuple
+
+import numpy as np
+
+from dmtl._mixed import screen
+from dmtl._mixed.evidence import normalise
+from dmtl._mixed.population import WIDTHS
+from dmtl._mixed.units import LEAST_PRESENT
+from dmtl.core.arrays import Block, Mask, Mat, Vec
+
+if TYPE_CHECKING:
+    from dmtl._mixed.fit import Fit
+
+__all__ = ["SMALLEST_CAMP", "find_camp"]
+
+SMALLEST_CAMP = 3
+SEARCHED_TASKS = 96
+"""Most tasks among which a camp is sought. The others are only asked whether they belong to it."""
+CAMP_WIDTHS = 4.0 ** np.arange(-4, 5)
+"""Factors of the population's variances that a camp may have."""
+SURVIVING_STARTS = (3, 2, 1, 1, 1)
+"""How many starts go on after each step."""
+UNITS_GAP = 8.0
+"""The factor between the deviations of a column at two groups of tasks from which on these have other units."""
+CLEAR_GAIN = 4.0
+"""Of the log evidence of all tasks. A tenth is added for each task, so that a gain must also matter."""
+
+
+class _Rows(NamedTuple):
+    """Pseudo-rows without their levels, in units of each task's noise."""
+
+    x: Block
+    """(n, r, d) Rotated so that the population's variances of single slopes give them independent deviations."""
+    y: Mat
+    """(n, r)"""
+    spectra: Mat
+    """(n, r) The variances of these deviations."""
+    residuals: Vec
+    dof: Vec
+    """(n,) The rows that remain for the noise; 0 where it is known."""
+
+    def score(self, squares: Mat, log_determinants: Mat) -> Mat:
+        """Return the log evidence (..., n) from the squared whitened residuals; an unknown noise is integrated out."""
+        misfits = self.dof * np.log(squares + self.residuals + screen.TINY) if self.dof.any() else squares
+        log_evidence: Mat = -(log_determinants + misfits) / 2
+        return log_evidence
+
+
+class _Step(NamedTuple):
+    """The state of s starts."""
+
+    members: Mask
+    """(s, n)"""
+    widths: Vec
+    """(s,)"""
+    gains: Vec
+    """(s,) Of the log evidence over the population's."""
+
+
+def find_camp(fit: Fit) -> Mask | None:
+    """Return the members (n,) of the clearest camp among the tasks of a fit, or None."""
+    count = len(fit.used)
+    if count <= SMALLEST_CAMP or not fit.design.is_slope.any():
+        return None
+    if (camp := _divide_by_units(fit)) is not None:
+        return camp
+    is_searched = np.zeros(count, np.bool_)
+    is_searched[np.random.default_rng(0).permutation(count)[:SEARCHED_TASKS]] = True
+    rows, background, scores = _compare_with_population(fit, is_searched)
+    members = _list_starts(rows, scores, background)
+    step = _Step(members, np.full(len(members), 0.25), np.zeros(len(members)))
+    for survivors in SURVIVING_STARTS:
+        step = _improve(rows, background, step)
+        best = np.argsort(-step.gains, kind="stable")[:survivors]
+        step = _Step(step.members[best], step.widths[best], step.gains[best])
+    if not step.gains[0] > CLEAR_GAIN + len(background) / 10:
+        return None
+    if not is_searched.all():
+        members = np.zeros((1, count), np.bool_)
+        members[:, is_searched] = step.members
+        rows, background, _ = _compare_with_population(fit, np.ones(count, np.bool_))
+        step = _improve(rows, background, step._replace(members=members), float(step.members.mean()))
+    camp = step.members[0]
+    return camp if SMALLEST_CAMP <= camp.sum() < count else None
+
+
+def _divide_by_units(fit: Fit) -> Mask | None:
+    """Return the tasks above the widest gap in the deviations of a column, if that is too wide for the same units."""
+    variances = fit.columns.variances[:, : None if not fit.design.groups else 0]
+    sizes = np.log(np.where((variances > 0) & (fit.tasks.rows > SMALLEST_CAMP)[:, None], variances, np.nan)) / 2
+    ascending = np.sort(sizes, axis=0)
+    gaps = np.nan_to_num(np.diff(ascending, axis=0))
+    below = np.arange(1, len(sizes))[:, None]
+    gaps *= (below >= SMALLEST_CAMP) & (np.isfinite(sizes).sum(axis=0) - below >= SMALLEST_CAMP)
+    # The tasks at which a column does not vary would belong to neither side.
+    gaps *= np.isfinite(sizes).sum(axis=0) >= LEAST_PRESENT * len(sizes)
+    if gaps.max(initial=0.0) < np.log(UNITS_GAP):
+        return None
+    place, column = np.unravel_index(gaps.argmax(), gaps.shape)
+    is_above: Mask = variances[:, column] > np.exp(ascending[place, column] + ascending[place + 1, column])
+    return is_above
+
+
+def _compare_with_population(fit: Fit, chosen: Mask) -> tuple[_Rows, Vec, Mat]:
+    """Return the rows of the ``chosen`` tasks, their log evidence (n,) under the population, and their pull (n, d)."""
+    design = fit.design
+    estimate = fit.estimate
+    tasks = fit.tasks.select(chosen)
+    x = tasks.x
+    y = tasks.y
+    for level in np.flatnonzero(~design.is_slope):
+        constant = x[:, :, level] / (np.linalg.norm(x[:, :, level], axis=1, keepdims=True) + screen.TINY)
+        x = x - constant[:, :, None] * (constant[:, None, :] @ x)
+        y = y - constant * np.vecdot(constant, y)[:, None]
+    x = x * (np.square(x).sum(axis=1) > 1e-20 * np.square(tasks.x).sum(axis=1))[:, None, :]
+    noises: Vec = np.ones(len(x))
+    if design.has_noise:
+        own_variances = (np.vecdot(y, y) + tasks.residuals) / tasks.rows
+        noises = fit.spread_over_all(estimate.noises, 0.0)[chosen]
+        noises = np.where(noises > 0, noises, own_variances + 1e-12 * estimate.noise)
+    x = x / np.sqrt(noises)[:, None, None]
+    y = y / np.sqrt(noises)[:, None]
+    spectra, vectors = np.linalg.eigh((x * estimate.diagonal) @ x.mT)
+    x = vectors.mT @ x
+    y = np.vecdot(vectors.mT, y[:, None, :])
+    dof = (tasks.rows - design.has_intercept) * design.has_noise
+    rows = _Rows(x, y, np.maximum(spectra, 0.0), tasks.residuals / noises, dof)
+
+    covariances = np.empty_like(vectors)
+    residuals = np.empty_like(y)
+    for index, task in enumerate(np.flatnonzero(chosen)):
+        mean, between, uncertainty = fit.leave_out(int(task))
+        covariances[index] = x[index] @ (between + uncertainty) @ x[index].T
+        residuals[index] = y[index] - x[index] @ mean
+    values, vectors = np.linalg.eigh(covariances)
+    variances = 1 + WIDTHS[:, None, None] * np.maximum(values, 0.0)
+    squares = (np.vecdot(vectors.mT, residuals[:, None, :]) ** 2 / variances).sum(axis=2)
+    log_evidence = rows.score(squares, np.log(variances).sum(axis=2)).T + np.log(fit.width_shares)
+    return rows, normalise(log_evidence)[1], np.vecdot(x.mT, (residuals / (1 + rows.spectra))[:, None, :])
+
+
+def _list_starts(rows: _Rows, scores: Mat, background: Vec) -> Mask:
+    """Return groups (s, n) of the tasks that lie at either end of some measure: pull, misfit or size of the columns."""
+    sizes = np.einsum("nrd,nrd->nd", rows.x, rows.x) + screen.TINY
+    pulls = scores / np.sqrt(sizes)
+    pulls /= np.linalg.norm(pulls, axis=1, keepdims=True) + screen.TINY
+    log_sizes = np.log(np.maximum(sizes, 1e-30 * sizes.max(axis=1, keepdims=True))) * (sizes > screen.TINY)
+    log_sizes -= log_sizes.mean(axis=1, keepdims=True)
+    without_slopes = rows.score(np.vecdot(rows.y, rows.y), np.zeros(len(scores)))
+    measures = [background - without_slopes]
+    for vectors in (pulls, log_sizes):
+        centred = vectors - vectors.mean(axis=0)
+        measures.append(np.linalg.svd(centred, full_matrices=False)[0][:, 0])
+    places = np.argsort(np.argsort(np.array(measures), axis=1, kind="stable"), axis=1)
+    size = max(len(scores) // 4, SMALLEST_CAMP)
+    return np.concatenate((places < size, places >= len(scores) - size))
+
+
+def _improve(rows: _Rows, background: Vec, step: _Step, share: float | None = None) -> _Step:
+    """Fit the mean of each camp, predict each task from the other members, and choose width and members anew.
+
+    With the hat block H of a task, its whitened residual e has the covariance I + H if it is no member. For a member,
+    (I - H)^-1 is the covariance of its residual from the others' mean, and that matrix times e is this residual.
+    """
+    count, rank, parameters = rows.x.shape
+    variances = 1 + step.widths[:, None, None] * rows.spectra
+    x = rows.x / np.sqrt(variances)[..., None]
+    y = rows.y / np.sqrt(variances)
+    inside = (x * step.members[:, :, None, None]).reshape(len(x), -1, parameters)
+    # Under the prior of the mean, its slopes explain the members' targets, each column an equal part.
+    sizes = step.members @ np.einsum("nrd,nrd->nd", rows.x, rows.x)
+    signal = step.members @ np.vecdot(rows.y, rows.y) + screen.TINY
+    ridges = np.where(sizes > 0, sizes * np.count_nonzero(sizes, axis=1)[:, None] / signal[:, None], 1.0)
+    covariances = np.linalg.inv(inside.mT @ inside + ridges[:, None, :] * np.eye(parameters))
+    means = covariances @ (y.reshape(len(y), 1, -1) @ inside).mT
+    residuals = y - (x @ means[:, None])[..., 0]
+    signs = np.where(step.members, -1.0, 1.0)
+    blocks = (1 + 1e-9) * np.eye(rank) + signs[..., None, None] * (x @ covariances[:, None] @ x.mT)
+    inverses = np.linalg.inv(blocks)
+    solved = np.vecdot(inverses, residuals[:, :, None, :])
+    log_determinants = signs * np.linalg.slogdet(blocks)[1] + np.log(variances).sum(axis=2)
+    log_ratios = rows.score(np.abs(np.vecdot(residuals, solved)), log_determinants) - background
+    shares = np.clip(step.members.mean(axis=1, keepdims=True) if share is None else share, 1 / count, 1 - 1 / count)
+    log_odds = log_ratios + np.log(shares / (1 - shares))
+    gains = (np.logaddexp(0.0, log_odds) + np.log1p(-shares)).sum(axis=1)
+    members = log_odds > 0
+
+    held_out = np.where(step.members[..., None], solved, residuals) ** 2 * variances
+    spreads = np.diagonal(np.where(step.members[..., None, None], inverses, blocks), axis1=2, axis2=3) * variances
+    tried = np.maximum(spreads + (CAMP_WIDTHS[:, None] - step.widths)[..., None, None] * rows.spectra, 1.0)
+    log_evidence = rows.score((held_out / tried).sum(axis=3), np.log(tried).sum(axis=3))
+    widths = CAMP_WIDTHS[(log_evidence * members).sum(axis=2).argmax(axis=0)]
+    is_large = members.sum(axis=1) >= SMALLEST_CAMP
+    return _Step(members, widths, np.where(is_large & np.isfinite(gains), gains, -np.inf))

@@ -1,0 +1,48 @@
+"""How a rank weighs candidates, among which learning alone always is, by the evidence of its own rows.
+
+Theory of operation
+-------------------
+A candidate is a prior on the rank's model, and its evidence p_c is the probability that it gives to the rank's targets.
+With prior shares s_c the rank predicts by the mixture, whose evidence is sum_c s_c p_c >= s_c p_c for every c. Minus
+the logarithm of an evidence is the summed log loss of predicting each row from those before it. So on any m rows, and
+whatever the other candidates are, the mixture loses at most log(1 / s_alone) more than learning alone, which is
+log(1 / s_alone) / m a row. No majority enters this: a thousand tasks that agree are one candidate.
+
+The bound is about the rows at hand. It says something about new rows only under these conditions.
+
+* No candidate depends on the rank's targets. One that echoes them has a high evidence and may be anything elsewhere.
+  So candidates are made from the summaries of other tasks, which were sealed before their authors saw the rank's.
+* New rows are like the old ones. Rows cannot refute a prior about a column that has not varied in them.
+* The loss is the log loss, averaged over the sizes of the training set from 0 to m - 1. The squared error of the final
+  model follows it closely, but is not bounded by it, and with a handful of rows the bound is weak.
+
+Cesa-Bianchi and Lugosi, "Prediction, Learning, and Games", 2006, chapter 9.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from dmtl.core.arrays import Mat, Vec
+
+__all__ = ["normalise", "weigh_candidates"]
+
+
+def weigh_candidates(log_evidence: Mat, alone_shares: Vec) -> Mat:
+    """Return the posterior probabilities (n, c) of c candidates at each of n tasks.
+
+    The first candidate is learning alone, and the others divide the rest of the prior equally. A candidate whose
+    evidence is not finite, because hostile numbers have broken the arithmetic, gets no weight.
+    """
+    log_posterior = np.where(np.isfinite(log_evidence), log_evidence, -np.inf)
+    log_posterior[:, 0] = np.maximum(log_posterior[:, 0], -1e300) + np.log(alone_shares)
+    log_posterior[:, 1:] += np.log((1 - alone_shares[:, None]) / max(log_evidence.shape[1] - 1, 1))
+    return normalise(log_posterior)[0]
+
+
+def normalise(log_weights: Mat) -> tuple[Mat, Vec]:
+    """Return the weights of each row as shares, and the logarithm of their sum."""
+    largest = log_weights.max(axis=1)
+    weights = np.exp(log_weights - largest[:, None])
+    totals = weights.sum(axis=1)
+    return weights / totals[:, None], largest + np.log(totals)
