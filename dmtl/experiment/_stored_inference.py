@@ -106,20 +106,11 @@ _MAY_BE_INFINITE = ("effects_freedom", "noise_freedom", "freedom", "effect_table
 
 def describe_coding(schema: Schema | None, means: Vec, deviations: Vec, target_offset: float = 0.0) -> Coding:
     """Return how the columns of a table with this ``schema`` have become standardised features."""
-    numbers = list(range(len(means)))
-    levels = []
-    if schema and schema.formula:  # Its features are terms, with their reference levels left out already.
-        numbers = []
-    elif schema and schema.columns:
-        numbers = []
-        start = 0
-        for name in schema.columns:
-            width = len(schema.categories.get(name, [name]))
-            if name in schema.categories:
-                levels.append(range(start, start + width))
-            else:
-                numbers.append(start)
-            start += width
+    schema = schema or Schema()
+    numbers = schema.list_plain_numbers() if schema.columns else range(len(means))
+    # The terms of a formula have left out their reference levels already.
+    terms = {} if schema.formula else schema.locate_terms()
+    levels = [features for name, features in terms.items() if name in schema.categories]
     return Coding(tuple(means.tolist()), tuple(deviations.tolist()), tuple(numbers), tuple(levels), target_offset)
 
 

@@ -105,6 +105,28 @@ def test_without_a_formula_a_category_is_tested_jointly_whatever_its_reference_l
     assert plain.f == pytest.approx(releveled.f, rel=1e-5)
 
 
+def test_a_joint_test_says_where_it_holds_and_leaves_out_a_level_without_complete_rows():
+    rows = draw_visits().assign(ward=lambda rows: np.array(list("abcd"))[rows.index % 4])
+    rows["age"] = rows["age"].mask(rows["ward"] == "d")
+    summary = fit(rows, formula="y ~ ward * (age + arm) + (1 | site)", robust=False).summary()
+    assert [(term.name, term.effects, term.at) for term in summary.terms] == [
+        ("ward", 2, ("age=0", "arm=drug")),
+        ("ward:age", 2, ()),
+        ("ward:arm", 2, ()),
+    ]
+    assert "ward at age=0, arm=drug" in str(summary)
+    complete = fit(rows.dropna(), formula="y ~ ward * (age + arm) + (1 | site)", robust=False).summary()
+    assert [term.f for term in summary.terms] == pytest.approx([term.f for term in complete.terms], rel=1e-3)
+
+
+def test_swapped_columns_are_found_with_a_formula_as_without():
+    rows = draw_visits(patients=12)[["site", "y", "age"]].assign(dose=lambda rows: np.sin(rows.index))
+    rows.loc[rows["site"] == 3, ["age", "dose"]] = rows.loc[rows["site"] == 3, ["dose", "age"]].to_numpy()
+    for arguments in ({"target": "y"}, {"formula": "y ~ age + dose"}):
+        (flagged,) = fit(rows, task="site", **arguments).summary().flagged
+        assert flagged.reason == "it would fit if the columns 'age' and 'dose' were swapped"
+
+
 def test_an_ascii_locale_reads_and_prints_other_letters(tmp_path):
     draw_visits().rename(columns={"age": "größe"}).to_csv(tmp_path / "rows.csv", index=False)
     locale = {**os.environ, "LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}

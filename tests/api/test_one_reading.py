@@ -108,6 +108,8 @@ def assert_same(effects, expected):
 @example(Study(1, [30, 40, 25, 35, 2], "logistic", {"x", "arm"}, True, False, None))
 def test_a_formula_of_the_columns_is_the_fit_of_the_columns(study):
     rows = study.draw_rows()
+    # A level that lacks a class has an infinite effect, whose estimate only shows where the iteration has stopped.
+    assume(study.loss not in CLASSES or pandas.crosstab(*rows.dropna()[["arm", "y"]].to_numpy().T).all(axis=None))
     assert_same(study._replace(formula="y ~ . + (1 | site)").fit(rows), study.fit(rows, random=1))
 
 

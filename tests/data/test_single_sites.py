@@ -53,6 +53,15 @@ def test_two_sites_or_one_of_four_or_the_user_do_decide(sites, rows, options):
     assert (summary.loss, sum(task.rows for task in summary.tasks)) == ("least-squares", len(table))
 
 
+@pytest.mark.parametrize("loss", [None, "least-squares"])
+def test_nothing_is_certified_where_a_fifth_of_the_sites_has_chosen_the_loss(loss):
+    table = trial(sites=10)
+    table.loc[[70, 100], "y"] = 0.5
+    summary = summarise(table, loss=loss)
+    assert any(note.startswith("only 's2', 's3' have other values") for note in summary.notes) == (not loss)
+    assert [bool(effect.certified) for effect in summary.effects] == [bool(loss)] * 2
+
+
 def test_another_spelling_of_a_class_is_still_refused():
     table = trial(values=("no", "yes"))
     table.loc[70, "y"] = "Yes"
