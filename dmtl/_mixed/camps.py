@@ -14,20 +14,19 @@ weighs all of them on its own rows; see ``evidence``.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple
 
 import numpy as np
 
 from dmtl._mixed import screen
 from dmtl._mixed.evidence import normalise
 from dmtl._mixed.population import WIDTHS
+from dmtl._mixed.summary import Design, Tasks
 from dmtl._mixed.units import LEAST_PRESENT
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-if TYPE_CHECKING:
-    from dmtl._mixed.fit import Fit
-
-__all__ = ["SMALLEST_CAMP", "find_camp"]
+__all__ = ["SMALLEST_CAMP", "Fitted", "find_camp"]
 
 SMALLEST_CAMP = 3
 SEARCHED_TASKS = 96
@@ -40,6 +39,20 @@ UNITS_GAP = 8.0
 """The factor between the deviations of a column at two groups of tasks from which on these have other units."""
 CLEAR_GAIN = 4.0
 """Of the log evidence of all tasks. A tenth is added for each task, so that a gain must also matter."""
+
+
+class Fitted(NamedTuple):
+    """n tasks and their population."""
+
+    tasks: Tasks
+    design: Design
+    noises: Vec
+    """(n,) 0 for a task that has not entered the fit."""
+    diagonal: Vec
+    """(d,) The variances of single parameters between tasks."""
+    width_shares: Vec
+    leave_out: Callable[[int], tuple[Vec, Mat, Mat]]
+    """From a task to the mean of the others, the covariance between them and that of their mean."""
 
 
 class _Rows(NamedTuple):
@@ -73,12 +86,13 @@ class _Step(NamedTuple):
     """(s,) Of the log evidence over the population's."""
 
 
-def find_camp(fit: Fit) -> Mask | None:
+def find_camp(fit: Fitted) -> Mask | None:
     """Return the members (n,) of the clearest camp among the tasks of a fit, or None."""
-    count = len(fit.used)
+    count = len(fit.noises)
     if count <= SMALLEST_CAMP or not fit.design.is_slope.any():
         return None
-    if (camp := _divide_by_units(fit)) is not None:
+    # A basis function of mapped features may be next to zero at some tasks.
+    if not fit.design.groups and (camp := _divide_by_units(fit)) is not None:
         return camp
     is_searched = np.zeros(count, np.bool_)
     is_searched[np.random.default_rng(0).permutation(count)[:SEARCHED_TASKS]] = True
@@ -100,9 +114,9 @@ def find_camp(fit: Fit) -> Mask | None:
     return camp if SMALLEST_CAMP <= camp.sum() < count else None
 
 
-def _divide_by_units(fit: Fit) -> Mask | None:
+def _divide_by_units(fit: Fitted) -> Mask | None:
     """Return the tasks above the widest gap in the deviations of a column, if that is too wide for the same units."""
-    variances = fit.columns.variances[:, : None if not fit.design.groups else 0]
+    variances = screen.describe_columns(fit.tasks, fit.design).variances
     sizes = np.log(np.where((variances > 0) & (fit.tasks.rows > SMALLEST_CAMP)[:, None], variances, np.nan)) / 2
     ascending = np.sort(sizes, axis=0)
     gaps = np.nan_to_num(np.diff(ascending, axis=0))
@@ -117,10 +131,9 @@ def _divide_by_units(fit: Fit) -> Mask | None:
     return is_above
 
 
-def _compare_with_population(fit: Fit, chosen: Mask) -> tuple[_Rows, Vec, Mat]:
+def _compare_with_population(fit: Fitted, chosen: Mask) -> tuple[_Rows, Vec, Mat]:
     """Return the rows of the ``chosen`` tasks, their log evidence (n,) under the population, and their pull (n, d)."""
     design = fit.design
-    estimate = fit.estimate
     tasks = fit.tasks.select(chosen)
     x = tasks.x
     y = tasks.y
@@ -132,11 +145,10 @@ def _compare_with_population(fit: Fit, chosen: Mask) -> tuple[_Rows, Vec, Mat]:
     noises: Vec = np.ones(len(x))
     if design.has_noise:
         own_variances = (np.vecdot(y, y) + tasks.residuals) / tasks.rows
-        noises = fit.spread_over_all(estimate.noises, 0.0)[chosen]
-        noises = np.where(noises > 0, noises, own_variances + 1e-12 * estimate.noise)
+        noises = np.where(fit.noises[chosen] > 0, fit.noises[chosen], own_variances + 1e-12 * fit.noises.max())
     x = x / np.sqrt(noises)[:, None, None]
     y = y / np.sqrt(noises)[:, None]
-    spectra, vectors = np.linalg.eigh((x * estimate.diagonal) @ x.mT)
+    spectra, vectors = np.linalg.eigh((x * fit.diagonal) @ x.mT)
     x = vectors.mT @ x
     y = np.vecdot(vectors.mT, y[:, None, :])
     dof = (tasks.rows - design.has_intercept) * design.has_noise

@@ -15,7 +15,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._mixed import screen
-from dmtl._mixed.camps import SMALLEST_CAMP, find_camp
+from dmtl._mixed.camps import SMALLEST_CAMP, Fitted, find_camp
 from dmtl._mixed.classical import estimate_classical
 from dmtl._mixed.dispersion import estimate_dispersion
 from dmtl._mixed.groups import Strata, measure_strata
@@ -178,8 +178,11 @@ class Fit:
         return tuple(sorted(camps, key=lambda camp: -len(camp.members)))
 
     def _divide(self, group: Camp) -> list[Camp]:
+        fit = group.fit
+        noises = fit.spread_over_all(fit.estimate.noises, 0.0)
+        fitted = Fitted(fit.tasks, fit.design, noises, fit.estimate.diagonal, fit.width_shares, fit.leave_out)
         with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Hostile numbers can break the arithmetic.
-            if (is_member := find_camp(group.fit)) is not None:
+            if (is_member := find_camp(fitted)) is not None:
                 parts = [group.members[is_member], group.members[~is_member]]
                 parts = [part for part in parts if len(part) >= SMALLEST_CAMP]
                 return [Camp(part, Fit([self._summaries[task] for task in part], self.design)) for part in parts]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 import numpy as np
 
@@ -14,9 +14,6 @@ from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Vec
 
-if TYPE_CHECKING:
-    from dmtl._mixed.own_task import OwnTask
-
 __all__ = ["fit_pooled", "fit_ridge"]
 
 MOST_EVALUATIONS = 60
@@ -26,7 +23,11 @@ LEVEL_RIDGE = 1e-3
 """Keeps the intercept of a class without rows finite."""
 
 
-def fit_pooled(tasks: Sequence[OwnTask], design: Design, add_up: Callable[[Vec], Vec]) -> Vec:
+class _HasRows(Protocol):
+    rows: Observations | Summary
+
+
+def fit_pooled(tasks: Sequence[_HasRows], design: Design, add_up: Callable[[Vec], Vec]) -> Vec:
     """Return the model (d,) whose ridge the evidence of all rows chooses.
 
     ``tasks`` are those of this process, and ``add_up`` returns the sum of a vector over all processes.
