@@ -32,6 +32,8 @@ NETWORK_ATTACKS = (
     *("--attack forge", "--attack forge", "--attack teach:scale=0.25,lesson=ascent", "--attack teach"),
     *("--attack edge:lesson=ascent", "--attack creep", "--attack backdoor", "--poison wrong-rows:kind=features"),
 )
+NEGATIVE_TARGETS = ("--poison label-flip", "--poison wrong-rows:kind=other")
+"""The poisons that a loss for counts refuses."""
 STEP_SIZES = (None, None, "0.003", "0.01*0.9^t")
 
 
@@ -122,7 +124,8 @@ def draw_scenario(seed: int, fixed: Mapping[str, str]) -> Scenario:
     graph = choose("graph", GRAPHS)
     percentage = choose("percentage", PERCENTAGES)
     place = choose("place", PLACES)
-    attack = choose("attack", (*COMMON_ATTACKS, *(NETWORK_ATTACKS if model == "network" else LINEAR_ATTACKS)))
+    attacks = (*COMMON_ATTACKS, *(NETWORK_ATTACKS if model == "network" else LINEAR_ATTACKS))
+    attack = choose("attack", [each for each in attacks if target != "counts" or each not in NEGATIVE_TARGETS])
     return Scenario(seed, model, target, source, data, ranks, graph, percentage, place, attack, training, recipe)
 
 
