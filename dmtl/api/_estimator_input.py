@@ -6,10 +6,12 @@ from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
+from scipy.sparse import issparse
 from sklearn.utils import _safe_indexing, check_array
 
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.data._frame import to_pandas
+from dmtl.data.sparse import compressed
 
 __all__ = ["Features", "read_features", "read_task_names", "split_task_column"]
 
@@ -21,14 +23,14 @@ class Features(NamedTuple):
     """The columns of ``X`` without that of the tasks."""
 
     numbers: NDArray[Any] | None
-    """(m, p) with NaN for missing values; None if a column holds text."""
+    """(m, p) with NaN for missing values, perhaps as compressed rows; None if a column holds text."""
     frame: Any
     """The data frame; None if ``X`` is an array."""
 
     @property
     def rows(self) -> int:
         """The number of rows."""
-        return len(self.frame if self.numbers is None else self.numbers)
+        return int((self.frame if self.numbers is None else self.numbers).shape[0])
 
     @property
     def width(self) -> int:
@@ -53,11 +55,14 @@ def read_features(x: Any, estimator: Any) -> Features:
     frame = x if _is_frame(x) else None
     dtype = "numeric" if frame is None else np.float64  # "numeric" would let the text of polars pass as objects.
     try:
-        numbers = check_array(x, dtype=dtype, ensure_all_finite="allow-nan", estimator=estimator, input_name="X")
+        numbers = check_array(x, "csr", dtype=dtype, ensure_all_finite="allow-nan", estimator=estimator, input_name="X")
     except (TypeError, ValueError):
         if frame is None or 0 in frame.shape:
             raise
         numbers = None  # The table readers encode the frame, or name the cell that is wrong.
+    if issparse(numbers):
+        numbers = compressed(numbers).astype(np.float64)  # This copies, so the user's matrix stays as it is.
+        numbers.sum_duplicates()
     return Features(numbers, frame)
 
 
@@ -83,6 +88,9 @@ def split_task_column(x: Any, column: str | int) -> tuple[Any, Any]:
             f"An array with the task of each row goes to fit(X, y, tasks)."
         )
     others = [index for index in range(width) if index != position]
+    if issparse(x):
+        rows = compressed(x)
+        return rows[:, others], rows[:, [position]].toarray().ravel()
     return _safe_indexing(x, others, axis=1), _safe_indexing(x, position, axis=1)
 
 

@@ -94,6 +94,7 @@ class _MultiTask(BaseEstimator):  # type: ignore[misc]
     def __sklearn_tags__(self) -> Tags:
         tags = super().__sklearn_tags__()
         tags.input_tags.allow_nan = True
+        tags.input_tags.sparse = True
         return tags
 
     @property
@@ -307,7 +308,7 @@ class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
 
         Parameters
         ----------
-        X : array-like or data frame of shape (n_rows, n_columns)
+        X : array-like, sparse matrix or data frame of shape (n_rows, n_columns)
             The training rows. Text columns of a pandas or polars frame are categories. A missing value is replaced
             by a mean of the training rows.
         y : array-like of shape (n_rows,)
@@ -338,7 +339,7 @@ class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
 
         Parameters
         ----------
-        X : array-like or data frame of shape (n_rows, n_columns)
+        X : array-like, sparse matrix or data frame of shape (n_rows, n_columns)
             The rows, with the columns that ``fit`` was given.
         tasks : array-like of shape (n_rows,), optional
             The task of each row, unless the parameter ``task`` names a column or there is only one task.
@@ -355,7 +356,7 @@ class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
 
         Parameters
         ----------
-        X : array-like or data frame of shape (n_rows, n_columns)
+        X : array-like, sparse matrix or data frame of shape (n_rows, n_columns)
             The rows, with the columns that ``fit`` was given.
         y : array-like of shape (n_rows,)
             The true targets.
@@ -451,7 +452,7 @@ class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
 
         Parameters
         ----------
-        X : array-like or data frame of shape (n_rows, n_columns)
+        X : array-like, sparse matrix or data frame of shape (n_rows, n_columns)
             The training rows. Text columns of a pandas or polars frame are categories. A missing value is replaced
             by a mean of the training rows.
         y : array-like of shape (n_rows,)
@@ -484,7 +485,7 @@ class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
 
         Parameters
         ----------
-        X : array-like or data frame of shape (n_rows, n_columns)
+        X : array-like, sparse matrix or data frame of shape (n_rows, n_columns)
             The rows, with the columns that ``fit`` was given.
         tasks : array-like of shape (n_rows,), optional
             The task of each row, unless the parameter ``task`` names a column or there is only one task.
@@ -503,7 +504,7 @@ class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
 
         Parameters
         ----------
-        X : array-like or data frame of shape (n_rows, n_columns)
+        X : array-like, sparse matrix or data frame of shape (n_rows, n_columns)
             The rows, with the columns that ``fit`` was given.
         tasks : array-like of shape (n_rows,), optional
             The task of each row, unless the parameter ``task`` names a column or there is only one task.
@@ -520,7 +521,7 @@ class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
 
         Parameters
         ----------
-        X : array-like or data frame of shape (n_rows, n_columns)
+        X : array-like, sparse matrix or data frame of shape (n_rows, n_columns)
             The rows, with the columns that ``fit`` was given.
         y : array-like of shape (n_rows,)
             The true classes.

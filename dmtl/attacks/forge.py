@@ -11,6 +11,7 @@ from dmtl.attacks._checks import check_choice
 from dmtl.attacks._echo import victims
 from dmtl.attacks._primal_dual import Echo, Pull, shift_votes
 from dmtl.attacks._received import Rushing
+from dmtl.attacks._records import RecordForger, RelaysRecords
 from dmtl.attacks._summaries import SummarySearch
 from dmtl.attacks._teaching import DISGUISED, Steer
 from dmtl.attacks.minimisers import TargetVectors
@@ -47,6 +48,11 @@ class Forge(Rushing):
     the fold that should be free of its rows, so that it overrates the common part.
     It knows the method and its honest neighbours' messages of this round, and no other rank's rows.
 
+    With sealed=true it also seals and signs false records, the first from the colluders' rows alone. Their
+    z-scores promote decoy features. Their models oppose the honest mean (erase), add noise to it (pull), or are noise
+    that the colluders share (mislead) or do not (flatten). With aim=echo it seals its true record, and then returns to
+    each neighbour that neighbour's latest step, with noise.
+
     Against 'median-pull' and 'bounded-pull', whatever the aim, c = 1 and u holds the signs of the recent gradients of
     the attacker's own loss at x_i. Against the checks of 'median-pull', which 'auto' switches on, it takes short steps:
     c = 0.6, from a quarter of the way to the other honest models, and hardly faster than the target moves.
@@ -77,6 +83,12 @@ class Forge(Rushing):
         return TargetVectors(np.zeros((0, 0)))
 
     def against(self, method: Algorithm[Any], state: Any) -> Attack:
+        if not isinstance(method, RelaysRecords):
+            return self._aim_at_models(method, state)
+        leading = self._aim_at_models(method, state) if method._message_folds() else None
+        return RecordForger(self.aim, self.relay == "honest", leading, method, state)
+
+    def _aim_at_models(self, method: Algorithm[Any], state: Any) -> Attack:
         folds = method._message_folds()
         if folds and self.aim == "echo":
             return Echo(method, state, folds)

@@ -17,7 +17,7 @@ COUNT_LOSSES = ("poisson", "negative-binomial")
 
 
 class Observations(NamedTuple):
-    """Rows with scores ``x @ w.reshape(q, -1) + offsets``; all arrays are dense and in double precision."""
+    """Rows with scores ``x @ w.reshape(q, -1) + offsets``; in double precision, and dense unless asked for."""
 
     family: Family
     x: Mat

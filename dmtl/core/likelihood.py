@@ -50,6 +50,6 @@ class Likelihood(Task):
         """Return the mean weight of a training row."""
         return 1.0
 
-    def _observations(self) -> Observations | None:
+    def _observations(self, keeps_sparse: bool = False) -> Observations | None:
         """Return the training rows, or None if the likelihood is of no family that the mixed model knows."""
         return None

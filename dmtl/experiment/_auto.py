@@ -12,6 +12,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
 from dmtl.experiment._mixed_setup import try_mixed_model
+from dmtl.experiment._sealed_setup import find_obstacle_to_seals, plan_empirical_bayes
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.registry import find
@@ -39,10 +40,16 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
         settings = {name: getattr(auto, name) for name in (*_MIXED_SETTINGS, "validation_folds")}
         plan, obstacle = try_mixed_model(MixedModel(**settings, complete_rows=True), draft)
     if obstacle:
-        plan = draft.assemble(_make_fallback(auto, obstacle))
+        fallback = _make_fallback(auto, obstacle)
+        plan = draft.assemble(fallback)
         task = tasks_of(plan).get(datasets_of(plan).ranks[0])
         if not isinstance(task, Likelihood | LinearTask):
             return _plan_median_pull(auto, draft, has_rows=isinstance(task, NetworkTask))
+        if true_format(draft.config) >= _FIRST_FORMAT_WITH_SUMMARIES:
+            if obstacle_to_seals := find_obstacle_to_seals(plan):
+                obstacle += f". It needs an honest majority, because {obstacle_to_seals}"
+            else:
+                plan = plan_empirical_bayes(replace(fallback, sealed=True), draft)
     return vary(plan, notes=(_describe_choice(obstacle),))
 
 

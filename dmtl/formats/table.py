@@ -65,6 +65,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     5: {
         "algorithm mixed-model": {"flooding": "ranks", "certify": 0, "complete_rows": False, "validation_folds": 0},
         "algorithm auto": {"certify": 0, "validation_folds": 0},
+        "algorithm empirical-bayes": {"sealed": False},
         "algorithm drom": {"significance": 0.0},
         "algorithm median-pull": {"checks": False, "hold_out": 0.0},
         "attack backdoor": {"paced": False},

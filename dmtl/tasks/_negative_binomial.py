@@ -104,9 +104,10 @@ class NegativeBinomialTask(PoissonTask):
             dispersion = min(max(dispersion + score / (information + 1), _LEAST_DISPERSION), LARGEST_DISPERSION)
         return replace(self, dispersion=dispersion)
 
-    def _observations(self) -> Observations:
+    def _observations(self, keeps_sparse: bool = False) -> Observations:
         is_given = cast(NegativeBinomial, self.settings).dispersion != AUTO
-        return PoissonTask._observations(self)._replace(dispersion=self.dispersion, is_dispersion_given=is_given)
+        rows = PoissonTask._observations(self, keeps_sparse)
+        return rows._replace(dispersion=self.dispersion, is_dispersion_given=is_given)
 
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
         train = self.parts.train

@@ -224,8 +224,8 @@ class PoissonTask(ClassTask, Proximable, Curved, Weighted):
         curvatures = apply_weights(train, np.exp(np.minimum(compute_scores(train, w), self.log_ceiling)))
         return curvatures, curvatures.sum(keepdims=True)[None]
 
-    def _observations(self) -> Observations:
-        return self._training_observations("poisson", self.parts.train.y)
+    def _observations(self, keeps_sparse: bool = False) -> Observations:
+        return self._training_observations("poisson", keeps_sparse, self.parts.train.y)
 
     def _predicted(self, part: Part, w: Vec) -> Mat:
         expected: Vec = np.exp(np.minimum(compute_scores(part, w), OVERFLOW))

@@ -141,8 +141,8 @@ class LeastSquaresTask(SingleScore, Smooth, Proximable, Curved, Weighted, Likeli
         l2, w = for_numbers(self.parts.train, self.settings.bias)
         return w, 1 / (l2 * self.training_rows)
 
-    def _observations(self) -> Observations:
-        return self._training_observations("gaussian", self.parts.train.y)._replace(groups=self.groups)
+    def _observations(self, keeps_sparse: bool = False) -> Observations:
+        return self._training_observations("gaussian", keeps_sparse, self.parts.train.y)._replace(groups=self.groups)
 
     def curvature(self, w: Vec) -> Mat:
         """Return X'X/m + l2 I, (d, d)."""

@@ -109,13 +109,13 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
         slopes = self._slopes(part, w).reshape(len(weights), -1)
         return (part.x.T @ (slopes * weights[:, None])).ravel() / len(weights) + self._l2 * w
 
-    def _training_observations(self, family: Family, y: Vec) -> Observations:
-        """Return the training rows with the targets ``y`` (m,), dense and in double precision."""
+    def _training_observations(self, family: Family, keeps_sparse: bool, y: Vec) -> Observations:
+        """Return the training rows with the targets ``y`` (m,), in double precision."""
         train = self.parts.train
         weights = np.ones(len(y)) if train.weights is None else train.weights
         offsets = np.zeros(len(y)) if train.offsets is None else train.offsets
-        columns = dense(train.x, "a mixed model"), y, weights, offsets
-        x, y, weights, offsets = (np.asarray(column, np.float64) for column in columns)
+        x = (train.x if keeps_sparse else dense(train.x, "a mixed model")).astype(np.float64, copy=False)
+        y, weights, offsets = (np.asarray(column, np.float64) for column in (y, weights, offsets))
         return Observations(family, x, y, weights, offsets)
 
     def _mean_weight(self) -> float:

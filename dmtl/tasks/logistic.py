@@ -103,8 +103,8 @@ class LogisticTask(SingleScore, ClassTask, Proximable, Curved, Weighted):
 
         return solve
 
-    def _observations(self) -> Observations:
-        return self._training_observations("bernoulli", (self.parts.train.y + 1) / 2)
+    def _observations(self, keeps_sparse: bool = False) -> Observations:
+        return self._training_observations("bernoulli", keeps_sparse, (self.parts.train.y + 1) / 2)
 
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
         bend = self._bend(w) * self.training_rows

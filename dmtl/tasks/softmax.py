@@ -121,8 +121,8 @@ class SoftmaxTask(ClassTask, Proximable, Curved, Weighted):
 
         return solve
 
-    def _observations(self) -> Observations:
-        return self._training_observations("categorical", self.parts.train.y.argmax(axis=1))
+    def _observations(self, keeps_sparse: bool = False) -> Observations:
+        return self._training_observations("categorical", keeps_sparse, self.parts.train.y.argmax(axis=1))
 
     def _bends(self, w: Vec) -> tuple[Vec, Mat]:
         share = probabilities(_scores(self.parts.train.x, w))

@@ -82,8 +82,8 @@ class Auto(EmpiricalBayes):
     would each need a large fit of their own, for a likelihood of your own, where most sites are too small to share a
     summary, and with options that concern rounds of models: a screen, compression, --stop, too few --rounds, a
     time-varying graph, asynchronous ranks, or ranks that join at any time. The settings random, robust, nearest and
-    certify ask for 'mixed-model'. Neural networks, your own loops, and your own losses without a likelihood get
-    'median-pull'.
+    certify ask for 'mixed-model'. 'empirical-bayes' gets sealed=true wherever it can have that. Neural networks, your
+    own loops, and your own losses without a likelihood get 'median-pull'.
 
     Message: that of the chosen method.
     Ours.
@@ -106,4 +106,5 @@ class Auto(EmpiricalBayes):
     validation_folds: int = 0
     """as for 'mixed-model', if that is chosen"""
 
+    sealed: ClassVar[bool] = False  # type: ignore[misc]  # No setting: the planner chooses it.
     _planner: ClassVar[str] = "dmtl.experiment._auto:plan_auto"

@@ -17,7 +17,13 @@ from dmtl.algorithms.bayes._common_part import (
     primal_step,
 )
 from dmtl.algorithms.bayes._numbers import exp, log
-from dmtl.algorithms.bayes._posterior import Spectrum, average_posteriors, backtrack, compute_local_log_evidence
+from dmtl.algorithms.bayes._posterior import (
+    Posterior,
+    Spectrum,
+    average_posteriors,
+    backtrack,
+    compute_local_log_evidence,
+)
 from dmtl.algorithms.bayes._votes import (
     ABSTAIN,
     WIDTHS,
@@ -32,7 +38,7 @@ from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import NETWORK, Purpose, stream
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["EmpiricalBayes", "State"]
+__all__ = ["EmpiricalBayes", "State", "compute_log_bayes_factor", "count_features"]
 
 ROUNDS = 60
 STAGE = 5
@@ -105,9 +111,17 @@ class EmpiricalBayes(Algorithm[State]):
     clipped around it. The shifts of the stages can add up. A false majority moves a result by at most 3.3 from the
     rank's own vote, or by 60 where its targets are all equal and it abstains on the noise.
 
+    With sealed=true, the choice of 'auto', a rank needs no honest majority, and tasks may be wide or sparse: up to
+    500,000 parameters, and 4,000 rows or features, whichever are fewer. Each rank seals a record before round 0: a
+    ridge model and its z-scores. Ranks relay records, keep those of 40 others, and renew their own twice.
+    Groups of records propose common means, directions and features. A rank averages these priors, a ridge and a few
+    features of its own by the evidence of its rows. What was not sealed, such as the result of the primal-dual method,
+    which then runs only up to 128 features, can cost it a part of the gain of the sealed records.
+
     In a user's own loop, ``dmtl.join`` runs 'bounded-pull' under this name, and says so.
 
-    Message: all copies and eight votes, f = F (1 + r) + 1 from d = 8 on; 36 by default.
+    Message: all copies and eight votes, f = F (1 + r) + 1 from d = 8 on; 36 by default. With sealed=true also three
+    records of at most 2 d + 66 numbers.
     Ours. The model is that of Yu, Tresp and Schwaighofer, "Learning Gaussian processes from multiple tasks", ICML 2005,
     with a covariance of low rank; the bounded duals are those of 'network-lasso'.
     """
@@ -116,11 +130,14 @@ class EmpiricalBayes(Algorithm[State]):
     """r, most common directions; 0: a common mean only"""
     folds: int = 7
     """F, copies of the common part, at least 2; a prime, so that few lattices put neighbours into one fold"""
+    sealed: bool = False
+    """whether ranks also relay sealed records, which their own rows judge"""
 
     needs: ClassVar[Needs] = Needs.EDGEWISE | Needs.UNDIRECTED | Needs.LIKELIHOOD
     planned_rounds: ClassVar[int] = ROUNDS
     least_rounds: ClassVar[int] = ROUNDS
     self_contained: ClassVar[bool] = True
+    _planner: ClassVar[str] = "dmtl.experiment._sealed_setup:plan_empirical_bayes"
 
     def __post_init__(self) -> None:
         if not (0 <= self.directions <= 100 and 2 <= self.folds <= 100):
@@ -146,11 +163,13 @@ class EmpiricalBayes(Algorithm[State]):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at the local baseline, with a common part that has the rank's own intercepts and nothing else."""
         task = cast(Likelihood, task)
-        features = task.dim // max(task.intercepts, 1) - bool(task.intercepts)
+        if self.sealed:
+            raise CompatibilityError("'empirical-bayes' with sealed=true needs the seals of a plan. Use dmtl.plan.")
+        features = count_features(task)
         if features > MOST_FEATURES:
             raise CompatibilityError(
                 f"'empirical-bayes' takes up to {MOST_FEATURES:,} features, and rank {view.rank} has {features:,}. "
-                f"Give it fewer, or use 'network-lasso'."
+                f"Give it fewer, or use 'auto' without compression."
             )
         local_model, weight_var = task.alone()
         slopes = task.dim - task.intercepts
@@ -226,6 +245,11 @@ class EmpiricalBayes(Algorithm[State]):
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and the probability that the task is like the others."""
         return {"trust": state.trust, "cooperation": state.cooperation}
+
+
+def count_features(task: Task) -> int:
+    """Return the number of features of a linear task."""
+    return task.dim // max(task.intercepts, 1) - bool(task.intercepts)
 
 
 def _unpack(state: State, messages: Block) -> tuple[Block, Mat]:
@@ -324,8 +348,8 @@ def _clip_noise_var(log_typical: float, log_own: float) -> float:
     return exp(min(max(log_typical, log_own - log(LOUDEST)), log_own + log(LOUDEST)))
 
 
-def _update_posterior(state: State, task: Likelihood, fold: int) -> State:
-    """Update model and vote, with the fold that has never seen this rank's rows."""
+def compute_log_bayes_factor(state: State, task: Likelihood, fold: int) -> tuple[Posterior, float]:
+    """Return the posterior under the prior of a ``fold``, and its log evidence over that of learning alone."""
     spectrum = state.spectrum
     hyper = Hyperparameters(*state.relation)
     local = Hyperparameters(*state.own)
@@ -333,7 +357,16 @@ def _update_posterior(state: State, task: Likelihood, fold: int) -> State:
     posterior = average_posteriors(spectrum, state.common[fold], hyper, task, noise_var)
     local_factor = exp(local.log_local_var - hyper.log_weight_var)
     local_log_evidence = compute_local_log_evidence(spectrum, state.alone, local_factor, task, noise_var)
-    log_odds_alone = local_log_evidence - posterior.log_evidence + log(ALONE / (1 - ALONE))
+    return posterior, posterior.log_evidence - local_log_evidence
+
+
+def _update_posterior(state: State, task: Likelihood, fold: int) -> State:
+    """Update model and vote, with the fold that has never seen this rank's rows."""
+    spectrum = state.spectrum
+    hyper = Hyperparameters(*state.relation)
+    local = Hyperparameters(*state.own)
+    posterior, log_bayes_factor = compute_log_bayes_factor(state, task, fold)
+    log_odds_alone = -log_bayes_factor + log(ALONE / (1 - ALONE))
     cooperation = number(np.exp(-np.logaddexp(0.0, log_odds_alone)))
     model: Vec = state.alone + cooperation * (posterior.model - state.alone)
     if not task.has_noise:  # The expansion is exact for least squares only.

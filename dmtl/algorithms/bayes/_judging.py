@@ -1,0 +1,162 @@
+"""What a rank makes of its rows and of the others' records: its own records, and its model.
+
+Theory of operation
+-------------------
+First records were sealed, so no prior that they propose depends on this rank's targets, and the posterior mean m over
+these priors and learning alone is not fooled by an echo. Later records and the primal-dual method give a better model
+where ranks are honest, but nothing protects their evidence. Under the posterior, any model w has the expected error of
+m plus |w - m|^2, and learning alone, a, is one such model. So whatever lies nearer to m than a does is no worse than
+learning alone, and the step from m towards the better model is cut at less than that distance.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import NamedTuple
+
+import numpy as np
+from scipy.special import expit
+
+from dmtl.algorithms.bayes._averaging import Average, average_priors, merge_families
+from dmtl.algorithms.bayes._candidates import (
+    Family,
+    add_directions,
+    normalise,
+    propose_alone,
+    propose_directions,
+    propose_supports,
+)
+from dmtl.algorithms.bayes._records import HEADER
+from dmtl.algorithms.bayes._rows import Rows, fit_classes, read_rows
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.random import Purpose, stream
+from dmtl.core.types import Block, Mat, Vec, View
+
+__all__ = ["Judge", "SealedModel"]
+
+STAKE = 0.7
+"""share of the gain of the sealed records that a rank risks on what is not sealed"""
+LEVEL_STAKE = 0.5
+"""Records have no intercepts. To share these, a rank also risks this share of the variance of its mean target."""
+_PRIMAL_DUAL_ODDS = 3.0
+_MOST_SHARPENING = 8.0
+"""largest factor between the slopes of classes and those of their working responses"""
+_LINK_VAR = 0.1
+"""relative variance of the difference between these two"""
+
+
+class SealedModel(NamedTuple):
+    """The conclusion from the first records."""
+
+    model: Vec
+    """(d,) m"""
+    allowance: float
+    """the squared distance from it within which the rank's model stays"""
+    cooperation: float
+    """posterior probability of the priors that other ranks have proposed"""
+    records: int
+    """how many first records it rests on; -1 before the first conclusion"""
+
+
+class Judge:
+    """The computations of one rank. Arguments ``first`` and ``latest`` are the records (k, .) of other ranks."""
+
+    def __init__(self, task: Likelihood, local_model: Vec) -> None:
+        self._task = task
+        self._local_model = local_model
+        self.rows: Rows = read_rows(task, local_model)
+        self._shape = len(self.rows.power), self.rows.y.shape[1]
+
+    @cached_property
+    def _alone(self) -> list[Family]:
+        return propose_alone(self.rows)
+
+    def compute_first_record(self) -> tuple[Vec, Vec]:
+        """Return the slopes (p c,) and the z-scores (p,) of the rank's rows alone."""
+        inverse, recovered = self.rows.invert_ridge()
+        return self.rows.correlate(inverse @ self.rows.y).ravel() / recovered, self.rows.compute_z_scores(inverse)
+
+    def refine(self, first: Mat, latest: Mat, steps: Mat, view: View) -> tuple[Vec, Vec]:
+        """Return what the others say about the rank's slopes (p c,), and the step on its rows that removes their bias.
+
+        Their sum is its next record. That is less noisy than the last, because the step has less left to explain.
+        """
+        rows = self.rows
+        families = [
+            *self._alone,
+            propose_directions(rows, self._alone[0], self._remove_echo(first, latest, steps), 0.5),
+        ]
+        common = average_priors(rows, families, view.rng(Purpose.INIT), has_own=False).centre
+        inverse, recovered = rows.invert_ridge()
+        return common.ravel(), rows.correlate(inverse @ (rows.y - rows.predict(common))).ravel() / recovered
+
+    def conclude_sealed(self, first: Mat, view: View) -> SealedModel:
+        """Return m, and how far the rank may leave it."""
+        rows = self.rows
+        if not rows.is_informative:
+            # One or two numbers say nothing about their noise, and equal ones that there is none.
+            allowance = (0.0 if rows.dof >= 2 else np.inf) if self._task.has_noise else LEVEL_STAKE / (rows.dof + 1)
+            return SealedModel(self._local_model, allowance, 0.0, len(first))
+        alone = self._average([], view)
+        sealed = self._average(self._propose(first, self._read_slopes(first)), view) if len(first) else alone
+        model = self._to_model(sealed)
+        error = sealed.error if self._task.has_noise else 1.0
+        allowance = STAKE * rows.measure(model - self._to_model(alone)) + LEVEL_STAKE * error / (rows.dof + 1)
+        return SealedModel(model, allowance, sealed.cooperation, len(first))
+
+    def conclude(
+        self, sealed: SealedModel, first: Mat, latest: Mat, steps: Mat, rival: tuple[Vec, float] | None, view: View
+    ) -> Vec:
+        """Return the model (d,); ``rival`` is that of the primal-dual method, and its log Bayes factor."""
+        model = sealed.model
+        log_factor = -np.inf
+        if len(first) and self.rows.is_informative:
+            families = self._propose(first, self._remove_echo(first, latest, steps), 0.8)
+            families.append(propose_directions(self.rows, self._alone[0], self._read_slopes(first), 0.1))
+            average = self._average(families, view)
+            model = self._to_model(average)
+            log_factor = average.log_bayes_factor
+        if rival:
+            model = model + expit(rival[1] - log_factor + np.log(_PRIMAL_DUAL_ODDS)) * (rival[0] - model)
+        distance = self.rows.measure(model - sealed.model)
+        if distance <= sealed.allowance:
+            return model
+        shortened: Vec = sealed.model + np.sqrt(sealed.allowance / distance) * (model - sealed.model)
+        return shortened
+
+    def _read_slopes(self, records: Mat) -> Block:
+        return records[:, HEADER : HEADER + np.prod(self._shape)].astype(np.float64).reshape(-1, *self._shape)
+
+    def _propose(self, first: Mat, models: Block, share: float = 1.0) -> list[Family]:
+        z_scores = first[:, HEADER + self._task.dim :][:, : self._shape[0]].astype(np.float64)
+        supports = [merge_families(self.rows, families) for families in propose_supports(self.rows, z_scores)]
+        sparse = add_directions(self.rows, supports, models, share / 4)
+        return [propose_directions(self.rows, self._alone[0], models, share / (4 if sparse else 2)), *sparse]
+
+    def _average(self, proposed: list[Family], view: View) -> Average:
+        rng = stream(view.seed, Purpose.INIT, view.rank)
+        return average_priors(self.rows, [*self._alone, *proposed], rng)
+
+    def _remove_echo(self, first: Mat, latest: Mat, steps: Mat) -> Block:
+        """Return the latest slopes (k, p, c), which may have moved along the rank's own ``steps`` as far as most have.
+
+        This keeps the gain where few ranks echo. The promise does not rest on it.
+        """
+        sealed, models = (self._read_slopes(records).reshape(len(first), -1) for records in (first, latest))
+        basis = np.linalg.qr(steps.T).Q
+        changes = (normalise(models) - normalise(sealed)) @ basis
+        limits = np.median(np.abs(changes), axis=0)
+        excess = (changes - np.clip(changes, -limits, limits)) * np.linalg.norm(models, axis=1, keepdims=True)
+        cleaned: Block = (models - excess @ basis.T).reshape(-1, *self._shape)
+        return cleaned
+
+    def _to_model(self, average: Average) -> Vec:
+        observations = self._task._observations(keeps_sparse=True)
+        if observations is None or observations.family in ("gaussian", "poisson"):
+            return self.rows.to_model(average.slopes)
+        # As in discriminant analysis, log odds are the regression's scores over the share of variance that it leaves.
+        explainable = self.rows.squares / (self.rows.dof * self._shape[1])
+        sharpening = np.clip(explainable / average.error, 1, _MOST_SHARPENING)
+        link_variances = _LINK_VAR * self.rows.invert_ridge()[1] * np.square(average.centre).mean(axis=1)
+        variances = sharpening**2 * (average.variances + link_variances)
+        return fit_classes(observations, self.rows, sharpening * average.centre, variances)

@@ -1,0 +1,221 @@
+"""A task's rows as a least-squares problem without an intercept, whose matrices have the size of the rows.
+
+Classes and counts enter by their working responses. A task with more rows than features is first reduced to one row
+for each feature. Axes: m rows of the task, n rows of the problem, p features, c free scores of a row.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+from scipy.linalg import helmert
+from scipy.optimize import minimize
+from scipy.special import log_softmax
+
+from dmtl.core._observations import Observations
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Mask, Mat, Vec
+from dmtl.data.sparse import compressed, gram, is_sparse, moments
+
+__all__ = ["Rows", "fit_classes", "read_rows"]
+
+RIDGE = 0.15
+"""ridge of a record, in squared lengths of a row: weak, because others average the noise away and not the bias"""
+_ROUNDING = 1e-12
+_LEAST_NOISE_VARS = {"bernoulli": 0.2, "categorical": 0.2, "poisson": 1.0}
+"""Working responses have ties, which would pass for targets without noise. Those of classes have the variance 1."""
+_LEVEL_VAR = 10.0
+"""prior variance of the score of an average row, as with l2=auto"""
+_FEW_ROWS = 4
+_CHUNK = 512
+"""columns that are made dense at a time"""
+
+
+class Rows(NamedTuple):
+    """The problem y = left x w + noise; ``left`` weights and centres the rows, so that a sparse ``x`` stays sparse."""
+
+    x: Any
+    """(n, p)"""
+    left: Mat
+    """(n, n)"""
+    y: Mat
+    """(n, c)"""
+    outside: float
+    """sum of the squared targets that no model explains, which the reduction has taken out of ``y``"""
+    dof: int
+    """rows of the task, less one for an intercept"""
+    power: Vec
+    """(p,) mean square of each centred column"""
+    is_dense: Mask
+    """(p,) whether a column varies in more than a few rows, so that a single outlying target cannot select it"""
+    mean_x: Vec
+    mean_y: Vec
+    total_weight: float
+    to_scores: Mat
+    """(c, scores of the task) with orthonormal rows"""
+    has_intercept: bool
+    least_noise_var: float
+
+    @property
+    def squares(self) -> float:
+        """The sum of the squared centred targets."""
+        return float(np.vdot(self.y, self.y)) + self.outside
+
+    @property
+    def is_informative(self) -> bool:
+        """Whether the rows can tell one model from another."""
+        return self.dof >= 2 and self.squares > 0 and bool(self.power.any())
+
+    def estimate_noise(self, squares: Mat) -> tuple[Mat, Mat]:
+        """Return the noise variances for these sums of squared residuals, and the log likelihoods with them."""
+        count = self.dof * self.y.shape[1]
+        variances = np.maximum(squares / count, self.least_noise_var)
+        return variances, -(count * np.log(variances) + squares / variances) / 2
+
+    def predict(self, slopes: Mat) -> Mat:
+        """Return the scores (n, r) of ``slopes`` (p, r)."""
+        scores: Mat = self.left @ (self.x @ slopes)
+        return scores
+
+    def correlate(self, residuals: Mat) -> Mat:
+        """Return the products (p, r) of the columns with ``residuals`` (n, r)."""
+        products: Mat = self.x.T @ (self.left.T @ residuals)
+        return products
+
+    def take(self, columns: NDArray[np.intp]) -> Mat:
+        """Return some columns (n, k), dense."""
+        part = self.x[:, columns]
+        taken: Mat = self.left @ (part.toarray() if is_sparse(part) else part)
+        return taken
+
+    def decompose(self, columns: NDArray[np.intp], variances: Vec) -> tuple[Vec, Mat]:
+        """Return eigenvalues (r,) and eigenvectors (n, r) of X diag(variances) X', for these ``columns`` of X."""
+        if len(columns) < len(self.y):
+            vectors, roots, _ = np.linalg.svd(self.take(columns) * np.sqrt(variances), full_matrices=False)
+            return roots**2, vectors
+        values, vectors = np.linalg.eigh(self.left @ gram(self.x[:, columns].T, variances) @ self.left.T)
+        return np.maximum(values, 0), vectors
+
+    def invert_ridge(self) -> tuple[Mat, float]:
+        """Return (X X' + ridge)^-1 (n, n), and the share of a random model's variance that this ridge recovers."""
+        kernel = self.left @ gram(self.x.T, np.ones(len(self.power))) @ self.left.T
+        row_squares = self.power.sum()
+        ridge = RIDGE * row_squares
+        inverse = np.linalg.inv(kernel + ridge * np.eye(len(kernel)))
+        # Generalised cross-validation gives the variance that is left to a new row.
+        unexplained = self.dof / (np.trace(inverse) + (self.dof - len(kernel)) / ridge) - ridge
+        return inverse, max(1 - unexplained / row_squares, 0.5 * min(self.dof / len(self.power), 1.0))
+
+    def compute_z_scores(self, inverse: Mat) -> Vec:
+        """Return the size (p,) of each feature's weight in the ridge model, over its standard error, up to a factor."""
+        variances = np.ones(len(self.power))
+        seen = np.flatnonzero(self.power)
+        for start in range(0, len(seen), _CHUNK):
+            columns = self.take(seen[start : start + _CHUNK])
+            variances[seen[start : start + _CHUNK]] = np.vecdot(columns.T, columns.T @ inverse)
+        z: Vec = np.linalg.norm(self.correlate(inverse @ self.y), axis=1) / np.sqrt(variances) * (self.power > 0)
+        return z
+
+    def to_model(self, slopes: Mat) -> Vec:
+        """Return the task's model (d,) with these ``slopes`` (p, c), and the intercepts that fit the mean row."""
+        if self.has_intercept:
+            slopes = np.vstack((slopes, self.mean_y - self.mean_x @ slopes))
+        return (slopes @ self.to_scores).ravel()
+
+    def measure(self, change: Vec) -> float:
+        """Estimate the mean squared change of a new row's scores by a ``change`` (d,) of the model, in units of y."""
+        parts = change.reshape(-1, self.to_scores.shape[1]) @ self.to_scores.T
+        slopes = parts[: len(self.power)]
+        level = self.mean_x @ slopes + parts[len(self.power) :].sum(axis=0)
+        # Where the rows do not span the features, the columns are taken to be independent.
+        unspanned = 1 - self.invert_ridge()[1] if self.power.any() else 0.0
+        seen = np.square(self.predict(slopes)).sum() + self.total_weight * level @ level
+        return float(seen / (self.dof + self.has_intercept) + unspanned * self.power @ np.vecdot(slopes, slopes))
+
+
+def read_rows(task: Likelihood, local_model: Vec) -> Rows:
+    """Return the problem of a task; counts are linearised at its ``local_model`` (d,)."""
+    observations = task._observations(keeps_sparse=True)
+    assert observations is not None
+    has_intercept = bool(task.intercepts)
+    x = observations.x[:, :-1] if has_intercept else observations.x
+    y, weights, to_scores = _linearise(observations, local_model)
+    shares = has_intercept * weights / weights.sum()
+    mean_x = x.T @ shares
+    mean_y = shares @ y
+    roots = np.sqrt(weights)[:, None]
+    y = (y - mean_y) * roots * (np.ptp(y) > 0 or not has_intercept)
+    dof = len(y) - has_intercept
+    varies = moments(x)[1] > 0 if has_intercept else True
+    offset = mean_x * is_sparse(x)
+    x = compressed(x).tocsc() if is_sparse(x) else x - mean_x
+    entry_squares = x * x
+    squares = entry_squares.T @ weights
+    effective_rows = squares**2 / np.maximum((entry_squares * entry_squares).T @ weights**2, 1e-300)
+    squares = np.maximum(squares - weights.sum() * offset**2, 0) * varies
+    is_dense = (squares > 0) & (effective_rows >= min(_FEW_ROWS, len(y) / 6))
+    least_noise = _LEAST_NOISE_VARS.get(observations.family, _ROUNDING * float(np.vdot(y, y)) / max(dof, 1))
+    means = mean_x, mean_y, float(weights.sum())
+    common = (dof, squares / max(dof, 1), is_dense, *means, to_scores, has_intercept, least_noise)
+    if len(y) <= len(squares):
+        return Rows(x, roots * (np.eye(len(y)) - shares), y, 0.0, *common)
+    lengths = np.sqrt(squares)
+    to_unit = np.divide(1, lengths, out=np.zeros(len(lengths)), where=lengths > 0)
+    products = gram(x, weights) - weights.sum() * np.outer(offset, offset)
+    values, vectors = np.linalg.eigh(products * np.outer(to_unit, to_unit))
+    is_kept = values > _ROUNDING * len(values)
+    axes = vectors.T[is_kept]
+    deviations = np.sqrt(values[is_kept])[:, None]
+    reduced_y = axes * to_unit @ (x.T @ (roots * y)) / deviations
+    outside = max(np.vdot(y, y) - np.vdot(reduced_y, reduced_y), _ROUNDING * np.vdot(y, y))
+    return Rows(deviations * axes * lengths, np.eye(len(axes)), reduced_y, float(outside), *common)
+
+
+def _linearise(observations: Observations, local_model: Vec) -> tuple[Mat, Vec, Mat]:
+    """Return working responses (m, c), their weights (m,), and the map from these c scores to those of the task.
+
+    Classes are linearised at their frequencies: a model of a wide task separates its rows, which then say nothing.
+    """
+    y = observations.y
+    if observations.family == "gaussian":
+        return y[:, None], observations.weights, np.eye(1)
+    if observations.family == "poisson":
+        scores = observations.x @ local_model
+        expected = np.maximum(np.exp(scores + observations.offsets), _ROUNDING)
+        weights = observations.weights * expected / (1 + observations.dispersion * expected)
+        return (scores + y / expected - 1)[:, None], weights, np.eye(1)
+    is_binary = observations.family == "bernoulli"
+    classes = 2 if is_binary else len(local_model) // observations.x.shape[1]
+    indicators = np.eye(classes)[y.astype(np.intp)]
+    shares = (observations.weights @ indicators + 1 / classes) / (observations.weights.sum() + 1)
+    curvature = (1 - shares @ shares) / (2 if is_binary else classes - 1)
+    responses = (indicators - shares) / curvature
+    if is_binary:
+        return responses[:, 1:], curvature * observations.weights, np.eye(1)
+    return responses @ helmert(classes).T, curvature * observations.weights, helmert(classes)
+
+
+def fit_classes(observations: Observations, rows: Rows, mean: Mat, variances: Vec) -> Vec:
+    """Return the most probable model (d,) of classes, for slopes with this prior ``mean`` (p, c) and ``variances``."""
+    to_classes = np.array([[0.0, 1.0]]) if observations.family == "bernoulli" else rows.to_scores
+    indicators = np.eye(to_classes.shape[1])[observations.y.astype(np.intp)]
+    weights = observations.weights[:, None]
+    centres = np.append(rows.mean_x, np.zeros(int(rows.has_intercept)))
+    deviations = np.sqrt(np.append(variances, np.full(int(rows.has_intercept), _LEVEL_VAR)))[:, None]
+    start = np.vstack((mean, np.zeros((int(rows.has_intercept), mean.shape[1]))))
+
+    def to_parameters(standardised: Vec) -> Mat:
+        parameters: Mat = start + deviations * standardised.reshape(start.shape)
+        parameters[-1] -= centres @ parameters
+        return parameters
+
+    def evaluate(standardised: Vec) -> tuple[float, Vec]:
+        logs = log_softmax(observations.x @ to_parameters(standardised) @ to_classes, axis=1)
+        residuals = weights * (np.exp(logs) - indicators) @ to_classes.T
+        gradient = deviations * (observations.x.T @ residuals - np.outer(centres, residuals.sum(axis=0)))
+        return standardised @ standardised / 2 - np.vdot(weights * indicators, logs), standardised + gradient.ravel()
+
+    best = minimize(evaluate, np.zeros(start.size), jac=True, method="L-BFGS-B", options={"ftol": 1e-7, "maxiter": 500})
+    return (to_parameters(best.x) @ rows.to_scores).ravel()

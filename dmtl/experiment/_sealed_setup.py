@@ -1,0 +1,112 @@
+"""Set up ``empirical-bayes`` with sealed=true: the first records, and the seals that ranks announce before round 0."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, TypeVar, cast
+
+import numpy as np
+
+from dmtl._inputs.advice import advise
+from dmtl.algorithms._mixed.records import SECRET_DECIMALS, Author, Seal
+from dmtl.algorithms.bayes._judging import Judge
+from dmtl.algorithms.bayes._records import digest, write_record
+from dmtl.algorithms.bayes._sealed import Sealed
+from dmtl.algorithms.bayes.empirical_bayes import MOST_FEATURES, EmpiricalBayes, count_features
+from dmtl.attacks._records import forge_first_records
+from dmtl.attacks.forge import Forge
+from dmtl.core.errors import CompatibilityError
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Algorithm, Vec
+from dmtl.data.sparse import entries
+from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
+from dmtl.experiment._mixed_setup import SITE_SECRET
+from dmtl.experiment.config import Config
+from dmtl.experiment.plan import Draft, Plan
+from dmtl.experiment.termination import GAP, parse_stop
+
+__all__ = ["find_obstacle_to_seals", "plan_empirical_bayes"]
+
+T = TypeVar("T")
+
+MOST_PARAMETERS = 500_000
+"""A rank holds up to 82 records, each with twice as many numbers."""
+
+
+def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
+    """Return the plan of a run; raise CompatibilityError if it asks for sealed records and cannot have them."""
+    plan = draft.assemble(method)
+    if not method.sealed:
+        return plan
+    if obstacle := find_obstacle_to_seals(plan):
+        raise CompatibilityError(f"'empirical-bayes' has sealed=true, but {obstacle}. Leave out one of the two.")
+    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
+    features = count_features(task)
+    rows = 0
+    if features > MOST_FEATURES:
+        rows = max(_gather(plan, "training rows", lambda rank: tasks_of(plan).get(rank).training_rows, int))
+    if task.dim > MOST_PARAMETERS or rows > MOST_FEATURES:
+        raise CompatibilityError(
+            f"'empirical-bayes' takes up to {MOST_PARAMETERS:,} parameters, and up to {MOST_FEATURES:,} rows of a task "
+            f"with more features than that. Here a task has {task.dim:,} parameters and {rows:,} rows. Give fewer, or "
+            + advise("algorithm", "network-lasso", "use {}.")
+        )
+    return vary(plan, algorithm=Sealed.for_task(method, task), setup=_seal)
+
+
+def find_obstacle_to_seals(plan: Plan) -> str:
+    """Return a clause that says why the run cannot have sealed records; empty if it can."""
+    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
+    if not isinstance(task, Likelihood) or task._observations(keeps_sparse=True) is None:
+        return "the loss is none of least-squares, logistic, softmax, poisson and negative-binomial"
+    return next((clause for clause, is_present in _list_obstacles(plan.config).items() if is_present), "")
+
+
+def _list_obstacles(config: Config) -> dict[str, Any]:
+    return {
+        "sealed records cannot be compressed": config.compressor,
+        "ranks that join at any time can announce no seal": "@any" in config.join,
+        "the rows of a stream cannot be sealed before round 0": config.stream,
+        "--tune and --private change the method": config.tune or config.private,
+        "--stop asks for a gap": config.stop and parse_stop(config.stop).figure == GAP,
+    }
+
+
+def _gather(plan: Plan, topic: str, fact: Callable[[int], T], kind: type[T]) -> Sequence[T]:
+    return plan.own.ask(topic, fact, kind) if plan.own else [fact(rank) for rank in range(plan.topology.size)]
+
+
+def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
+    """Write the first records of the ranks of this process, and learn the seals of all."""
+    algorithm = plan.algorithm
+    if not isinstance(algorithm, Sealed):  # The survivors of a failure announce nothing anew.
+        return {}
+    tasks = {rank: cast(Likelihood, tasks_of(plan).get(rank)) for rank in datasets_of(plan).ranks}
+    contents: dict[int, tuple[Vec, Vec]] = {}
+    for rank, task in tasks.items():
+        rows = task._observations(keeps_sparse=True)
+        assert rows is not None
+        judge = Judge(task, task.alone()[0] if rows.family == "poisson" else np.zeros(task.dim))
+        if judge.rows.is_informative and datasets_of(plan).may_disclose(rank):
+            secret = (np.append(entries(rows.x), rows.y).round(SECRET_DECIMALS) + 0.0).tobytes()
+            algorithm.authors[rank] = Author(rank, secret, os.environb.get(SITE_SECRET.encode(), b""))
+            contents[rank] = judge.compute_first_record()
+    attacks = {rank: one.attack for rank, one in plan.byzantine.items() if isinstance(one.attack, Forge)}
+    if attacks:
+        own = {rank: [part.tobytes() for part in content] for rank, content in contents.items() if rank in attacks}
+        shown = _gather(plan, "record of a simulated attacker", lambda rank: own.get(rank, []), list[bytes])
+        records = {rank: [np.frombuffer(part) for part in parts] for rank, parts in enumerate(shown) if parts}
+        forged = forge_first_records(records, {rank: attack.aim for rank, attack in attacks.items()}, plan.config.seed)
+        contents |= {rank: forged[rank] for rank in contents.keys() & forged.keys()}
+    for rank, content in contents.items():
+        algorithm.first_records[rank] = write_record(algorithm.authors[rank], 0, tasks[rank], *content)
+
+    def announce(rank: int) -> bytes:
+        if rank not in contents:
+            return b""
+        return digest(algorithm.first_records[rank]) + algorithm.authors[rank].public_key
+
+    announcements = _gather(plan, "seal of the record", announce, bytes)
+    algorithm.seals.update({rank: seal for rank, one in enumerate(announcements) if (seal := Seal.parse(one))})
+    return {}

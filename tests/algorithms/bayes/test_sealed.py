@@ -1,0 +1,148 @@
+"""'empirical-bayes' with sealed records: its parts against oracles, and what it gains and withstands."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import cache
+
+import networkx as nx
+import numpy as np
+import pytest
+from scipy import sparse
+from scipy.linalg import helmert
+
+import dmtl
+from dmtl.algorithms._mixed.records import Author, Seal
+from dmtl.algorithms.bayes import _averaging
+from dmtl.algorithms.bayes._candidates import propose_alone, propose_directions
+from dmtl.algorithms.bayes._judging import Judge
+from dmtl.algorithms.bayes._records import HEADER, Store, count_numbers, digest, write_record
+from dmtl.algorithms.bayes._rows import read_rows
+from dmtl.data import Dataset
+from dmtl.experiment.config import load
+from dmtl.study.kept import built, error_of
+from dmtl.tasks import LeastSquares
+from tests.algorithms.bayes.test_empirical_bayes import drawn
+
+SEALED = "empirical-bayes:sealed=true"
+VIEW = dmtl.plan(dmtl.Config(), ranks=4).topology.view(0)
+
+
+@cache
+def draw_sparse(ranks=8, rows=30, features=150, is_shared=True):
+    rng = np.random.default_rng(1)
+    datasets = []
+    for _ in range(ranks):
+        x = rng.normal(size=(rows + 300, features))
+        support = np.arange(4) if is_shared else rng.permutation(features)[:2]
+        y = x[:, support] @ rng.choice([-2.0, 2.0], len(support)) / np.sqrt(len(support)) + rng.normal(size=len(x))
+        datasets.append(Dataset(x[:rows], y[:rows], x[:0], y[:0], x[rows:], y[rows:], 0))
+    return datasets
+
+
+def fit(datasets, method=SEALED, **settings):
+    tasks = [built(data) for data in datasets]
+    return dmtl.simulate(nx.complete_graph(len(tasks)), tasks, method, curves=False, **settings).models
+
+
+def against_ridge(datasets, models, ranks=None):
+    tasks = [built(data) for data in datasets]
+    ranks = ranks or range(len(tasks))
+    return error_of(tasks, models, ranks) / error_of(tasks, [task.solution for task in tasks], ranks)
+
+
+@pytest.mark.parametrize("shape", [(12, 30), (30, 6)])
+@pytest.mark.parametrize("kind", [np.asarray, sparse.csr_array])
+def test_the_evidence_of_each_prior_is_that_of_its_covariance_matrix(shape, kind):
+    rng = np.random.default_rng(0)
+    x = rng.normal(1, 1, size=shape)
+    y = x[:, 0] + rng.normal(size=len(x))
+    task = LeastSquares().build(Dataset(kind(x), y, kind(x[:0]), y[:0], kind(x[:0]), y[:0], 0))
+    rows = read_rows(task, np.zeros(task.dim))
+    family = propose_directions(rows, propose_alone(rows)[0], rng.normal(size=(3, shape[1], 1)), 1.0)
+    logs = _averaging._Table(rows, [family]).weigh(rows.y)[0]
+
+    x, y = helmert(len(y)) @ x, helmert(len(y)) @ y
+    expected = []
+    for probability, combinations, is_mean in family.directions:
+        for combination in combinations:
+            scores = x @ (combination @ family.models[..., 0]).T
+            strength = _averaging.STRENGTHS[1] * (_averaging._NEAR_MEAN if is_mean else 1)
+            covariance = np.eye(len(y)) + _averaging.SPREADS[4] * len(y) * x @ x.T / np.sum(x**2)
+            covariance += strength * len(y) * scores @ scores.T / np.sum(scores**2)
+            residuals = y - is_mean * scores[:, 0]
+            misfit = np.linalg.slogdet(covariance)[1] + len(y) * np.log(
+                residuals @ np.linalg.solve(covariance, residuals)
+            )
+            expected.append(np.log(probability / len(combinations)) - misfit / 2)
+    assert np.ptp(logs[4, 1] - expected) < 1e-8
+
+
+def test_a_relay_can_alter_no_record_and_an_author_not_its_first():
+    task = built(draw_sparse()[0])
+    author = Author(3, b"rows", b"")
+    first, other_first, later = (
+        write_record(author, edition, task, np.full(5, value)) for edition, value in ((0, 1), (0, 2), (1, 3))
+    )
+    seals = {3: Seal(digest(first), author.public_key)}
+    empty = Store(np.zeros((0, count_numbers(task)), np.float32), np.zeros(0, np.int64))
+    assert empty.add([other_first, later], seals) is empty
+    store = empty.add([first], seals)
+    for place in (0, 1, 2, HEADER, -1):
+        for change in (0.5, 1.0, -300.0, 1e30):
+            altered = later.astype(np.float64)
+            altered[place] += change
+            assert store.add([altered], seals) is store
+    np.testing.assert_array_equal(store.add([other_first, later, later], seals).records, [first, later])
+
+
+def test_an_echo_in_every_later_record_costs_no_more_than_the_allowance():
+    judges = [Judge(task, task.solution) for task in map(built, draw_sparse(is_shared=False))]
+    task = built(draw_sparse(is_shared=False)[0])
+    author = Author(0, b"", b"")
+    first = np.array([write_record(author, 0, task, *judge.compute_first_record()) for judge in judges])
+    own = first[:1, HEADER:][:, :150].astype(np.float64)
+    latest = first[1:].copy()
+    latest[:, HEADER:][:, :150] = own + 2 * own.std() * np.random.default_rng(0).normal(size=150)
+    sealed = judges[0].conclude_sealed(first[1:], VIEW)
+    fooled = judges[0].conclude(sealed._replace(allowance=np.inf), first[1:], latest, own, (np.ones(151), 1e3), VIEW)
+    guarded = judges[0].conclude(sealed, first[1:], latest, own, (np.ones(151), 1e3), VIEW)
+    assert task.evaluate(fooled)["test_rmse"] > 3 * task.evaluate(sealed.model)["test_rmse"]
+    assert judges[0].rows.measure(guarded - sealed.model) == pytest.approx(sealed.allowance)
+    assert task.evaluate(guarded)["test_rmse"] < 1.05 * task.evaluate(sealed.model)["test_rmse"]
+
+
+@pytest.mark.parametrize(("is_shared", "limit"), [(True, 0.4), (False, 0.4)])
+def test_wide_tasks_find_their_features(is_shared, limit):
+    datasets = draw_sparse(is_shared=is_shared)
+    assert against_ridge(datasets, fit(datasets, "auto:summaries=false")) < limit
+
+
+@pytest.mark.parametrize("classes", [0, 2, 3])
+def test_similar_wide_tasks_gain(classes):
+    datasets = drawn(rows=40, features=130, classes=classes, ranks=8, noise=0.5)
+    assert against_ridge(datasets, fit(datasets)) < (0.95 if classes else 0.5)
+
+
+@pytest.mark.parametrize(("aim", "features"), [("erase", 130), ("echo", 130), ("pull", 8)])
+def test_four_honest_ranks_among_five_forgers_do_no_worse_than_alone(aim, features):
+    datasets = drawn(rows=20, features=features, ranks=9)
+    models = fit(datasets, byzantine="4,5,6,7,8", attack=f"forge:aim={aim}")
+    assert against_ridge(datasets, models, range(4)) < 1.05
+
+
+def test_ranks_with_one_row_or_equal_targets_have_models():
+    datasets = drawn(rows=[1, 2, 3, 10, 10, 10, 10, 10], ranks=8)
+    datasets[3] = replace(datasets[3], y=np.full(10, 2.0))
+    models = fit(datasets)
+    assert against_ridge(datasets, models, range(3)) < 0.6
+    np.testing.assert_allclose(models[3], np.r_[np.zeros(8), 2], atol=1e-9)
+
+
+def test_auto_says_where_it_cannot_have_seals():
+    settings = {"data": "exam", "tasks": "0-3", "compressor": "top-k"}
+    plan = dmtl.plan(load(settings | {"algorithm": "auto"}))
+    assert not plan.config.algorithm["sealed"]
+    assert "It needs an honest majority, because sealed records cannot be compressed" in plan.notes[0]
+    with pytest.raises(dmtl.CompatibilityError, match="sealed=true, but sealed records cannot be compressed"):
+        dmtl.plan(load(settings | {"algorithm": SEALED}))
