@@ -52,6 +52,7 @@ PRECISION = 0.02
 """The number of liars that a sign survives may be understated by this share, which saves steps with many tasks."""
 MOST_NUMBERS = 2**22
 """Of one array of a search: 32 MB."""
+QUANTILE_POINTS = 256
 MOST_ENUMERATED = 2**21
 """Subsets times tasks times effects times parameters, up to which all subsets are fitted."""
 
@@ -181,8 +182,6 @@ class _Search:
 
     def _measure(self, directions: Block, model_dof: Mat, kept: Mask) -> _Intervals:
         """Fit the effects (s, m, p) to the ``kept`` (s, n) tasks, with the variance that ``effects`` describes."""
-        from scipy.special import stdtrit
-
         count, size = self._scores.shape
         shares = kept.astype(np.float64)
         inverses = np.linalg.inv(np.tensordot(shares, self._grams, 1) + RIDGE * np.eye(size))
@@ -202,7 +201,7 @@ class _Search:
         errors = np.sqrt(np.vecdot(shares[:, None, :], influence**2) + hidden_variances + screen.TINY)
         concentrations = np.square(parts / model_variances[:, :, None]).sum(axis=2)
         remaining_dof = np.maximum(model_dof * shares.mean(axis=1, keepdims=True), 1.0)
-        quantiles = stdtrit(combine_dof(concentrations, hidden_variances / model_variances, remaining_dof), UPPER)
+        quantiles = _find_quantiles(combine_dof(concentrations, hidden_variances / model_variances, remaining_dof))
         quantiles[np.vecdot(solved, directions) > LOST * np.vecdot(directions, directions)] = np.inf
         return _Intervals((directions @ shifts)[:, :, 0], errors, quantiles, influence, information, hidden)
 
@@ -221,6 +220,16 @@ class _Search:
         usual = np.minimum(leverages, 0.5).mean(axis=1, keepdims=True)
         factors = np.where(kept, (1 - usual) / np.maximum(1 - leverages, RIDGE), (1 + usual) / (1 + leverages))
         return _Subsets(reach, gains * factors, influence, information)
+
+
+def _find_quantiles(dof: Mat) -> Mat:
+    """Return Student's quantiles. Many are interpolated, which overstates them by less than a thousandth."""
+    from scipy.special import stdtrit
+
+    grid = np.linspace(0.0, 1.0, QUANTILE_POINTS)[1:]
+    if dof.size < len(grid):
+        return np.asarray(stdtrit(dof, UPPER))
+    return np.interp(1 / dof, [0.0, *grid], stdtrit([np.inf, *1 / grid], UPPER))
 
 
 def _leave_out_largest(values: Mat, counts: Counts) -> Mask:

@@ -1,7 +1,13 @@
-"""What a fit tells a user beyond its predictions. Each part is computed when it is first asked for."""
+"""What a fit tells a user beyond its predictions. Each part is computed when it is first asked for.
+
+Slopes may differ between honest tasks although the user has named no random slope. Against such a model the honest
+tails would be outliers, and a few large tasks would decide an effect with too small an error. So where that shows, the
+robust fit takes its flags and the weights of its effects from a population in which every slope may differ.
+"""
 
 from __future__ import annotations
 
+from copy import copy
 from functools import cached_property
 
 import numpy as np
@@ -11,9 +17,13 @@ from dmtl._mixed import screen
 from dmtl._mixed.effects import Effects, Regression
 from dmtl._mixed.fit import WIDTHS, Fit
 from dmtl._mixed.flags import flag_tasks
+from dmtl._mixed.population import estimate_population
 from dmtl.core.arrays import Mask, Mat
 
 __all__ = ["Findings"]
+
+SCATTER_ALARMS = 0.05
+"""The probability that slopes which do not differ between tasks are taken to."""
 
 
 class Findings:
@@ -25,7 +35,23 @@ class Findings:
     @cached_property
     def flags(self) -> tuple[NDArray[np.int64], NDArray[np.int64]]:
         """The ``Flag`` (n,) of each task, and the features (n, 2) that it concerns, or -1."""
-        return flag_tasks(self.fit)
+        flags = flag_tasks(self.fit)
+        return flag_tasks(self._with_all_slopes) if flags[0].any() and self._omitted.any() else flags
+
+    @cached_property
+    def _omitted(self) -> Mask:
+        """(d,) The slopes that could differ between tasks, and that the robust fit takes to be the same."""
+        fit = self.fit
+        may_vary = np.repeat((fit.columns.variances[fit.used] > 0).sum(axis=0) >= 2, fit.design.scores)
+        omitted: Mask = np.pad(may_vary, (0, fit.design.parameters - len(may_vary))) & ~fit.scales.varying
+        return omitted & fit.design.robust
+
+    @cached_property
+    def _with_all_slopes(self) -> Fit:
+        wider = copy(self.fit)
+        wider.scales = wider.scales._replace(varying=wider.scales.varying | self._omitted)
+        wider.independent, wider.estimate = estimate_population(wider.screened, wider.design, wider.scales)
+        return wider
 
     @cached_property
     def included(self) -> Mask:
@@ -37,8 +63,16 @@ class Findings:
     @cached_property
     def regression(self) -> Regression:
         """The regression that gives the effects."""
+        from scipy.special import chdtri
+
         fit = self.fit
-        return Regression(fit.tasks, fit.estimate, fit.design, self.included, fit.strata)
+        regression = Regression(fit.tasks, fit.estimate, fit.design, self.included, fit.strata)
+        if not self._omitted.any():
+            return regression
+        errors = regression.measure(np.eye(fit.design.parameters)[self._omitted])
+        if (errors.scatter * errors.dof < chdtri(errors.dof, SCATTER_ALARMS / len(errors.dof))).all():
+            return regression
+        return Regression(fit.tasks, self._with_all_slopes.estimate, fit.design, self.included, fit.strata)
 
     @cached_property
     def effects(self) -> Effects:

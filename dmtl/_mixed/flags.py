@@ -3,14 +3,10 @@
 A flagged task is left out of the effects, so a false flag would bias them. The limits are therefore set for all tasks
 together, and allow for skewed targets. A reason that names a repair, such as swapping two columns, is given only if the
 task fits after that repair.
-
-Slopes may differ between honest tasks although the user has named no random slope. Against such a model the honest
-tails would be outliers, so if any task misfits it, all are judged by a population in which every slope may differ.
 """
 
 from __future__ import annotations
 
-from copy import copy
 from itertools import combinations
 from typing import NamedTuple
 
@@ -21,7 +17,7 @@ from dmtl._mixed import screen
 from dmtl._mixed.coding import Coding
 from dmtl._mixed.fit import Fit
 from dmtl._mixed.marginal import estimate_mean, whiten
-from dmtl._mixed.population import FLAT, estimate_population
+from dmtl._mixed.population import FLAT
 from dmtl._mixed.summary import Tasks
 from dmtl.core._inference import Flag
 from dmtl.core.arrays import Mask, Mat, Vec
@@ -67,19 +63,6 @@ Indices = NDArray[np.int64]
 
 def flag_tasks(fit: Fit) -> tuple[Indices, Indices]:
     """Return the ``Flag`` (n,) of each task of a fit, and the features (n, 2) that it concerns, or -1."""
-    flags, columns = _flag_under_model(fit)
-    may_vary = np.repeat((fit.columns.variances[fit.used] > 0).sum(axis=0) >= 2, fit.design.scores)
-    varying = fit.scales.varying.copy()
-    varying[: len(may_vary)] |= may_vary
-    if not (flags.any() and fit.design.robust and (varying != fit.scales.varying).any()):
-        return flags, columns
-    wider = copy(fit)
-    wider.scales = fit.scales._replace(varying=varying)
-    wider.independent, wider.estimate = estimate_population(fit.screened, fit.design, wider.scales)
-    return _flag_under_model(wider)
-
-
-def _flag_under_model(fit: Fit) -> tuple[Indices, Indices]:
     count = len(fit.used)
     flags = np.zeros(count, np.int64)
     columns = np.full((count, 2), -1)

@@ -200,6 +200,14 @@ def test_slopes_that_the_model_omits_flag_no_honest_site_but_still_an_outlier():
     assert np.flatnonzero(Findings(fit_study(Study(site, x, y, ()), random=())).flags[0]).tolist() == [3]
 
 
+def test_the_effect_of_an_omitted_random_slope_has_the_error_of_the_model_that_names_it():
+    study = draw_plain(np.random.default_rng(0), sites=12, rows=[600] * 3 + [20] * 9, slope_sd=0.5)
+    omitted = tabulate(study, random=())
+    named = tabulate(study, random=(0,))
+    assert omitted.estimate[1] == pytest.approx(named.estimate[1], abs=0.01)
+    assert omitted.error[1] == pytest.approx(named.error[1], rel=0.02)
+
+
 def test_a_sign_survives_as_many_liars_as_leave_zero_outside_the_interval():
     study = draw_plain(np.random.default_rng(0), 40, effect=1.5)
     survived = int(tabulate(study).sign_survives[2])
