@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Protocol
+from collections.abc import Callable, Generator, Sequence
 
 import numpy as np
 
@@ -22,43 +21,57 @@ CONVERGED = 1e-8
 LEVEL_RIDGE = 1e-3
 """Keeps the intercept of a class without rows finite."""
 
-
-class _HasRows(Protocol):
-    rows: Observations | Summary
+Tables = Sequence[Observations | Summary]
 
 
-def fit_pooled(tasks: Sequence[_HasRows], design: Design, add_up: Callable[[Vec], Vec]) -> Vec:
-    """Return the model (d,) whose ridge the evidence of all rows chooses.
+def fit_pooled(folds: Sequence[Tables], design: Design, add_up: Callable[[Vec], Vec]) -> list[Vec]:
+    """Return for each fold the model (d,) whose ridge the evidence of all its rows chooses.
 
-    ``tasks`` are those of this process, and ``add_up`` returns the sum of a vector over all processes.
+    The tables are those of this process, and ``add_up`` returns the sum of a vector over all processes. The folds take
+    their steps together, so that a step needs one such sum.
     """
-    return fit_ridge([task.rows for task in tasks], design, add_up)[0]
+    return [model for model, _ in _fit_together(folds, design, add_up)]
 
 
-def fit_ridge(
-    tables: Sequence[Observations | Summary], design: Design, add_up: Callable[[Vec], Vec] = np.asarray
-) -> tuple[Vec, Vec]:
+def fit_ridge(tables: Tables, design: Design) -> tuple[Vec, Vec]:
     """Return that model for some sets of rows, and the prior variances (d,) under which it is the posterior mode."""
+    return _fit_together([tables], design, np.asarray)[0]
+
+
+def _fit_together(folds: Sequence[Tables], design: Design, add_up: Callable[[Vec], Vec]) -> list[tuple[Vec, Vec]]:
     size = design.parameters
+    searches = [_take_newton_steps(design) for _ in folds]
+    models = {fold: next(search) for fold, search in enumerate(searches)}
+    results = {}
+    while models:
+        totals = np.zeros((len(models), size * size + size + 2))
+        for total, (fold, model) in zip(totals, models.items(), strict=True):
+            for rows in folds[fold]:
+                if not isinstance(rows, Summary):  # For classes and counts the ``squares`` are their loss.
+                    rows = Summary(*expand(rows, model), negative_log_likelihood(rows, model), len(rows.y))
+                total += np.concatenate((rows.curvature.ravel(), rows.linear, (rows.squares, rows.rows)))
+        for fold, total in zip([*models], add_up(totals.ravel()).reshape(totals.shape), strict=True):
+            curvature, linear, (squares, count) = np.split(total, [size * size, -2])
+            summary = Summary(curvature.reshape(size, size), linear, float(squares), int(count))
+            try:
+                models[fold] = searches[fold].send(summary)
+            except StopIteration as end:
+                results[fold] = end.value
+                del models[fold]
+    return [results[fold] for fold in range(len(folds))]
 
-    def sum_expansions(model: Vec) -> Summary:
-        """Return the summary of all rows at a model; for classes and counts its ``squares`` are their loss."""
-        total = np.zeros(size * size + size + 2)
-        for rows in tables:
-            if not isinstance(rows, Summary):
-                rows = Summary(*expand(rows, model), negative_log_likelihood(rows, model), len(rows.y))
-            total += np.concatenate((rows.curvature.ravel(), rows.linear, (rows.squares, rows.rows)))
-        curvature, linear, (squares, count) = np.split(add_up(total), [size * size, -2])
-        return Summary(curvature.reshape(size, size), linear, float(squares), int(count))
 
+def _take_newton_steps(design: Design) -> Generator[Vec, Summary, tuple[Vec, Vec]]:
+    """Yield each model at which the summary of all rows is needed, and return what ``fit_ridge`` does."""
+    size = design.parameters
     accepted: Vec = np.zeros(size)
     if design.has_noise:
-        return next(fit_ridges([sum_expansions(accepted)], design.has_intercept))[:2]
+        return next(fit_ridges([(yield accepted)], design.has_intercept))[:2]
     model = accepted
     ridges: Vec = np.zeros(size)
     objective = np.inf
     for _ in range(MOST_EVALUATIONS):
-        total = sum_expansions(model)
+        total = yield model
         if not total.squares + ridges @ model**2 / 2 <= objective:
             model = (accepted + model) / 2
             continue

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import count
@@ -210,14 +211,11 @@ def _fit_pooled_models(plan: Plan, folds: Sequence[Subset], sharing: Collection[
         total: Vec = np.sum([vector for vector in vectors if np.isfinite(vector).all()] or [0 * sums], axis=0)
         return total
 
-    for fold in folds:
-        tasks = [task for rank, task in fold.own_tasks.items() if rank in sharing]
-        try:
-            with np.errstate(all="ignore"):
-                model = fit_pooled(tasks, fold.design, add_up)
-        except (np.linalg.LinAlgError, ArithmeticError):  # Another process may have sent anything.
-            continue
-        fold.pooled = model if np.isfinite(model).all() else None
+    tables = [[task.rows for rank, task in fold.own_tasks.items() if rank in sharing] for fold in folds]
+    # Another process may have sent anything.
+    with suppress(np.linalg.LinAlgError, ArithmeticError), np.errstate(all="ignore"):
+        for fold, model in zip(folds, fit_pooled(tables, folds[0].design, add_up), strict=True):
+            fold.pooled = model if np.isfinite(model).all() else None
 
 
 def true_targets(data: Dataset) -> Vec:

@@ -78,27 +78,24 @@ def test_a_fit_that_has_crashed_and_is_resumed(expected, rounds_left, monkeypatc
 
 
 @pytest.mark.mpi
-def test_mpirun_and_no_collective_between_round_0_and_the_end(expected, mpirun):
-    done = mpirun(2, "-c", f"from {__name__} import count_collectives; count_collectives()")
+def test_mpirun_exchanges_facts_at_most_twenty_times_and_only_before_round_0(expected, mpirun):
+    done = mpirun(2, "-c", f"from {__name__} import list_collectives; list_collectives()")
     assert done.returncode == 0, done.stderr
     check_same(dmtl.load("model").summary(), expected)
-    assert json.loads(done.stdout) == 0
+    topics = json.loads(done.stdout)
+    assert topics[-1] == "round 0"
+    assert len(topics) <= 21
 
 
-def count_collectives():
-    """Fit as one process of a job, and print how many all-gathers the first has made after round 0."""
-    late = []
+def list_collectives():
+    """Fit as one process of a job. The first prints the topics of its all-gathers, and where the rounds began."""
+    topics = []
     advance = Runner.advance
     exchange = MpiCollective.exchange
-
-    def begin_counting(runner, until):
-        MpiCollective.exchange = lambda *given: late.append(given) or exchange(*given)
-        advance(runner, until)
-
-    Runner.advance = begin_counting
-    model = dmtl.fit("table.csv", "y", "site", folds=3, certify=1, out="model")
-    if "0" in model.tasks:
-        print(len(late))
+    Runner.advance = lambda *given: topics.append("round 0") or advance(*given)
+    MpiCollective.exchange = lambda *given: topics.append(given[1]) or exchange(*given)
+    if "0" in dmtl.fit("table.csv", "y", "site", folds=3, certify=1, out="model").tasks:
+        print(json.dumps(topics))
 
 
 @pytest.mark.mpi

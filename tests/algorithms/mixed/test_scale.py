@@ -147,7 +147,8 @@ def test_the_ridge_from_sums_is_that_from_rows(bias):
 def test_the_pooled_model_from_sums_is_the_ridge_model_of_all_rows(loss):
     datasets = draw_rows(8, 40, loss=loss)
     design = Design(FAMILIES[loss], 5, 1, True)
-    pooled = fit_pooled(own_task.make_own_tasks(build(datasets, loss), design), design, lambda own: own)
+    tables = [task.rows for task in own_task.make_own_tasks(build(datasets, loss), design)]
+    _, pooled = fit_pooled([tables[:2], tables], design, lambda own: own)
     x = np.vstack([data.x for data in datasets])
     y = np.concatenate([data.y for data in datasets])
     (together,) = build([Dataset(x, y, x[:0], y[:0], x[:0], y[:0], datasets[0].classes)], loss)
