@@ -229,7 +229,7 @@ def _find_quantiles(dof: Mat) -> Mat:
     grid = np.linspace(0.0, 1.0, QUANTILE_POINTS)[1:]
     if dof.size < len(grid):
         return np.asarray(stdtrit(dof, UPPER))
-    return np.interp(1 / dof, [0.0, *grid], stdtrit([np.inf, *1 / grid], UPPER))
+    return np.asarray(np.interp(1 / dof, [0.0, *grid], stdtrit([np.inf, *1 / grid], UPPER)))
 
 
 def _leave_out_largest(values: Mat, counts: Counts) -> Mask:

@@ -50,8 +50,8 @@ def _fit_together(folds: Sequence[Tables], design: Design, add_up: Callable[[Vec
                 if not isinstance(rows, Summary):  # For classes and counts the ``squares`` are their loss.
                     rows = Summary(*expand(rows, model), negative_log_likelihood(rows, model), len(rows.y))
                 total += np.concatenate((rows.curvature.ravel(), rows.linear, (rows.squares, rows.rows)))
-        for fold, total in zip([*models], add_up(totals.ravel()).reshape(totals.shape), strict=True):
-            curvature, linear, (squares, count) = np.split(total, [size * size, -2])
+        for fold, summed in zip([*models], add_up(totals.ravel()).reshape(totals.shape), strict=True):
+            curvature, linear, (squares, count) = np.split(summed, [size * size, -2])
             summary = Summary(curvature.reshape(size, size), linear, float(squares), int(count))
             try:
                 models[fold] = searches[fold].send(summary)

@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from dmtl._inputs.kinds import Kind, mark
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.algorithms.coupled._median_pull import MedianPull
 from dmtl.algorithms.coupled.local import Local
@@ -563,8 +564,8 @@ def _raise_unless_forced(objections: Iterable[str], config: Config) -> list[str]
     """Raise the first objection, or with --force return all of them as warnings."""
     reasons = list(objections)
     if reasons and not config.force:
-        raise CompatibilityError(f"{reasons[0]} To run it anyway, add --force.")
-    return [f"forced: {reason}" for reason in reasons]
+        raise CompatibilityError(mark(Kind.NEEDS_FORCE, f"{reasons[0]} To run it anyway, add --force."))
+    return [mark(Kind.FORCED, f"forced: {reason}") for reason in reasons]
 
 
 def _byzantine_warnings(method: Method, screen: Screen, byzantine: Collection[int], config: Config) -> Iterator[str]:

@@ -22,8 +22,10 @@ from dmtl.results.checkpoints import (
     loss_marker,
     ranks_behind,
     resume_round,
+    saved_settings,
 )
 from dmtl.results.claim import check_claim, claim, last_start
+from dmtl.results.earlier.corrections import describe_stopped_fit
 from dmtl.results.folder import PRIVATE, check_free, is_first, prepare, run_folder
 from dmtl.results.recorder import Recorder, begin_all, finish_all, observe, record_all
 from dmtl.runtime.backend import Backend, Run, States
@@ -120,6 +122,8 @@ class RunFiles(Observer):
             run.tell(f"{self.folder} is finished already: all {config.rounds} rounds are done{deaths}")
             return False
         run.tell(f"{self.folder} goes on from round {first}")
+        if corrected := describe_stopped_fit(saved_settings(self.folder)):
+            run.tell(corrected, warning=True, urgent=backend.first)
         if late:
             starts = ", ".join(f"rank {rank} from its own round {round}" for rank, round in late.items())
             run.tell(f"no {'recent round' if since else 'round'} was saved by all ranks: {starts}", warning=True)

@@ -78,13 +78,14 @@ def test_a_fit_that_has_crashed_and_is_resumed(expected, rounds_left, monkeypatc
 
 
 @pytest.mark.mpi
-def test_mpirun_exchanges_facts_at_most_twenty_times_and_only_before_round_0(expected, mpirun):
+def test_mpirun_with_all_gathers_before_round_0_only_and_none_for_each_fold(expected, mpirun, loss):
     done = mpirun(2, "-c", f"from {__name__} import list_collectives; list_collectives()")
     assert done.returncode == 0, done.stderr
     check_same(dmtl.load("model").summary(), expected)
     topics = json.loads(done.stdout)
     assert topics[-1] == "round 0"
-    assert len(topics) <= 21
+    assert topics.count("seal of the summary") == 1
+    assert sum("pooled model" in topic for topic in topics) <= (1 if loss == "least-squares" else 8)
 
 
 def list_collectives():

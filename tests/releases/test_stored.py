@@ -119,7 +119,8 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
         assert all(len(text.splitlines()) == 1 and "format 1" in text for text in said)
     else:
         has_other_effects = (release, name) == ("0.4.0", "mixed")
-        assert [("corrected estimator" in text) if text else None for text in said] == [has_other_effects or None] * 2
+        expected = [has_other_effects or None, name == "mixed" or None]
+        assert [("corrected estimator" in text) if text else None for text in said] == expected
         assert_models("again", known(release)["runs"][name])
         assert_models(name, known(release)["runs"][name])
     if format_of(tomllib.loads(before[Path(name, "config.toml")].decode())) < FORMAT:

@@ -6,6 +6,9 @@ release. ``benchmarks/tools/stored_runs.py`` tries both on all methods.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from typing import Any
+
 import numpy as np
 
 from dmtl.algorithms.consensus.roots import averaging_roots
@@ -16,7 +19,7 @@ from dmtl.core.types import Algorithm, Needs
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.wrappers import bare
 
-__all__ = ["correction", "frees_intercepts", "starts_anew"]
+__all__ = ["correction", "describe_stopped_fit", "frees_intercepts", "starts_anew"]
 
 _ON_INTERCEPTS = frozenset(
     (
@@ -53,6 +56,14 @@ def correction(plan: Plan, node: Node | None = None) -> str:
         f"this run has format 1, and in that version {', and '.join(faults)}. That is corrected from here on, so it "
         f"may reach other models."
     )
+
+
+def describe_stopped_fit(stored: Mapping[str, Any]) -> str:
+    """Return a warning if the ``stored`` settings are those of a mixed model that release 0.5.0 began; else nothing."""
+    method = stored.get("algorithm")
+    if not (isinstance(method, Mapping) and "flooding" in method and "complete_rows" not in method):
+        return ""
+    return "release 0.5.0 began this run. It finishes with the corrected estimator, so its figures may differ."
 
 
 def frees_intercepts(plan: Plan, node: Node) -> bool:
