@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from functools import lru_cache
-from math import sqrt
+from math import hypot, sqrt
 from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
@@ -53,7 +53,7 @@ MEAN_UPDATES = 2.0
 LAST_UPDATES = 4.0
 """The largest radius, in last updates of the rank, so that the pull ends when a schedule ends the training."""
 CHECKED_LAST_UPDATES = 1.5
-"""The same with checks=true. A rank whose labels are skewed needs one training to undo what a pull costs it."""
+"""The same with checks=true but no hold_out: under skewed labels a longer pull costs more than training restores."""
 ADAM_STEP = 0.001
 """The default of Kingma and Ba."""
 _HUGE = 1e100
@@ -125,11 +125,10 @@ class Probe(NamedTuple):
         checks = self.checks and self.checks.observe(np.vstack([trained, others[:, sample]]) - origins, present, learnt)
         return Probe(origins, self.start, learnt, agreement, evidence, rounds, checks)
 
-    def compute_radius(self, own: Vec) -> float:
+    def compute_radius(self, own: Vec, last_updates: float = LAST_UPDATES) -> float:
         """Return r, the largest change of a parameter of the block that this probe has just observed."""
         last_update = float(np.linalg.norm(own[_sample(len(own))] - self.start))
         mean_update = float(np.linalg.norm(self.learnt)) / max(self.rounds, 1)
-        last_updates = CHECKED_LAST_UPDATES if self.checks else LAST_UPDATES
         return min(MEAN_UPDATES * mean_update, last_updates * last_update) / sqrt(len(self.start))
 
     def compute_pull(self, own: Vec, others: Mat, present: Mask, trust: Vec, strength: float) -> Vec:
@@ -137,7 +136,7 @@ class Probe(NamedTuple):
         pull = np.zeros_like(own)
         if not (strength and self.rounds and trust.any()):
             return pull
-        radius = self.compute_radius(own)
+        radius = self.compute_radius(own, CHECKED_LAST_UPDATES if self.checks else LAST_UPDATES)
         rows = np.flatnonzero(present & self.passed)
         votes = np.zeros((1 + len(rows), min(len(own), _TILE)), own.dtype)
         for offset in range(0, len(own), _TILE):
@@ -191,8 +190,8 @@ class MedianPull(Algorithm[State]):
     gain and lets a backdoor in. Weights of edges and of sites are not used.
     With held-out rows the rank also distrusts neighbours and shortens the pull as 'bounded-pull' does.
     With checks=true a neighbour has no vote if its model changes 1.4 times as fast as both the rank's and the median
-    one, or if it does not lack what the rank has learnt, and r_k is at most 1.5 last updates. An attacker that
-    knows these checks can pass them. Held-out rows then weigh each pull against staying.
+    one, or if it does not lack what the rank has learnt. An attacker that knows these checks can pass them. Without
+    hold_out, r_k is then at most 1.5 last updates, and held-out rows weigh each pull against staying.
     With hold_out the rank's own rows have the last word, however many neighbours are Byzantine. The network that it
     sends is not trained on that share of its rows, or on those of --held-out if there are any. It is pulled by the mean
     of the clipped differences, without the neighbours towards which the loss rises most. The held-out rows compare it
@@ -279,16 +278,16 @@ class MedianPull(Algorithm[State]):
         return adam(task.grad, x, view.batch(round_offset), step_size, self.steps, 0.0, moments)
 
 
-def weigh_gains(gains: Vec) -> float:
+def weigh_gains(gains: Vec, noise: float = 0.0) -> float:
     """Return the share of a cooperative candidate, from its ``gains`` over the rank's own one on single rows.
 
     It is (1 + t) / 2 between 0 and 1, where t is the sum of the gains over the root of the sum of their squares, less
-    3 / rows: two or three rows say too little to follow them far.
+    3 / rows: two or three rows say too little to follow them far. The square of ``noise`` is added to that sum, so that
+    gains far below it say nothing.
     """
-    length = float(np.linalg.norm(gains))
-    if not length:
+    if not gains.any():
         return 0.0
-    return float(np.clip((1 + gains.sum() / length - 3 / len(gains)) / 2, 0.0, 1.0))
+    return float(np.clip((1 + gains.sum() / hypot(*gains, noise) - 3 / len(gains)) / 2, 0.0, 1.0))
 
 
 def compute_gains(own_losses: Vec, other_losses: Vec) -> Vec:

@@ -44,6 +44,9 @@ FOLLOWING = 0.4
 """The largest share of the way to the chosen point that the model goes in a round."""
 MEMORY = 0.8
 """The weight of the earlier rounds in the gains of the rows and in the slopes of the neighbours."""
+ONE_DOUBT = 0.3
+"""The score of a row whose class gets a probability just below a half. Where both networks are right on all rows, the
+more confident one is not the better one."""
 SLOPE_MARGIN = 0.04
 """How much higher than that of the best third a neighbour's slope may be. Honest slopes differ by about as much."""
 
@@ -183,10 +186,12 @@ class ValidatedPull(Algorithm[State]):
         if not (held_out.training_rows and np.isfinite(difference).all() and difference.any()):
             return state
         losses = held_out.row_losses(np.array([control, state.cooperative.w]))
+        noise = 0.0
         if isinstance(held_out, Divisible) and held_out.classes:
             losses = np.expm1(-losses.clip(0)) ** 2  # As Brier's score: a single confident error must not decide.
+            noise = ONE_DOUBT * (1 - MEMORY ** (view.round + 1)) / (1 - MEMORY)
         gains = MEMORY * state.gains + compute_gains(*losses)
-        share = weigh_gains(gains)
+        share = weigh_gains(gains, noise)
         # Where a schedule ends the training, the model could not learn the held-out rows again.
         first_step_size = self._get_step_size(0)
         slowing = min(1.0, self._get_step_size(view.round) / first_step_size) if first_step_size else 1.0
