@@ -17,7 +17,7 @@ from dmtl.screens import Average
 from dmtl.tasks import MLP
 from tests.algorithms.test_median_pull import make_sites
 from tests.support.commands import dmtl as command
-from tests.support.runs import check_equal
+from tests.support.runs import check_equal, unpacked
 
 
 def make_method(strength):
@@ -113,10 +113,22 @@ def test_a_resumed_run_has_the_bits_of_a_whole_one(tmp_path):
     check_equal(whole, halves, 4)
 
 
+def test_a_checkpoint_from_before_forge_had_a_memory_resumes(tmp_path):
+    run = "run -q --data digits --ranks 3 --task mlp:hidden=4 --algorithm median-pull --byzantine 2 --attack forge"
+    assert command(*run.split(), "--rounds", "2", "--out", str(tmp_path)).code == 0
+    path = unpacked(tmp_path) / "rank-0002.npz"
+    with np.load(path) as file:
+        earlier = {name: file[name] for name in file if name != "attack.rows"}
+        assert len(earlier) < len(file)
+    np.savez(path, **earlier)
+    assert command("run", "-q", "--resume", str(tmp_path), "--rounds", "3").code == 0
+
+
 def test_the_share_grows_with_the_evidence_and_one_row_cannot_decide_alone():
     assert [weigh_gains(np.full(rows, 0.1)) for rows in (0, 1, 4, 9)] == pytest.approx([0, 0, 1, 1])
     assert weigh_gains(np.full(2, 0.1)) == pytest.approx((2**0.5 - 0.5) / 2)
     assert weigh_gains(np.full(9, -1e-9)) == 0
+    assert weigh_gains(np.full(6, -1e-9), noise=0.3) == pytest.approx(0.25)
     assert weigh_gains(np.array([1e6, *[-1.0] * 5])) == pytest.approx(0.75, abs=1e-4)
 
 

@@ -5,6 +5,7 @@ import pytest
 
 import dmtl
 from dmtl.algorithms.coupled._median_pull import BLOCK_LENGTH, split_into_blocks
+from dmtl.core.errors import ConfigError
 from dmtl.peer._exchange.channels import split_into_chunks
 
 
@@ -55,3 +56,50 @@ def test_a_state_of_an_earlier_release_resumes_with_the_bounded_pull_however_oft
     whole = train(rounds=range(2, 4), resumed=train(rounds=range(2), resumed=earlier))
     assert have_equal_models(whole, train(method="bounded-pull"))
     assert not have_equal_models(whole, train())
+
+
+def test_a_state_without_the_checks_resumes_without_them():
+    # In release 0.5.0 'auto' was 'median-pull' without checks, and its probes lacked those arrays.
+    earlier = train(rounds=range(2), method="auto:checks=false")
+    named = train(method="median-pull")
+    state = train(rounds=range(2))
+    for (_, old), (_, new) in zip(earlier, state, strict=True):
+        for (name, group), new_group in zip(old["models"].items(), new["models"].values(), strict=True):
+            old["models"][name] = group | {"key": new_group["key"]}
+    assert have_equal_models(train(rounds=range(2, 4), resumed=earlier), named)
+    assert not have_equal_models(named, train())
+
+
+@pytest.mark.parametrize("rows", [1, 20])
+def test_a_site_stays_where_it_is_if_its_judge_says_that_a_pull_does_harm(rows):
+    def site():
+        with dmtl.join(topology="complete", method="auto") as peer:
+            w = np.zeros(600)
+            peer.average(w)
+            for seed in (0, 1 + peer.rank):
+                w += np.random.default_rng(seed).standard_normal(600)
+            trained = w.copy()
+            best = trained if peer.rank == 0 else np.random.default_rng(0).standard_normal(600)
+            peer.average(w, judge=lambda: np.full(rows, np.square(w - best).sum()))
+            return np.array_equal(w, trained)
+
+    assert dmtl.spawn(site, ranks=3) == [True, False, False]
+
+
+@pytest.mark.parametrize("with_optimizer", [False, True])
+def test_a_request_to_share_running_statistics_is_refused_and_the_default_keeps_them(with_optimizer):
+    torch = pytest.importorskip("torch")
+
+    def share(**settings):
+        model = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.BatchNorm1d(2))
+        with dmtl.join(method="auto", **settings) as peer:
+            model[1].running_mean += peer.rank
+            if with_optimizer:
+                peer.optimizer(torch.optim.SGD(model.parameters(), 0.1), model=model)
+            else:
+                peer.average(model)
+        return model[1].running_mean.tolist()
+
+    assert dmtl.spawn(share, ranks=2) == [[0, 0], [1, 1]]
+    with pytest.raises(ConfigError, match=r"buffers=True asks to share '1\.running_mean'"):
+        dmtl.spawn(lambda: share(buffers=True), ranks=2)

@@ -79,7 +79,7 @@ class Probe(NamedTuple):
     rounds: int
     """t, the rounds before which the rank has trained"""
     checks: Checks | None = None
-    """None without checks=true"""
+    """None without checks=true, and for a tiny block"""
 
     @classmethod
     def at_start(cls, block: Vec, neighbours: int, has_checks: bool = False) -> Probe:
@@ -211,7 +211,7 @@ class MedianPull(Algorithm[State]):
     step_size: Schedule | None = field(default=None, repr=False)
     """step size of local training; default: 0.001 for Adam, 1 / L_k for gradient descent"""
     checks: bool = field(default=False, repr=False)
-    """whether neighbours whose models jump, or copy the rank's own, are left out"""
+    """whether neighbours whose models jump, or copy the rank's own, are left out; from 64 parameters on"""
     hold_out: float = field(default=0.0, repr=False)
     """the share of a rank's rows, at most 500, that decide how far it follows its neighbours; for 'mlp' and 'torch'"""
 

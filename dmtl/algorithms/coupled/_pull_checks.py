@@ -16,6 +16,8 @@ in each round jumps."""
 LEAST_LAG = 0.15
 """The least cosine between what the rank has learnt and what a neighbour's model lacks. Honest neighbours reach about
 0.5, and an altered copy of the rank's own model about 0."""
+FEWEST_PARAMETERS = 64
+"""With fewer, the standard error of a cosine is about as large as that least one, and honest neighbours would fail."""
 MEMORY = 0.7
 """The weight of the earlier rounds in each sum."""
 
@@ -31,8 +33,10 @@ class Checks(NamedTuple):
     """(k,) the discounted sum of the cosines, each less the least one"""
 
     @classmethod
-    def at_start(cls, origins: Mat) -> Checks:
-        """Return the checks of ranks that are at their ``origins`` (1 + k, n)."""
+    def at_start(cls, origins: Mat) -> Checks | None:
+        """Return the checks of ranks that are at their ``origins`` (1 + k, n); None for too few parameters."""
+        if origins.shape[1] < FEWEST_PARAMETERS:
+            return None
         return cls(np.zeros_like(origins), np.zeros(len(origins) - 1), np.zeros(len(origins) - 1))
 
     @property
