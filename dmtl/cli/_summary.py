@@ -6,6 +6,7 @@ from pathlib import Path
 
 import msgspec
 
+from dmtl.results._model.feature_ranking import keep_ranked_effects
 from dmtl.results._model.summary_display import format_summary
 from dmtl.results._model.trained import Trained
 
@@ -16,6 +17,7 @@ def print_summary(folder: str, as_json: bool, all_tasks: bool) -> None:
     """Print the summary of the run in a folder."""
     summary = Trained(Path(folder)).summary()
     if as_json:
-        print(msgspec.json.format(msgspec.json.encode(summary), indent=2).decode())
+        shown = summary if all_tasks else keep_ranked_effects(summary)
+        print(msgspec.json.format(msgspec.json.encode(shown), indent=2).decode())
     else:
         print(format_summary(summary, all_tasks))

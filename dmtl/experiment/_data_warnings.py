@@ -11,6 +11,7 @@ from dmtl.core.types import Mask
 from dmtl.data._gaps import KnownValues
 from dmtl.data.pool import Pool
 from dmtl.data.scale import Scale, Statistics, deviation_ratios
+from dmtl.data.sparse import is_sparse
 from dmtl.data.tables._notes import list_names
 
 __all__ = ["column_name", "warn_of_gaps", "warn_of_scales"]
@@ -59,6 +60,8 @@ def warn_of_scales(pool: Pool, tasks: Sequence[str], statistics: Sequence[Statis
     above_gap = np.where(ascending[1:] > _GAP * ascending[:-1], ascending[1:], np.inf).min(axis=0, initial=np.inf)
     is_large = (ratios > _TOO_LARGE) & (ratios >= above_gap)
     off_scale = np.isfinite(ratios) & (is_large | (varies & (ratios > 0) & (ratios < _TOO_SMALL)))
+    if is_sparse(pool.x):  # The few entries of a rare feature say nothing about its units.
+        off_scale &= varies.all(axis=0)
     return [
         f"the column {column!r} is on another scale in {names} than in the other tasks. Check its units."
         for column, names in _by_column(pool, tasks, off_scale).items()

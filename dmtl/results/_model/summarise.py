@@ -17,12 +17,14 @@ from dmtl.results._model.contrasts import (
     Contrasts,
     centre_contrasts,
     columns_of_features,
+    compute_effects,
     effect_contrasts,
     layout,
     variances,
 )
 from dmtl.results._model.curves import compute_curves, name_features
 from dmtl.results._model.effects import estimate_effects, list_population_effects, list_task_effects
+from dmtl.results._model.feature_ranking import rank_features
 from dmtl.results._model.fit_record import (
     FitRecord,
     TaskRecord,
@@ -80,7 +82,7 @@ def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummar
     )
     informed = best_informed(models)
     if not informed:
-        return DisplayedSummary(**asdict(_with_validation(_without_population(summary, models), models, record)))
+        return _complete(_without_population(summary, models), models, record)
     model, population = informed
     if model.complete_population:
         summary = _from_complete_rows(summary, models, model, model.complete_population)
@@ -93,6 +95,12 @@ def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummar
         which = "have too few complete rows" if model.complete_population else "are too small"
         note = f"Tasks that {which} to send a summary only learn from the others: {list_names(small, 5)}."
         summary = replace(summary, notes=(*summary.notes, note))
+    return _complete(summary, models, record)
+
+
+def _complete(summary: FitSummary, models: Mapping[str, Model], record: FitRecord) -> DisplayedSummary:
+    if all(map(_has_effects, models.values())):
+        summary = rank_features(summary, models)
     return DisplayedSummary(**asdict(_with_validation(summary, models, record)))
 
 
@@ -148,9 +156,8 @@ def _without_population(summary: FitSummary, models: Mapping[str, Model]) -> Fit
     for name, model in models.items():
         effects: tuple[Effect, ...] = ()
         if _has_effects(model):
-            contrasts = effect_contrasts(model)
-            estimates = contrasts.matrix @ (model.shares @ model.models) + contrasts.offsets
-            effects = tuple(map(Effect, contrasts.names, estimates.tolist()))
+            names, estimates = compute_effects(model)
+            effects = tuple(map(Effect, names, estimates.tolist()))
         tasks.append(TaskSummary(name, effects=effects))
     if any(model.own for model in models.values()):
         note = "These models lack the population, which the first honest ranks of each process store."

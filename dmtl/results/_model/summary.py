@@ -21,6 +21,7 @@ __all__ = [
     "FitSummary",
     "PopulationEffect",
     "Score",
+    "SharedFeature",
     "TaskSummary",
     "TermTest",
     "Validation",
@@ -181,6 +182,18 @@ class TaskSummary(msgspec.Struct, frozen=True):
     """Whether it is honest and sent a summary that never reached the tasks on which the population figures rest."""
     withheld: bool = False
     """Whether it has too few rows, or with gaps too few complete rows, to send a summary."""
+    own_features: tuple[str, ...] = ()
+    """With a hundred features or more: those on which it relies and hardly any other task does."""
+
+
+class SharedFeature(msgspec.Struct, frozen=True):
+    """A feature of wide tasks, with its weight in their models."""
+
+    name: str
+    importance: float
+    """The mean size of its effect for one standard deviation, in which a quarter of the tasks cannot stand out."""
+    tasks: int
+    """The tasks in whose models it has at least 2 % of the squared standardised weights."""
 
 
 class Validation(msgspec.Struct, frozen=True):
@@ -236,6 +249,8 @@ class FitSummary(msgspec.Struct, frozen=True, kw_only=True):
     """Counts with the mean mu have the variance mu + dispersion mu^2; None for other targets."""
     converged: bool = True
     """False if the estimate of the variances between tasks has stopped short of the maximum."""
+    shared_features: tuple[SharedFeature, ...] = ()
+    """With a hundred features or more: the twenty that matter most to the tasks together, the first most."""
 
     @property
     def flagged(self) -> tuple[TaskSummary, ...]:

@@ -7,9 +7,12 @@ from math import floor, isfinite, log10
 from textwrap import fill
 from typing import Any
 
+from msgspec.structs import replace
+
 from dmtl._inputs.text import align, visible
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
+from dmtl.results._model.feature_ranking import select_effects
 from dmtl.results._model.summary import Between, Curve, FitSummary, Validation, describe_cut_off
 
 __all__ = ["DisplayedSummary", "format_summary"]
@@ -42,11 +45,13 @@ class DisplayedSummary(FitSummary, frozen=True, kw_only=True):
 
 def format_summary(summary: FitSummary, all_tasks: bool = False, task_table: bool = True) -> str:
     """Return the summary as paragraphs and tables."""
+    shown = summary if all_tasks else _keep_shared_effects(summary)
     sections = [
         _heading(summary),
-        _effects(summary),
+        _describe_features(summary, all_tasks),
+        _effects(shown),
         _describe_terms(summary),
-        _describe_certified(summary),
+        _describe_certified(shown),
         _importance(summary, all_tasks),
         _curves(summary, all_tasks),
         _between(summary.between, summary.dispersion) if summary.between else [],
@@ -67,6 +72,30 @@ def _heading(summary: FitSummary) -> Iterator[str]:
         size += f", {_count(rows, 'complete row' if rows == summary.complete_rows else 'row')}"
     method = f"method {summary.method}, " if summary.method else ""
     yield visible(f"{summary.target} by {summary.task_column}: {size}; {method}loss {summary.loss}")
+
+
+def _keep_shared_effects(summary: FitSummary) -> FitSummary:
+    """Return the summary of wide tasks with the population effects of the intercept and of the shared features."""
+    if not (summary.shared_features and summary.effects):
+        return summary
+    return replace(summary, effects=select_effects(summary.effects, [one.name for one in summary.shared_features]))
+
+
+def _describe_features(summary: FitSummary, all_tasks: bool) -> Iterator[str]:
+    if not summary.shared_features:
+        return
+    unit = summary.shared_features[0].importance
+    rows = [
+        [feature.name, _number(feature.importance, unit), str(feature.tasks)] for feature in summary.shared_features
+    ]
+    yield visible(f"Shared features, by their typical effect for one standard deviation, in {summary.scale}")
+    yield from _table([["", "importance", "tasks that rely on it"], *rows])
+    if tasks := [task for task in summary.tasks if task.own_features]:
+        yield f"\nFeatures of single tasks: {_count(len(tasks), 'task')}"
+        for task in tasks if all_tasks else tasks[:_TASKS]:
+            yield visible(f"  {task.name}: {', '.join(task.own_features)}")
+    if not all_tasks:
+        yield "  'dmtl summary RUN --all' has all tasks and effects."
 
 
 def _effects(summary: FitSummary) -> Iterator[str]:
@@ -186,6 +215,7 @@ def _tasks(summary: FitSummary, all_tasks: bool) -> Iterator[str]:
         return
     errors = {effect.name: effect.se for effect in summary.effects}
     varying = [name for name in names if not summary.between or summary.between.sd[name] > 0]
+    varying = [feature.name for feature in summary.shared_features if feature.name in varying] or varying
     columns = names if all_tasks else varying[:_COLUMNS]
     tasks = summary.tasks if all_tasks else summary.tasks[:_TASKS]
     rows = [["", "rows", *columns]]
