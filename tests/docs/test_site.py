@@ -15,7 +15,6 @@ import pytest
 
 from dmtl.experiment.registry import find, kinds, names
 from tests.support.commands import dmtl
-from tests.support.waiting import TIMEOUT
 
 ROOT = Path(__file__).parents[2]
 SITE = ROOT / "docs/site"
@@ -103,6 +102,7 @@ def test_the_python_lines_on_the_page_of_each_component_create_that_component(sc
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(1800)
 def test_the_site_builds_without_a_warning_and_loads_nothing_from_a_network(tmp_path):
     pytest.importorskip("furo", reason="Sphinx is not installed: pip install 'dmtl[docs]'")
     pytest.importorskip("myst_parser")
@@ -111,7 +111,6 @@ def test_the_site_builds_without_a_warning_and_loads_nothing_from_a_network(tmp_
         env={**os.environ, "PYTHONPATH": str(ROOT)},
         capture_output=True,
         text=True,
-        timeout=TIMEOUT,
     )
     assert (built.returncode, built.stderr) == (0, "")
     site = tmp_path / "site"
