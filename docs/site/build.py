@@ -32,6 +32,7 @@ OTHERS = {
     "SECURITY.md": "security.md",
     "benchmarks/README.md": "benchmarks.md",
     "examples/network.ipynb": "network.md",
+    "topologies/README.md": "topologies.md",
 }
 """file of the repository -> page of the site, for pages outside ``docs/``"""
 
