@@ -102,7 +102,6 @@ def test_the_python_lines_on_the_page_of_each_component_create_that_component(sc
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(1800)
 def test_the_site_builds_without_a_warning_and_loads_nothing_from_a_network(tmp_path):
     pytest.importorskip("furo", reason="Sphinx is not installed: pip install 'dmtl[docs]'")
     pytest.importorskip("myst_parser")

@@ -135,7 +135,7 @@ def typed(commands: str, folder: Path, installed: Path | None = None) -> tuple[b
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,
-        timeout=600,  # for a machine on which others compute, too
+        timeout=1800,  # for a machine on which others compute, too
     )
     return done.returncode != 0, _PROGRESS.sub("", done.stdout)
 

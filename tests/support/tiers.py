@@ -18,6 +18,8 @@ LONG = 0.25
 """Processor seconds above which a test is long. Those of its child processes count."""
 LONGEST_KEPT = 8.0
 """The same for the quickest test of a file."""
+SLOW_TIMEOUT = 3600
+"""Seconds after which a slow test is taken to hang: it may need minutes of a processor that it has to share."""
 
 
 def pytest_addoption(parser):
@@ -40,6 +42,8 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if item.nodeid in long_tests and not item.get_closest_marker("quick"):
             item.add_marker(pytest.mark.long)
+        if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
+            item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT))
 
 
 @pytest.hookimpl(wrapper=True)
