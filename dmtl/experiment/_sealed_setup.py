@@ -52,7 +52,7 @@ def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
             f"with more features than that. Here a task has {task.dim:,} parameters and {rows:,} rows. Give fewer, or "
             + advise("algorithm", "network-lasso", "use {}.")
         )
-    return vary(plan, algorithm=Sealed.for_task(method, task), setup=_seal)
+    return vary(plan, algorithm=Sealed.for_task(method, task, bool(plan.config.shared_rows)), setup=_seal)
 
 
 def find_obstacle_to_seals(plan: Plan) -> str:

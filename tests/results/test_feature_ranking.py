@@ -33,8 +33,8 @@ def test_text_json_and_report_name_the_true_features_in_few_lines(tmp_path):
     printed = json.loads(command("summary", str(tmp_path / "run"), "--json").stdout)
     assert {"intercept", "x77", "x300"} <= {effect["name"] for effect in printed["tasks"][2]["effects"]}
     assert max(len(task["effects"]) for task in printed["tasks"]) <= 22
-    command("report", str(tmp_path / "run"), "--out", str(tmp_path / "report.html"))
-    assert '<td class="text">x77</td>' in (tmp_path / "report.html").read_text()
+    command("report", str(tmp_path / "run"), "--html", "--out", str(tmp_path / "report"))
+    assert '<td class="text">x77</td>' in next((tmp_path / "report").glob("*.html")).read_text()
 
 
 @pytest.mark.parametrize("classes", [0, 3])

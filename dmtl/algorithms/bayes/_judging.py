@@ -39,6 +39,7 @@ STAKE = 0.7
 LEVEL_STAKE = 0.5
 """Records have no intercepts. To share these, a rank also risks this share of the variance of its mean target."""
 _PRIMAL_DUAL_ODDS = 3.0
+_UNLIKE = 0.5
 _MOST_SHARPENING = 8.0
 """largest factor between the slopes of classes and those of their working responses"""
 _LINK_VAR = 0.1
@@ -61,7 +62,9 @@ class SealedModel(NamedTuple):
 class Judge:
     """The computations of one rank. Arguments ``first`` and ``latest`` are the records (k, .) of other ranks."""
 
-    def __init__(self, task: Likelihood, local_model: Vec) -> None:
+    def __init__(self, task: Likelihood, local_model: Vec, shares_rows: bool = False) -> None:
+        """With ``shares_rows`` the other tasks are further targets of the same rows, and may have the same noise."""
+        self._shares_rows = shares_rows
         self._task = task
         self._local_model = local_model
         self.rows: Rows = read_rows(task, local_model)
@@ -110,13 +113,13 @@ class Judge:
         """Return the model (d,); ``rival`` is that of the primal-dual method, and its log Bayes factor."""
         model = sealed.model
         log_factor = -np.inf
-        if len(first) and self.rows.is_informative:
+        if len(first) and self.rows.is_informative and not self._shares_rows:
             families = self._propose(first, self._remove_echo(first, latest, steps), 0.8)
             families.append(propose_directions(self.rows, self._alone[0], self._read_slopes(first), 0.1))
             average = self._average(families, view)
             model = self._to_model(average)
             log_factor = average.log_bayes_factor
-        if rival:
+        if rival and not self._shares_rows:
             model = model + expit(rival[1] - log_factor + np.log(_PRIMAL_DUAL_ODDS)) * (rival[0] - model)
         distance = self.rows.measure(model - sealed.model)
         if distance <= sealed.allowance:
@@ -129,6 +132,14 @@ class Judge:
 
     def _propose(self, first: Mat, models: Block, share: float = 1.0) -> list[Family]:
         z_scores = first[:, HEADER + self._task.dim :][:, : self._shape[0]].astype(np.float64)
+        if self._shares_rows:
+            # The same noise is an echo that no seal prevents. It would pass for a common direction, and for common
+            # features where targets are alike. So only unlike tasks propose, and only features.
+            cosines = normalise(models.reshape(len(models), -1)) @ normalise(self.compute_first_record()[0])
+            z_scores = z_scores[np.abs(cosines) < _UNLIKE]
+            models = np.zeros_like(models[:1])
+            if not len(z_scores):
+                return []
         supports = [merge_families(self.rows, families) for families in propose_supports(self.rows, z_scores)]
         sparse = add_directions(self.rows, supports, models, share / 4)
         return [propose_directions(self.rows, self._alone[0], models, share / (4 if sparse else 2)), *sparse]

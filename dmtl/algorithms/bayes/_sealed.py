@@ -54,6 +54,7 @@ class Sealed(Algorithm[State]):
     seals: dict[int, Seal] = field(default_factory=dict)
     """of all ranks that send any"""
     has_primal_dual: bool = True
+    shares_rows: bool = False
 
     needs: ClassVar[Needs] = EmpiricalBayes.needs
     least_rounds: ClassVar[int] = ROUNDS
@@ -61,9 +62,10 @@ class Sealed(Algorithm[State]):
     stackable: ClassVar[bool] = False
 
     @classmethod
-    def for_task(cls, method: EmpiricalBayes, task: Task) -> Sealed:
+    def for_task(cls, method: EmpiricalBayes, task: Task, shares_rows: bool) -> Sealed:
         """Return the algorithm with the settings of ``method`` for tasks of this size."""
-        return cls(EmpiricalBayes(method.directions, method.folds), has_primal_dual=count_features(task) <= NARROW)
+        primal_dual = EmpiricalBayes(method.directions, method.folds)
+        return cls(primal_dual, has_primal_dual=count_features(task) <= NARROW, shares_rows=shares_rows)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the shape of the leading vectors and of the records."""
@@ -127,7 +129,7 @@ class Sealed(Algorithm[State]):
         return self._end_stage(state, stages, cast(Likelihood, task), view)
 
     def _end_stage(self, state: State, stages: int, task: Likelihood, view: View) -> State:
-        judge = Judge(task, state.alone)
+        judge = Judge(task, state.alone, self.shares_rows)
         first, latest = state.store.pair(without=view.rank)
         steps = state.steps[state.steps.any(axis=1), : judge.rows.y.shape[1] * len(judge.rows.power)]
         if state.sealed.records != len(first) and (stages >= EDITIONS or state.sealed.records < 0):
@@ -140,7 +142,7 @@ class Sealed(Algorithm[State]):
                 rival = state.primal_dual.x, compute_log_bayes_factor(state.primal_dual, task, fold)[1]
             model = judge.conclude(state.sealed, first, latest, steps, rival, view)
             return state._replace(x=model.astype(state.x.dtype), editions=_sum_editions(state.store) + 1)
-        if view.rank not in self.first_records or not len(first):
+        if view.rank not in self.first_records or not len(first) or self.shares_rows:
             return state
         common, step = judge.refine(first, latest, steps, view)
         all_steps = state.steps.copy()

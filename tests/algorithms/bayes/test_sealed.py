@@ -23,6 +23,7 @@ from dmtl.experiment.config import load
 from dmtl.study.kept import built, error_of
 from dmtl.tasks import LeastSquares
 from tests.algorithms.bayes.test_empirical_bayes import drawn
+from tests.support.commands import dmtl as command
 
 SEALED = "empirical-bayes:sealed=true"
 VIEW = dmtl.plan(dmtl.Config(), ranks=4).topology.view(0)
@@ -146,3 +147,38 @@ def test_auto_says_where_it_cannot_have_seals():
     assert "It needs an honest majority, because sealed records cannot be compressed" in plan.notes[0]
     with pytest.raises(dmtl.CompatibilityError, match="sealed=true, but sealed records cannot be compressed"):
         dmtl.plan(load(settings | {"algorithm": SEALED}))
+
+
+def test_targets_of_the_same_rows_do_not_confirm_each_others_noise(tmp_path):
+    rng = np.random.default_rng(0)
+    names = [f"y{target}" for target in range(6)]
+    table = np.c_[rng.normal(size=(200, 140)), rng.normal(size=(200, 1)) + 0.3 * rng.normal(size=(200, 6))]
+    header = ",".join([*(f"x{column}" for column in range(140)), *names])
+    np.savetxt(tmp_path / "noise.csv", table, delimiter=",", header=header, comments="")
+    data = f"{tmp_path / 'noise.csv'},target={'+'.join(names)}"
+    assert (
+        command("run", "--data", data, "--algorithm", SEALED, "--test", "0.6", "--out", str(tmp_path / "run")).code == 0
+    )
+    run = dmtl.Trained(tmp_path / "run")
+    assert np.mean([np.sum(run.model(task).models[0, :-1] ** 2) for task in run.tasks]) < 0.05
+
+
+def test_a_resumed_run_has_the_same_bits(tmp_path):
+    options = ["--data", "synthetic:rows=15,features=130", "--ranks", "4", "--algorithm", "auto:summaries=false"]
+    options += ["--byzantine", "1", "--attack", "forge:aim=echo", "--link", "drop=0.2"]
+    assert command("run", *options, "--out", str(tmp_path / "whole")).code == 0
+    assert command("run", *options, "--rounds", "30", "--out", str(tmp_path / "parts")).code == 0
+    assert command("run", "--resume", str(tmp_path / "parts"), "--rounds", "60").code == 0
+    whole, parts = (dmtl.Trained(tmp_path / name) for name in ("whole", "parts"))
+    for task in whole.tasks:
+        np.testing.assert_array_equal(whole.model(task).models, parts.model(task).models)
+
+
+@pytest.mark.slow
+def test_the_advice_beyond_the_limit_works():
+    x = sparse.random_array((20, 500_001), density=1e-5, format="csr", rng=0)
+    tasks = [LeastSquares().build(Dataset(x, np.arange(20.0), x[:0], np.zeros(0), x[:0], np.zeros(0), 0))] * 2
+    with pytest.raises(dmtl.CompatibilityError, match=r"up to 500,000 parameters.*network-lasso"):
+        dmtl.simulate("ring", tasks, "auto")
+    models = dmtl.simulate("ring", tasks, "network-lasso", rounds=20, curves=False).models
+    assert tasks[0].loss(models[0]) < tasks[0].loss(0 * models[0]) / 2
