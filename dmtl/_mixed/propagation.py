@@ -73,7 +73,10 @@ def _match_moments(rows: Observations, means: Mat, variances: Block) -> _Terms:
     nodes, node_weights = _list_nodes(scores)
     contrasts = class_contrasts(scores + 1) if rows.family == "categorical" else np.array([[0.0], [1.0]])
     labels = rows.y.astype(np.int64)
-    logits = contrasts @ (means[:, :, None] + _take_roots(variances, 0.0) @ nodes.T)
+    # Only the symmetric root is continuous where variances are equal; any other lets rounding turn the nodes.
+    spreads, axes = np.linalg.eigh(variances)
+    symmetric_roots = axes * np.sqrt(np.maximum(spreads, 0.0))[:, None, :] @ axes.mT
+    logits = contrasts @ (means[:, :, None] + symmetric_roots @ nodes.T)
     probabilities = np.exp(np.maximum(logits - logits.max(axis=1, keepdims=True), -200.0))
     probabilities /= probabilities.sum(axis=1, keepdims=True)
     tilted = probabilities[np.arange(len(labels)), labels] * node_weights

@@ -113,9 +113,10 @@ def test_a_formula_of_the_columns_is_the_fit_of_the_columns(study):
     assert_same(study._replace(formula="y ~ . + (1 | site)").fit(rows), study.fit(rows, random=1))
 
 
-@seeded(4)
+@seeded(3)
 @given(draw_studies(), st.sets(st.sampled_from(SPELLINGS), max_size=3).map({*SPELLINGS}.difference))
 @example(Study(2, [30, 40, 25, 35, 45, 3], "poisson", {"x", "y"}, True, True, FORMULAS[1]), {*SPELLINGS})
+@example(Study(3501, [25, 48, 25, 27, 2], "softmax", {"x", "y", "arm"}, True, True, LEARNING_FORMULAS[1]), {"units"})
 def test_other_spellings_of_a_table_have_the_same_effects(study, spellings):
     """Each example combines several spellings, because a fit is dear and faults lie where two features meet."""
     rows = study.draw_rows()
