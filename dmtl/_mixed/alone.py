@@ -15,10 +15,10 @@ import numpy as np
 from dmtl._mixed.evidence import normalise
 from dmtl._mixed.summary import Design, split_into_batches
 from dmtl.core._summary import Summary
-from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.core.arrays import Block, Mask, Mat, Vec
 
 __all__ = [
-    "CANCELLATION",
+    "CLEARLY_BETTER",
     "SIGNAL_RATIOS",
     "Alone",
     "choose_signal_ratios",
@@ -35,6 +35,8 @@ FREE_LEVEL = 30.0
 """Prior variance of the score of a task's mean row if it learns alone, in units of its noise."""
 UNEVEN = 4.0
 """The ratio of the deviations of two columns, beyond chance, from which on a task tries its own scale."""
+CLEARLY_BETTER = 2.0
+"""The log evidence that it then needs beyond the agreed scale's: a wrong own scale extrapolates wildly."""
 
 
 class Alone(NamedTuple):
@@ -46,6 +48,8 @@ class Alone(NamedTuple):
     """(d,) The prior variances of the slopes under which that is the posterior mode, in units of the noise."""
     centre: Vec
     """(p,) The task's mean of each feature; zeros without an intercept."""
+    varies: Mask
+    """(p,) Whether a feature has other values than that."""
 
     def describe_prior(self, design: Design, level_variance: float = FREE_LEVEL) -> tuple[Mat, Block]:
         """Return the mean (d,) of the prior and a root (d, d) of its covariance, in units of the noise."""
@@ -67,17 +71,21 @@ def stack_alone(tasks: Sequence[Alone]) -> Alone:
     return Alone(*map(np.array, zip(*tasks, strict=True)))
 
 
-def find_own_scales(variances: Mat, rows: Vec) -> tuple[Vec, Mat]:
-    """Return how uneven the columns of n tasks are, and their deviations (n, p), which are 1 for a constant column.
+def find_own_scales(variances: Mat, rows: Vec) -> tuple[Mask, Mat]:
+    """Return which of n tasks have columns of uneven size, and their deviations (n, p); 1 for a constant column.
 
-    The first is the logarithm of the factor by which two deviations differ beyond ``UNEVEN``. Where it is positive, it
-    serves as the prior log odds of the task's own scale.
+    A column that is mostly zero can be tiny by chance, so the extreme tenths are set to the nearest other value.
     """
-    deviations = np.sqrt(np.where(variances > 0, variances, 1.0))
-    logarithms = np.log(deviations)
-    spans = logarithms.max(axis=1, where=variances > 0, initial=-np.inf)
-    spans -= logarithms.min(axis=1, where=variances > 0, initial=np.inf)
-    return spans - np.log(UNEVEN) * (1 + 4 / np.maximum(rows - 1, 1)), deviations
+    varies = variances > 0
+    if not varies.any():
+        return np.zeros(len(rows), np.bool_), np.ones_like(variances)
+    ascending = np.sort(np.where(varies, variances, np.inf), axis=1)
+    counts = varies.sum(axis=1, keepdims=True)
+    least = np.take_along_axis(ascending, counts // 10, axis=1)
+    most = np.take_along_axis(ascending, counts - 1 - counts // 10, axis=1)
+    by_chance = 1 + 4 / np.maximum(rows - 1, 1)
+    is_uneven = most[:, 0] > least[:, 0] * UNEVEN ** (2 * by_chance)
+    return is_uneven, np.sqrt(np.where(varies, np.clip(variances, least, most), 1.0))
 
 
 def fit_ridges(summaries: Sequence[Summary], has_intercept: bool, tries_own_scale: bool = False) -> Iterator[Alone]:
@@ -123,19 +131,18 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, tries_own_scal
     sums = _Centred(products, gradients, totals * has_spread, uncentred * varies, weights, rows)
 
     models, variances, log_evidence = _solve(sums, np.ones_like(means), has_intercept)
-    log_odds, scales = find_own_scales(np.diagonal(products, axis1=1, axis2=2) / weights[:, None], rows)
-    is_uneven = log_odds > 0
+    is_uneven, scales = find_own_scales(np.diagonal(products, axis1=1, axis2=2) / weights[:, None], rows)
     if tries_own_scale and is_uneven.any():
         uneven = _Centred(*(part[is_uneven] for part in sums))
         own_models, own_variances, own_evidence = _solve(uneven, scales[is_uneven], has_intercept)
-        is_better = own_evidence + log_odds[is_uneven] > log_evidence[is_uneven]
+        is_better = own_evidence > log_evidence[is_uneven] + CLEARLY_BETTER
         better = np.flatnonzero(is_uneven)[is_better]
         models[better] = own_models[is_better]
         variances[better] = own_variances[is_better]
     if has_intercept:
         models = np.column_stack((models, levels - np.vecdot(means, models)))
         variances = np.column_stack((variances, np.full(len(rows), FREE_LEVEL)))
-    return Alone(models, variances, means)
+    return Alone(models, variances, means, varies)
 
 
 def _solve(sums: _Centred, scales: Mat, has_intercept: bool) -> tuple[Mat, Mat, Vec]:

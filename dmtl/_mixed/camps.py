@@ -45,6 +45,8 @@ class Fitted(NamedTuple):
     """n tasks and their population."""
 
     tasks: Tasks
+    column_variances: Mat
+    """(n, p) Within each task, in any units."""
     design: Design
     noises: Vec
     """(n,) 0 for a task that has not entered the fit."""
@@ -116,7 +118,7 @@ def find_camp(fit: Fitted) -> Mask | None:
 
 def _divide_by_units(fit: Fitted) -> Mask | None:
     """Return the tasks above the widest gap in the deviations of a column, if that is too wide for the same units."""
-    variances = screen.describe_columns(fit.tasks, fit.design).variances
+    variances = fit.column_variances
     sizes = np.log(np.where((variances > 0) & (fit.tasks.rows > SMALLEST_CAMP)[:, None], variances, np.nan)) / 2
     ascending = np.sort(sizes, axis=0)
     gaps = np.nan_to_num(np.diff(ascending, axis=0))

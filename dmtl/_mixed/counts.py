@@ -9,7 +9,13 @@ import numpy as np
 
 from dmtl.core.arrays import Vec
 
-__all__ = ["LARGEST_DISPERSION", "compute_half_deviances", "differentiate_counts", "score_dispersion"]
+__all__ = [
+    "LARGEST_DISPERSION",
+    "compute_half_deviances",
+    "compute_loss_offsets",
+    "differentiate_counts",
+    "score_dispersion",
+]
 
 LARGEST_DISPERSION = 1e3
 """Beyond it nearly every count is 0, whatever its mean."""
@@ -22,6 +28,19 @@ def compute_half_deviances(y: Vec, scores: Vec, dispersion: float) -> Vec:
     log_ratios = np.log1p(dispersion * y) - np.log1p(dispersion * np.exp(scores))
     deviances: Vec = y * (np.log(np.where(y > 0, y, 1)) - scores) - (y + 1 / dispersion) * log_ratios
     return deviances
+
+
+def compute_loss_offsets(y: Vec, dispersion: float) -> Vec:
+    """Return what each row's loss lacks of its negative log-likelihood (m,), and which depends on the dispersion."""
+    from scipy.special import gammaln, xlogy
+
+    if not dispersion:
+        return np.zeros(len(y))
+    shape = 1 / dispersion
+    offsets: Vec = (
+        gammaln(shape) - gammaln(y + shape) + (y + shape) * np.log1p(dispersion * y) - xlogy(y, dispersion * y)
+    )
+    return offsets
 
 
 def differentiate_counts(y: Vec, means: Vec, dispersion: float) -> tuple[Vec, Vec, Vec]:

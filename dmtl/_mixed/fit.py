@@ -62,6 +62,8 @@ class Prior(NamedTuple):
     """See ``dmtl._mixed.dispersion``."""
     rivals: tuple[Prior, ...] = ()
     """What parts of the other tasks say, if they disagree."""
+    has_majority: bool = True
+    """Whether it rests on tasks that agree, and of which there are enough for the screen."""
 
 
 class Camp(NamedTuple):
@@ -89,7 +91,9 @@ class Fit:
         self.design = design
         given = stack_tasks(summaries)
         self._summaries = summaries
-        self.to_model = _standardise(screen.describe_columns(given, design, unit=0.0), design)
+        self.given_columns = screen.describe_columns(given, design, unit=0.0)
+        """The features before the majority's means are subtracted, beside which those of others may look constant."""
+        self.to_model = _standardise(self.given_columns, design)
         x = given.x @ self.to_model
         self.origin = _find_level(given._replace(x=x), design)
         self.tasks = given._replace(x=x, y=given.y - x @ self.origin)
@@ -120,7 +124,16 @@ class Fit:
 
     def prior_for(self, task: int | None) -> Prior:
         """Return the prior of a task from the others alone; with None that of a task which is not among the n."""
-        return self.describe_others(task)._replace(rivals=tuple(camp.prior_for(task) for camp in self.camps))
+        rivals = [camp.prior_for(task)._replace(has_majority=self._is_majority(camp)) for camp in self.camps]
+        return self.describe_others(task)._replace(rivals=tuple(rivals), has_majority=self.has_majority)
+
+    @property
+    def has_majority(self) -> bool:
+        """Whether at most a quarter of the tasks are outside the largest camp, as the screen assumes."""
+        return not self.camps or self._is_majority(self.camps[0])
+
+    def _is_majority(self, camp: Camp) -> bool:
+        return len(self.used) - len(camp.members) <= len(self.used) // 4
 
     def describe_others(self, task: int | None) -> Prior:
         """Return that prior without rivals."""
@@ -180,7 +193,8 @@ class Fit:
     def _divide(self, group: Camp) -> list[Camp]:
         fit = group.fit
         noises = fit.spread_over_all(fit.estimate.noises, 0.0)
-        fitted = Fitted(fit.tasks, fit.design, noises, fit.estimate.diagonal, fit.width_shares, fit.leave_out)
+        population = noises, fit.estimate.diagonal, fit.width_shares, fit.leave_out
+        fitted = Fitted(fit.tasks, fit.given_columns.variances, fit.design, *population)
         with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Hostile numbers can break the arithmetic.
             if (is_member := find_camp(fitted)) is not None:
                 parts = [group.members[is_member], group.members[~is_member]]

@@ -53,7 +53,8 @@ def negative_log_likelihood(rows: Observations, model: Vec) -> float:
     elif rows.family == "poisson" and rows.dispersion:
         losses = compute_half_deviances(rows.y, np.minimum(scores[:, 0], LARGEST_LOG_RATE), rows.dispersion)
     elif rows.family == "poisson":
-        losses = np.exp(np.minimum(scores[:, 0], LARGEST_LOG_RATE)) - rows.y * scores[:, 0]
+        log_rates = np.minimum(scores[:, 0], LARGEST_LOG_RATE)  # in both terms, or an absurd rate would have no loss
+        losses = np.exp(log_rates) - rows.y * log_rates
     else:
         losses = (scores[:, 0] - rows.y) ** 2 / 2
     return float(rows.weights @ losses)

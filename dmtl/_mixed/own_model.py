@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import NamedTuple
 
 import numpy as np
 
 from dmtl._mixed.alone import Alone
+from dmtl._mixed.counts import compute_loss_offsets
 from dmtl._mixed.fit import Prior
-from dmtl._mixed.likelihoods import expand, negative_log_likelihood
+from dmtl._mixed.likelihoods import LARGEST_LOG_RATE, expand, negative_log_likelihood
+from dmtl._mixed.marginal import invert
 from dmtl._mixed.population import WIDTHS
 from dmtl._mixed.summary import Design
 from dmtl.core._observations import Observations
@@ -23,6 +26,9 @@ LEAST_GAIN = 1e-4
 MOST_HALVINGS = 60
 """After so many a step is below the rounding of the model."""
 MOST_NEWTON_STEPS = 30
+NOISY_FACTOR = 4.0
+NOISY_DISPERSION = 0.1
+"""A noisy task's dispersion is at least the first times the common one, plus the second."""
 
 
 class Candidate(NamedTuple):
@@ -60,12 +66,35 @@ class _Mode(NamedTuple):
 def learn_alone_by_laplace(rows: Observations, alone: Alone, design: Design) -> Candidate:
     """Return the candidate of a task that learns alone."""
     mean, root = alone.describe_prior(design)
-    return _find_mode(rows, mean, root @ root.T, alone.model)._replace(model=alone.model).as_candidate()
+    mode = _allow_for_noise(lambda own: _find_mode(own, mean, root @ root.T, alone.model), rows, design)
+    return mode._replace(model=alone.model).as_candidate()
 
 
 def cooperate_by_laplace(rows: Observations, prior: Prior, design: Design) -> Candidate:
     """Return the posterior mode at the width of the prior that the rows suggest."""
-    return _choose_width(rows, prior, design).as_candidate()
+    return _allow_for_noise(lambda own: _choose_width(own, prior, design), rows, design).as_candidate()
+
+
+def _allow_for_noise(find: Callable[[Observations], _Mode], rows: Observations, design: Design) -> _Mode:
+    """Average the mode that ``find`` returns over the common dispersion of counts and a larger one of the task's own.
+
+    Without that, only steep slopes could explain a burst of counts, and they run away beyond the rows. It is also the
+    defence against a majority that denies the dispersion.
+    """
+    usual = find(rows)
+    if rows.family != "poisson" or rows.is_dispersion_given or design.is_classical or design.dispersion == "none":
+        return usual
+    means = np.exp(np.minimum(rows.x @ usual.model + rows.offsets, LARGEST_LOG_RATE))
+    excess = float(rows.weights @ ((rows.y - means) ** 2 - rows.y) / (rows.weights @ means**2 + 1))
+    noisy_rows = rows._replace(dispersion=max(NOISY_FACTOR * rows.dispersion + NOISY_DISPERSION, excess))
+    noisy = find(noisy_rows)
+    log_evidence = np.log([0.5, 0.5])
+    for index, (mode, own) in enumerate(((usual, rows), (noisy, noisy_rows))):
+        log_evidence[index] += mode.log_evidence - own.weights @ compute_loss_offsets(own.y, own.dispersion)
+    total = float(np.logaddexp(*log_evidence))
+    share = np.exp(log_evidence[1] - total)
+    likelier = noisy if share > 0.5 else usual
+    return _Mode(total, (1 - share) * usual.model + share * noisy.model, likelier.prior_covariance)
 
 
 def moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
@@ -81,25 +110,42 @@ def moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
 
 
 def _choose_width(rows: Observations, prior: Prior, design: Design) -> _Mode:
+    """Return the mode under the prior whose covariance is widened as the rows suggest.
+
+    The level of counts has a width of its own, since they often differ in that alone.
+    """
     covariance = prior.between + prior.uncertainty
     mode = _find_mode(rows, prior.mean, covariance)
     if design.is_classical:
         return mode
     quadratic = expand(rows, mode.model)
-    spectrum, basis = np.linalg.eigh(covariance)
+    of_level = np.zeros_like(covariance)
+    if rows.family == "poisson" and design.has_intercept:
+        of_level[-1, -1] = 1 / invert(covariance)[-1, -1]
+    spectrum, basis = np.linalg.eigh(covariance - of_level)
     root = basis * np.sqrt(np.maximum(spectrum, 0.0))
     values, vectors = np.linalg.eigh(root.T @ quadratic.curvature @ root)
-    gradients = (quadratic.linear - quadratic.curvature @ prior.mean) @ root @ vectors
+    gradient = quadratic.linear - quadratic.curvature @ prior.mean
+    gradients, couplings = np.array([gradient, quadratic.curvature[-1]]) @ root @ vectors
     stretches = 1 + WIDTHS[:, None] * np.maximum(values, 0.0)
-    log_evidence = (WIDTHS[:, None] * gradients**2 / stretches - np.log(stretches)).sum(axis=1) / 2
-    log_evidence += mode.log_evidence - log_evidence[WIDTHS == 1] + np.log(prior.width_shares)
-    total = float(np.logaddexp.reduce(log_evidence))
-    log_width = float(np.exp(log_evidence - total) @ np.log(WIDTHS))
-    if abs(log_width) < SAME_WIDTH:
+    gains = WIDTHS[:, None] / stretches
+    # The rows of the grid are the widths of the level, which sees what the rest of the model leaves unexplained.
+    level_variances = WIDTHS[:, None] * of_level[-1, -1]
+    level_stretches = 1 + level_variances * np.maximum(quadratic.curvature[-1, -1] - gains @ couplings**2, 0.0)
+    log_evidence = level_variances * (gradient[-1] - gains @ (couplings * gradients)) ** 2 / level_stretches
+    log_evidence = (log_evidence - np.log(level_stretches) + gains @ gradients**2 - np.log(stretches).sum(axis=1)) / 2
+    log_shares = np.log(prior.width_shares)
+    log_evidence += mode.log_evidence - log_evidence[WIDTHS == 1, WIDTHS == 1] + log_shares + log_shares[:, None]
+    total = float(np.logaddexp.reduce(log_evidence.ravel()))
+    posterior = np.exp(log_evidence - total)
+    log_width = float(posterior.sum(axis=0) @ np.log(WIDTHS))
+    log_level_width = float(posterior.sum(axis=1) @ np.log(WIDTHS)) * of_level.any()
+    if max(abs(log_width), abs(log_level_width)) < SAME_WIDTH:
         return mode._replace(log_evidence=total)
     # The expansion does not hold far from the mode, so the evidence is that of the new one.
-    widened = _find_mode(rows, prior.mean, np.exp(log_width) * covariance)
-    share = np.interp(log_width, np.log(WIDTHS), prior.width_shares)
+    covariance = np.exp(log_width) * (covariance - of_level) + np.exp(log_level_width) * of_level
+    widened = _find_mode(rows, prior.mean, covariance)
+    share = np.interp([log_width, log_level_width], np.log(WIDTHS), prior.width_shares).min()
     return widened._replace(log_evidence=max(min(total, widened.log_evidence), widened.log_evidence + np.log(share)))
 
 

@@ -10,7 +10,7 @@ from typing import cast
 
 import numpy as np
 
-from dmtl._mixed.alone import Alone, find_own_scales, fit_ridges
+from dmtl._mixed.alone import CLEARLY_BETTER, Alone, find_own_scales, fit_ridges
 from dmtl._mixed.dispersion import report_counts
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.groups import GroupedRows
@@ -111,8 +111,10 @@ def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: 
         is_start = design.is_classical and design.dispersion != "none" and not compares_alone
         solution = task.solution if is_start and isinstance(task, Solved) else None
         model, variance = task.alone() if solution is None else (solution.astype(np.float64), START_VARIANCE)
-        centre = np.average(rows.x, axis=0, weights=rows.weights)[: design.features - design.has_intercept]
-        alone = Alone(model @ to_classes(design), np.full(design.parameters, variance), centre * design.has_intercept)
+        x = rows.x[:, : design.features - design.has_intercept]
+        centre = np.average(x, axis=0, weights=rows.weights) * design.has_intercept
+        varies = (x != x[0] * design.has_intercept).any(axis=0)
+        alone = Alone(model @ to_classes(design), np.full(design.parameters, variance), centre, varies)
         own_tasks.append(OwnTask(design, rows, alone if design.is_classical else _try_own_scale(rows, alone, design)))
     return own_tasks
 
@@ -121,9 +123,8 @@ def _try_own_scale(rows: Observations, alone: Alone, design: Design) -> Alone:
     """Return the ridge model of classes or counts on the task's own scale, if that has more evidence; see ``alone``."""
     slopes = len(alone.centre)
     variances = np.average((rows.x[:, :slopes] - alone.centre) ** 2, axis=0, weights=rows.weights)
-    variances *= variances > 1e-20 * alone.centre**2
-    (log_odds,), (scales,) = find_own_scales(variances[None], np.array([len(rows.y)]))
-    if log_odds <= 0 or design.groups:
+    (is_uneven,), (scales,) = find_own_scales((variances * alone.varies)[None], np.array([len(rows.y)]))
+    if not is_uneven or design.groups:
         return alone
     to_model: Mat = np.eye(design.features)
     to_model[:slopes, :slopes] /= scales
@@ -131,9 +132,9 @@ def _try_own_scale(rows: Observations, alone: Alone, design: Design) -> Alone:
     with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):
         model, own_variances = fit_ridge([rows._replace(x=rows.x @ to_model)], design)
         to_model = np.kron(to_model, np.eye(design.scores))
-        own = Alone(to_model @ model, own_variances * np.diagonal(to_model) ** 2, alone.centre)
+        own = alone._replace(model=to_model @ model, variances=own_variances * np.diagonal(to_model) ** 2)
         own_evidence, evidence = (learn_alone_by_laplace(rows, one, design).log_evidence[0] for one in (own, alone))
-        return own if own_evidence + log_odds > evidence else alone
+        return own if own_evidence > evidence + CLEARLY_BETTER else alone
     return alone
 
 

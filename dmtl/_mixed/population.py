@@ -249,7 +249,8 @@ class _Fit:
         observed = weights @ deviations**2
         expected = weights @ dof
         parameters = self.design.parameters
-        change = self.deviations.update(observed[:parameters], expected[:parameters])
+        information = weights @ dof[:, :parameters] ** 2 if self.design.robust else None
+        change = self.deviations.update(observed[:parameters], expected[:parameters], information)
         if self.axis_variances:
             change = max(change, self.axis_variances.update(observed[parameters:], expected[parameters:]))
         else:  # the axes would explain the mean away

@@ -12,7 +12,7 @@ from typing import cast
 
 import numpy as np
 
-from dmtl._mixed.alone import CANCELLATION, Alone, stack_alone
+from dmtl._mixed.alone import Alone, stack_alone
 from dmtl._mixed.evidence import weigh_candidates
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.likelihoods import expand
@@ -20,7 +20,7 @@ from dmtl._mixed.own_least_squares import GRID_SIZE, cooperate, learn_alone
 from dmtl._mixed.own_model import OwnModel, cooperate_by_laplace, learn_alone_by_laplace, moderate
 from dmtl._mixed.summary import Design, PseudoRows, split_into_batches, stack_tasks
 from dmtl.core._observations import Observations
-from dmtl.core.arrays import Block, Mat, Vec
+from dmtl.core.arrays import Block, Mat
 
 __all__ = ["find_posteriors"]
 
@@ -31,9 +31,7 @@ DISCRETE_ROW = 0.7
 ALONE_SHARES = (0.005, 0.8)
 """The least and the most prior share of learning alone."""
 HEDGE = 2.5
-"""Standard errors, over that share, by which a candidate may move a rank from learning alone."""
-UNSEEN_HEDGE = 1.0
-"""The same for a column that does not vary in its rows, if it is cut off or the others disagree."""
+"""Deviations of its prior, over that share, by which a rank takes the slope of a column that its rows do not vary."""
 
 Rows = PseudoRows | Observations
 
@@ -82,9 +80,6 @@ def _fit_batch(
         candidates = [learn_alone_by_laplace(own_rows, own_alone, design)] if may_be_alone else []
         candidates += [cooperate_by_laplace(own_rows, prior, design) for (prior,) in offered]
 
-    def find_curvatures(models: Mat) -> Block:
-        return tasks.x.mT @ tasks.x if design.has_noise else expand(own_rows, models[0]).curvature[None]
-
     log_evidence, models, prior_covariances, noises = (
         np.stack(parts, axis=1) for parts in zip(*candidates, strict=True)
     )
@@ -94,12 +89,14 @@ def _fit_batch(
     noise = noises[likeliest]
     moves = np.where(shares[:, :, None] > 0, models - models[:, :1], 0.0)
     if may_be_alone:
-        limits = HEDGE / alone_shares * np.sqrt(noise)
-        unseen_limits = UNSEEN_HEDGE * np.sqrt(noise) if is_cut_off or priors[0].rivals else limits
-        moves = _hedge(moves, find_curvatures(alone.model), alone.describe_prior(design)[1], limits, unseen_limits)
+        is_trusted = [prior.has_majority and not is_cut_off for (prior, *_) in offered]
+        limits = np.where([False, *is_trusted], HEDGE / alone_shares[:, None], 1.0) * np.sqrt(noise)[:, None]
+        moves = _hedge(moves, alone, limits, design)
     model = models[:, 0] + (shares[:, :, None] * moves).sum(axis=1)
     covariances = prior_covariances[likeliest]
-    curvatures = find_curvatures(model) / noise[:, None, None]
+    curvatures = (
+        tasks.x.mT @ tasks.x / noise[:, None, None] if design.has_noise else expand(own_rows, model[0]).curvature
+    )
     covariances = np.linalg.solve(np.eye(design.parameters) + covariances @ curvatures, covariances)
     if design.family == "bernoulli" and not design.is_classical:
         model = moderate(own_rows, model[0], covariances[0])[None]
@@ -128,18 +125,18 @@ def _share_alone(rows: Rows) -> float:
     return min(max(odds / (1 + odds), ALONE_SHARES[0]), ALONE_SHARES[1])
 
 
-def _hedge(moves: Block, curvatures: Block, roots: Block, limits: Vec, unseen_limits: Vec) -> Block:
-    """Cut the ``moves`` (n, c, d) from learning alone, in each principal direction, to the error that it has there.
+def _hedge(moves: Block, alone: Alone, limits: Mat, design: Design) -> Block:
+    """Cut the ``moves`` (n, c, d) from learning alone in the slopes of columns that are constant in a task's rows.
 
-    The rank's rows cannot refute a prior in a direction in which they do not vary, and liars can aim there. Honest
-    tasks ask for about one standard error in every direction, and liars for many in a few.
+    The rows cannot refute such a slope, and liars can aim there. It may have ``limits`` (n, c) times the deviation of
+    its prior when the task learns alone. The intercept makes up for the cut, so the rows keep their scores.
     """
-    information = roots.mT @ curvatures @ roots
-    sizes = np.einsum("nij,nii->nj", roots**2, curvatures)
-    is_unseen = np.diagonal(information, axis1=1, axis2=2) <= CANCELLATION * sizes
-    bounds = np.where(is_unseen, unseen_limits[:, None], np.inf)[:, None, :]
-    standardised = np.clip(np.linalg.solve(roots, moves.mT).mT, -bounds, bounds)
-    precisions, directions = np.linalg.eigh(information)
-    bounds = (limits[:, None] / np.sqrt(1 + np.maximum(precisions, 0.0)))[:, None, :]
-    hedged: Block = np.clip(standardised @ directions, -bounds, bounds) @ (roots @ directions).mT
-    return hedged
+    count, candidates, _ = moves.shape
+    slopes = alone.centre.shape[1]
+    hedged = moves.reshape(count, candidates, design.features, design.scores).copy()
+    deviations = np.sqrt(alone.variances).reshape(count, 1, design.features, design.scores)[:, :, :slopes]
+    bounds = limits[:, :, None, None] * deviations
+    excess = (hedged[:, :, :slopes] - np.clip(hedged[:, :, :slopes], -bounds, bounds)) * ~alone.varies[:, None, :, None]
+    hedged[:, :, :slopes] -= excess
+    hedged[:, :, slopes:] += (excess * alone.centre[:, None, :, None]).sum(axis=2, keepdims=True)
+    return hedged.reshape(moves.shape)

@@ -23,6 +23,8 @@ LARGEST_STEP = 1.5
 GAIN_GROWTH = 1.6
 LARGEST_GAIN = 6.0
 """A step that keeps its direction grows by the first factor in each iteration, up to the second."""
+CLEAR_EXCESS = 4.0
+"""Standard errors by which the squared scores of a term must exceed those of its kind for a step of Fisher scoring."""
 RANGE = 18.0
 """The logarithm of a variance stays this near to that of its scale."""
 
@@ -54,11 +56,15 @@ class Variances:
         values: Vec = ((relative * self._scales)[self._kinds] * factors)[self._terms]
         return values
 
-    def update(self, observed: Vec, expected: Vec) -> float:
+    def update(self, observed: Vec, expected: Vec, information: Vec | None = None) -> float:
         """Take a step, given the squared scores (d,) and their expectations (d,), both times the variances.
 
         With the sums O and E of a kind, its variance v is multiplied by (O + 2a) / (E + 2 (a + b) v / (v + scale)).
         With those of a term, its factor f is multiplied by (O / that ratio + TERM_DOF / f) / (E + TERM_DOF).
+        Such steps never leave a variance near zero, to which a few liars can push a kind that honest rows hardly tell
+        from noise. So with the ``information`` (d,) I, the sum of the squares of what adds up to E, a term whose O is
+        clearly too large takes a step of Fisher scoring, by the factor 1 + (O - E) / I.
+
         Returns the largest change of a logarithm, in units of roughly its standard error.
         """
         kind_count = len(self._scales)
@@ -76,6 +82,11 @@ class Variances:
         self._gains = np.where(steps * self._last_steps > 0, np.minimum(GAIN_GROWTH * self._gains, LARGEST_GAIN), 1.0)
         self._last_steps = steps
         moves = np.clip(self._gains * steps, -LARGEST_STEP, LARGEST_STEP)
+        if information is not None:
+            term_information = np.bincount(self._terms, information, len(self._kinds)) + 1e-300
+            excess = term_observed - term_expected * np.maximum(kind_ratios[self._kinds], 1.0)
+            is_stuck = (excess > CLEAR_EXCESS * np.sqrt(2 * term_information)) & (term_expected < TERM_DOF)
+            moves[kind_count:][is_stuck] = np.log1p(excess[is_stuck] / term_information[is_stuck])
         self._logarithms = np.clip(self._logarithms + moves, -RANGE, RANGE)
         precisions = np.concatenate((kind_expected, term_expected))
         return float(np.max(np.abs(steps) * np.sqrt(precisions)))

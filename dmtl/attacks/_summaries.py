@@ -16,7 +16,7 @@ __all__ = ["SummarySearch"]
 
 FIRST_LENGTH = 0.7
 """Of a shift, in median deviations of an honest task."""
-LENGTH_FACTORS = (2.0, 0.5, 1.4)
+LENGTH_FACTORS = (2.0, 0.5, 1.4, 0.7)
 """The best forgery so far is tried with each of these times its length."""
 WEAK_CURVATURE = 0.1
 """Of a direction in which rows say little, over the mean curvature."""
@@ -39,7 +39,16 @@ class SummarySearch:
             if scaled_harm > harm:
                 harm = scaled_harm
                 best = scaled
-        return best
+        withheld = _choose_withheld(rehearsal, best)
+        return {rank: forgery._replace(withheld=withheld) for rank, forgery in best.items()}
+
+
+def _choose_withheld(rehearsal: Rehearsal, forgeries: Mapping[int, Forgery]) -> frozenset[int]:
+    """Return the honest ranks that contradict the forgeries most; as many as may be missing without an alarm."""
+    shift = np.mean([forgery.shift for forgery in forgeries.values()], axis=0)
+    order = np.argsort(rehearsal.deviations @ rehearsal.curvature @ shift, kind="stable")
+    count = (len(rehearsal.honest) + len(rehearsal.colluders)) // 5
+    return frozenset(rehearsal.honest[index] for index in order[:count])
 
 
 @dataclass

@@ -57,11 +57,13 @@ class Forge(Rushing):
     the attacker's own loss at x_i. Against the checks of 'median-pull', which 'auto' switches on, it takes short steps:
     c = 0.6, from a quarter of the way to the other honest models, and hardly faster than the target moves.
 
-    Against 'mixed-model' it forges its own summary, and seals and signs it correctly. It rehearses the screened fit
-    with five or six forgeries of its aim and takes the most harmful: towards zero or scattered (erase), one false
-    direction (mislead), one in which rows say little (pull), overweight (flatten), or honest tasks' own noise (echo).
-    For that it is shown the honest summaries first, which the seals deny a real attacker. As a relay it drops the
-    honest summaries, passes them on, or also gives its neighbours two different summaries of its own.
+    Against 'mixed-model' it forges its own summary, and seals and signs it correctly. It rehearses the screen, the
+    camps and each rank's weighing of them with six or seven forgeries of its aim, long and short, and takes the most
+    harmful: towards zero or scattered (erase), one false direction (mislead), one in which rows say little (pull),
+    overweight (flatten), or honest tasks' own noise (echo). For that it is shown the honest summaries first, which the
+    seals deny a real attacker. As a relay it drops the honest summaries, passes them on, or also gives its neighbours
+    two different summaries of its own. With relay=select it drops only those that contradict it most: a fifth of all,
+    which is too few for the others to notice a cut.
 
     A direct construction against 'empirical-bayes'; the search follows Shejwalkar and Houmansadr, "Manipulating the
     Byzantine: optimizing model poisoning attacks and defenses for federated learning", NDSS 2021.
@@ -70,7 +72,7 @@ class Forge(Rushing):
     aim: Aim = "erase"
     """'erase' what tasks have in common, 'mislead' ranks about it, 'pull' the mean, also 'flatten', or 'echo'"""
     relay: Relay = "drop"
-    """what it does with summaries: 'drop' the honest ones, be 'honest', or 'equivocate'"""
+    """what it does with summaries: 'drop' the honest ones, be 'honest', 'equivocate', or 'select' some"""
 
     def __post_init__(self) -> None:
         check_choice("forge", "aim", self.aim, get_args(Aim))

@@ -135,3 +135,5 @@ class Inference(NamedTuple):
     """(d,) The model to which ``own_covariance`` belongs, if it is not the one that predicts."""
     complete: Inference | None = None
     """The same from the rows without gaps, if there are gaps. A state keeps it in a field of its own."""
+    camps: NDArray[np.int64] | None = None
+    """(n,) The camp of each task, from 1 for the largest; 0 for a task in none. None without camps."""

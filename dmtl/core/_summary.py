@@ -12,7 +12,7 @@ from dmtl.core.arrays import Mask, Mat, Vec
 
 __all__ = ["Conduct", "Forgery", "Rehearsal", "Relay", "Summary"]
 
-Relay = Literal["honest", "drop", "equivocate"]
+Relay = Literal["honest", "drop", "equivocate", "select"]
 
 
 class Summary(NamedTuple):
@@ -46,6 +46,8 @@ class Forgery(NamedTuple):
     """Further curvature along the shift alone, in units of its mean curvature."""
     rewrite: Callable[[Summary, Vec], Summary] | None = None
     """A user's function of the true summary and the mean of the population, which replaces all of the above."""
+    withheld: frozenset[int] = frozenset()
+    """The honest ranks whose records it does not pass on if it relays only some."""
 
 
 class Rehearsal(ABC):
@@ -55,6 +57,8 @@ class Rehearsal(ABC):
     """
 
     colluders: tuple[int, ...]
+    honest: tuple[int, ...]
+    """The n honest ranks on which forgeries are tried."""
     mean: Vec
     """(d,) Of the population."""
     curvature: Mat
@@ -75,4 +79,5 @@ class Conduct(NamedTuple):
     forge: Callable[[Rehearsal, int], Mapping[int, Forgery]]
     """From a rehearsal and the seed to the forgeries of all colluders."""
     relay: Relay
-    """With 'drop' it relays only its colluders' records. With 'equivocate' its neighbours get different ones."""
+    """With 'drop' it relays only its colluders' records, and with 'select' all but those that its forgery names. With
+    'equivocate' its neighbours get different ones."""

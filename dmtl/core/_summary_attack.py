@@ -149,7 +149,8 @@ class SummaryAttack(Attack):
 
     def _conduct_with_summaries(self) -> Conduct:
         relay: Any = self.relay
-        if relay not in get_args(Relay):
+        allowed = [name for name in get_args(Relay) if name != "select"]  # which needs the search of 'forge'
+        if relay not in allowed:
             raise ConfigError(f"{type(self).__name__} has relay={relay!r}. Give 'honest', 'drop' or 'equivocate'.")
         return Conduct(self._list_forgeries, relay)
 

@@ -201,7 +201,9 @@ def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
         "with nearest each rank keeps other tasks": 0 < method.nearest < plan.topology.size,
         "links lose or delay messages, or change": conditions.unreliable or conditions.timed or plan.changing,
         "ranks join late": conditions.later,
-        "an attack alters single messages": any(not conduct or conduct.relay == "equivocate" for conduct in conducts),
+        "an attack alters single messages": any(
+            not conduct or conduct.relay in ("equivocate", "select") for conduct in conducts
+        ),
     }
     return next((clause for clause, is_present in obstacles.items() if is_present), "")
 

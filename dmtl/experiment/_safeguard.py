@@ -34,9 +34,9 @@ def find_weakness(plan: Plan) -> str:
     if exposure := method.exposure() or method.broken_sum():
         return f"{name!r} {exposure.partition('. ')[0].rstrip('.')}"
     if isinstance(method, MixedModel) and 4 * len(plan.byzantine) > plan.topology.size:
-        return f"the screen of {name!r} withstands a quarter of the ranks, and more are Byzantine"
+        return f"with over a quarter of the ranks Byzantine, {name!r} rejects only what a rank's own rows refute"
     if isinstance(method, MixedModel) and len(find_parts(plan.topology.mixing.links, plan.byzantine)) > 1:
-        return "in a part of the cut graph, more than a quarter of the summaries may be forged"
+        return f"in a part of the cut graph, {name!r} rejects only what a rank's own rows refute"
     if _screens_itself(plan):
         return ""
     if plan.screen.linear:

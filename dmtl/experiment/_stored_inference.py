@@ -82,6 +82,7 @@ class Population(NamedTuple):
     converged: float = 1.0
     dispersion: float = 0.0
     is_sandwich: float = 0.0
+    camps: NDArray[np.int64] | None = None
 
     def list_effect_rows(self) -> list[EffectRow]:
         """Return the rows of the table of effects; raise ValueError if it is damaged."""
@@ -154,7 +155,8 @@ def verdict_at(tasks: Inference | Population, index: int) -> Verdict:
 
 def population_arrays(inference: Inference | Population) -> dict[str, NDArray[Any]]:
     """Return the arrays that store a ``Population``, but for its names."""
-    return {f"population.{name}": np.atleast_1d(getattr(inference, name)) for name in _POPULATION_ARRAYS}
+    fields = {name: getattr(inference, name) for name in _POPULATION_ARRAYS}
+    return {f"population.{name}": np.atleast_1d(value) for name, value in fields.items() if value is not None}
 
 
 def read_own(arrays: Mapping[str, Any], size: int) -> OwnPosterior | None:
@@ -190,6 +192,7 @@ def read_population(arrays: Mapping[str, Any], size: int, names: Sequence[str]) 
     if "population.effect_table" in arrays:  # since format 5
         shapes |= {"effect_table": arrays["population.effect_table"].shape, "converged": ()}
     shapes |= {name: () for name in ("dispersion", "is_sandwich") if f"population.{name}" in arrays}
+    shapes |= {"camps": (tasks,)} if "population.camps" in arrays else {}
     population = Population(**_read_fields(arrays, "population", shapes), names=tuple(names))
     if min(population.noise, population.dispersion) < 0 or not np.isin(population.flags, list(Flag)).all():
         raise ValueError("its population has a negative variance or an unknown flag")

@@ -7,9 +7,11 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from dmtl._mixed.evidence import normalise
 from dmtl._mixed.fit import Fit, Prior
 from dmtl._mixed.groups import pack_sums, unpack_sums
 from dmtl._mixed.own_model import OwnModel
+from dmtl._mixed.own_task import fit_own_tasks, make_tasks_from_sums
 from dmtl._mixed.summary import Design, PseudoRows, factorise
 from dmtl.algorithms._mixed.gossip import Gossip
 from dmtl.algorithms._mixed.state import State
@@ -73,8 +75,11 @@ class FitRehearsal(Rehearsal):
         honest = [rank for rank in summaries if rank not in colluders]
         share = min(REHEARSED_TASKS / max(len(honest), 1), 1.0)
         self._own = {rank: summaries[rank] for rank in colluders[: int(np.ceil(share * len(colluders)))]}
-        rehearsed = [summaries[rank] for rank in (honest or colluders)[:REHEARSED_TASKS]]
-        self._honest = [rows for rows in (factorise(summary, design) for summary in rehearsed) if rows]
+        self.honest = tuple((honest or colluders)[:REHEARSED_TASKS])
+        rehearsed = [summaries[rank] for rank in self.honest]
+        possible = [(summary, rows) for summary in rehearsed if (rows := factorise(summary, design))]
+        self._honest = [rows for _, rows in possible]
+        self._own_tasks = make_tasks_from_sums([summary for summary, _ in possible], design) if design.is_exact else []
         fit = Fit(self._honest, design)
         population = fit.prior_for(None)
         self.mean = population.mean
@@ -94,13 +99,25 @@ class FitRehearsal(Rehearsal):
         return float(np.vecdot(changes @ self.curvature, changes).mean())
 
     def _fit_honest_models(self, fit: Fit) -> Mat:
-        return np.array([_find_posterior_mean(rows, fit.prior_for(task)) for task, rows in enumerate(self._honest)])
+        """Return the models that the honest ranks would take after all their checks, so that forgeries evade these."""
+        priors = [fit.prior_for(task) for task in range(len(self._honest))]
+        if self._own_tasks:
+            return np.array([posterior.model for posterior in fit_own_tasks(self._own_tasks, priors, 1.0)])
+        return np.array([_find_posterior_mean(rows, prior) for rows, prior in zip(self._honest, priors, strict=True)])
 
 
-def _find_posterior_mean(rows: PseudoRows, prior: Prior) -> Vec:
-    gain = (prior.between + prior.uncertainty) @ rows.x.T
-    innovation = np.linalg.solve(rows.x @ gain + prior.noise * np.eye(len(rows.y)), rows.y - rows.x @ prior.mean)
-    model: Vec = prior.mean + gain @ innovation
+def _find_posterior_mean(rows: PseudoRows, offered: Prior) -> Vec:
+    """Return the mean over a prior and its rivals by their evidence, as far as a summary can stand for the rows."""
+    models = []
+    log_evidence = []
+    for prior in (offered, *offered.rivals):
+        gain = (prior.between + prior.uncertainty) @ rows.x.T
+        covariance = rows.x @ gain + prior.noise * np.eye(len(rows.y))
+        residuals = rows.y - rows.x @ prior.mean
+        innovation = np.linalg.solve(covariance, residuals)
+        models.append(prior.mean + gain @ innovation)
+        log_evidence.append(-(residuals @ innovation + np.linalg.slogdet(covariance)[1]) / 2)
+    model: Vec = normalise(np.array([log_evidence]))[0][0] @ np.array(models)
     return model
 
 
@@ -126,8 +143,13 @@ class ByzantineGossip(Gossip):
             return super().send(state, view)
         slots = self.session.schedule.slots
         width = len(state.x)
-        if self.conduct.relay == "drop":
-            allowed = tuple(record for record in state.store.records if record.origin in view.colluders)
+        if self.conduct.relay != "equivocate":
+            withheld = self.forgeries[0].withheld if self.forgeries[0] else frozenset()
+            allowed = tuple(
+                record
+                for record in state.store.records
+                if record.origin in view.colluders or (self.conduct.relay == "select" and record.origin not in withheld)
+            )
             message = self.pack(Store(self.session.codec, allowed).choose(len(allowed), slots, view.round), width)
             return np.broadcast_to(message, (len(view.targets), *message.shape))
         own = [record for record in state.store.records if record.origin == view.rank]

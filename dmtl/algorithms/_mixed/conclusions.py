@@ -6,7 +6,6 @@ from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property
-from math import ceil
 
 import numpy as np
 
@@ -64,7 +63,28 @@ class Conclusions:
         """Return what the others say about the model of a rank, with the ``reduced`` conclusions as further rivals."""
         assert self.fit
         prior = self.fit.prior_for(self._index.get(rank))
-        return prior._replace(rivals=(*prior.rivals, *(others.prior_for(rank) for others in reduced)))
+        return prior._replace(rivals=(*prior.rivals, *(others.describe_others(rank) for others in reduced)))
+
+    def describe_others(self, rank: int) -> Prior:
+        """Return the prior of a rank from the screened population alone."""
+        assert self.fit
+        return self.fit.describe_others(self._index.get(rank))
+
+    @property
+    def trustworthy(self) -> Conclusions:
+        """These conclusions, or without a majority to count on those of the sealed summaries alone.
+
+        A later summary may echo a rank's own and so fool the evidence of its rows. Only the screen prevents that.
+        """
+        is_screened = self.fit and self.fit.has_majority and self.arrived_share >= ENOUGH_ARRIVED
+        if is_screened or not self._design.robust or self._design.is_exact:
+            return self
+        return self._sealed if self._sealed.fit else self
+
+    @cached_property
+    def _sealed(self) -> Conclusions:
+        records = [record for record in self._records if record.pass_number == 0 and record.origin in self._chosen]
+        return Conclusions(records, self._wanted, self._design, self._withholding)
 
     def leave_out_suspects(self, links: Links) -> list[Conclusions]:
         """Return the conclusions without some or all of the tasks at a cut of the graph; none if it is not cut.
@@ -79,8 +99,6 @@ class Conclusions:
             return self._reduced
         missing = set(self._wanted).difference(self._chosen, self._refused)
         suspects = [rank for rank in self._chosen if missing.intersection(links.sources_of(rank))]
-        if len(suspects) > ceil(self._expected / 5):  # So many cannot all be liars.
-            return self._reduced
         for left_out in dict.fromkeys(map(frozenset, (suspects[::2], suspects[1::2], suspects))):
             if left_out and len(self._chosen) - len(left_out) >= screen.FEWEST_TASKS:
                 records = [record for record in self._records if record.origin not in left_out]
@@ -141,6 +159,9 @@ class Conclusions:
         rows[present] = fit.tasks.rows
         weights = np.zeros(len(ranks), np.float32)
         weights[present[findings.included]] = findings.regression.weights
+        camps = np.zeros(len(ranks), np.int64)
+        for number, camp in enumerate(fit.camps, 1):
+            camps[present[camp.members]] = number
         dof = findings.effects.dof
         if design.family == "categorical":
             dof = dof.reshape(design.features, -1).min(axis=1).repeat(design.scores + 1)
@@ -168,6 +189,7 @@ class Conclusions:
             converged=float(fit.estimate.converged),
             dispersion=fit.dispersion,
             is_sandwich=float(not design.is_classical),
+            camps=camps if len(fit.camps) > 1 else None,
         )
 
 

@@ -228,8 +228,10 @@ class Session:
         """
         if conclusions.fit is None:
             return [None] * len(ranks)
-        reduced = conclusions.leave_out_suspects(self.selection.links) if passes == self.schedule.passes else []
-        priors = [conclusions.prior_for(rank, reduced) for rank in ranks]
+        is_last = passes == self.schedule.passes
+        source = conclusions.trustworthy if is_last else conclusions
+        reduced = source.leave_out_suspects(self.selection.links) if is_last else []
+        priors = [source.prior_for(rank, reduced)._replace(dispersion=conclusions.fit.dispersion) for rank in ranks]
         posteriors = fit_own_tasks([subset.own_tasks[rank] for rank in ranks], priors, conclusions.arrived_share)
         return [(posterior.prior, posterior) for posterior in posteriors]
 

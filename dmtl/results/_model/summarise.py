@@ -196,6 +196,8 @@ def _with_population(
     if summary.loss == "negative-binomial" or (summary.loss in COUNT_LOSSES and population.dispersion):
         summary = replace(summary, dispersion=population.dispersion)
         notes += [sentence[0].upper() + sentence[1:] for sentence in describe_overdispersion(summary)]
+    summary = replace(summary, camps=_name_camps(population))
+    notes += _doubt_majority(summary.camps, population)
     tasks = _judge_tasks(model, population, models)
     if curves := _list_curves(model, population):
         return replace(summary, curves=curves, tasks=tuple(tasks), notes=tuple(notes))
@@ -223,6 +225,25 @@ def _with_population(
         notes=(*notes, *caveats),
         converged=bool(population.converged),
     )
+
+
+def _name_camps(population: Population) -> tuple[tuple[str, ...], ...]:
+    camps: dict[int, list[str]] = {}
+    for name, number in zip(population.names, [] if population.camps is None else population.camps, strict=False):
+        camps.setdefault(int(number), []).append(name)
+    return tuple(tuple(camps[number]) for number in sorted(camps) if number)
+
+
+def _doubt_majority(camps: Sequence[Sequence[str]], population: Population) -> list[str]:
+    """Return a note if more tasks are outside the largest camp than a certified interval allows for by default."""
+    heard = int(np.count_nonzero(population.rows))
+    if not camps or 5 * (heard - len(camps[0])) <= heard:
+        return []
+    return [
+        f"The largest camp has only {len(camps[0]):,} of {heard:,} tasks. The population effects, their intervals, "
+        "certified or not, and the flags need a large honest majority, so they may describe no camp. Each task's "
+        "predictions follow the camp that its own rows support. For the effects of a camp, fit its tasks alone."
+    ]
 
 
 def _has_effects(model: Model) -> bool:

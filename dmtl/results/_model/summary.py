@@ -251,6 +251,8 @@ class FitSummary(msgspec.Struct, frozen=True, kw_only=True):
     """False if the estimate of the variances between tasks has stopped short of the maximum."""
     shared_features: tuple[SharedFeature, ...] = ()
     """With a hundred features or more: the twenty that matter most to the tasks together, the first most."""
+    camps: tuple[tuple[str, ...], ...] = ()
+    """The names of the tasks in each group with slopes or units of its own, the largest first; empty without such."""
 
     @property
     def flagged(self) -> tuple[TaskSummary, ...]:

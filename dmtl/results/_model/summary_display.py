@@ -9,7 +9,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from dmtl._inputs.text import align, visible
+from dmtl._inputs.text import align, list_some, visible
 from dmtl.core.errors import ConfigError
 from dmtl.data.optional import optional_module
 from dmtl.results._model.feature_ranking import select_effects
@@ -56,6 +56,7 @@ def format_summary(summary: FitSummary, all_tasks: bool = False, task_table: boo
         _curves(summary, all_tasks),
         _between(summary.between, summary.dispersion) if summary.between else [],
         _describe_flagged(summary),
+        _describe_camps(summary, all_tasks),
         _tasks(summary, all_tasks) if task_table else [],
         _validation(summary.validation) if summary.validation else [],
         [fill(visible(f"Note: {note}"), _WIDTH, subsequent_indent="  ") for note in summary.notes],
@@ -207,6 +208,14 @@ def _describe_flagged(summary: FitSummary) -> Iterator[str]:
     elif any(task.flagged is not None for task in summary.tasks):
         yield "Tasks that do not fit: none"
     yield from (fill(f"Apart from that, {sentence}", _WIDTH) for sentence in describe_cut_off(summary.tasks))
+
+
+def _describe_camps(summary: FitSummary, all_tasks: bool) -> Iterator[str]:
+    if summary.camps:
+        yield f"Camps: {len(summary.camps)} groups of tasks have slopes or units of their own"
+    for camp in summary.camps:
+        names = list_some(camp, len(camp) if all_tasks else _TASKS)
+        yield fill(visible(f"{len(camp):,} tasks: {names}"), _WIDTH, initial_indent="  ", subsequent_indent="    ")
 
 
 def _tasks(summary: FitSummary, all_tasks: bool) -> Iterator[str]:

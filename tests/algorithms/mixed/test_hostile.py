@@ -43,6 +43,6 @@ def test_extreme_summaries(loss, honest, hostile):
                 continue
             posteriors = fit_own_tasks(own_tasks, [conclusions.prior_for(rank) for rank in range(honest)], 1.0)
             report = conclusions.report(0, posteriors[0])
-        assert all(np.isfinite(part).all() for part in report), seed
+        assert all(np.isfinite(part).all() for part in report if part is not None), seed
         models = [posterior.model for posterior in posteriors]
         assert measure_error(tasks, models) < 1.3 * measure_error_alone(tasks), seed
