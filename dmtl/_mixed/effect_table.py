@@ -108,7 +108,7 @@ def _find_outvoted(findings: Findings, combinations: Mat, liars: int) -> Mask:
     """Return the effects (m,) for which the flagged tasks may have been judged by a majority of liars.
 
     A fifth of all tasks can be most of those that have a rare treatment. So the part of an effect that the flagged
-    tasks inform is taken, and the information about it is counted among all tasks.
+    tasks inform is taken, and each task has a vote by its information about that part, up to that of a flagged task.
     """
     fit = findings.fit
     is_flagged = ~findings.included[fit.used]
@@ -119,9 +119,10 @@ def _find_outvoted(findings: Findings, combinations: Mat, liars: int) -> Mask:
     flagged_rows = whole.x[is_flagged].reshape(-1, whole.x.shape[2])
     parts = directions @ flagged_rows.T @ flagged_rows
     information = np.square(whole.x @ parts.T).sum(axis=1)
-    largest = np.sort(information[~is_flagged], axis=0)[::-1][:liars].sum(axis=0)
+    votes = np.minimum(information, np.median(information[is_flagged], axis=0))
+    largest = np.sort(votes[~is_flagged], axis=0)[::-1][:liars].sum(axis=0)
     is_informed = len(whole.x) * np.vecdot(parts, directions) > NEGLIGIBLE * np.vecdot(directions, directions)
-    is_outvoted: Mask = is_informed & (2 * largest > information.sum(axis=0))
+    is_outvoted: Mask = is_informed & (2 * largest > votes.sum(axis=0))
     return is_outvoted
 
 
