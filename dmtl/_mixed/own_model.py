@@ -27,8 +27,8 @@ MOST_HALVINGS = 60
 """After so many a step is below the rounding of the model."""
 MOST_NEWTON_STEPS = 30
 NOISY_FACTOR = 4.0
-NOISY_DISPERSION = 0.1
-"""A noisy task's dispersion is at least the first times the common one, plus the second."""
+NOISY_DISPERSION = 0.5
+"""A noisy task's dispersion is at least the first times the common one, and at least the second."""
 
 
 class Candidate(NamedTuple):
@@ -86,7 +86,7 @@ def _allow_for_noise(find: Callable[[Observations], _Mode], rows: Observations, 
         return usual
     means = np.exp(np.minimum(rows.x @ usual.model + rows.offsets, LARGEST_LOG_RATE))
     excess = float(rows.weights @ ((rows.y - means) ** 2 - rows.y) / (rows.weights @ means**2 + 1))
-    noisy_rows = rows._replace(dispersion=max(NOISY_FACTOR * rows.dispersion + NOISY_DISPERSION, excess))
+    noisy_rows = rows._replace(dispersion=max(NOISY_FACTOR * rows.dispersion, NOISY_DISPERSION, excess))
     noisy = find(noisy_rows)
     log_evidence = np.log([0.5, 0.5])
     for index, (mode, own) in enumerate(((usual, rows), (noisy, noisy_rows))):
