@@ -160,13 +160,20 @@ def _make_grouped_tasks(grouped: Sequence[GroupedRows], ratio: float | None, des
     return [replace(task, grouped_rows=rows) for task, rows in zip(tasks, grouped, strict=True)]
 
 
-def fit_own_tasks(tasks: Sequence[OwnTask], priors: Sequence[Prior], arrived_share: float) -> list[OwnModel]:
-    """Return the posterior of each task, under priors of one fit that has the ``arrived_share`` of the summaries."""
+def fit_own_tasks(
+    tasks: Sequence[OwnTask], priors: Sequence[Prior], arrived_share: float, is_last: bool = True
+) -> list[OwnModel]:
+    """Return the posterior of each task, under priors of one fit that has the ``arrived_share`` of the summaries.
+
+    Before the last pass counts keep the common dispersion, since the next summaries must measure it near their models.
+    """
     dispersion = priors[0].dispersion
     if grouped := [task.grouped_rows for task in tasks if task.grouped_rows]:
         tasks = _make_grouped_tasks(grouped, dispersion, tasks[0].design)
     tasks = [task.with_dispersion(dispersion) for task in tasks]
     rows = [task.pseudo_rows or cast(Observations, task.rows) for task in tasks]
+    if not is_last:
+        rows = [own._replace(is_dispersion_given=True) if isinstance(own, Observations) else own for own in rows]
     # Where few summaries have arrived, those who dropped the others may be too many of them.
     is_cut_off = arrived_share < ENOUGH_ARRIVED
     return find_posteriors(rows, [task.ridge for task in tasks], priors, tasks[0].design, is_cut_off)

@@ -232,7 +232,9 @@ class Session:
         source = conclusions.trustworthy if is_last else conclusions
         reduced = source.leave_out_suspects(self.selection.links) if is_last else []
         priors = [source.prior_for(rank, reduced)._replace(dispersion=conclusions.fit.dispersion) for rank in ranks]
-        posteriors = fit_own_tasks([subset.own_tasks[rank] for rank in ranks], priors, conclusions.arrived_share)
+        posteriors = fit_own_tasks(
+            [subset.own_tasks[rank] for rank in ranks], priors, conclusions.arrived_share, is_last
+        )
         return [(posterior.prior, posterior) for posterior in posteriors]
 
     def keeps_population(self, rank: int, conclusions: Conclusions) -> bool:
