@@ -93,6 +93,8 @@ def of_folder(code: int, printed: str, out: Path) -> Happened:
     losses = {rank: event["loss"] for rank, own in events.items() for event in own if event["event"] == "round"}
     models = {rank: state["model.x"].tobytes() for rank, state in states.items()}
     shown = [line.replace(str(out), "OUT") for line in lines if not line.startswith(("round ", f"{RANKS} ranks in"))]
+    # Only a simulation measures the influence of an attack, so its verdict is another one.
+    shown = ["the verdict" if "the attack '" in line else line for line in shown]
     return Happened(0, losses, models, int(states[0]["round"]), tuple(sorted(warned)), tuple(shown))
 
 
