@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import cache
 
 import numpy as np
 from numpy.typing import NDArray
@@ -50,6 +51,19 @@ class Board:
         row = self._rows[self._common[rank]]
         # This is faster than ``broadcast_to``.
         return np.ndarray((targets, *row.shape), row.dtype, row, 0, (0, *row.strides))
+
+    def select(self, links: Sequence[tuple[int, int]]) -> Callable[[], Block]:
+        """Return a function that gathers the last messages (m, f, d) on some links.
+
+        A link is a member and the index of one of its targets.
+        """
+
+        @cache
+        def find_rows(by_edge: bool) -> NDArray[np.intp]:
+            rows = [self._edges[rank] + index if by_edge else self._common[rank] for rank, index in links]
+            return np.array(rows, np.intp)
+
+        return lambda: self._rows.take(find_rows(bool(self._edges)), 0)
 
     def _post(self, rank: int, nodes: int, outbox: Outbox) -> None:
         """Copy in the messages of so many members, from a rank on."""

@@ -17,6 +17,7 @@ round: first those of honest ranks, then those of rushing ones.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from math import prod
 from typing import Any, NamedTuple, cast
@@ -32,7 +33,7 @@ from dmtl.data.collective import Collective
 from dmtl.experiment.plan import Plan
 from dmtl.network.weights import Links
 from dmtl.runtime._joint import JointNodes
-from dmtl.runtime._node_batches import round_of
+from dmtl.runtime._node_batches import NodeBatch, round_of
 from dmtl.runtime.simulated import LocalRound, have_terminated
 
 __all__ = ["Group", "GroupState", "Places", "places_of"]
@@ -177,12 +178,27 @@ class Group:
             border = _Border(self, exchange) if self.into or self.out else None
             self._network = LocalRound(self.nodes, dict(zip(self.nodes, states, strict=True)), border)
             if border:
-                border.open(self._network.mailboxes)
+                border.open(self._network)
         return self.state(self._network.play(states))
 
 
+class _Delivery(NamedTuple):
+    """The messages of one process to the members of one node batch."""
+
+    batch: NodeBatch
+    late: bool
+    """whether their sources are rushing"""
+    slots: NDArray[np.intp]
+    members: NDArray[np.intp]
+    rows: NDArray[np.intp]
+    """of each member's mailbox"""
+
+
 class _Border:
-    """Carries the messages of a group; see ``simulated.Border``."""
+    """Carries the messages of a group; see ``simulated.Border``.
+
+    Those from and to node batches are copied by arrays of indices, and only those of single nodes one by one.
+    """
 
     def __init__(self, group: Group, exchange: Exchange) -> None:
         self.rushing = group.rushing_ranks
@@ -190,52 +206,81 @@ class _Border:
         self._exchange = exchange
         self._silence = silence(group.dtype)
         self._room: Block = np.zeros((len(group.view.targets), *group.message_shape), group.dtype)
-        size = prod(group.slot)
-        views = {rank: node.view for rank, node in group.nodes.items()}
-        self._out = [
-            (
-                source,
-                0 if target == ALL else views[source].targets.index(target),
-                self._room[row, 0, at * size : (at + 1) * size].reshape(group.slot),
-            )
-            for row, process in enumerate(group.view.targets)
-            for at, (source, target) in enumerate(group.out[process])
-        ]
+        self._from_single: list[tuple[int, int, Mat]] = []
         """(source, index of its message, slot)"""
-        self._in: list[list[tuple[int, list[tuple[int, Mat]]]]] = []
-        """for each process and slot: source, and the ranks here that receive from it, with their rows"""
+        self._from_batches: list[tuple[Block, NDArray[np.intp], Callable[[], Block]]] = []
+        """(all slots for a process, those of batched sources, their messages)"""
+        self._to_single: list[list[tuple[int, bool, Mat]]] = []
+        """for each process: (slot, whether it is taken late, row of a mailbox)"""
+        self._to_batches: list[list[_Delivery]] = []
+        """for each process"""
 
-    def open(self, boxes: Mapping[int, Mailbox]) -> None:
-        """Take the mailboxes into which messages go."""
-        listeners: dict[int, dict[int, Mat]] = {}
-        for rank, node in self._group.nodes.items():
+    def open(self, network: LocalRound) -> None:
+        """Find out where in the buffers of the ranks each message begins and ends."""
+        group = self._group
+        for room, process in zip(self._room, group.view.targets, strict=True):
+            self._route_from(network, group.out[process], room)
+        listeners = defaultdict[int, dict[int, int]](dict)
+        for rank, node in group.nodes.items():
             for row, source in enumerate(node.view.sources):
-                listeners.setdefault(source, {})[rank] = boxes[rank].received[row]
-        self._in = [
-            [
-                (source, [*listeners[source].items()] if target == ALL else [(target, listeners[source][target])])
-                for source, target in self._group.into[process]
-            ]
-            for process in self._group.view.sources
-        ]
+                listeners[source][rank] = row
+        for process in group.view.sources:
+            self._route_to(network, group.into[process], listeners)
+
+    def _route_from(self, network: LocalRound, links: Sequence[Sequence[int]], room: Mat) -> None:
+        """Note which message goes into each slot for one process."""
+        slots = self._view_slots(room, len(links))
+        batched = {}
+        for slot, (source, target) in enumerate(links):
+            index = 0 if target == ALL else self._group.nodes[source].view.targets.index(target)
+            if source in network.members:
+                batched[slot] = (source, index)
+            else:
+                self._from_single.append((source, index, slots[slot]))
+        if network.board and batched:
+            self._from_batches.append((slots, np.array([*batched]), network.board.select([*batched.values()])))
+
+    def _route_to(
+        self, network: LocalRound, links: Sequence[Sequence[int]], listeners: Mapping[int, Mapping[int, int]]
+    ) -> None:
+        """Note where each slot from one process goes; ``listeners`` has the ranks here of each source, with its row."""
+        single = []
+        batched = defaultdict[tuple[NodeBatch, bool], list[tuple[int, int, int]]](list)
+        for slot, (source, target) in enumerate(links):
+            rushing = source in self.rushing
+            for rank in listeners[source] if target == ALL else (target,):
+                row = listeners[source][rank]
+                # The new messages of a rushing rank are for honest ones, those of the last round for its own kind.
+                late = rushing and rank not in self.rushing
+                if rank in network.members:
+                    batch, member = network.members[rank]
+                    batched[batch, late].append((slot, member, 1 + row))
+                else:
+                    single.append((slot, late, network.mailboxes[rank].received[row]))
+        self._to_single.append(single)
+        self._to_batches.append([_Delivery(*key, *np.array(places).T.copy()) for key, places in batched.items()])
+
+    def _view_slots(self, message: Mat, count: int) -> Block:
+        """Return the first slots of a message between processes; a method without messages has slots of size 0."""
+        shape = (count, *self._group.slot)
+        return message[0, : prod(shape)].reshape(shape)
 
     def swap(self, sent: Mapping[int, Block | None], late: bool) -> None:
         """Exchange one message with each neighbouring process."""
-        for source, index, slot in self._out:
+        for slots, chosen, gather in self._from_batches:
+            slots[chosen] = gather()
+        for source, index, slot in self._from_single:
             messages = sent[source]
             slot[...] = self._silence if messages is None else messages[index]
         self._exchange.send(Outbox((), self._room))
         inbox = self._exchange.receive()
-        for row, slots in enumerate(self._in):
+        for row, process in enumerate(self._group.view.sources):
             if inbox.age[row] < 0:  # That process has died.
                 continue
-            shape = (len(slots), *self._group.slot)  # A method without messages has slots of size 0.
-            contents = inbox.messages[row, 0, : prod(shape)].reshape(shape)
-            for (source, targets), content in zip(slots, contents, strict=True):
-                rushing = source in self.rushing
-                if late and not rushing:
-                    continue
-                for target, mine in targets:
-                    # The new messages of a rushing rank are for honest ones, those of the last round for its own kind.
-                    if not rushing or (target in self.rushing) != late:
-                        mine[...] = content
+            contents = self._view_slots(inbox.messages[row], len(self._group.into[process]))
+            for delivery in self._to_batches[row]:
+                if delivery.late == late:
+                    delivery.batch.block[delivery.members, delivery.rows] = contents.take(delivery.slots, 0)
+            for index, is_late, buffer in self._to_single[row]:
+                if is_late == late:
+                    buffer[...] = contents[index]

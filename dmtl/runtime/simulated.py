@@ -125,8 +125,10 @@ class LocalRound:
         self._border = border
         self._indices = {rank: index for index, rank in enumerate(nodes)}
         self.batches = form_batches(nodes.values())
-        self._board = Board(self.batches) if self.batches else None
+        self.board = Board(self.batches) if self.batches else None
         members = {node.view.rank: (batch, index) for batch in self.batches for index, node in enumerate(batch.nodes)}
+        self.members = members
+        """The batch of each rank that is in one, and its index there."""
         self._single = {rank: node.mailbox() for rank, node in nodes.items() if rank not in members}
         """The mailboxes of the nodes that are in no batch."""
 
@@ -140,7 +142,7 @@ class LocalRound:
         self.others = [rank for rank in self._single if not nodes[rank].rushing]
         self._honest = frozenset(nodes) - frozenset(self.rushing)
         self._late = bool(self.rushing) if border is None else bool(border.rushing)
-        self.sent: dict[int, Block | None] = _LazyDict(self._board.get_messages, keep=False) if self._board else {}
+        self.sent: dict[int, Block | None] = _LazyDict(self.board.get_messages, keep=False) if self.board else {}
         """The last messages of each rank, one for each target."""
         self.sent.update({rank: states[rank].channel.sent for rank in self._single})
         # Views, and made once, because that takes longer than to copy a short message.
@@ -175,7 +177,7 @@ class LocalRound:
         batched = list(before.batched)
         for index, batch in enumerate(self.batches):
             batched[index], sent = batch.send(batched[index])
-            self._board.post(batch, sent)  # type: ignore[union-attr]
+            self.board.post(batch, sent)  # type: ignore[union-attr]
         messages = self._exchange(before.round, single)
         try:
             after = {rank: self.nodes[rank].step(state, messages[rank]) for rank, state in single.items()}
@@ -205,8 +207,8 @@ class LocalRound:
         # Only now: until they have sent, ranks may read the messages of the last round, which are views of these rows.
         for mailbox in self._single.values():
             mailbox.clear()
-        if self._board:
-            self._board.deliver()
+        if self.board:
+            self.board.deliver()
         self._deliver(self._early, self.nodes)
         if round:
             # Two rushing ranks would wait for each other for ever, so they exchange the messages of the last round.

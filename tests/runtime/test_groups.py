@@ -11,13 +11,14 @@ from dmtl.experiment.config import load
 from dmtl.experiment.placement import divided
 from dmtl.experiment.plan import plan
 from dmtl.network.weights import links_of
+from dmtl.runtime._node_batches import form_batches
 from dmtl.runtime.groups import Group, places_of
 from dmtl.runtime.local.forked import Fork, SharedExchange, fork
 from dmtl.runtime.simulated import run_nodes
 from tests.support.commands import dmtl
 from tests.support.runs import check_equal
 
-RANKS, ROUNDS = 9, 6
+ROUNDS = 6
 KINDS = {
     "one message for all": {"topology": "torus:3x3"},
     "a message for each neighbour": {"algorithm": "pdmm"},
@@ -28,12 +29,32 @@ KINDS = {
     "lost": {"link": "drop=0.2", "time_varying": "activation:p=0.5"},
     "directed": {"topology": "exponential:directed=true", "weights": "uniform"},
 }
+BATCHED = {
+    "one message for all": {"algorithm": "laplacian", "screen": "median"},
+    "a message for each neighbour": {"algorithm": "pdmm"},
+    "no message": {"algorithm": "local"},
+    "attackers that send first": KINDS["attackers that send first"],
+    "rushing attackers": {"byzantine": [{"ranks": [0, 1, 4, 7], "attack": "alie"}]},
+}
 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_processes_that_share_the_ranks_have_the_models_of_a_single_one(kind, tmp_path):
-    planned = plan(load({"data": "synthetic:rows=20,features=3", "rounds": ROUNDS, "ranks": RANKS, **KINDS[kind]}))
-    places = places_of(planned, 3)._replace(process=np.array([0, 1, 2, 1, 1, 0, 2, 0, 1]))
+    check_bits(KINDS[kind], np.array([0, 1, 2, 1, 1, 0, 2, 0, 1]), tmp_path)
+
+
+@pytest.mark.parametrize("kind", BATCHED)
+def test_node_batches_of_several_processes_have_the_models_of_a_single_one(kind, tmp_path):
+    process = np.random.default_rng(0).permutation(np.repeat([0, 1, 2], [16, 16, 4]))
+    batches = check_bits({"topology": "torus:6x6", **BATCHED[kind]}, process, tmp_path)
+    assert batches == [1, 1, 0]
+
+
+def check_bits(settings, process_of_rank, tmp_path):
+    """Compare three processes with one, and return the number of node batches in each."""
+    ranks = len(process_of_rank)
+    planned = plan(load({"data": "synthetic:rows=20,features=3", "rounds": ROUNDS, "ranks": ranks, **settings}))
+    places = places_of(planned, 3)._replace(process=process_of_rank)
     shared = Fork(places, 3, *planned.node(0).message_format)
 
     def part(process: int) -> None:
@@ -45,8 +66,9 @@ def test_processes_that_share_the_ranks_have_the_models_of_a_single_one(kind, tm
             np.save(tmp_path / f"{node.view.rank}.npy", node.x)
 
     fork(3, part)
-    for rank, state in enumerate(run_nodes([planned.node(rank) for rank in range(RANKS)], ROUNDS)):
+    for rank, state in enumerate(run_nodes([planned.node(rank) for rank in range(ranks)], ROUNDS)):
         assert np.load(tmp_path / f"{rank}.npy").tobytes() == state.x.tobytes()
+    return [len(form_batches(map(planned.node, places.ranks(process)))) for process in range(3)]
 
 
 def test_neighbours_are_together_and_no_process_has_much_more_to_do_than_others():
