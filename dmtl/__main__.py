@@ -82,7 +82,7 @@ def _fail_together(error: click.ClickException | DmtlError) -> int:
     try:
         text, code = "", expected.exit_code
         if not isinstance(error, TransportError):
-            code, text = agree(world(), "", expected)
+            code, text, _ = agree(world(), "", expected)
         elif launcher().rank <= (launcher().size == 0):  # where the size is unknown, rank 0 sees no mismatch
             text = f"error: {error}"
         else:

@@ -47,6 +47,7 @@ def fit(
     calibration: float = 0.0,
     out: str | Path | None = None,
     progress: bool = True,
+    comm: Any = None,
     **options: Any,
 ) -> Trained:
     """Fit a model for each task of a table, sharing what the tasks have in common.
@@ -97,6 +98,10 @@ def fit(
         A folder for the models, which ``dmtl.load`` and the commands read. By default nothing is written.
     progress : bool, default=True
         Show the progress of a long fit if standard error is a terminal.
+    comm : mpi4py.MPI.Intracomm, optional
+        The processes that fit together, all of which call this function; ``MPI.COMM_SELF`` for a fit of this process
+        alone. By default they are all of the job, but each process of an ``MPIPoolExecutor`` fits alone. The fit works
+        on a duplicate, and leaves the program's messages alone.
     **options
         Options of ``dmtl run``, such as ``features``, ``topology``, ``byzantine``, ``attack``, ``seed`` and
         ``overwrite``; and how the table is read: ``gaps`` (further cells that mean no value), ``decimal``,
@@ -111,7 +116,8 @@ def fit(
     Raises
     ------
     ConfigError
-        If the table or an argument is wrong.
+        If the table or an argument is wrong, or processes have different rows of the same tasks. Under MPI every
+        process raises it.
     ResultsError
         If ``out`` holds results already, or cannot be written.
 
@@ -164,9 +170,9 @@ def fit(
 
     try:
         with collect_rarely(), Stages(progress) as stages:
-            fitted = Fitter(request, stages).fit(run, writes=bool(out))
+            fitted = Fitter(request, stages, comm=comm).fit(run, writes=bool(out))
     except AgreedError as error:
-        error.exit()
+        error.raise_documented()
     warn(warn_of_cuts(fitted.plan))
     fitted.outcome.warn()
     if not fitted.models:

@@ -82,7 +82,7 @@ def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: b
         return runner.run(judge=not quiet and bool(plan.config.test or minimises(plan) or plan.seat))
 
     stages = Stages(not quiet, say)
-    fitter = Fitter(request, stages, finalise=True)
+    fitter = Fitter(request, stages, owns_job=True)
     try:
         with stages:
             fitted = fitter.fit(run, writes=True)

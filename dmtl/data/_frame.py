@@ -13,6 +13,7 @@ from dmtl.data.collective import OwnRanks
 from dmtl.data.file import File
 from dmtl.data.optional import optional_module
 from dmtl.data.pool import Pool
+from dmtl.data.tables._same_rows import check_same_rows, hash_rows
 from dmtl.data.tables._sources import RankSources, Sources
 from dmtl.data.tables.frames import frame_table
 from dmtl.data.tables.own import ask_task_names, number_equal_names, pool_of_ranks
@@ -26,7 +27,7 @@ __all__ = ["Frame"]
 class Frame(File):
     """A data frame with the settings of ``File``, whose ``path`` names it in messages.
 
-    Under MPI all processes have the rows of the same tasks, or each has those of one task of its own.
+    Under MPI all processes have the same rows, or each has those of one task of its own.
     """
 
     _frame: Any = None
@@ -57,6 +58,9 @@ class Frame(File):
         names = ask_task_names(own, lambda _: tasks, repr(self.path))
         rank = own.ranks[0]
         if names is None:
+            copy_hash = hash_rows([table], how)
+            remedy = " For unrelated fits, give dmtl.fit comm=MPI.COMM_SELF."
+            check_same_rows(own, lambda _: copy_hash, repr(self.path), remedy)
             labels = arranged(tasks)
             unchosen = {*tasks} - {*labels} if rank == 0 else set()
             kept = {"", *unchosen, *(labels[rank] for rank in own.ranks)}

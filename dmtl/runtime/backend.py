@@ -26,7 +26,7 @@ from typing import Any, NoReturn, Protocol, TypeVar
 
 import numpy as np
 
-from dmtl.core.errors import DmtlError
+from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError, DmtlError, ResultsError, TransportError
 from dmtl.core.loop import Stop
 from dmtl.core.node import Node, NodeState
 from dmtl.experiment.plan import Plan
@@ -42,14 +42,26 @@ States = Sequence[NodeState]
 """one for each node of a process"""
 _HASHES_AT_ONCE = 28
 """A hash with its rank is nine numbers, and ``Backend.gather`` carries 256."""
+_DOCUMENTED = (CompatibilityError, ConfigError, DivergedError, TransportError, ResultsError)
 
 
 class AgreedError(DmtlError):
     """All processes leave before round 0 with one exit code; the text is empty on those that would repeat another."""
 
-    def __init__(self, text: str, exit_code: int) -> None:
+    def __init__(self, text: str, exit_code: int, reason: str = "") -> None:
+        """The ``reason`` says what has gone wrong also where the text is empty."""
         super().__init__(text)
         self.exit_code = exit_code
+        self.reason = reason or text
+
+    def raise_documented(self) -> NoReturn:
+        """Raise the public error with this exit code; if nobody catches it, ``mpi.world`` reports it once for all."""
+        own = self.__cause__
+        self.__cause__ = None  # Its text may be for its site alone.
+        kinds = [kind for kind in _DOCUMENTED if kind.exit_code == self.exit_code] or [DmtlError]
+        kind = next((kind for kind in kinds if isinstance(own, kind)), kinds[-1])
+        # The text of this process's own error carries its advice.
+        raise kind(*(own.args if own and str(own) == self.reason else [self.reason])) from self
 
     def exit(self) -> NoReturn:
         """Log the error and end this process, as all others do."""

@@ -33,11 +33,11 @@ unfinished: list[Any] = []
 
 def compare_what_ranks_run(comm) -> None:
     rank, same = comm.rank, "a" * 64
-    assert agree(comm, same, None, (1, 5)) == (0, "")
-    code, message = agree(comm, "b" * 64 if rank > 1 else same, None, (1, 5))
+    assert agree(comm, same, None, (1, 5)) == (0, "", "")
+    code, message, _ = agree(comm, "b" * 64 if rank > 1 else same, None, (1, 5))
     assert code == 2
     assert ("ranks 2, 3 are about to run something else than rank 0" in message) == (rank == 0)
-    code, message = agree(comm, str(rank) * 64, None, (1 + rank // 3, 5))
+    code, message, _ = agree(comm, str(rank) * 64, None, (1 + rank // 3, 5))
     assert code == 2
     assert ("rank 3 would send messages of 2 x 5 numbers and rank 0 of 1 x 5" in message) == (rank == 0)
     assert bool(message) == (rank == 0)
@@ -45,7 +45,7 @@ def compare_what_ranks_run(comm) -> None:
 
 def report_each_error_once(comm) -> None:
     errors = [None, ConfigError("wrong input"), DivergedError("ä" * 1000), ConfigError("wrong input")]
-    code, message = agree(comm, "", errors[comm.rank])
+    code, message, _ = agree(comm, "", errors[comm.rank])
     assert code == ConfigError.exit_code
     assert message[:18] == ["", "error: wrong input", "error: rank 2: äää", ""][comm.rank]
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import dataclasses
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from msgspec.structs import replace
@@ -45,6 +45,7 @@ from dmtl.runtime._stages import Stages
 from dmtl.runtime.backend import AgreedError, Backend
 from dmtl.runtime.links.failures import fault_tolerant
 from dmtl.runtime.local.backend import Local
+from dmtl.runtime.mpi._guest import count_processes, is_in_pool
 from dmtl.runtime.mpi.backend import MpiBackend
 from dmtl.runtime.mpi.world import is_rank
 from dmtl.runtime.observers import Outcome
@@ -72,18 +73,22 @@ class Fitted(NamedTuple):
 class Fitter:
     """Plans and runs a request, alone or as one process of an MPI job."""
 
-    def __init__(self, request: Request, stages: Stages, finalise: bool | None = None) -> None:
-        """``stages`` shows the progress, and ``finalise`` is that of ``MpiBackend``.
+    def __init__(self, request: Request, stages: Stages, owns_job: bool = False, comm: Any = None) -> None:
+        """``stages`` shows the progress; ``owns_job`` and ``comm`` are those of ``MpiBackend``.
 
         Raises ConfigError for a wrong argument.
         """
         self._request = request
         self._stages = stages
-        self._finalise = finalise
+        self._owns_job = owns_job
+        self._comm = comm
         self._settings = request.read_settings()
         self._settings["algorithm"] = _ask_for_subsets(self._settings["algorithm"], int(request.folds))
         transport = self._settings.get("transport")
-        self._on_mpi = is_rank(transport) or transport in ("sync", "async")
+        if comm is None:
+            self._on_mpi = not is_in_pool() and (is_rank(transport) or transport in ("sync", "async"))
+        else:
+            self._on_mpi = count_processes(comm) > 1 and not str(transport).startswith("simulated")
         self.backend: Backend = Local()
         """That of the latest run."""
 
@@ -122,7 +127,7 @@ class Fitter:
 
     def _plan(self, make_plan: Callable[[Collective | None], Plan], is_first: bool = False) -> Plan:
         """Make a new backend, and return the plan for it."""
-        self.backend = MpiBackend(self._finalise, self._settings) if self._on_mpi else Local()
+        self.backend = MpiBackend(self._owns_job, self._settings, self._comm) if self._on_mpi else Local()
         if is_first and self.backend.first:
             self._stages.show()
         if not isinstance(self.backend, MpiBackend):

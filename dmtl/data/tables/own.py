@@ -21,6 +21,7 @@ from dmtl.data._disclosure import MIN_COUNT, Gate, TableError, mark_private
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Pool
 from dmtl.data.tables._advice import undivided
+from dmtl.data.tables._same_rows import check_same_files
 from dmtl.data.tables._sources import RankSources
 from dmtl.data.tables.formats import files_of, read, read_task
 from dmtl.data.tables.pooling import pooled
@@ -76,6 +77,8 @@ def own_pool(
     first = listings[own.ranks[0]]
     names = ask_task_names(own, lambda rank: listings[rank].tasks, repr(path))
     if names is None:
+        if not first.files:
+            check_same_files(own, path_of, how, repr(path))
         gate = Gate(max(min_count, 1) if first.files else 1)
         labels = arranged(first.tasks)
         # One process takes its categories and classes from all tasks, also from those that are not chosen.

@@ -54,6 +54,7 @@ from dmtl.runtime.links.contacts import listen
 from dmtl.runtime.links.failures import DIED, FLOODS, fault_tolerant
 from dmtl.runtime.links.trace import TracedComm, Write
 from dmtl.runtime.mpi import departure, stalls, watchdog
+from dmtl.runtime.mpi._guest import duplicate
 from dmtl.runtime.mpi.collective import ElsewhereError, MpiCollective
 from dmtl.runtime.mpi.handshake import agree, gather_rounds
 from dmtl.runtime.mpi.world import local_rank, world
@@ -73,14 +74,22 @@ class MpiBackend(Connected):
     command = "mpirun -n {size} dmtl run"
     collective: MpiCollective
 
-    def __init__(self, finalize: bool | None = None, settings: Mapping[str, Any] | None = None) -> None:
-        """Start MPI; ``finalize`` as for ``world``, by default unless MPI_Finalize might wait for dead ranks.
+    def __init__(
+        self, owns_job: bool = False, settings: Mapping[str, Any] | None = None, comm: Intracomm | None = None
+    ) -> None:
+        """Start MPI and join the processes of ``comm``, by default all; collective.
 
-        The ``settings`` of the run, which need not be checked, bound the waits before round 0.
+        Only the command line ``owns_job``, and ends it by ``exit``. Any other caller is a program that may use MPI
+        itself. The ``settings`` of the run, which need not be checked, bound the waits before round 0.
         """
         departure.announce()  # An earlier run may have left it.
         stalls.set_limits(settings or {})
-        self.comm = world(not fault_tolerant() if finalize is None else finalize)
+        stalls.ask_on(None)
+        if comm is not None:
+            watchdog.disarm()  # Processes outside it may end at any time.
+        everybody = world(owns_job or not fault_tolerant())
+        self.comm = everybody if owns_job else duplicate(comm or everybody)
+        stalls.ask_on(self.comm)
         super().__init__(MpiCollective(self.comm), local_rank())
         self.launcher = f"mpirun -n {self.comm.size} "
         self.alone = False
@@ -106,9 +115,9 @@ class MpiBackend(Connected):
         """Compare this process with all others, and let none wait for the answers of one that has failed."""
         self._awaited = False
         self.collective.close(failed=True)
-        code, text = agree(self.comm, identity, None if isinstance(error, ElsewhereError) else error, shape)
+        code, text, reason = agree(self.comm, identity, None if isinstance(error, ElsewhereError) else error, shape)
         if code:
-            raise AgreedError(text.removeprefix("error: "), code) from error
+            raise AgreedError(text.removeprefix("error: "), code, reason) from error
 
     def gather(self, numbers: Sequence[int]) -> list[list[int]]:
         """Return the ``numbers`` of each process."""
@@ -235,7 +244,7 @@ class MpiBackend(Connected):
 
     def exit(self, code: int) -> None:
         """Finalise MPI with all ranks, or end this process: MPI_Finalize would wait for those that have gone."""
-        from dmtl.runtime.mpi.shutdown import die_of, finalize, leave_at_once
+        from dmtl.runtime.mpi.shutdown import LONGEST, die_of, finalize, leave_at_once
 
         if self.alone:
             die_of(self.signals.number)
@@ -244,7 +253,15 @@ class MpiBackend(Connected):
             Path(file).unlink(missing_ok=True)
         if code == TransportError.exit_code and self._would_end_others():
             code = 0
-        finalize(code) if self.can_finalise else leave_at_once(code)
+        if not self.can_finalise:
+            leave_at_once(code)
+        elif self.first or not hasattr(self, "exchange"):
+            finalize(code)
+        else:
+            # The first process still summarises the run, and the launcher would kill it if this one left.
+            limit = max(LONGEST, self.plan.config.patience or inf)
+            warning = f"rank 0 has not ended within {limit:.0f} s of the others. For a slow summary, raise --patience."
+            finalize(code, limit, warning if self.comm.rank == 1 else "")
 
     def _would_end_others(self) -> bool:
         """Wait for all other ranks after a finished run with a lost edge; return whether some may still be running.

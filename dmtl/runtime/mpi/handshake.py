@@ -44,6 +44,8 @@ class Agreement(NamedTuple):
     """0: continue"""
     message: str
     """what this rank prints; empty on all but one of those that would print the same"""
+    reason: str
+    """what has gone wrong, on every rank: its own error, or else the first"""
 
 
 def agree(comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tuple[int, int] = (0, 0)) -> Agreement:
@@ -56,15 +58,16 @@ def agree(comm: MPI.Intracomm, digest: str, error: DmtlError | None, shape: tupl
     errors = [(code, text) for code, _, text in records]
     if any(code for code, _ in errors):
         # All leave with one exit code, or the launcher would report an arbitrary one.
-        first = next(code for code, _ in errors if code)
-        mine = errors[comm.rank]
-        reports = mine[0] and mine not in errors[: comm.rank]
-        is_own = errors.count(mine) == 1 < comm.size and "rank" not in mine[1]
-        whose = f"rank {comm.rank}: " if is_own else ""
-        return Agreement(first, f"error: {whose}{mine[1]}" if reports else "")
+        first = next(rank for rank, (code, _) in enumerate(errors) if code)
+        source = comm.rank if errors[comm.rank][0] else first
+        text = errors[source][1]
+        is_own = errors.count(errors[source]) == 1 < comm.size and "rank" not in text
+        reason = f"rank {source}: {text}" if is_own else text
+        reports = errors.index(errors[source]) == comm.rank
+        return Agreement(errors[first][0], f"error: {reason}" if reports else "", reason)
     shapes = [(int(f), int(d)) for f, d in (text.split() for _, _, text in records)]
     message = disagreement([digest for _, digest, _ in records], shapes)
-    return Agreement(2 * bool(message), f"error: {message}" if message and comm.rank == 0 else "")
+    return Agreement(2 * bool(message), f"error: {message}" if message and comm.rank == 0 else "", message)
 
 
 def gather_rounds(comm: MPI.Intracomm, rounds: Sequence[int] | None) -> list[list[int]]:

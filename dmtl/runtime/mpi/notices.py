@@ -195,6 +195,7 @@ class Notices:
     def close(self) -> None:
         """Free the communicator; collective, so all ranks must be alive."""
         side_channels.remove(self._comm)  # Once it is freed, it equals no other.
+        side_channels.remove(self._strays)
         self._comm.Free()
 
     def _tell(self, ranks: Iterable[int]) -> None:

@@ -23,7 +23,7 @@ ASKED = 8
 """Ranks that each one asks."""
 _QUESTION = 32766
 _ANSWER = 32767
-"""Tags on the communicator of all ranks: the last that every MPI has."""
+"""Tags on the communicator of the run: the last that every MPI has."""
 _MOST = 1000
 """Messages that are received at a time."""
 
@@ -31,8 +31,8 @@ _MOST = 1000
 class RollCall:
     """The questions and answers of one rank; needs MPI_THREAD_MULTIPLE."""
 
-    def __init__(self) -> None:
-        self._comm = comm = MPI.COMM_WORLD
+    def __init__(self, comm: MPI.Intracomm) -> None:
+        self._comm = comm
         self._before = [(comm.rank - step) % comm.size for step in range(1, min(comm.size, ASKED + 1))]
         self._answered: set[int] = set()
 

@@ -28,6 +28,7 @@ others waiting. There ``bring_down`` revokes the communicators, and every other 
 from __future__ import annotations
 
 import ctypes
+import logging
 import os
 import signal
 import sys
@@ -36,7 +37,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from math import inf
-from threading import Timer
+from threading import TIMEOUT_MAX, Timer
 from typing import NoReturn
 
 from mpi4py import MPI
@@ -68,10 +69,11 @@ _DEATH_POLLS = 50
 _revocable: list[MPI.Intracomm] = []
 
 
-def revocable(comm: MPI.Intracomm) -> None:
-    """Have ``bring_down`` revoke a communicator; all ranks have it by now, and round 0 begins."""
+def revocable(comm: MPI.Intracomm, begins: bool = True) -> None:
+    """Have ``bring_down`` revoke a communicator, which all ranks have by now; ``begins``: round 0 comes next."""
     _revocable.append(comm)
-    watchdog.disarm()
+    if begins:
+        watchdog.disarm()
 
 
 def bring_down(code: int) -> None:
@@ -81,7 +83,7 @@ def bring_down(code: int) -> None:
     if not fault_tolerant():
         MPI.COMM_WORLD.Abort(code)
     # All of them, because each rank notices only on the communicator that it uses.
-    for comm in (*_revocable, MPI.COMM_WORLD):
+    for comm in filter(None, (*_revocable, MPI.COMM_WORLD)):  # Some may have been freed.
         comm.Revoke()
     if departure.seen.is_set() or failed_ranks(MPI.COMM_WORLD):
         leave_at_once(code)
@@ -187,10 +189,16 @@ def leave_at_once(code: int) -> None:
     os._exit(code)
 
 
-def finalize(code: int, limit: float = LONGEST) -> None:
-    """Finalise MPI together with all other ranks; leave with ``code`` if that takes over ``limit`` seconds."""
+def finalize(code: int, limit: float = LONGEST, warning: str = "") -> None:
+    """Finalise MPI with all other ranks; after ``limit`` seconds log the ``warning`` and leave with ``code``."""
+
+    def give_up() -> None:
+        if warning:
+            logging.getLogger("dmtl").warning("dmtl: warning: %s", warning)
+        leave_at_once(code)
+
     watchdog.disarm()
-    timer = Timer(limit, leave_at_once, [code])
+    timer = Timer(min(limit, TIMEOUT_MAX), give_up)
     timer.daemon = True
     timer.start()
     if not MPI.Is_finalized():

@@ -6,8 +6,8 @@ The main thread cannot leave a collective call, so another one watches the clock
 is due or the patience is over, that thread finds out who is missing (``roll_call``). A network cannot begin without one
 of its ranks, so after the patience the job ends.
 
-While MPI starts no rank can be asked, and neither where the user has started MPI for one thread only. Then the lines
-name no rank.
+No rank can be asked while MPI starts, while the communicator of the user's program is duplicated, or where the user has
+started MPI for one thread only. Then the lines name no rank.
 """
 
 from __future__ import annotations
@@ -20,14 +20,17 @@ from contextlib import contextmanager, suppress
 from math import inf
 from threading import Event, Thread
 from time import monotonic
-from typing import Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from dmtl.core.errors import TransportError
 from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.mpi import watchdog
 from dmtl.runtime.mpi.launchers import launcher, local_rank
 
-__all__ = ["many_threads", "set_limits", "waiting"]
+if TYPE_CHECKING:
+    from mpi4py import MPI
+
+__all__ = ["ask_on", "many_threads", "set_limits", "waiting"]
 
 PAUSE = 0.25
 """Seconds between two looks."""
@@ -39,6 +42,13 @@ START = 600.0
 """The same while MPI starts; the environment variable DMTL_START_LIMIT takes the place of the patience there."""
 
 _limits = {"stall_warn": 0.0, "patience": 0.0}
+_comm: MPI.Intracomm | None = None
+
+
+def ask_on(comm: MPI.Intracomm | None) -> None:
+    """Name the communicator of the run, on which ranks are asked; None while dmtl has none of its own."""
+    global _comm
+    _comm = comm
 
 
 def set_limits(settings: Mapping[str, Any]) -> None:
@@ -82,12 +92,11 @@ def _watch(over: Event, starts: bool) -> None:
     call = None
     rank = launcher().rank
     if not starts:
-        from mpi4py import MPI
-
         from dmtl.runtime.mpi.roll_call import RollCall
 
-        call = RollCall() if many_threads() else None
-        rank = MPI.COMM_WORLD.rank if call else rank
+        if _comm and many_threads():
+            call = RollCall(_comm)
+            rank = _comm.rank
 
     def goes_on(looks: int) -> bool:
         for _ in range(looks):
@@ -112,7 +121,7 @@ def _watch(over: Event, starts: bool) -> None:
         # The rank that can name the missing one may have begun to wait later, or never.
         if ends and (whom or waited > 2 * longest):
             way_out = "DMTL_START_LIMIT=SECONDS" if starts else "a larger --patience"
-            _end(f"{text}, and the job ends. If nothing hangs, give {way_out}.", call is not None)
+            _end(f"{text}, and the job ends. If nothing hangs, give {way_out}.", not starts and many_threads())
         # Two of each machine do it, because one of them may be the missing one.
         if whom and (call or local_rank() < 2):
             logging.getLogger("dmtl").warning("dmtl: %s.", text)

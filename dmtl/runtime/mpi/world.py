@@ -187,11 +187,17 @@ def _abort_job(kind: type[BaseException], error: BaseException, trace: Traceback
     """Log an uncaught exception and end the job."""
     from mpi4py import MPI
 
-    from dmtl.runtime.mpi.shutdown import bring_down
+    from dmtl.runtime.backend import AgreedError
+    from dmtl.runtime.mpi.shutdown import bring_down, finalize
 
     if not has_started():
         sys.__excepthook__(kind, error, trace)
         return
+    if isinstance(agreed := error.__cause__, AgreedError):
+        if str(agreed):
+            logging.getLogger("dmtl").error("dmtl: error: %s", agreed)
+        finalize(agreed.exit_code)  # It has a limit, for other processes may have caught the error.
+        raise SystemExit(agreed.exit_code)
     rank = MPI.COMM_WORLD.rank
     code = 1
     if isinstance(error, RevokedError):

@@ -1,0 +1,69 @@
+"""dmtl inside the user's own MPI program: which processes fit together, and on which communicator.
+
+dmtl discards messages that it does not expect, because a Byzantine rank may send anything. So it works on a duplicate
+of the program's communicator. The duplicate is kept as an attribute of the original, and freed with it: any number of
+calls need one, and what one call has left over never reaches the program.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import cache
+from typing import TYPE_CHECKING, Any
+
+from dmtl.core.errors import ConfigError
+
+if TYPE_CHECKING:
+    from mpi4py import MPI
+
+__all__ = ["count_processes", "duplicate", "is_in_pool"]
+
+
+def count_processes(comm: Any) -> int:
+    """Return the size of the user's communicator; raise ConfigError if it is none that a fit can use."""
+    module = sys.modules.get("mpi4py.MPI")
+    if not (module and isinstance(comm, module.Comm) and comm and not comm.Is_inter()):
+        is_null = module and isinstance(comm, module.Comm) and not comm
+        raise ConfigError(
+            f"comm is {'MPI.COMM_NULL' if is_null else f'of type {type(comm).__name__}'}. Give an intracommunicator of "
+            f"mpi4py that has this process, such as MPI.COMM_WORLD, or MPI.COMM_SELF for a fit of its own."
+        )
+    return int(comm.size)
+
+
+def is_in_pool() -> bool:
+    """Return whether this process is a worker of ``mpi4py.futures``, or the one that gives them their work."""
+    futures = sys.modules.get("mpi4py.futures")
+    if futures is None:
+        return False
+    try:
+        futures.get_comm_workers()
+    except RuntimeError:
+        # Under 'python -m mpi4py.futures' only this process runs the script, and mpi4py has no public sign of that.
+        return getattr(sys.modules.get("mpi4py.futures._core"), "SharedPool", None) is not None
+    return True
+
+
+def duplicate(comm: MPI.Intracomm) -> MPI.Intracomm:
+    """Return dmtl's duplicate of a communicator; collective the first time."""
+    from dmtl.runtime.mpi.shutdown import collective_setup, revocable
+
+    private: MPI.Intracomm | None = comm.Get_attr(_create_key())  # type: ignore[assignment]
+    if private is None:
+        with collective_setup(comm):
+            private = comm.Dup()
+            comm.Barrier()  # A communicator may be revoked only once all ranks have it.
+        revocable(private, begins=False)
+        comm.Set_attr(_create_key(), private)
+    return private
+
+
+@cache
+def _create_key() -> int:
+    from mpi4py import MPI
+
+    def free(original: MPI.Comm, _: int, private: MPI.Comm) -> None:
+        if original not in (MPI.COMM_WORLD, MPI.COMM_SELF):  # These two go while MPI is being finalised.
+            private.Free()
+
+    return MPI.Comm.Create_keyval(delete_fn=free)
