@@ -33,7 +33,7 @@ from dmtl.runtime.observers import Message, Outcome
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner, describe_target
 
-__all__ = ["fit_new_tasks", "start_fit"]
+__all__ = ["fit_new_tasks", "make_request", "start_fit"]
 
 _LISTS = ("drop", "categories", "random")
 
@@ -65,14 +65,18 @@ class _BriefConsole(Console):
             self._held.append(message)
 
 
-@entry_point("fit")
-def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: bool) -> int:
-    """Fit and return the exit code; ``arguments`` are fields of ``Request``, and ``options`` those of ``run``."""
-    keep_pages()
+def make_request(arguments: Mapping[str, Any], options: Mapping[str, Any]) -> Request:
+    """Return the request of a command; ``arguments`` are fields of ``Request``, and ``options`` those of ``run``."""
     lists = {name: _column_names(arguments[name]) for name in _LISTS}
     options = {**options, "gaps": _column_names(options["gaps"]), "name": "fit"}
-    request = Request(**{**arguments, **lists}, options=options)
+    return Request(**{**arguments, **lists}, options=options)
 
+
+@entry_point("fit")
+def start_fit(arguments: Mapping[str, Any], options: Mapping[str, Any], quiet: bool) -> int:
+    """Fit what ``make_request`` makes of the arguments, and return the exit code."""
+    keep_pages()
+    request = make_request(arguments, options)
     held = list[Message]()
 
     def run(plan: Plan, backend: Backend, files: RunFiles | None) -> Outcome:

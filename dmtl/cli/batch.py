@@ -1,10 +1,11 @@
-"""``dmtl slurm``, ``dmtl pbs`` and ``dmtl lsf``: write a batch script for a run, a study or any command.
+"""``dmtl slurm``, ``dmtl pbs`` and ``dmtl lsf``: write a batch script for a fit, a run, a study or any command.
 
 Theory of operation
 -------------------
 A run is one job on many ranks. Before its time limit all ranks save a checkpoint, and the script queues its job again,
-but only after a new checkpoint, so that a faulty job does not use up the allocation. A study is many small runs, which
-the jobs of an array, the ranks of a job, or both share. It needs no checkpoints: what is done is never computed again.
+but only after a new checkpoint, so that a faulty job does not use up the allocation. A fit is such a run, which ``dmtl
+fit`` begins and ``dmtl run --resume`` continues. A study is many small runs, which the jobs of an array, the ranks of a
+job, or both share. It needs no checkpoints: what is done is never computed again.
 
 Of another command the script knows no checkpoints. It stops the command in the same way, and queues it again only after
 such a stop, a bounded number of times.
@@ -22,6 +23,7 @@ from typing import Any
 
 import click
 
+from dmtl._inputs.advice import entry_point
 from dmtl.cli._console import plural, say
 from dmtl.cli._schedulers import SCHEDULERS, Job, Scheduler, seconds
 from dmtl.cli._time_limit import RANK, run_until_stopped
@@ -41,6 +43,12 @@ __all__ = ["print_script"]
 
 CHECKPOINTS = 20
 """default number per run: a lost node costs at most a twentieth of the rounds"""
+
+LEAST_FIT_ROUNDS = 10
+"""between the checkpoints of a fit: the few rounds of the mixed model take less time than saving each would"""
+
+FIT_CORES = 8
+"""default processes of a fit on each node: a table may have thousands of tasks"""
 
 RESTARTS = 10
 """default number of times that a command is queued again"""
@@ -65,15 +73,15 @@ out={out}
 checkpoints() {{ printf "%s " "$out"/*.*.*.tar; }}
 before=$(checkpoints)
 if [ -e "$out/config.toml" ]; then
-    set -- --resume "$out"
+    set -- run{trust} --resume "$out"
 else
-    set -- {arguments}
+    set -- {command}{trust} {arguments}
 fi
 
 {run}
 # The exit code does not show whether the run has ended: mpirun may return 0 after losing a node.
 if [ "$code" -eq 0 ] && grep -qs '"event": "end"' "$out"/*.jsonl; then
-    exit 0
+{summary}    exit 0
 fi
 # Without a new checkpoint the next start would not get further than this one.
 if [ -z "$cancelled" ] && [ "$(checkpoints)" != "$before" ]; then
@@ -130,7 +138,8 @@ def print_script(
         raise ConfigError(f"--restarts is for other commands: dmtl knows how far its {command} has come. Leave it out.")
     else:
         given = commands[command].make_context(f"dmtl {command}", list(rest)).params
-        text = (_script_of_study if command == "study" else _script_of_run)(SCHEDULERS[name], options, given, rest)
+        write_script = {"fit": _script_of_fit, "run": _script_of_run, "study": _script_of_study}[command]
+        text = write_script(SCHEDULERS[name], options, given, rest)
     if out is None:
         click.echo(text, nl=False)
         return
@@ -144,26 +153,71 @@ def _script_of_run(
     """Return the script of a run that is queued again until it has ended."""
     if given.pop("resume"):
         raise ConfigError("the job resumes by itself if its results folder has a run. Leave out --resume.")
-    if options["array"]:
-        raise ConfigError("--array divides a study, and this is one run. Write 'study' after the --, or leave it out.")
     raw = reader({key: value for key, value in given.items() if key not in ("quiet", "print_config")})()
     config, ranks = _check_config(raw, options["ranks"] or 0)
-    job = Job(**{**options, "ranks": ranks})
-    _check_time(scheduler, job)
-    folder = run_folder(config)
-    arguments = [*arguments] if "out" in raw else [*arguments, "--out", str(folder)]
+    if "out" not in raw:
+        arguments = [*arguments, "--out", str(run_folder(config))]
     if "checkpoint_every" not in raw:
-        arguments += ["--checkpoint-every", str(max(1, config.rounds // CHECKPOINTS))]
-    start = f"{job.start(around=RANK)} run"
-    if names_code(to_toml(config)):  # Whoever submits the script has decided on the code that its run names.
-        start += " --trust-code"
+        arguments = [*arguments, "--checkpoint-every", str(max(1, config.rounds // CHECKPOINTS))]
+    return _script_that_resumes(scheduler, Job(**{**options, "ranks": ranks}), config, "run", arguments)
+
+
+@entry_point("fit")
+def _script_of_fit(
+    scheduler: Scheduler, options: dict[str, Any], given: dict[str, Any], arguments: Sequence[str]
+) -> str:
+    """Return the script of a fit that is queued again until it has ended."""
+    from dmtl.api._fitting.runs import read_run_settings
+    from dmtl.cli._commands.models import split_fit_flags
+    from dmtl.cli._fit import make_request  # Other scripts need not load the code of fits.
+
+    if given["finished"]:
+        raise ConfigError("fit --from runs in one process, and needs no MPI job. Run it directly.")
+    flags = {key: value for key, value in given.items() if key not in ("finished", "quiet")}
+    request = make_request(*split_fit_flags(**flags))
+    settings = read_run_settings(request)
+    processes = options["ranks"] or 0
+    if "{rank}" in request.data:
+        settings.setdefault("ranks", processes)
+    _check_resumable(request.configure(settings), processes)
+    planned = request.plan(settings, None)
+    tasks = planned.topology.size
+    if processes > tasks:
+        raise ConfigError(f"--ranks is {processes}, and the table has only {plural(tasks, 'task')}. Lower it.")
+    processes = processes or min(tasks, options["nodes"] * (options["cores"] or FIT_CORES))
+    check(planned, [MPI, SEVERAL_TASKS] if processes < tasks else [MPI])
+    config = planned.config
+    _check_folder(config)
+    if "out" not in settings:
+        arguments = [*arguments, "--out", str(run_folder(config))]
+    if "checkpoint_every" not in settings:
+        arguments = [*arguments, "--checkpoint-every", str(max(LEAST_FIT_ROUNDS, config.rounds // CHECKPOINTS))]
+    if request.folds and not config.algorithm.get("validation_folds"):
+        say(f"a fit by {config.algorithm['name']} that is queued again has no cross-validated error.", warning=True)
+    return _script_that_resumes(scheduler, Job(**{**options, "ranks": processes}), config, "fit", arguments)
+
+
+def _script_that_resumes(scheduler: Scheduler, job: Job, config: Config, command: str, arguments: Sequence[str]) -> str:
+    """Return the script that begins a run by a ``command`` of dmtl, or resumes it."""
+    if job.array:
+        raise ConfigError("--array divides a study, and this is one run. Write 'study' after the --, or leave it out.")
+    _check_time(scheduler, job)
     about = [
         f"# {plural(job.ranks, 'rank')} on {plural(job.nodes, 'node')}. At its time limit or if a node is lost, the "
         "job",
         "# is queued again and resumes from its last checkpoint. A cancelled job resumes when submitted again.",
     ]
-    run = run_until_stopped(scheduler, job, f'{start} "$@"', _VARIABLES)
-    body = _RUN.format(out=shlex.quote(str(folder)), arguments=shlex.join(arguments), run=run, again=scheduler.again)
+    summary = f'    [ "$1" = fit ] || {job.start(alone=True)} summary "$out"\n'
+    body = _RUN.format(
+        out=shlex.quote(str(run_folder(config))),
+        command=command,
+        # Whoever submits the script has decided on the code that its run names.
+        trust=" --trust-code" if names_code(to_toml(config)) else "",
+        arguments=shlex.join(arguments),
+        run=run_until_stopped(scheduler, job, f'{job.start(around=RANK)} "$@"', _VARIABLES),
+        summary=summary if command == "fit" else "",
+        again=scheduler.again,
+    )
     return "\n".join([*_make_head(scheduler, job, about, resumes=True), body])
 
 
@@ -206,8 +260,8 @@ def _check_command(job: Job, command: Sequence[str]) -> None:
     elsewhere = job.container or (job.modules and not Path(program).is_file())  # Only the job will see it.
     if not (elsewhere or shutil.which(program, path=path)):
         raise ConfigError(
-            f"a job starts 'run', 'study' or a program, and {program!r} is neither. Write one after the --, such as: "
-            f"python {program if program.endswith('.py') else 'train.py'}"
+            f"a job starts 'fit', 'run', 'study' or a program, and {program!r} is neither. Write one after the --, "
+            f"such as: python {program if program.endswith('.py') else 'train.py'}"
         )
     script = command[1] if name.startswith("python") and len(command) > 1 else ""
     if script.endswith(".py") and not (job.container or Path(script).is_file()):
@@ -260,6 +314,22 @@ def _check_config(raw: Mapping[str, Any], processes: int) -> tuple[Config, int]:
     """
     config = load(raw)
     later = config.join.count(ANY_TIME)
+    _check_resumable(config, processes)
+    try:  # The processes will plan in the same way.
+        planned = plan(config, config.ranks or (processes and processes + later))
+    except MoreTasksError as error:
+        if config.ranks:
+            raise
+        planned = plan(config, error.tasks)
+    tasks = planned.topology.size - later
+    check(planned, [MPI, SEVERAL_TASKS] if 0 < processes < tasks else [MPI])
+    _check_folder(planned.config)
+    return planned.config, processes or tasks
+
+
+def _check_resumable(config: Config, processes: int) -> None:
+    """Raise an error for settings that so many processes cannot run or resume, whatever the data."""
+    later = config.join.count(ANY_TIME)
     if 0 < config.ranks < processes + later:
         raise ConfigError(
             f"--ranks is {processes}, and the run has only {config.ranks - later}. Lower the former, or leave one out."
@@ -270,21 +340,15 @@ def _check_config(raw: Mapping[str, Any], processes: int) -> tuple[Config, int]:
         raise CompatibilityError(
             "--overwrite would remove the checkpoints from which a job resumes that is queued again. Leave it out."
         )
-    try:  # The processes will plan in the same way.
-        planned = plan(config, config.ranks or (processes and processes + later))
-    except MoreTasksError as error:
-        if config.ranks:
-            raise
-        planned = plan(config, error.tasks)
-    tasks = planned.topology.size - later
-    check(planned, [MPI, SEVERAL_TASKS] if 0 < processes < tasks else [MPI])
-    config = planned.config
+
+
+def _check_folder(config: Config) -> None:
+    """Raise ResultsError if the job would resume another run."""
     existing = run_folder(config)
     if (existing / "config.toml").exists() and digest(load(read_config(existing))) != digest(config):
         raise ResultsError(
             f"{existing} has results of another experiment, which the job would resume. Give another --out."
         )
-    return config, processes or tasks
 
 
 def _make_head(scheduler: Scheduler, job: Job, about: Sequence[str], resumes: bool, study: bool = False) -> list[str]:

@@ -226,6 +226,54 @@ def test_arguments_reach_the_ranks_unchanged_and_a_finished_run_is_not_queued_ag
     assert "nodes=9" not in directives(cluster.text.split("\ncd ")[0])
 
 
+@pytest.fixture
+def fit():
+    """The command that fits a table of twelve tasks."""
+    pytest.importorskip("pandas", reason="tables are read by the optional package pandas")
+    rows = [f"s{row % 12},{row * 7 % 11},{row * 5 % 13 + row / 7}" for row in range(120)]
+    Path("table.csv").write_text("\n".join(["site,x,y", *rows]))
+    return "fit", "table.csv", "--target", "y", "--task", "site"
+
+
+@pytest.mark.parametrize("scheduler", SCHEDULERS)
+def test_a_fit_is_queued_again_resumes_and_prints_its_summary(tmp_path, scheduler, fit):
+    cluster = Cluster(tmp_path, scheduler, command=(*fit, "--out", "out dir"))
+    assert cluster.submit(WAIT, signal.SIGUSR1) in (143, 99)
+    assert cluster.launched()[2:] == [*fit, "--out", "out dir", "--checkpoint-every", "10"]
+    assert cluster.submit(ENDED) == 0
+    assert cluster.launched()[-7:] == ["run", "--resume", "out dir", str(Path.cwd()), "1", "summary", "out dir"]
+    assert cluster.queued_again() == 1
+    if shutil.which("shellcheck"):
+        subprocess.run(["shellcheck", str(cluster.job)], check=True)
+
+
+def test_a_fit_has_its_own_folder_and_no_more_processes_than_cores_or_tasks(fit):
+    assert dmtl(*fit, "-q").code == 0
+    (folder,) = Path("runs").iterdir()
+    for options, processes in [((), 8), (("--cores", "3"), 3), (("--nodes", "2"), 12)]:
+        done = dmtl("slurm", *options, "--", *fit)
+        assert (done.code, done.stderr) == (0, "")
+        assert f"mpirun -n {processes} " in done.stdout
+        assert f"out={folder}\n" in done.stdout
+    assert "no cross-validated error" in dmtl("slurm", "--", *fit, "--algorithm", "local").stderr
+
+
+@pytest.mark.parametrize(
+    ("options", "more", "text"),
+    [
+        (("--ranks", "13"), (), "the table has only 12 tasks"),
+        (("--array", "2"), (), "--array divides a study"),
+        ((), ("--overwrite",), "--overwrite would remove"),
+        ((), ("--from", "model"), "Run it directly"),
+        ((), ("--target", "z"), "has no column 'z'"),
+    ],
+)
+def test_impossible_fits_are_refused_before_they_are_queued(fit, options, more, text):
+    done = dmtl("slurm", *options, "--", *fit, *more)
+    assert (done.code, done.stdout) == (2, "")
+    assert text in done.stderr
+
+
 def test_a_job_at_its_time_limit_is_queued_again_and_resumes(cluster):
     assert cluster.submit(WAIT, signal.SIGUSR1) in (143, 99)
     assert cluster.queued_again() == 1

@@ -52,7 +52,7 @@ from dmtl.runtime.observers import Outcome
 from dmtl.runtime.run_files import RunFiles
 from dmtl.runtime.runner import Runner
 
-__all__ = ["Fitted", "Fitter"]
+__all__ = ["Fitted", "Fitter", "read_run_settings"]
 
 _FIRST_ROWS = 10
 """A column that numbers the rows counts without a gap for so many; later rows may lack a target."""
@@ -82,8 +82,7 @@ class Fitter:
         self._stages = stages
         self._owns_job = owns_job
         self._comm = comm
-        self._settings = request.read_settings()
-        self._settings["algorithm"] = _ask_for_subsets(self._settings["algorithm"], int(request.folds))
+        self._settings = read_run_settings(request)
         transport = self._settings.get("transport")
         if comm is None:
             self._on_mpi = not is_in_pool() and (is_rank(transport) or transport in ("sync", "async"))
@@ -197,6 +196,12 @@ class Fitter:
                 alone = predict_alone(plan, data)
                 held_out[rank] = HeldOut(true_targets(data), weights, predictions[rank], alone, pooled.get(rank))
         return held_out
+
+
+def read_run_settings(request: Request) -> dict[str, Any]:
+    """Return the settings of the run of a fit; raise ConfigError for a wrong argument."""
+    settings = request.read_settings()
+    return settings | {"algorithm": _ask_for_subsets(settings["algorithm"], int(request.folds))}
 
 
 def _ask_for_subsets(method: Spec, folds: int) -> Spec:

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from dmtl.cli._commands.models import fit
 from dmtl.cli._commands.runs import print_plan, run
 from dmtl.cli._commands.studies import study
 from dmtl.cli.options import batch, reader
@@ -72,8 +73,9 @@ def launch(
 def slurm(arguments: tuple[str, ...], **options: Any) -> None:
     """Write a batch script for Slurm.
 
-    After -- comes what the job is to do: 'run' or 'study' with their options, or any command for all ranks. At its
-    time limit a run saves a checkpoint, is queued again and resumes. Cores, GPUs and memory are those of each node.
+    After -- comes what the job is to do: 'fit', 'run' or 'study' with their options, or any command for all ranks. At
+    its time limit a fit or a run saves a checkpoint, is queued again and resumes. Cores, GPUs and memory are those of
+    each node.
     """
     _print_script("slurm", arguments, options)
 
@@ -101,4 +103,4 @@ def lsf(arguments: tuple[str, ...], **options: Any) -> None:
 def _print_script(scheduler: str, arguments: tuple[str, ...], options: dict[str, Any]) -> None:
     from dmtl.cli.batch import print_script
 
-    print_script(scheduler, options, arguments, {"run": run, "study": study})
+    print_script(scheduler, options, arguments, {"fit": fit, "run": run, "study": study})

@@ -14,7 +14,7 @@ from dmtl.cli.options import Sectioned, check_code
 from dmtl.core.errors import ResultsError
 from dmtl.experiment.options import select_options
 
-__all__ = ["export", "fit", "predict", "summary"]
+__all__ = ["export", "fit", "predict", "split_fit_flags", "summary"]
 
 
 _FIT_ARGUMENTS = (
@@ -129,20 +129,25 @@ def fit(table: str, task_column: str | None, finished: str | None, quiet: bool, 
     atexit.register(gc.freeze)  # The last collection would visit all objects of all tasks.
     from dmtl.cli._fit import fit_new_tasks, start_fit
 
+    if finished:
+        _refuse_others("table", "finished", "task_column", "folder", "replaces", "quiet", "trust_code")
+        _check_code_of(finished, flags["trust_code"])
+        fit_new_tasks(finished, table, task_column, flags["folder"], flags["replaces"], quiet)
+        return 0
+    return start_fit(*split_fit_flags(table, task_column, **flags), quiet)
+
+
+def split_fit_flags(table: str, task_column: str | None, **flags: Any) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the arguments of a fit and the options of its run; ask for consent to code that a file names."""
     renamed = {"folder": "out", "replaces": "overwrite", "feature_map": "features"}
     options = {renamed.get(name, name): value for name, value in flags.items() if name not in _FIT_ARGUMENTS}
     options["overwrite"] = options["overwrite"] or None
     trusted = options.pop("trust_code")
-    if finished:
-        _refuse_others("table", "finished", "task_column", "folder", "replaces", "quiet", "trust_code")
-        _check_code_of(finished, trusted)
-        fit_new_tasks(finished, table, task_column, options["out"], bool(options["overwrite"]), quiet)
-        return 0
     if options["config"]:
         typed = [str(value) for value in (*flags.values(), *options["assignments"]) if isinstance(value, str)]
         check_code([Path(options["config"])], typed, trusted)
     arguments = {name: flags[name] for name in _FIT_ARGUMENTS}
-    return start_fit({"data": table, "task": task_column, **arguments}, options, quiet)
+    return {"data": table, "task": task_column, **arguments}, options
 
 
 def _refuse_others(*allowed: str) -> None:
