@@ -41,7 +41,8 @@ class File(Data):
     Arrays are x or X (m, p), y (m,) and task (m,) in a .npz file; cell arrays X and Y in a .mat file; a group for each
     task in a .h5 or .hdf5 file; a user for each task in the .json of LEAF. Pickled objects are not loaded. Sparse rows
     are .svm or .libsvm, ``target qid:task feature:value ..``. A folder of Parquet files may be partitioned by task, as
-    in clinic=a/. HDF5 groups called train, valid and test, and LEAF's folders train and test, divide the rows.
+    in clinic=a/, or hold parts with a task column, as in part-0.parquet. HDF5 groups called train, valid and test, and
+    LEAF's folders train and test, divide the rows.
 
     Several targets, target=y1+y2 or an array y (m, k), are several tasks over the same rows; a row without one of them
     is left out of that task alone.

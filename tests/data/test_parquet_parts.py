@@ -33,6 +33,10 @@ def write_parts(folder, parts, name=SPARK):
     return str(folder)
 
 
+def list_cells(column):
+    return [*map(Text.of(column).cell, range(len(column)))]
+
+
 def load(path):
     return File(str(path), task="site", categories="onehot").load(0, 0)
 
@@ -41,7 +45,9 @@ def load(path):
 @pytest.mark.parametrize("rows", [10, 50], ids=["one task in a part", "several tasks in a part"])
 def test_parts_give_the_rows_of_one_file(table, tmp_path, name, rows):
     table.to_parquet(tmp_path / "one.parquet")
-    folder = write_parts(tmp_path / "parts", [table[start : start + rows] for start in range(0, 130 + rows, rows)], name)
+    folder = write_parts(
+        tmp_path / "parts", [table[start : start + rows] for start in range(0, 130 + rows, rows)], name
+    )
     (tmp_path / "parts" / "_SUCCESS").touch()
     parts, whole = load(folder), load(tmp_path / "one.parquet")
     assert (parts.labels, parts.features, parts.notes) == (whole.labels, whole.features, whole.notes)
@@ -107,4 +113,4 @@ def test_only_the_row_groups_of_the_wanted_tasks_are_read(table, tmp_path, monke
     assert own.orders.get("code") == expected.orders.get("code")
     for name, column in expected.columns.items():
         assert type(own.columns[name]) is type(column)
-        assert Text.of(own.columns[name]).values == Text.of(column).values
+        assert list_cells(own.columns[name]) == list_cells(column)

@@ -1,13 +1,15 @@
-"""Parquet files, and folders of them that are partitioned by columns: ``visits/clinic=north/part-0.parquet``."""
+"""Parquet files, and tables in folders: ``visits/part-0.parquet``, ``visits/clinic=north/part-0.parquet``."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import NUMBERS
@@ -19,12 +21,16 @@ from dmtl.data.tables.frames import frame_table
 from dmtl.data.tables.streams import check_file
 from dmtl.data.tables.table import Reading, Table, Text, joined, name_key, shown, unreadable
 
-__all__ = ["concatenate_tables", "is_partitioned", "read_parquet", "read_partitioned"]
+__all__ = ["are_parts", "concatenate_tables", "is_partitioned", "read_parquet", "read_partitioned"]
 
 _BATCH_ROWS = 2**16
 """rows that are read at a time"""
 _NULL_PARTITION = "__HIVE_DEFAULT_PARTITION__"
 """the name that writers give to a missing value of a partition column"""
+_DASK_INDEX = "__null_dask_index__"
+"""the name under which Dask stores the numbers of the rows"""
+_PART = re.compile(r"(part[-._]|data_)\d.*\.parquet")
+"""the names that Spark, Dask, Arrow and DuckDB give to the files of one table"""
 
 
 def read_parquet(path: Path, how: Reading) -> list[Table]:
@@ -40,10 +46,33 @@ def is_partitioned(folder: Path) -> bool:
     return next(_list_partitions(folder, {}), None) is not None
 
 
+def are_parts(files: Sequence[Path], how: Reading) -> bool:
+    """Return whether the files of a folder are one table: they are named as parts, and a column names the tasks.
+
+    Parts that each hold another single task remain files of tasks, whose names stored runs have.
+    """
+    if how.former or how.task in how.drop or not all(_PART.fullmatch(file.name) for file in files):
+        return False
+    seen = set[str]()
+    for file in files:
+        check_file(file)
+        table = _read_file(file, how._replace(keep=None, only=(how.task,)))
+        if table is None:  # Spark writes empty parts.
+            continue
+        if how.task not in table.columns:
+            return False
+        tasks = table.text(how.task).values
+        if len(tasks) > 1 or tasks[0] in seen:
+            return True
+        seen.add(tasks[0])
+    return 0 < len(seen) < len(files)
+
+
 def read_partitioned(folder: Path, how: Reading) -> list[Table]:
-    """Read the files of a partitioned folder, with the partitions as columns; no file of an unwanted task is opened."""
+    """Read the parts of a table, with their partitions as columns; no partition of an unwanted task is opened."""
     tables = []
-    for number, (path, partition) in enumerate(_list_partitions(folder, {}), 1):
+    parts = [*_list_partitions(folder, {})] or [(path, {}) for path in _list_parts(folder)]
+    for number, (path, partition) in enumerate(parts, 1):
         task = next((value for name, value in partition.items() if name_key(name) == name_key(how.task)), None)
         if how.keep and task is not None and not how.keep(task):
             continue
@@ -51,7 +80,7 @@ def read_partitioned(folder: Path, how: Reading) -> list[Table]:
         table = _read_file(path, how)
         if table is None:  # Spark writes empty parts.
             continue
-        if how.keep and task is None and how.task not in table.columns:
+        if how.keep and partition and task is None and how.task not in table.columns:
             name = next(iter(partition))
             raise ConfigError(
                 f"{str(folder)!r} has no column {how.task!r}, and is partitioned by {shown(name)}. "
@@ -73,6 +102,12 @@ def concatenate_tables(tables: list[Table]) -> Table:
     return first._replace(columns=columns, lines=joined([table.lines for table in tables]))
 
 
+def _list_parts(folder: Path) -> list[Path]:
+    return sorted(
+        (path for path in folder.iterdir() if _PART.fullmatch(path.name)), key=lambda path: name_order(path.name)
+    )
+
+
 def _list_partitions(folder: Path, partition: Mapping[str, str]) -> Iterator[tuple[Path, Mapping[str, str]]]:
     """Yield each Parquet file below ``folder``, in order, and the values of the columns that its path names."""
     for path in sorted(folder.iterdir(), key=lambda path: name_order(path.name)):
@@ -92,29 +127,63 @@ def _read_file(path: Path, how: Reading) -> Table | None:
     optional_module("file", "pandas", "pandas")
     parquet = optional_module("file", "pyarrow", "pyarrow.parquet")
     batches = []
-    first_row = 0
     try:
-        with parquet.ParquetFile(path) as file:
+        with parquet.ParquetFile(path, pre_buffer=False) as file:
             _check_size(path, file.metadata)
+            if not file.metadata.num_rows:
+                return None
             names = file.schema_arrow.names
             dropped = tuple(name for name in names if name in how.drop)
+            wanted = [name for name in names if name not in dropped]
+            task = _find_task_column(wanted, how)
             categorical = _list_categorical(file.schema_arrow) if how.rules.reads_frame_metadata else []
-            for batch in file.iter_batches(_BATCH_ROWS, columns=[name for name in names if name not in dropped]):
+            sizes = [file.metadata.row_group(number).num_rows for number in range(file.num_row_groups)]
+            groups = np.arange(len(sizes))
+            if task and how.only == (how.task,):
+                wanted = task
+            elif task and how.keep and len(sizes) > 1:
+                groups = _choose_row_groups(path, file, wanted, sizes, how)
+            lines = np.flatnonzero(np.isin(np.arange(len(sizes)), groups).repeat(sizes))
+            chosen = file.iter_batches(_BATCH_ROWS, row_groups=groups.tolist(), columns=wanted)
+            for batch in chosen if len(lines) else [file.read_row_groups([], wanted)]:
                 # Parquet stores categories that are numbers as plain numbers.
                 frame = batch.to_pandas()
                 frame = frame.assign(**{name: _as_categories(frame[name]) for name in categorical if name in frame})
                 table = frame_table(str(path), frame, how)
-                batches.append(table._replace(lines=np.arange(first_row, first_row + batch.num_rows)).kept(how))
-                first_row += batch.num_rows
+                batches.append(table._replace(lines=lines[: batch.num_rows]).kept(how))
+                lines = lines[batch.num_rows :]
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Write it again.") from error
-    if not first_row:
-        return None
     table = concatenate_tables(batches)._replace(dropped=dropped)
     if not how.rules.reads_frame_metadata:
         return table
     table = table._replace(categorical=_find_codes(table, frame, how))
     return table._replace(notes=(*table.notes, *_describe_columns(table, frame, names, how)))
+
+
+def _find_task_column(names: Sequence[str], how: Reading) -> list[str]:
+    """Return the stored names of the task column: none, or one unless the file is wrong."""
+    cleaned = {name: how.rules.clean(name.strip()) for name in names}
+    spellings = how.match_names([*cleaned.values()], how.known)
+    return [name for name, clean in cleaned.items() if spellings.get(clean, clean) == how.task]
+
+
+def _choose_row_groups(
+    path: Path, file: Any, wanted: Sequence[str], sizes: Sequence[int], how: Reading
+) -> NDArray[Any]:
+    """Return the row groups with rows of the wanted tasks, and those that decide how a column is read."""
+    own = _read_file(path, how._replace(only=(how.task,)))
+    assert own is not None
+    group_of_row = np.arange(len(sizes)).repeat(sizes)
+    groups = [group_of_row[own.lines]]
+    types = {field.name: str(field.type) for field in file.schema_arrow if field.name in wanted}
+    categorical = {*_list_categorical(file.schema_arrow), *(name for name in types if "dictionary" in types[name])}
+    if categorical.intersection(wanted).difference(_find_task_column(wanted, how)):
+        groups.append(group_of_row[:_BATCH_ROWS])  # The first batch gives the order of the categories.
+    truths = [name for name in types if types[name] == "bool"]
+    if truths and any(column.null_count for column in file.read(truths).columns):
+        groups.append(group_of_row)  # A gap anywhere makes the whole column text.
+    return np.flatnonzero(np.bincount(np.concatenate(groups)))
 
 
 def _check_size(path: Path, metadata: Any) -> None:
@@ -148,7 +217,7 @@ def _describe_columns(table: Table, frame: Any, stored_names: list[str], how: Re
     """Yield notes on a stored index that is left out, and on categories that are read as numbers."""
     present = {*map(name_key, table.columns)}
     for name in frame.index.names:
-        if name in stored_names and name_key(name) not in present:
+        if name in stored_names and name_key(name) not in (*present, name_key(_DASK_INDEX)):
             yield f"the stored index {name!r} is left out; write the frame with reset_index() to make it a feature"
     for name in () if how.onehot else table.categorical:
         yield f"the column {name!r} is stored as categories and read as numbers; categories=onehot keeps them"

@@ -13,7 +13,7 @@ from dmtl._inputs.advice import advise
 from dmtl._inputs.text import list_some
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables._hdf5 import read_hdf5
-from dmtl.data.tables._parquet import concatenate_tables, is_partitioned, read_parquet, read_partitioned
+from dmtl.data.tables._parquet import are_parts, concatenate_tables, is_partitioned, read_parquet, read_partitioned
 from dmtl.data.tables.arrays import is_libsvm, leaf_files, read_leaf, read_libsvm, read_matlab, read_npz
 from dmtl.data.tables.delimited import read_delimited
 from dmtl.data.tables.streams import check_file, stem, suffix
@@ -116,6 +116,8 @@ def files_of(path: Path, how: Reading) -> tuple[dict[str, Path], list[str]]:
     elif path.is_dir():
         named, ignored = _list_folder(path, how)
         if not named and (leaf_files(path) or is_partitioned(path)):
+            return {}, []
+        if named and are_parts([file for _, file in named], how):
             return {}, []
     elif path.exists():
         return {}, []
