@@ -42,7 +42,7 @@ States = Sequence[NodeState]
 """one for each node of a process"""
 _HASHES_AT_ONCE = 28
 """A hash with its rank is nine numbers, and ``Backend.gather`` carries 256."""
-_DOCUMENTED = (CompatibilityError, ConfigError, DivergedError, TransportError, ResultsError)
+_DOCUMENTED = list[type[DmtlError]]([CompatibilityError, ConfigError, DivergedError, TransportError, ResultsError])
 
 
 class AgreedError(DmtlError):

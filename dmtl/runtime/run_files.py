@@ -44,7 +44,8 @@ class RunFiles(Observer):
 
     def __init__(self, plan: Plan, resume: Path | None = None, is_fit: bool = False) -> None:
         """``resume`` is the folder of the run that goes on; None: a new run. A run with folds always ``is_fit``."""
-        self._is_fit = is_fit or bool(plan.config.algorithm.get("validation_folds"))
+        resumes_fit = bool(resume and plan.config.name == "fit" and plan.pool.schema)  # ``dmtl fit`` gives this name.
+        self._is_fit = is_fit or resumes_fit or bool(plan.config.algorithm.get("validation_folds"))
         self.fit: Described | None = None
         """the models and the record of a finished fit"""
         self.folder = run_folder(plan.config)

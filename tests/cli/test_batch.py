@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import re
 import shlex
@@ -17,7 +18,8 @@ from hypothesis import strategies as st
 
 from dmtl.cli._schedulers import SCHEDULERS, Job, seconds
 from dmtl.cli._time_limit import RANK as WATCHED
-from dmtl.core.errors import ConfigError
+from dmtl.core.errors import ConfigError, ResultsError
+from dmtl.runtime.runner import Runner
 from tests.support.commands import dmtl
 from tests.support.waiting import TIMEOUT
 
@@ -245,6 +247,21 @@ def test_a_fit_is_queued_again_resumes_and_prints_its_summary(tmp_path, schedule
     assert cluster.queued_again() == 1
     if shutil.which("shellcheck"):
         subprocess.run(["shellcheck", str(cluster.job)], check=True)
+
+
+def test_a_resumed_fit_without_folds_keeps_its_notes_and_its_calibration(fit, monkeypatch):
+    def crash(*_):
+        raise ResultsError("the node is lost")
+
+    fit = (*fit, "--folds", "0", "--calibration", "0.3", "--checkpoint-every", "1")
+    assert dmtl(*fit, "--out", "whole").code == 0
+    with monkeypatch.context() as patch:
+        patch.setattr(Runner, "finish", crash)
+        assert dmtl(*fit, "--out", "resumed").code == 5
+    assert dmtl("run", "--resume", "resumed").code == 0
+    resumed, whole = (json.loads(Path(name, "fit-0000.json").read_text()) for name in ("resumed", "whole"))
+    assert (resumed["tasks"], resumed["notes"][0]) == (whole["tasks"], whole["notes"][0])
+    assert resumed["tasks"]["s0"]["calibration"]
 
 
 def test_a_fit_has_its_own_folder_and_no_more_processes_than_cores_or_tasks(fit):

@@ -137,7 +137,8 @@ def fit_in_a_pool():
 
 
 def test_each_process_of_a_pool_fits_by_itself(mpirun, tmp_path):
-    (tmp_path / "pool.py").write_text(f"if __name__ == '__main__':\n    {call('fit_in_a_pool')[1]}")
+    path = f"import sys\nsys.path.insert(0, {str(Path(__file__).parents[2])!r})\n"  # mpi4py replaces the first entry.
+    (tmp_path / "pool.py").write_text(f"{path}if __name__ == '__main__':\n    {call('fit_in_a_pool')[1]}")
     done = mpirun(3, "-m", "mpi4py.futures", str(tmp_path / "pool.py"))
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout) == [fit_slope(draw(slope)) for slope in (1.0, 2.0, 3.0, 4.0)]

@@ -10,7 +10,10 @@ from pathlib import Path
 
 import pytest
 
+import dmtl
 from dmtl.results.files import list_ranks
+from tests.api.test_complete_rows import confounded
+from tests.api.test_every_way import check_same
 from tests.mpi.jobs import events
 from tests.mpi.slurm_cluster import Cluster, ended, missing, sbatch, slurm_cluster
 from tests.support.runs import final
@@ -113,6 +116,23 @@ def test_fewer_processes_than_tasks_are_requeued_and_end_like_one_process(cluste
     begun(cluster, tmp_path)
     cluster.ask("scancel", "--batch", "--signal=USR1", number)
     check_requeued(cluster, gate, tmp_path, number)
+
+
+@pytest.mark.filterwarnings("ignore::UserWarning")
+def test_a_fit_is_requeued_and_has_the_effects_and_errors_of_an_uninterrupted_one(cluster, gate, tmp_path):
+    table = tmp_path / "table.csv"
+    confounded("least-squares", 6).to_csv(table, index=False)
+    fit = ("fit", "table.csv", "--target", "y", "--task", "site", "--rounds", "1000", "--set", "eval_every=100")
+    number = sbatch(cluster, tmp_path, "--ranks", "2", "--time", "30", "--", *fit, "--out", "out")
+    begun(cluster, tmp_path)
+    cluster.ask("scancel", "--batch", "--signal=USR1", number)
+    cluster.until(lambda: cluster.job(number)["Restarts"] == "1")
+    gate.open()
+    job = ended(cluster, number)
+    printed = (tmp_path / "printed").read_text()
+    assert (job["JobState"], job["ExitCode"], job["Restarts"]) == ("COMPLETED", "0:0", "1"), printed
+    assert ("goes on from round" in printed, printed.count("Population effects")) == (True, 1), printed
+    check_same(dmtl.load(tmp_path / "out").summary(), dmtl.fit(table, "y", "site").summary())
 
 
 TRAINING = """
