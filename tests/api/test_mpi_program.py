@@ -1,5 +1,7 @@
 """``dmtl.fit`` inside the user's own MPI program loses no rows and no messages, and raises what it documents."""
 
+# ruff: noqa: F811
+
 from __future__ import annotations
 
 import json
@@ -11,9 +13,10 @@ import numpy as np
 import pytest
 
 import dmtl
+from tests.mpi.conftest import mpirun, ulfm  # noqa: F401
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.mpi, pytest.mark.every_mpi]
+pytestmark = pytest.mark.mpi
 pandas = pytest.importorskip("pandas")
 
 
