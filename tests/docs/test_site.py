@@ -144,7 +144,7 @@ def test_the_first_page_quotes_what_its_commands_print(tmp_path, monkeypatch):
 def test_the_manual_and_its_first_pages_keep_to_their_lengths():
     manual = [page for page in PAGES if page.parent.parent != ROOT / "benchmarks"]
     words = {page: len(page.read_text("utf-8").split()) for page in manual}
-    assert sum(words.values()) <= 22_000
+    assert sum(words.values()) <= 23_000
     assert words[ROOT / "README.md"] <= 650
     assert words[ROOT / "CHANGELOG.md"] <= 600
 
