@@ -12,7 +12,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.likelihood import Likelihood
 from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
 from dmtl.experiment._mixed_setup import try_mixed_model
-from dmtl.experiment._sealed_setup import find_obstacle_to_seals, plan_empirical_bayes
+from dmtl.experiment._sealed_setup import find_obstacle_to_seals, has_sparse_models, plan_empirical_bayes
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.registry import find
@@ -39,6 +39,10 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
     if not obstacle:
         settings = {name: getattr(auto, name) for name in (*_MIXED_SETTINGS, "validation_folds")}
         plan, obstacle = try_mixed_model(MixedModel(**settings, complete_rows=True), draft)
+        if not (obstacle or _asks_for_effects(auto, plan)) and has_sparse_models(plan):
+            obstacle = "most tasks have fewer rows than features, and rely on a few of these" + advise(
+                "algorithm", "mixed-model", " ({} gives effects and intervals)"
+            )
     if obstacle:
         fallback = _make_fallback(auto, obstacle)
         plan = draft.assemble(fallback)
@@ -51,6 +55,12 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
             else:
                 plan = plan_empirical_bayes(replace(fallback, sealed=True), draft)
     return vary(plan, notes=(_describe_choice(obstacle),))
+
+
+def _asks_for_effects(auto: Auto, plan: Plan) -> bool:
+    """Return whether the user has given a formula, a map of the features or a setting of the mixed model."""
+    has_settings = any(getattr(auto, name) != getattr(MixedModel(), name) for name in _MIXED_SETTINGS)
+    return bool(has_settings or plan.config.features or (plan.pool.schema and plan.pool.schema.formula))
 
 
 def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:

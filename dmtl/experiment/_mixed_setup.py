@@ -35,7 +35,7 @@ from dmtl.experiment.stages.data import GivenTasks
 from dmtl.experiment.stages.method import describe_unfinished
 from dmtl.formats.table import FIRST_FORMAT_WITH_SAMPLES
 
-__all__ = ["SITE_SECRET", "plan_mixed_model", "try_mixed_model"]
+__all__ = ["SITE_SECRET", "gather_facts", "plan_mixed_model", "try_mixed_model"]
 
 T = TypeVar("T")
 
@@ -140,7 +140,7 @@ def _ask_for_offers(plan: Plan, design: Design) -> Sequence[tuple[bool, bool]]:
         datasets = datasets_of(plan)
         return shares, shares and not datasets.is_complete and bool(np.isnan(entries(datasets.unscaled(rank).x)).any())
 
-    return _gather(plan, "shares a summary", offer, tuple[bool, bool])
+    return gather_facts(plan, "shares a summary", offer, tuple[bool, bool])
 
 
 def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int]:
@@ -238,7 +238,7 @@ def _prepare(plan: Plan, has_complete: bool, folds: int) -> Mapping[int, Gossip]
     def announce(rank: int) -> bytes:
         return session.announce(rank, forged.get(rank)) if rank in senders else b""
 
-    session.accept(_gather(plan, "seal of the summary", announce, bytes))
+    session.accept(gather_facts(plan, "seal of the summary", announce, bytes))
     return {rank: ByzantineGossip(session, conducts[rank], tuple(own)) for rank, own in forgeries.items()}
 
 
@@ -258,7 +258,7 @@ def _forge_first(
 
     size = session.design.parameters
     summaries = {}
-    for rank, data in enumerate(_gather(plan, f"summary for a simulated attacker, {index}", flatten, bytes)):
+    for rank, data in enumerate(gather_facts(plan, f"summary for a simulated attacker, {index}", flatten, bytes)):
         if len(data) == 8 * (size * size + size + 2 + session.design.dispersion_numbers):
             curvature, linear, (squares, rows), sums = np.split(np.frombuffer(data), np.cumsum([size * size, size, 2]))
             summaries[rank] = Summary(curvature.reshape(size, size), linear, float(squares), int(rows), sums)
@@ -276,7 +276,8 @@ def _forge_first(
     }
 
 
-def _gather(plan: Plan, topic: str, fact: Callable[[int], T], kind: type[T]) -> Sequence[T]:
+def gather_facts(plan: Plan, topic: str, fact: Callable[[int], T], kind: type[T]) -> Sequence[T]:
+    """Return ``fact(rank)`` of all ranks; it is collective."""
     return plan.own.ask(topic, fact, kind) if plan.own else [fact(rank) for rank in range(plan.topology.size)]
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar, cast
+from collections.abc import Mapping
+from typing import Any, cast
 
 import numpy as np
 
@@ -18,20 +18,21 @@ from dmtl.attacks._records import forge_first_records
 from dmtl.attacks.forge import Forge
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
+from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Algorithm, Vec
 from dmtl.data.sparse import entries
 from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
-from dmtl.experiment._mixed_setup import SITE_SECRET
+from dmtl.experiment._mixed_setup import SITE_SECRET, gather_facts
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.termination import GAP, parse_stop
 
-__all__ = ["find_obstacle_to_seals", "plan_empirical_bayes"]
-
-T = TypeVar("T")
+__all__ = ["find_obstacle_to_seals", "has_sparse_models", "plan_empirical_bayes"]
 
 MOST_PARAMETERS = 500_000
 """A rank holds up to 82 records, each with twice as many numbers."""
+_MANY_FEATURES = 50
+_VOTERS = 40
 
 
 def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
@@ -45,7 +46,7 @@ def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
     features = count_features(task)
     rows = 0
     if features > MOST_FEATURES:
-        rows = max(_gather(plan, "training rows", lambda rank: tasks_of(plan).get(rank).training_rows, int))
+        rows = max(gather_facts(plan, "training rows", lambda rank: tasks_of(plan).get(rank).training_rows, int))
     if task.dim > MOST_PARAMETERS or rows > MOST_FEATURES:
         raise CompatibilityError(
             f"'empirical-bayes' takes up to {MOST_PARAMETERS:,} parameters, and up to {MOST_FEATURES:,} rows of a task "
@@ -63,6 +64,30 @@ def find_obstacle_to_seals(plan: Plan) -> str:
     return next((clause for clause, is_present in _list_obstacles(plan.config).items() if is_present), "")
 
 
+def has_sparse_models(plan: Plan) -> bool:
+    """Return whether half of the ranks have fewer rows than features, and clearly prefer a few of these to a ridge.
+
+    It is collective. In a large network only some ranks are asked.
+    """
+    if count_features(tasks_of(plan).get(datasets_of(plan).ranks[0])) < _MANY_FEATURES or find_obstacle_to_seals(plan):
+        return False
+    voters = range(0, plan.topology.size, -(-plan.topology.size // _VOTERS))
+
+    def vote(rank: int) -> bool:
+        task = cast(Likelihood, tasks_of(plan).get(rank))
+        if rank not in voters or task.training_rows >= count_features(task):
+            return False
+        return _make_judge(task).prefers_few_features(stream(plan.config.seed, Purpose.INIT, rank))
+
+    return 2 * sum(gather_facts(plan, "prefers a sparse model", vote, bool)) >= len(voters)
+
+
+def _make_judge(task: Likelihood) -> Judge:
+    """Return the judge of a task. Only counts need the local model, which takes time."""
+    rows = task._observations(keeps_sparse=True)
+    return Judge(task, task.alone()[0] if rows and rows.family == "poisson" else np.zeros(task.dim))
+
+
 def _list_obstacles(config: Config) -> dict[str, Any]:
     return {
         "sealed records cannot be compressed": config.compressor,
@@ -71,10 +96,6 @@ def _list_obstacles(config: Config) -> dict[str, Any]:
         "--tune and --private change the method": config.tune or config.private,
         "--stop asks for a gap": config.stop and parse_stop(config.stop).figure == GAP,
     }
-
-
-def _gather(plan: Plan, topic: str, fact: Callable[[int], T], kind: type[T]) -> Sequence[T]:
-    return plan.own.ask(topic, fact, kind) if plan.own else [fact(rank) for rank in range(plan.topology.size)]
 
 
 def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
@@ -87,7 +108,7 @@ def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
     for rank, task in tasks.items():
         rows = task._observations(keeps_sparse=True)
         assert rows is not None
-        judge = Judge(task, task.alone()[0] if rows.family == "poisson" else np.zeros(task.dim))
+        judge = _make_judge(task)
         if judge.rows.is_informative and datasets_of(plan).may_disclose(rank):
             secret = (np.append(entries(rows.x), rows.y).round(SECRET_DECIMALS) + 0.0).tobytes()
             algorithm.authors[rank] = Author(rank, secret, os.environb.get(SITE_SECRET.encode(), b""))
@@ -95,7 +116,7 @@ def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
     attacks = {rank: one.attack for rank, one in plan.byzantine.items() if isinstance(one.attack, Forge)}
     if attacks:
         own = {rank: [part.tobytes() for part in content] for rank, content in contents.items() if rank in attacks}
-        shown = _gather(plan, "record of a simulated attacker", lambda rank: own.get(rank, []), list[bytes])
+        shown = gather_facts(plan, "record of a simulated attacker", lambda rank: own.get(rank, []), list[bytes])
         records = {rank: [np.frombuffer(part) for part in parts] for rank, parts in enumerate(shown) if parts}
         forged = forge_first_records(records, {rank: attack.aim for rank, attack in attacks.items()}, plan.config.seed)
         contents |= {rank: forged[rank] for rank in contents.keys() & forged.keys()}
@@ -107,6 +128,6 @@ def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
             return b""
         return digest(algorithm.first_records[rank]) + algorithm.authors[rank].public_key
 
-    announcements = _gather(plan, "seal of the record", announce, bytes)
+    announcements = gather_facts(plan, "seal of the record", announce, bytes)
     algorithm.seals.update({rank: seal for rank, one in enumerate(announcements) if (seal := Seal.parse(one))})
     return {}

@@ -78,12 +78,13 @@ class Auto(EmpiricalBayes):
     r"""Automatic choice: 'mixed-model' where summaries can travel, else 'empirical-bayes'; needs no settings.
 
     The run says what was chosen and why, and is stored under that name. 'empirical-bayes' is chosen with
-    summaries=false, with its own settings directions or folds, for more than 400 parameters, where very many ranks
-    would each need a large fit of their own, for a likelihood of your own, where most sites are too small to share a
-    summary, and with options that concern rounds of models: a screen, compression, --stop, too few --rounds, a
-    time-varying graph, asynchronous ranks, or ranks that join at any time. The settings random, robust, nearest and
-    certify ask for 'mixed-model'. 'empirical-bayes' gets sealed=true wherever it can have that. Neural networks, your
-    own loops, and your own losses without a likelihood get 'median-pull'.
+    summaries=false, with its own settings directions or folds, for more than 400 parameters, where half of the tasks
+    have fewer rows than their 50 or more features and rely on a few of these, where very many ranks would each need a
+    large fit of their own, for a likelihood of your own, where most sites are too small to share a summary, and with
+    options that concern rounds of models: a screen, compression, --stop, too few --rounds, a time-varying graph,
+    asynchronous ranks, or ranks that join at any time. The settings random, robust, nearest and certify ask for
+    'mixed-model'. 'empirical-bayes' gets sealed=true wherever it can have that. Neural networks, your own loops, and
+    your own losses without a likelihood get 'median-pull'.
 
     Message: that of the chosen method.
     Ours.

@@ -79,6 +79,10 @@ class Judge:
         inverse, recovered = self.rows.invert_ridge()
         return self.rows.correlate(inverse @ self.rows.y).ravel() / recovered, self.rows.compute_z_scores(inverse)
 
+    def prefers_few_features(self, rng: np.random.Generator) -> bool:
+        """Return whether the rank's rows alone give a ridge without own features less than 5 % of the probability."""
+        return self.rows.is_informative and average_priors(self.rows, self._alone[:1], rng).log_bayes_factor > 3
+
     def refine(self, first: Mat, latest: Mat, steps: Mat, view: View) -> tuple[Vec, Vec]:
         """Return what the others say about the rank's slopes (p c,), and the step on its rows that removes their bias.
 

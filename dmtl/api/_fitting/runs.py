@@ -177,6 +177,8 @@ class Fitter:
             trace=False,
             timeline=False,
         )
+        if whole.config.algorithm.get("sealed"):  # With fewer rows, 'auto' might choose another method.
+            config = replace(config, algorithm=whole.config.algorithm)
         plan = self._plan(lambda collective: plan_for_runner(config, 0, collective))
         outcome = Runner(plan, self.backend, progress=False).run(judge=False)
         if outcome.stopped:

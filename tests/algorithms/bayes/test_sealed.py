@@ -182,3 +182,14 @@ def test_the_advice_beyond_the_limit_works():
         dmtl.simulate("ring", tasks, "auto")
     models = dmtl.simulate("ring", tasks, "network-lasso", rounds=20, curves=False).models
     assert tasks[0].loss(models[0]) < tasks[0].loss(0 * models[0]) / 2
+
+
+def test_auto_leaves_the_mixed_model_only_where_wide_tasks_are_sparse():
+    def choose(datasets, algorithm="auto"):
+        config = load({"algorithm": algorithm, "topology": "complete"})
+        return dmtl.plan(config, tasks=[built(data) for data in datasets]).config.algorithm["name"]
+
+    assert choose(draw_sparse(is_shared=False)) == "empirical-bayes"
+    assert choose(draw_sparse(is_shared=False), "auto:random=1") == "mixed-model"
+    assert choose(draw_sparse(rows=70, features=60, is_shared=False)) == "mixed-model"
+    assert choose(drawn(rows=30, features=150)) == "mixed-model"
