@@ -167,7 +167,8 @@ def _tasks(pooled: bool, without: tuple[int, ...] = (), all_pages: bool = False)
 
 def _start_at(task: TorchTask, first: Vec) -> Pretrained:
     """Return a task whose model starts at ``first`` (d,)."""
-    return Pretrained(**{field.name: getattr(task, field.name) for field in fields(TorchTask)}, first=first)
+    arguments = {field.name: getattr(task, field.name) for field in fields(TorchTask) if field.init}
+    return Pretrained(**arguments, first=first)
 
 
 def _run(given: Mapping[str, Any], seed: int, quick: bool, path: Path) -> Mapping[str, float]:
