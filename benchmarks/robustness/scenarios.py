@@ -26,11 +26,13 @@ COMMON_ATTACKS = ("--attack sign-flip", "--attack alie", "--poison label-flip")
 LINEAR_ATTACKS = (
     *(f"--attack forge:aim={aim}" for aim in ("erase", "mislead", "pull", "flatten", "echo")),
     *(f"--attack forge:aim={aim},relay=honest" for aim in ("erase", "mislead", "pull")),
+    "--attack forge:aim=mislead,relay=select",
     *(f"--poison wrong-rows:kind={kind}" for kind in ("features", "targets", "columns", "codes", "other")),
 )
 NETWORK_ATTACKS = (
     *("--attack forge", "--attack forge", "--attack teach:scale=0.25,lesson=ascent", "--attack teach"),
-    *("--attack edge:lesson=ascent", "--attack creep", "--attack backdoor", "--poison wrong-rows:kind=features"),
+    *("--attack edge:lesson=ascent", "--attack creep", "--attack backdoor:paced=true"),
+    "--poison wrong-rows:kind=features",
 )
 NEGATIVE_TARGETS = ("--poison label-flip", "--poison wrong-rows:kind=other")
 """The poisons that a loss for counts refuses."""
