@@ -35,7 +35,7 @@ FREE_LEVEL = 30.0
 """Prior variance of the score of a task's mean row if it learns alone, in units of its noise."""
 UNEVEN = 4.0
 """The ratio of the deviations of two columns, beyond chance, from which on a task tries its own scale."""
-CLEARLY_BETTER = 2.0
+CLEARLY_BETTER = 4.0
 """The log evidence that it then needs beyond the agreed scale's: a wrong own scale extrapolates wildly."""
 
 

@@ -134,7 +134,8 @@ def _try_own_scale(rows: Observations, alone: Alone, design: Design) -> Alone:
         to_model = np.kron(to_model, np.eye(design.scores))
         own = alone._replace(model=to_model @ model, variances=own_variances * np.diagonal(to_model) ** 2)
         own_evidence, evidence = (learn_alone_by_laplace(rows, one, design).log_evidence[0] for one in (own, alone))
-        return own if own_evidence > evidence + CLEARLY_BETTER else alone
+        # Classes and counts give far less evidence for a row than numbers do, so half the margin is enough.
+        return own if own_evidence > evidence + CLEARLY_BETTER / 2 else alone
     return alone
 
 
