@@ -38,7 +38,8 @@ STAKE = 0.7
 """share of the gain of the sealed records that a rank risks on what is not sealed"""
 LEVEL_STAKE = 0.5
 """Records have no intercepts. To share these, a rank also risks this share of the variance of its mean target."""
-_PRIMAL_DUAL_ODDS = 3.0
+_PRIMAL_DUAL_ODDS = 30.0
+"""prior odds of the primal-dual model: its hyperparameters rest on all tasks, which a few rows cannot show"""
 _UNLIKE = 0.5
 _MOST_SHARPENING = 8.0
 """largest factor between the slopes of classes and those of their working responses"""
