@@ -377,6 +377,8 @@ class Plan:
         Plan
             The same run on that graph.
         """
+        if self.setup:  # The survivors keep the seals that all ranks announced before round 0.
+            return vary(self, info=info, setup=lambda _: self._set_up_method())
         return vary(self, info=info, algorithm=on_graph(self.method, self.config, info))
 
     @cached_property

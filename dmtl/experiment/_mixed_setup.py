@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar
+from typing import TypeVar, cast
 
 import msgspec
 import numpy as np
@@ -213,9 +213,7 @@ def _prepare(plan: Plan, has_complete: bool, folds: int) -> Mapping[int, Gossip]
 
     Returns the algorithms of the Byzantine ranks that forge summaries.
     """
-    if not isinstance(plan.algorithm, Gossip):  # The survivors of a failure announce nothing anew.
-        return {}
-    session = plan.algorithm.session
+    session = cast(Gossip, plan.algorithm).session
     tasks = {rank: tasks_of(plan).get(rank) for rank in datasets_of(plan).ranks}
     site_secret = os.environb.get(SITE_SECRET.encode(), b"")
     session.prepare(tasks, site_secret, true_format(plan.config) < FIRST_FORMAT_WITH_SAMPLES)

@@ -100,9 +100,7 @@ def _list_obstacles(config: Config) -> dict[str, Any]:
 
 def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
     """Write the first records of the ranks of this process, and learn the seals of all."""
-    algorithm = plan.algorithm
-    if not isinstance(algorithm, Sealed):  # The survivors of a failure announce nothing anew.
-        return {}
+    algorithm = cast(Sealed, plan.algorithm)
     tasks = {rank: cast(Likelihood, tasks_of(plan).get(rank)) for rank in datasets_of(plan).ranks}
     contents: dict[int, tuple[Vec, Vec]] = {}
     for rank, task in tasks.items():
