@@ -60,7 +60,8 @@ def describe_fit(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState])
             tasks[label] = TaskRecord(digest_model(model), calibration=_calibrate(plan, node, state))
             if isinstance(plan.algorithm, Gossip):
                 held_out[label] = [*_predict_folds(plan.algorithm, state)]
-    notes = (store(note.removesuffix(".") + ".") for note in (*plan.pool.notes, *plan.notes))
+    # A method of str would return a plain text, without the advice that each entry point spells in its own way.
+    notes = (store(note if note.endswith(".") else note + ".") for note in (*plan.pool.notes, *plan.notes))
     record = FitRecord(notes=tuple(notes), tasks=tasks)
     folds = plan.config.algorithm.get("validation_folds", 0) if held_out else 0
     return Described(models, add_scores(record, held_out, folds, has_counts(plan)) if folds else record)
