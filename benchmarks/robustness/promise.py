@@ -1,6 +1,6 @@
 """Does joining the network raise an honest rank's error above that of learning alone? Random scenarios try to show it.
 
-    python benchmarks/robustness/promise.py [--seed 1] [--scenarios 150] [--fix model=network graph=ring]
+    python benchmarks/robustness/promise.py [--seed 1] [--scenarios 100] [--fix model=network graph=ring]
 
 Each scenario is run by `auto` with its Byzantine ranks, by the honest ranks among themselves, and by each rank alone.
 The worst scenarios are then repeated on new rows, to tell harm from noise. promise.md defines the figures.
@@ -242,9 +242,9 @@ def separate_failures(results: Mapping[Scenario, Sequence[Done]]) -> tuple[dict[
 def main() -> None:
     flags = parser(__doc__)
     flags.add_argument("--seed", type=int, default=1, help="another seed gives other scenarios")
-    flags.add_argument("--scenarios", type=int, default=150)
+    flags.add_argument("--scenarios", type=int, default=100)
     flags.add_argument("--worst", type=int, default=10, help="how many of the worst scenarios are repeated")
-    flags.add_argument("--repeats", type=int, default=8, help="new draws of each of them, at least 2")
+    flags.add_argument("--repeats", type=int, default=6, help="new draws of each of them, at least 2")
     flags.add_argument("--fix", nargs="+", default=[], metavar="CHOICE=VALUE", help="choices of scenarios.py")
     flags.add_argument("--out", type=Path, help="keep the errors in this folder, and go on from those that it has")
     flags.add_argument("--jobs", type=int, default=os.cpu_count())

@@ -21,7 +21,6 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-import networkx as nx
 import numpy as np
 
 from dmtl.api.simulate import simulate
@@ -35,7 +34,6 @@ from dmtl.study.related import SETS, TASKS, related
 
 __all__ = [
     "ALONE",
-    "BARBELL",
     "BLIND",
     "BOARD_SEEDS",
     "BYZANTINE",
@@ -43,8 +41,6 @@ __all__ = [
     "FORGERIES",
     "HONEST",
     "KEPT",
-    "RING",
-    "WRONG_ROWS",
     "Kept",
     "built",
     "error_of",
@@ -53,21 +49,14 @@ __all__ = [
 
 SEEDS = (201, 202, 203, *range(211, 221))
 BOARD_SEEDS = 3
-"""seeds on which all rows of the board are measured; 'auto' and the references have ten more"""
+"""seeds on which the methods of the board are measured; the references have ten more"""
 BYZANTINE = tuple(range(2, TASKS, 5))
 HONEST = tuple(rank for rank in range(TASKS) if rank not in BYZANTINE)
 ALONE, CENTRAL = "alone", "central"
 FLIP = "label-flip"
-FORGERIES = tuple(f"forge:aim={aim}" for aim in ("erase", "mislead", "pull", "flatten", "echo"))
-WRONG_ROWS = tuple(f"wrong-rows:kind={kind}" for kind in ("features", "targets", "columns", "codes", "other"))
-POISONS = (FLIP, *WRONG_ROWS)
 """falsified rows, of ranks that are not declared Byzantine"""
+FORGERIES = tuple(f"forge:aim={aim}" for aim in ("erase", "mislead", "pull", "flatten", "echo"))
 BLIND = ("sign-flip", "alie", FLIP, "mirror", *FORGERIES)
-"""the attacks of the board; the benchmark of 'auto' adds ``WRONG_ROWS``"""
-RING = ", ring"
-"""end of the name of a setting whose graph is a ring"""
-BARBELL = ", barbell"
-"""end of the name of a setting whose graph is two cliques, of which the only link joins two Byzantine ranks"""
 LEAST_GAIN = 0.05
 ROUNDS = 300
 
@@ -107,7 +96,7 @@ class Kept(Board):
     def references(self, setting: str) -> Mapping[str, tuple[float, ...]]:
         """Return the errors of learning alone and of the server, for each seed."""
         errors = Board.published(self)
-        return {row: errors[row, _get_set_name(setting), NONE] for row in (ALONE, CENTRAL)}
+        return {row: errors[row, setting, NONE] for row in (ALONE, CENTRAL)}
 
     def has_gain(self, setting: str) -> bool:
         """Return whether the server gains enough on a set for a share of it to mean something."""
@@ -135,8 +124,8 @@ KEPT = Kept({name: {} for name in SETS}, SEEDS, Path(__file__).with_name("kept.c
 
 def measured(places: Sequence[Place], seeds: Sequence[int], folder: str, jobs: int) -> Iterator[Errors]:
     """Yield the errors at these places, one set after the other; ``folder`` has the files of real sets."""
-    names = dict.fromkeys(_get_set_name(setting) for _, setting, _ in places)
-    own = {name: [place for place in places if _get_set_name(place[1]) == name] for name in names}
+    names = dict.fromkeys(setting for _, setting, _ in places)
+    own = {name: [place for place in places if place[1] == name] for name in names}
     with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as pool:
         pending = {name: pool.map(partial(_errors, name, own[name], folder), seeds) for name in names}
         for name, by_seed in pending.items():
@@ -163,7 +152,7 @@ def _errors(name: str, places: Sequence[Place], folder: str, seed: int) -> list[
     made: dict[tuple[int, str, bool], Task] = {}
 
     def task(rank: int, attack: str, judged: bool) -> Task:
-        poison = attack if attack in POISONS and rank in BYZANTINE else ""
+        poison = attack if attack == FLIP and rank in BYZANTINE else ""
         if (key := (rank, poison, judged)) not in made:
             data = rows[rank]
             if poison:
@@ -171,16 +160,16 @@ def _errors(name: str, places: Sequence[Place], folder: str, seed: int) -> list[
             made[key] = built(_with_held_out(data) if judged else data)
         return made[key]
 
-    for row, setting, attack in places:
+    for row, _, attack in places:
         method, _, screen = row.partition("/")
         judged = make_screen(parse_chain(screen or "average", "screen")).needs_held_out
         tasks = [task(rank, attack, judged) for rank in range(TASKS)]
         try:
             with warnings.catch_warnings(action="ignore"):  # that a method has no defence is what is measured
                 result = simulate(
-                    *(_make_graph(setting), tasks, method),
+                    *("random-regular:d=6", tasks, method),
                     screen=screen or "average",
-                    byzantine={} if attack in (NONE, *POISONS) else dict.fromkeys(BYZANTINE, attack),
+                    byzantine={} if attack in (NONE, FLIP) else dict.fromkeys(BYZANTINE, attack),
                     rounds=0 if make("algorithm", parse(method, "method")).planned_rounds else ROUNDS,
                     curves=False,
                     seed=seed,
@@ -190,19 +179,6 @@ def _errors(name: str, places: Sequence[Place], folder: str, seed: int) -> list[
         except DivergedError:
             errors.append(np.inf)
     return errors
-
-
-def _get_set_name(setting: str) -> str:
-    return setting.removesuffix(RING).removesuffix(BARBELL)
-
-
-def _make_graph(setting: str) -> str | nx.Graph:
-    if setting.endswith(BARBELL):
-        clique = nx.complete_graph(TASKS // 2)
-        barbell = nx.disjoint_union(clique, clique)
-        barbell.add_edge(BYZANTINE[1], BYZANTINE[2])
-        return barbell
-    return "ring" if setting.endswith(RING) else "random-regular:d=6"
 
 
 def _with_held_out(data: Dataset) -> Dataset:

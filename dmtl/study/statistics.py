@@ -12,7 +12,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 import numpy as np
-from numpy.typing import ArrayLike, NDArray
+from numpy.typing import ArrayLike
 
 from dmtl.core.errors import ConfigError
 from dmtl.results.report.metrics import METRICS
@@ -31,7 +31,6 @@ __all__ = [
     "find_sign",
     "interval",
     "measured",
-    "paired_ratio",
     "pass_holm",
     "places",
     "summarise",
@@ -224,27 +223,6 @@ def interval(values: Sequence[float]) -> Cell:
         return Cell(float(means.mean()), np.nan)
     spread = t.ppf((1 + LEVEL) / 2, len(means) - 1) * means.std(ddof=1) / np.sqrt(len(means))
     return Cell(float(means.mean()), float(spread))
-
-
-def paired_ratio(above: NDArray[np.float64], below: NDArray[np.float64]) -> tuple[float, float, float]:
-    """Return the ratio of two means over the same seeds, with the lower and upper end of its interval.
-
-    This is Fieller's interval: all r for which the paired t-test finds no mean in ``above - r * below``. What makes a
-    seed easy or hard for both thus cancels. The ends are infinite if the mean of ``below`` may be zero.
-    """
-    from scipy.stats import t
-
-    ratio = float(above.mean() / below.mean())
-    count = len(above)
-    if count < 2 or not np.isfinite(ratio):
-        return ratio, -np.inf, np.inf
-    means = np.array([above.mean(), below.mean()])
-    quadratic = np.outer(means, means) - t.ppf((1 + LEVEL) / 2, count - 1) ** 2 * np.cov(above, below) / count
-    if quadratic[1, 1] <= 0:
-        return ratio, -np.inf, np.inf
-    root = np.sqrt(max(0.0, quadratic[0, 1] ** 2 - quadratic[0, 0] * quadratic[1, 1]))
-    low, high = (quadratic[0, 1] + np.array([-root, root])) / quadratic[1, 1]
-    return ratio, float(low), float(high)
 
 
 def _check(layout: Layout, over: Mapping[str, Sequence[str]], with_reference: bool) -> None:

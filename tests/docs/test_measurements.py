@@ -30,6 +30,7 @@ SHORT = {
     "accuracy/which_method": "--draws 1",
     "figures/demonstration": "--seeds 1",
     "robustness/multi_task": "--seeds 1 --tune 0 --attacks sign",
+    "robustness/promise": "--scenarios 2 --worst 1 --repeats 2 --jobs 1 --fix model=narrow",
     "robustness/two_worlds": "--rounds 2 --byzantine 3",
     "speed/costs": "--rounds 50 --blocks Laplacian --csv costs.csv",
     "speed/own_loop": "--ranks 3 --sizes 1000",
@@ -38,7 +39,7 @@ SHORT = {
     "speed/round_cost": "--ranks 2 --dims 10 --repeats 1 --seconds 0.01",
 }
 """script -> options that take the place of the page's and end it early"""
-APART = ("accuracy/convert", "accuracy/lora", "robustness/kept_gain")
+APART = ("accuracy/convert", "accuracy/lora")
 """scripts with a test of their own"""
 
 
@@ -73,12 +74,6 @@ def test_a_table_is_what_its_script_prints(script, tmp_path):
         [row[:3] for row in rows(text) if len(row) > 1] for text in (section, printed(script, arguments, tmp_path))
     )
     np.testing.assert_allclose(shown, found[: len(shown)], rtol=0.01)
-
-
-def test_the_table_of_kept_gains_is_that_of_the_stored_errors(tmp_path):
-    shown = rows(SECTIONS["robustness/kept_gain"][1])
-    assert len(shown) == 8
-    assert shown == rows(printed("robustness/kept_gain", [], tmp_path))
 
 
 def test_a_published_file_becomes_the_rows_that_the_board_reads(tmp_path):

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
-from scipy.stats import ttest_rel
 
 from dmtl.core.errors import ConfigError
 from dmtl.study.board import NONE, Board
 from dmtl.study.kept import ALONE, BLIND, CENTRAL, KEPT, built, error_of, measured
 from dmtl.study.related import related
-from dmtl.study.statistics import paired_ratio
 from tests.support.commands import dmtl
 
 
@@ -18,16 +16,6 @@ def test_the_server_keeps_all_of_its_gain_and_learning_alone_nothing():
     errors = Board.published(KEPT)
     np.testing.assert_allclose(KEPT.figures(errors, (CENTRAL, "exam", NONE)), 1)  # on every seed, so without spread
     assert np.mean(KEPT.figures(errors, (ALONE, "exam", NONE))) == 0
-
-
-def test_the_interval_of_a_share_ends_where_the_paired_test_begins_to_reject():
-    rng = np.random.default_rng(0)
-    possible = rng.gamma(4, size=10)
-    gains = 0.8 * possible + rng.normal(0, 0.2, 10)
-    share, low, high = paired_ratio(gains, possible)
-    assert low < share < high
-    assert [ttest_rel(gains, end * possible).pvalue for end in (low, high)] == pytest.approx([0.05, 0.05])
-    assert paired_ratio(gains, possible - 0.9 * possible.mean())[1:] == (-np.inf, np.inf)
 
 
 def test_stored_errors_are_measured_again():
