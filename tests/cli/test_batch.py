@@ -431,15 +431,16 @@ def test_jobs_of_an_array_write_one_table_at_the_same_time_under_each_scheduler(
 @pytest.mark.parametrize(
     ("options", "start"),
     [
-        ((), "mpirun -n 4 apptainer exec {image} dmtl run"),
-        (("--gpus", "2"), "mpirun -n 4 apptainer exec --nv {image} dmtl run"),
-        (("--nodes", "1"), "apptainer exec {image} mpirun -n 4 dmtl run"),
-        (("--nodes", "1", "--launcher", "srun --mpi=pmix"), "srun --mpi=pmix -n 4 apptainer exec {image} dmtl run"),
+        ((), "mpirun -n 4 apptainer exec {image} dmtl"),
+        (("--gpus", "2"), "mpirun -n 4 apptainer exec --nv {image} dmtl"),
+        (("--nodes", "1"), "apptainer exec {image} mpirun -n 4 dmtl"),
+        (("--nodes", "1", "--launcher", "srun --mpi=pmix"), "srun --mpi=pmix -n 4 apptainer exec {image} dmtl"),
     ],
 )
 def test_a_container_has_its_own_mpi_on_one_node_and_that_of_the_cluster_on_several(options, start):
     text = script("--container", "dmtl.sif", *options)
     assert f"\n{start.format(image=shlex.quote(str(Path('dmtl.sif').resolve())))} " in text.replace(f" {WATCHED}", "")
+    assert "\n    set -- run " in text
     assert ("unset SLURM_JOBID" in text) == ("} mpirun" in start)
 
 
@@ -510,8 +511,10 @@ def test_the_documented_commands_write_scripts():
     blocks = re.findall(r"^```toml\n(seeds.*?)^```", (pages / "experiments.md").read_text(), re.DOTALL | re.MULTILINE)
     Path("compare.toml").write_text(blocks[0])
     Path("train.py").touch()
+    rows = (f"c{row % 8},{row},{row * 7 % 13}" for row in range(80))
+    Path("clinics.csv").write_text("\n".join(["clinic,age,dose", *rows]))
     commands = re.findall(
-        r"^dmtl ((?:slurm|pbs|lsf) .*?)(?: \||  +#|$)", (pages / "sites.md").read_text(), re.MULTILINE
+        r"^dmtl ((?:slurm|pbs|lsf) .*?)(?: \||  +#|$)", (pages / "clusters.md").read_text(), re.MULTILINE
     )
     assert len(commands) >= 5
     for command in commands:
