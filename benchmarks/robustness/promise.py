@@ -38,6 +38,8 @@ from dmtl.study.runs import Done, compute, known, run_once
 SEEDS_PER_RUN = 1000
 """Run ``--seed s`` has the scenarios with the seeds from 1000 s on."""
 METRICS = {"numbers": "test_rmse", "two-classes": "test_error", "classes": "test_error", "counts": "test_deviance"}
+LEAST_GAIN = 0.05
+"""The mean gain of the honest ranks among themselves below which a share of it would be noise."""
 COOPERATION = "auto"
 AMONG_THEMSELVES = "among themselves"
 LOCAL_MODELS = ("alone", "alone on the common scale", "sparse")
@@ -176,7 +178,7 @@ def compute_kept_share(outcomes: Sequence[Outcome]) -> str:
     attacked = [outcome for outcome in outcomes if outcome.among_themselves is not None]
     kept = sum(1 - outcome.mean_ratio for outcome in attacked)
     possible = sum(1 - outcome.among_themselves.mean() / outcome.alone.mean() for outcome in attacked)
-    return f"{100 * kept / possible:.0f} %" if possible > 0 else ""
+    return f"{100 * kept / possible:.0f} %" if possible > LEAST_GAIN * len(attacked) else ""
 
 
 GROUPS: dict[str, Callable[[Scenario], bool]] = {
