@@ -46,7 +46,7 @@ labels = [f"site {other}" for other in range(size)]
 ask("begin", {"folder": "run", "ranks": size, "byzantine": [], "last_third": 0, "judged": False, "labels": labels})
 hang("silent-after")
 hang("rank-hangs-after")
-gaps = [{"neighbour": 1, "first": 5, "why": "did not answer for 9 s"}] if name == "misses-1" else []
+gaps = [{"neighbour": 1, "first": 5, "kind": "silence"}] if name == "misses-1" else []
 ask("site", {"rank": rank, "neighbours": [1, 2], "gaps": gaps, "finished": True}, answered=False)
 say(exit_code=0)
 """
