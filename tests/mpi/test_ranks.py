@@ -51,7 +51,7 @@ def workers():
         assert answers.get() is False, method
 
 def command(*arguments):
-    return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=TIMEOUT)
+    return subprocess.run([sys.executable, *arguments], capture_output=True, text=True, timeout=400)
 
 if __name__ == "__main__":
     run = ("-m", "dmtl", "run", "--data", "synthetic:rows=20", "--ranks", "3", "--rounds", "3", "--out", sys.argv[1])
