@@ -6,12 +6,13 @@ import numpy as np
 import pytest
 
 from dmtl import Trained
+from tests.mpi.conftest import mpirun  # noqa: F401
 from tests.support.commands import dmtl
 
 pytestmark = pytest.mark.mpi
 
 
-def test_sites_on_mpi_ranks_have_the_bits_of_the_simulation(mpirun, tmp_path):
+def test_sites_on_mpi_ranks_have_the_bits_of_the_simulation(mpirun, tmp_path):  # noqa: F811
     rng = np.random.default_rng(0)
     header = ",".join([*(f"x{column}" for column in range(130)), "y"])
     for site in range(4):
