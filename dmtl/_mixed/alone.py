@@ -1,8 +1,8 @@
-"""Learning alone: a task's ridge model and the prior that goes with it, on a scale that no other task can spoil.
+"""Learning alone: a task's own model, which no other task can spoil, and the prior that goes with it.
 
 A ridge treats all columns alike, so it depends on their scale. The agreed scale is the better one for few rows, but a
-majority in other units decides it. So where a task's columns differ widely in size on the agreed scale, the evidence of
-its rows chooses between that scale and its own. The prior is centred at the task's own means in either case.
+majority of liars or of tasks in other units decides it. So a task averages three equally probable models by the
+evidence of its rows: a ridge on the agreed scale, a ridge on its own, and a sparse model.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from typing import NamedTuple
 import numpy as np
 
 from dmtl._mixed.evidence import normalise
+from dmtl._mixed.sparse import count_steps, select_forward
 from dmtl._mixed.summary import Design, split_into_batches
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
 __all__ = [
-    "CLEARLY_BETTER",
     "SIGNAL_RATIOS",
     "Alone",
     "choose_signal_ratios",
@@ -33,10 +33,6 @@ CANCELLATION = 1e-13
 """A centred sum of squares below this share of the uncentred one is rounding."""
 FREE_LEVEL = 30.0
 """Prior variance of the score of a task's mean row if it learns alone, in units of its noise."""
-UNEVEN = 4.0
-"""The ratio of the deviations of two columns, beyond chance, from which on a task tries its own scale."""
-CLEARLY_BETTER = 4.0
-"""The log evidence that it then needs beyond the agreed scale's: a wrong own scale extrapolates wildly."""
 
 
 class Alone(NamedTuple):
@@ -45,11 +41,13 @@ class Alone(NamedTuple):
     model: Vec
     """(d,)"""
     variances: Vec
-    """(d,) The prior variances of the slopes under which that is the posterior mode, in units of the noise."""
+    """(d,) The prior variances of the slopes under the likelier ridge, in units of the noise."""
     centre: Vec
     """(p,) The task's mean of each feature; zeros without an intercept."""
     varies: Mask
     """(p,) Whether a feature has other values than that."""
+    log_gain: Vec = np.zeros(())
+    """() The log evidence of the average over all own models, less that of this ridge."""
 
     def describe_prior(self, design: Design, level_variance: float = FREE_LEVEL) -> tuple[Mat, Block]:
         """Return the mean (d,) of the prior and a root (d, d) of its covariance, in units of the noise."""
@@ -71,32 +69,30 @@ def stack_alone(tasks: Sequence[Alone]) -> Alone:
     return Alone(*map(np.array, zip(*tasks, strict=True)))
 
 
-def find_own_scales(variances: Mat, rows: Vec) -> tuple[Mask, Mat]:
-    """Return which of n tasks have columns of uneven size, and their deviations (n, p); 1 for a constant column.
+def find_own_scales(variances: Mat) -> Mat:
+    """Return the deviations (n, p) of the columns of n tasks; 1 for a constant column.
 
     A column that is mostly zero can be tiny by chance, so the extreme tenths are set to the nearest other value.
     """
     varies = variances > 0
     if not varies.any():
-        return np.zeros(len(rows), np.bool_), np.ones_like(variances)
+        return np.ones_like(variances)
     ascending = np.sort(np.where(varies, variances, np.inf), axis=1)
     counts = varies.sum(axis=1, keepdims=True)
     least = np.take_along_axis(ascending, counts // 10, axis=1)
     most = np.take_along_axis(ascending, counts - 1 - counts // 10, axis=1)
-    by_chance = 1 + 4 / np.maximum(rows - 1, 1)
-    is_uneven = most[:, 0] > least[:, 0] * UNEVEN ** (2 * by_chance)
-    return is_uneven, np.sqrt(np.where(varies, np.clip(variances, least, most), 1.0))
+    return np.sqrt(np.where(varies, np.clip(variances, least, most), 1.0))
 
 
-def fit_ridges(summaries: Sequence[Summary], has_intercept: bool, tries_own_scale: bool = False) -> Iterator[Alone]:
-    """Yield the model of learning alone of each task of least squares. On the agreed scale it is that of ``l2=auto``.
+def fit_ridges(summaries: Sequence[Summary], has_intercept: bool, averages: bool = False) -> Iterator[Alone]:
+    """Yield the model of each task of least squares: that of ``l2=auto``, or with ``averages`` that of learning alone.
 
     With the centred sums C = X'X, g = X'y and t = y'y of m rows, a ridge L has the evidence
     det(I + C / L)^(-1/2) (t - g'(C + L I)^-1 g)^(-(m - 1) / 2).
     """
     size = len(summaries[0].linear)
     for batch in split_into_batches(summaries, size * max(size, len(SIGNAL_RATIOS))):
-        yield from map(Alone, *_fit_batch(batch, has_intercept, tries_own_scale))
+        yield from map(Alone, *_fit_batch(batch, has_intercept, averages))
 
 
 class _Centred(NamedTuple):
@@ -112,7 +108,7 @@ class _Centred(NamedTuple):
     rows: Vec
 
 
-def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, tries_own_scale: bool) -> Alone:
+def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool) -> Alone:
     curvatures = np.array([summary.curvature for summary in summaries])
     linear = np.array([summary.linear for summary in summaries])
     squares = np.array([summary.squares for summary in summaries])
@@ -131,18 +127,36 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, tries_own_scal
     sums = _Centred(products, gradients, totals * has_spread, uncentred * varies, weights, rows)
 
     models, variances, log_evidence = _solve(sums, np.ones_like(means), has_intercept)
-    is_uneven, scales = find_own_scales(np.diagonal(products, axis1=1, axis2=2) / weights[:, None], rows)
-    if tries_own_scale and is_uneven.any():
-        uneven = _Centred(*(part[is_uneven] for part in sums))
-        own_models, own_variances, own_evidence = _solve(uneven, scales[is_uneven], has_intercept)
-        is_better = own_evidence > log_evidence[is_uneven] + CLEARLY_BETTER
-        better = np.flatnonzero(is_uneven)[is_better]
-        models[better] = own_models[is_better]
-        variances[better] = own_variances[is_better]
+    log_gains = np.zeros(len(rows))
+    if averages and slopes > 1:
+        models, variances, log_gains = _average_models(sums, (models, variances, log_evidence), has_intercept)
     if has_intercept:
         models = np.column_stack((models, levels - np.vecdot(means, models)))
         variances = np.column_stack((variances, np.full(len(rows), FREE_LEVEL)))
-    return Alone(models, variances, means, varies)
+    return Alone(models, variances, means, varies, log_gains)
+
+
+def _average_models(sums: _Centred, agreed: tuple[Mat, Mat, Vec], has_intercept: bool) -> tuple[Mat, Mat, Vec]:
+    """Return the mean slopes over the ridge on the ``agreed`` scale and the other own models, as ``Alone`` has them."""
+    agreed_slopes, agreed_variances, agreed_evidence = agreed
+    squares = np.diagonal(sums.products, axis1=1, axis2=2)
+    own_slopes, own_variances, own_evidence = _solve(
+        sums, find_own_scales(squares / sums.weights[:, None]), has_intercept
+    )
+    variances = np.where((own_evidence > agreed_evidence)[:, None], own_variances, agreed_variances)
+    slopes = [agreed_slopes, own_slopes]
+    log_evidence = [agreed_evidence, own_evidence]
+    if count_steps(squares.shape[1]):
+        # A selected feature of the mean size explains as much as the noise does.
+        sizes = (squares * variances).mean(axis=1) / sums.rows
+        roots = np.sqrt(variances / np.where(sizes > 0, sizes, 1.0)[:, None])
+        products = sums.products * roots[:, :, None] * roots[:, None, :]
+        sparse = select_forward(products, sums.gradients * roots, sums.totals, sums.rows - has_intercept)
+        slopes.append(sparse.slopes * roots)
+        log_evidence.append(sparse.log_evidence)
+    shares, total_evidence = normalise(np.column_stack(log_evidence))
+    log_gains = total_evidence - np.log(len(slopes)) - np.maximum(agreed_evidence, own_evidence)
+    return np.vecdot(np.stack(slopes, axis=-1), shares[:, None, :]), variances, log_gains
 
 
 def _solve(sums: _Centred, scales: Mat, has_intercept: bool) -> tuple[Mat, Mat, Vec]:
@@ -172,5 +186,6 @@ def choose_signal_ratios(log_evidence: Mat) -> tuple[Vec, Vec]:
     Each row has the evidence of each ratio. Under the prior every share of the variance that the features explain is
     equally likely.
     """
-    shares, total_evidence = normalise(log_evidence + np.log(SIGNAL_RATIOS) - 2 * np.log1p(SIGNAL_RATIOS))
+    prior = SIGNAL_RATIOS / (1 + SIGNAL_RATIOS) ** 2
+    shares, total_evidence = normalise(log_evidence + np.log(prior / prior.sum()))
     return np.exp((shares * np.log(SIGNAL_RATIOS)).sum(axis=1)), total_evidence

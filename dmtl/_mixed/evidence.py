@@ -14,7 +14,9 @@ The bound is about the rows at hand. It says something about new rows only under
   So candidates are made from the summaries of other tasks, which were sealed before their authors saw the rank's.
 * New rows are like the old ones. Rows cannot refute a prior about a column that has not varied in them.
 * The loss is the log loss, averaged over the sizes of the training set from 0 to m - 1. The squared error of the final
-  model follows it closely, but is not bounded by it, and with a handful of rows the bound is weak.
+  model is not bounded by it, and with a handful of rows the bound is weak.
+
+Where they fail, ``limits`` keeps the model between the mixture's and that of learning alone.
 
 Cesa-Bianchi and Lugosi, "Prediction, Learning, and Games", 2006, chapter 9.
 """
@@ -25,7 +27,7 @@ import numpy as np
 
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["normalise", "weigh_candidates"]
+__all__ = ["measure_support", "normalise", "weigh_candidates"]
 
 
 def weigh_candidates(log_evidence: Mat, alone_shares: Vec) -> Mat:
@@ -38,6 +40,13 @@ def weigh_candidates(log_evidence: Mat, alone_shares: Vec) -> Mat:
     log_posterior[:, 0] = np.maximum(log_posterior[:, 0], -1e300) + np.log(alone_shares)
     log_posterior[:, 1:] += np.log((1 - alone_shares[:, None]) / max(log_evidence.shape[1] - 1, 1))
     return normalise(log_posterior)[0]
+
+
+def measure_support(log_evidence: Mat, alone_shares: Vec) -> Mat:
+    """Return (n, c) log(1 + the posterior odds of each candidate), if learning alone were its only rival."""
+    finite = np.where(np.isfinite(log_evidence), log_evidence, -1e100)
+    support: Mat = np.logaddexp(0.0, finite - finite[:, :1] + np.log(1 / alone_shares - 1)[:, None])
+    return support
 
 
 def normalise(log_weights: Mat) -> tuple[Mat, Vec]:

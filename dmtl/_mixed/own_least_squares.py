@@ -65,7 +65,7 @@ def learn_alone(tasks: Tasks, alone: Alone, typical_noise: float, design: Design
     best = np.maximum(squares / tasks.rows, typical_noise * np.where(tasks.rows > FEW_ROWS, 1e-30, 0.1))
     tried = best[:, None] * np.exp(ALONE_NOISE_STEPS)
     log_densities = _score_rows(tasks, residuals, (1 + values)[:, :, None] * tried[:, None, :], tried)
-    log_evidence = normalise(log_densities)[1] - np.log(len(ALONE_NOISE_STEPS))
+    log_evidence = normalise(log_densities)[1] - np.log(len(ALONE_NOISE_STEPS)) + alone.log_gain
     noises = np.maximum(squares / np.maximum(tasks.rows - 1, 1), best)
     return Candidate(log_evidence, alone.model, noises[:, None, None] * (roots @ roots.mT), noises)
 

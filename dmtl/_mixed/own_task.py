@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import cast
 
 import numpy as np
 
-from dmtl._mixed.alone import CLEARLY_BETTER, Alone, find_own_scales, fit_ridges
+from dmtl._mixed.alone import Alone, fit_ridges
+from dmtl._mixed.alone_by_laplace import average_own_models
 from dmtl._mixed.dispersion import report_counts
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.groups import GroupedRows
 from dmtl._mixed.likelihoods import class_contrasts, expand
-from dmtl._mixed.own_model import OwnModel, learn_alone_by_laplace
-from dmtl._mixed.pooled import fit_ridge
+from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.posterior import find_posteriors
 from dmtl._mixed.propagation import propagate
 from dmtl._mixed.summary import Design, PseudoRows, factorise_all
@@ -115,28 +114,10 @@ def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: 
         centre = np.average(x, axis=0, weights=rows.weights) * design.has_intercept
         varies = (x != x[0] * design.has_intercept).any(axis=0)
         alone = Alone(model @ to_classes(design), np.full(design.parameters, variance), centre, varies)
-        own_tasks.append(OwnTask(design, rows, alone if design.is_classical else _try_own_scale(rows, alone, design)))
+        own_tasks.append(
+            OwnTask(design, rows, alone if design.is_classical else average_own_models(rows, alone, design))
+        )
     return own_tasks
-
-
-def _try_own_scale(rows: Observations, alone: Alone, design: Design) -> Alone:
-    """Return the ridge model of classes or counts on the task's own scale, if that has more evidence; see ``alone``."""
-    slopes = len(alone.centre)
-    variances = np.average((rows.x[:, :slopes] - alone.centre) ** 2, axis=0, weights=rows.weights)
-    (is_uneven,), (scales,) = find_own_scales((variances * alone.varies)[None], np.array([len(rows.y)]))
-    if not is_uneven or design.groups:
-        return alone
-    to_model: Mat = np.eye(design.features)
-    to_model[:slopes, :slopes] /= scales
-    to_model[slopes:, :slopes] = -alone.centre / scales
-    with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):
-        model, own_variances = fit_ridge([rows._replace(x=rows.x @ to_model)], design)
-        to_model = np.kron(to_model, np.eye(design.scores))
-        own = alone._replace(model=to_model @ model, variances=own_variances * np.diagonal(to_model) ** 2)
-        own_evidence, evidence = (learn_alone_by_laplace(rows, one, design).log_evidence[0] for one in (own, alone))
-        # Classes and counts give far less evidence for a row than numbers do, so half the margin is enough.
-        return own if own_evidence > evidence + CLEARLY_BETTER / 2 else alone
-    return alone
 
 
 def summarise_numbers(rows: Observations) -> Summary:
@@ -147,7 +128,7 @@ def summarise_numbers(rows: Observations) -> Summary:
 
 def make_tasks_from_sums(summaries: Sequence[Summary], design: Design) -> list[OwnTask]:
     """Return the tasks of least squares with these summaries."""
-    ridges = fit_ridges(summaries, design.has_intercept, tries_own_scale=not design.groups)
+    ridges = fit_ridges(summaries, design.has_intercept, averages=not design.groups)
     own_tasks = []
     for summary, ridge, rows in zip(summaries, ridges, factorise_all(summaries, design), strict=True):
         # Rows whose features are all zero have no pseudo-rows.

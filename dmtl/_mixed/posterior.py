@@ -13,25 +13,24 @@ from typing import cast
 import numpy as np
 
 from dmtl._mixed.alone import Alone, stack_alone
-from dmtl._mixed.evidence import weigh_candidates
+from dmtl._mixed.evidence import measure_support, weigh_candidates
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.likelihoods import expand
+from dmtl._mixed.limits import limit_unseen_slopes, shorten_moves
 from dmtl._mixed.own_least_squares import GRID_SIZE, cooperate, learn_alone
 from dmtl._mixed.own_model import OwnModel, cooperate_by_laplace, learn_alone_by_laplace, moderate
 from dmtl._mixed.summary import Design, PseudoRows, split_into_batches, stack_tasks
 from dmtl.core._observations import Observations
-from dmtl.core.arrays import Block, Mat
+from dmtl.core.arrays import Block, Mat, Vec
 
 __all__ = ["find_posteriors"]
 
-ENOUGH_ROWS = 10.0
-"""With so many rows beyond the first, learning alone has half of the prior."""
-DISCRETE_ROW = 0.7
-"""What a row of classes or counts is worth, in rows of numbers."""
-ALONE_SHARES = (0.005, 0.8)
-"""The least and the most prior share of learning alone."""
-HEDGE = 2.5
-"""Deviations of its prior, over that share, by which a rank takes the slope of a column that its rows do not vary."""
+ENOUGH_ROWS = 6.0
+"""With so many rows beyond the first, a task is half as cautious as with many."""
+ALONE_SHARE = 0.1
+"""The prior share of learning alone at a task with many rows."""
+HEDGE = 3.0
+"""Deviations of its prior by which such a task takes a majority's slope of a column that its own rows do not vary."""
 
 Rows = PseudoRows | Observations
 
@@ -83,21 +82,30 @@ def _fit_batch(
     log_evidence, models, prior_covariances, noises = (
         np.stack(parts, axis=1) for parts in zip(*candidates, strict=True)
     )
-    alone_shares = np.array([ALONE_SHARES[1] if is_cut_off else _share_alone(own) for own in rows])
+
+    def condition(covariances: Block, models: Mat, noises: Vec) -> Block:
+        """Return the posterior covariances that go with these prior ones."""
+        if design.has_noise:
+            curvatures = tasks.x.mT @ tasks.x / noises[:, None, None]
+        else:
+            curvatures = expand(own_rows, models[0]).curvature
+        return np.linalg.solve(np.eye(design.parameters) + covariances @ curvatures, covariances)
+
+    reliabilities = np.array([_measure_reliability(own) for own in rows])
+    alone_shares = ALONE_SHARE * reliabilities
     shares = weigh_candidates(log_evidence, alone_shares)
     likeliest = (np.arange(len(shares)), shares.argmax(axis=1))
     noise = noises[likeliest]
     moves = np.where(shares[:, :, None] > 0, models - models[:, :1], 0.0)
-    if may_be_alone:
+    if may_be_alone and offers:
         is_trusted = [prior.has_majority and not is_cut_off for (prior, *_) in offered]
-        limits = np.where([False, *is_trusted], HEDGE / alone_shares[:, None], 1.0) * np.sqrt(noise)[:, None]
-        moves = _hedge(moves, alone, limits, design)
+        limits = np.where([False, *is_trusted], HEDGE / reliabilities[:, None], 1.0) * np.sqrt(noise)[:, None]
+        moves = limit_unseen_slopes(moves, alone, limits, design)
+        support = measure_support(log_evidence, alone_shares) / reliabilities[:, None]
+        alone_covariances = condition(prior_covariances[:, 0], alone.model, noises[:, 0])
+        moves = shorten_moves(moves, support, alone, alone_covariances, design)
     model = models[:, 0] + (shares[:, :, None] * moves).sum(axis=1)
-    covariances = prior_covariances[likeliest]
-    curvatures = (
-        tasks.x.mT @ tasks.x / noise[:, None, None] if design.has_noise else expand(own_rows, model[0]).curvature
-    )
-    covariances = np.linalg.solve(np.eye(design.parameters) + covariances @ curvatures, covariances)
+    covariances = condition(prior_covariances[likeliest], model, noise)
     if design.family == "bernoulli" and not design.is_classical:
         model = moderate(own_rows, model[0], covariances[0])[None]
     for index, prior in enumerate(priors):
@@ -111,32 +119,14 @@ def _fit_batch(
         )
 
 
-def _share_alone(rows: Rows) -> float:
-    """Return the prior share of learning alone, which depends on nothing that other tasks say.
+def _measure_reliability(rows: Rows) -> float:
+    """Return how far a task's rows can judge, between 0 and 1. It depends on nothing that other tasks say.
 
-    A handful of rows can neither learn alone nor tell that they cannot, so every share would cost them much. Of classes
-    and counts only the rows without the commonest target count.
+    A handful of rows can neither learn alone nor tell that they cannot, so all caution costs them much. Of classes and
+    counts only the rows without the commonest target count.
     """
     if isinstance(rows, PseudoRows):
-        informative = rows.rows - 1.0
+        informative = rows.rows - 1
     else:
-        informative = DISCRETE_ROW * (len(rows.y) - int(np.unique(rows.y, return_counts=True)[1].max()))
-    odds = (max(informative, 0) / ENOUGH_ROWS) ** 4
-    return min(max(odds / (1 + odds), ALONE_SHARES[0]), ALONE_SHARES[1])
-
-
-def _hedge(moves: Block, alone: Alone, limits: Mat, design: Design) -> Block:
-    """Cut the ``moves`` (n, c, d) from learning alone in the slopes of columns that are constant in a task's rows.
-
-    The rows cannot refute such a slope, and liars can aim there. It may have ``limits`` (n, c) times the deviation of
-    its prior when the task learns alone. The intercept makes up for the cut, so the rows keep their scores.
-    """
-    count, candidates, _ = moves.shape
-    slopes = alone.centre.shape[1]
-    hedged = moves.reshape(count, candidates, design.features, design.scores).copy()
-    deviations = np.sqrt(alone.variances).reshape(count, 1, design.features, design.scores)[:, :, :slopes]
-    bounds = limits[:, :, None, None] * deviations
-    excess = (hedged[:, :, :slopes] - np.clip(hedged[:, :, :slopes], -bounds, bounds)) * ~alone.varies[:, None, :, None]
-    hedged[:, :, :slopes] -= excess
-    hedged[:, :, slopes:] += (excess * alone.centre[:, None, :, None]).sum(axis=2, keepdims=True)
-    return hedged.reshape(moves.shape)
+        informative = len(rows.y) - int(np.unique(rows.y, return_counts=True)[1].max())
+    return 1 / (1 + (ENOUGH_ROWS / max(informative, 2)) ** 4)

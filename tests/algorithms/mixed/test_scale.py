@@ -12,6 +12,7 @@ import pytest
 
 import dmtl
 from dmtl._mixed import own_task
+from dmtl._mixed.alone import fit_ridges
 from dmtl._mixed.pooled import fit_pooled
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed import selection
@@ -137,10 +138,11 @@ def test_the_ridge_from_sums_is_that_from_rows(bias):
     datasets[-1].x[:, 0] = 3.0
     datasets[-2].y[:] = 7.0
     tasks = [LeastSquares(bias=bias).build(data) for data in datasets]
-    for task, own in zip(tasks, own_task.make_own_tasks(tasks, Design("gaussian", 4 + bias, 1, bias)), strict=True):
+    summaries = [own.first_summary for own in own_task.make_own_tasks(tasks, Design("gaussian", 4 + bias, 1, bias))]
+    for task, ridge in zip(tasks, fit_ridges(summaries, bias), strict=True):
         model, variance = task.alone()
-        np.testing.assert_allclose(own.alone, model, atol=1e-7)
-        assert own.ridge.variances[:4] == pytest.approx(variance, rel=1e-5)
+        np.testing.assert_allclose(ridge.model, model, atol=1e-7)
+        assert ridge.variances[:4] == pytest.approx(variance, rel=1e-5)
 
 
 @pytest.mark.parametrize("loss", FAMILIES)
