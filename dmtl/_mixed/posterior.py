@@ -122,11 +122,7 @@ def _fit_batch(
 def _measure_reliability(rows: Rows) -> float:
     """Return how far a task's rows can judge, between 0 and 1. It depends on nothing that other tasks say.
 
-    A handful of rows can neither learn alone nor tell that they cannot, so all caution costs them much. Of classes and
-    counts only the rows without the commonest target count.
+    A handful of rows can neither learn alone nor tell that they cannot, so all caution costs them much.
     """
-    if isinstance(rows, PseudoRows):
-        informative = rows.rows - 1
-    else:
-        informative = len(rows.y) - int(np.unique(rows.y, return_counts=True)[1].max())
-    return 1 / (1 + (ENOUGH_ROWS / max(informative, 2)) ** 4)
+    count = rows.rows if isinstance(rows, PseudoRows) else len(rows.y)
+    return 1 / (1 + (ENOUGH_ROWS / max(count - 1, 2)) ** 4)
