@@ -12,7 +12,7 @@ from typing import Any
 
 __all__ = ["ARRAYS", "FIRST_FORMAT_WITH_SAMPLES", "FORMAT", "SETTINGS"]
 
-FORMAT = 5
+FORMAT = 6
 """the format that this version writes"""
 FIRST_FORMAT_WITH_SAMPLES = 5
 """before it, a rank of a large mixed model kept its nearest tasks and no common sample"""
@@ -63,13 +63,18 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "attack forge": {"relay": "drop"},
     },
     5: {
-        "algorithm mixed-model": {"flooding": "ranks", "certify": 0, "complete_rows": False, "validation_folds": 0},
-        "algorithm auto": {"certify": 0, "validation_folds": 0},
-        "algorithm empirical-bayes": {"sealed": False},
+        "algorithm mixed-model": {"flooding": "ranks", "certify": 0},
+        "algorithm auto": {"certify": 0},
         "algorithm drom": {"significance": 0.0},
+        "data file": {"trials": "", "formula": "", "outvote": False},
+    },
+    6: {
+        "algorithm mixed-model": {"complete_rows": False, "validation_folds": 0},
+        "algorithm auto": {"validation_folds": 0},
+        "algorithm empirical-bayes": {"sealed": False},
         "algorithm median-pull": {"checks": False, "hold_out": 0.0},
         "attack backdoor": {"paced": False},
-        "data file": {"trials": "", "formula": "", "outvote": False, "counted_rows": False},
+        "data file": {"counted_rows": False},
     },
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""
@@ -79,5 +84,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     3: (),
     4: (),
     5: ("*.energy", "*.effect_table", "*.converged", "*.dispersion", "*.is_sandwich"),
+    6: (),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""

@@ -375,8 +375,8 @@ def saved_settings(folder: Path) -> dict[str, Any]:
     if "rounds" not in settings:
         raise ResultsError(f"{folder}: its config.toml is incomplete. Start a new run.")
     settings = numbered(settings, folder / "config.toml")
-    # Release 0.5.0 wrote today's format too. A later run whose tasks share rows has stored how it divides them.
-    return {"shared_rows": "apart", **settings} if settings["format"] == FORMAT else settings
+    # A run whose tasks divide their common rows together has stored that.
+    return {"shared_rows": "apart", **settings} if settings["format"] >= 5 else settings
 
 
 def check_same(folder: Path, plan: Plan) -> None:

@@ -60,7 +60,7 @@ def upgrade_state(stored: Arrays, start: Callable[[Vec | None], Arrays], plan: P
     number = checked(stored["format"].tolist(), "it") if "format" in stored else unnumbered
     if node.attack and number > 1 and not any(path.startswith("attack.") for path in stored):
         stored = {**stored, "attack.rows": np.zeros((0, 0))}  # 'forge' had no memory up to release 0.5.0.
-    if number == FORMAT:
+    if not any(ARRAYS[later] for later in range(number + 1, FORMAT + 1)):
         is_shortened = "model.passes" in stored and "model.inference.ranks" not in stored
         return {**_select(start(None), ["model.inference.*", "model.complete.*"]), **stored} if is_shortened else stored
     first = start(None)
