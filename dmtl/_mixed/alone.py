@@ -127,7 +127,7 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool
     sums = _Centred(products, gradients, totals * has_spread, uncentred * varies, weights, rows)
 
     models, variances, log_evidence = _solve(sums, np.ones_like(means), has_intercept)
-    log_gains = np.zeros(len(rows))
+    log_gains: Vec = np.zeros(len(rows))
     if averages and slopes > 1:
         models, variances, log_gains = _average_models(sums, (models, variances, log_evidence), has_intercept)
     if has_intercept:

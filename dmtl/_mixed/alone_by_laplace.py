@@ -63,7 +63,7 @@ def _select_columns(rows: Observations, x: Mat, design: Design) -> Iterator[Mask
     dof = np.full(len(targets), len(x) - 1.0)
     sparse = select_forward(products, (targets * weights) @ x, targets**2 @ weights, dof)
     if (sparse.log_evidence > 0).any():
-        yield sparse.selected[sparse.log_evidence > 0].any(axis=0)
+        yield np.logical_or.reduce(sparse.selected[sparse.log_evidence > 0])
 
 
 def _fit_columns(rows: Observations, agreed: Alone, scales: Vec, selected: Mask, design: Design) -> Alone:

@@ -12,45 +12,75 @@ import numpy as np
 
 from dmtl._mixed.alone import Alone
 from dmtl._mixed.summary import Design
-from dmtl.core.arrays import Block, Mat
+from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-__all__ = ["limit_unseen_slopes", "shorten_moves"]
+__all__ = ["bound_unseen_slopes", "cut_unseen_slopes", "measure_reliability", "shorten_moves"]
 
 STRONG_EVIDENCE = 12.0
 """The log odds against learning alone with which a move of many slopes may be as long as its expected error."""
+ENOUGH_ROWS = 6.0
+"""With so many rows beyond the first, a task is half as cautious as with many."""
+HEDGE = 3.0
+"""Deviations of its own prior up to which a task takes a majority's slope of a column that its rows do not vary."""
 
 
-def shorten_moves(moves: Block, support: Mat, alone: Alone, covariances: Block, design: Design) -> Block:
+def measure_reliability(rows: Vec) -> Vec:
+    """Return how far tasks with these numbers of rows can judge, between 0 and 1.
+
+    A handful of rows can neither learn alone nor tell that they cannot, so all caution costs them much.
+    """
+    reliabilities: Vec = 1 / (1 + np.square(np.square(ENOUGH_ROWS / np.maximum(rows - 1, 2))))
+    return reliabilities
+
+
+def shorten_moves(moves: Block, support: Mat, alone: Alone, squared_errors: Mat, design: Design) -> Block:
     """Return the ``moves`` (n, c, d) of c candidates at n tasks, each no longer than its ``support`` (n, c) allows.
 
-    Lengths are those of the slopes whose columns vary, in deviations of the task's own prior. The ``covariances``
-    (n, d, d) are those of its posterior when it learns alone.
+    Lengths are those of the slopes whose columns vary, in deviations of the task's own prior. The ``squared_errors``
+    (n, d) are those that it expects when it learns alone. Rows whose classes are separable say nothing about the length
+    of a model, so the part of a move that only lengthens it, and changes no predicted class, is free.
     """
-    varies = alone.varies.repeat(design.scores, axis=1)
-    slopes = varies.shape[1]
-    metric = varies / alone.variances[:, :slopes]
-    squared_lengths = np.vecdot(moves[:, :, :slopes] ** 2, metric[:, None, :])
-    squared_errors = np.vecdot(np.abs(np.diagonal(covariances, axis1=1, axis2=2)[:, :slopes]), metric)
+    varies = np.zeros(alone.model.shape)
+    varies[:, design.is_slope] = alone.varies.repeat(design.scores, axis=1)
+    metric = (varies / alone.variances)[:, None]
+    models = alone.model[:, None]
+    growth: Mat = np.zeros_like(support)
+    if design.family in ("bernoulli", "categorical"):
+        growth = np.maximum(np.vecdot(moves * models, metric), 0.0) / np.maximum(np.vecdot(models**2, metric), 1.0)
+    turns = moves - growth[:, :, None] * models
+    squared_lengths = np.vecdot(turns**2, metric) / (1 + growth) ** 2
     # The error of a single slope is often twice its deviation, while that of many is near its expectation.
-    squared_errors *= 1 + 3 / np.maximum(varies.sum(axis=1), 1)
+    tolerances = 1 + 3 / np.maximum(varies.sum(axis=1, keepdims=True), 1)
     strengths = support / STRONG_EVIDENCE
-    limits = squared_errors[:, None] * strengths * (1 + strengths) / 2
+    limits = np.vecdot(squared_errors[:, None], metric) * tolerances * strengths * (1 + strengths) / 2
     squared_factors = np.divide(limits, squared_lengths, out=np.ones_like(limits), where=squared_lengths > limits)
-    shortened: Block = moves * np.sqrt(squared_factors)[:, :, None]
+    shortened: Block = growth[:, :, None] * models + turns * np.sqrt(squared_factors)[:, :, None]
     return shortened
 
 
-def limit_unseen_slopes(moves: Block, alone: Alone, limits: Mat, design: Design) -> Block:
-    """Cut the ``moves`` (n, c, d) from learning alone in the slopes of columns that are constant in a task's rows.
+def bound_unseen_slopes(
+    moves: Block, prior_covariances: Block, is_trusted: Mask, alone: Alone, noises: Vec, rows: Vec
+) -> Block:
+    """Return how far (n, c, d) each candidate may move the slope of a column that is constant in a task's rows.
 
-    The rows cannot refute such a slope, and liars can aim there. It may have ``limits`` (n, c) times the deviation of
-    its prior when the task learns alone. The intercept makes up for the cut, so the rows keep their scores.
+    The rows cannot refute such a slope. Anybody may move it by twice the standard error that it would have if the
+    column varied. A move does no harm up to twice the true slope, so a candidate that ``is_trusted`` (c,) may go as
+    far as twice the smallest slope that its tasks have.
     """
+    own_deviations = np.sqrt(alone.variances * noises[:, None])[:, None]
+    slight = np.minimum(own_deviations, 2 * np.sqrt(noises / rows)[:, None, None])
+    smallest = np.abs(moves) - 2 * np.sqrt(np.abs(np.diagonal(prior_covariances, axis1=2, axis2=3)))
+    reliabilities = measure_reliability(rows)[:, None, None]
+    trusted = np.fmin(np.fmax(2 * smallest, slight / reliabilities), HEDGE * own_deviations / reliabilities)
+    return np.where(is_trusted[:, None], trusted, slight)
+
+
+def cut_unseen_slopes(moves: Block, bounds: Block, alone: Alone, design: Design) -> Block:
+    """Return the ``moves`` (n, c, d) within those ``bounds``. The intercept keeps the scores of the rows."""
     count, candidates, _ = moves.shape
     slopes = alone.centre.shape[1]
     hedged = moves.reshape(count, candidates, design.features, design.scores).copy()
-    deviations = np.sqrt(alone.variances).reshape(count, 1, design.features, design.scores)[:, :, :slopes]
-    bounds = limits[:, :, None, None] * deviations
+    bounds = bounds.reshape(hedged.shape)[:, :, :slopes]
     excess = (hedged[:, :, :slopes] - np.clip(hedged[:, :, :slopes], -bounds, bounds)) * ~alone.varies[:, None, :, None]
     hedged[:, :, :slopes] -= excess
     hedged[:, :, slopes:] += (excess * alone.centre[:, None, :, None]).sum(axis=2, keepdims=True)

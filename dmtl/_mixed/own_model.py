@@ -67,7 +67,7 @@ def learn_alone_by_laplace(rows: Observations, alone: Alone, design: Design) -> 
     """Return the candidate of a task that learns alone."""
     mean, root = alone.describe_prior(design)
     mode = _allow_for_noise(lambda own: _find_mode(own, mean, root @ root.T, alone.model), rows, design)
-    return _Mode(mode.log_evidence + float(alone.log_gain), alone.model, mode.prior_covariance).as_candidate()
+    return mode._replace(log_evidence=mode.log_evidence + float(alone.log_gain)).as_candidate()
 
 
 def cooperate_by_laplace(rows: Observations, prior: Prior, design: Design) -> Candidate:

@@ -16,7 +16,7 @@ from dmtl._mixed.alone import Alone, stack_alone
 from dmtl._mixed.evidence import measure_support, weigh_candidates
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.likelihoods import expand
-from dmtl._mixed.limits import limit_unseen_slopes, shorten_moves
+from dmtl._mixed.limits import bound_unseen_slopes, cut_unseen_slopes, measure_reliability, shorten_moves
 from dmtl._mixed.own_least_squares import GRID_SIZE, cooperate, learn_alone
 from dmtl._mixed.own_model import OwnModel, cooperate_by_laplace, learn_alone_by_laplace, moderate
 from dmtl._mixed.summary import Design, PseudoRows, split_into_batches, stack_tasks
@@ -25,12 +25,8 @@ from dmtl.core.arrays import Block, Mat, Vec
 
 __all__ = ["find_posteriors"]
 
-ENOUGH_ROWS = 6.0
-"""With so many rows beyond the first, a task is half as cautious as with many."""
 ALONE_SHARE = 0.1
 """The prior share of learning alone at a task with many rows."""
-HEDGE = 3.0
-"""Deviations of its prior by which such a task takes a majority's slope of a column that its own rows do not vary."""
 
 Rows = PseudoRows | Observations
 
@@ -86,25 +82,30 @@ def _fit_batch(
     def condition(covariances: Block, models: Mat, noises: Vec) -> Block:
         """Return the posterior covariances that go with these prior ones."""
         if design.has_noise:
-            curvatures = tasks.x.mT @ tasks.x / noises[:, None, None]
+            curvatures: Block = tasks.x.mT @ tasks.x / noises[:, None, None]
         else:
             curvatures = expand(own_rows, models[0]).curvature
         return np.linalg.solve(np.eye(design.parameters) + covariances @ curvatures, covariances)
 
-    reliabilities = np.array([_measure_reliability(own) for own in rows])
+    row_counts = tasks.rows if design.has_noise else np.array([len(own_rows.y)])
+    reliabilities = measure_reliability(row_counts)
     alone_shares = ALONE_SHARE * reliabilities
     shares = weigh_candidates(log_evidence, alone_shares)
     likeliest = (np.arange(len(shares)), shares.argmax(axis=1))
     noise = noises[likeliest]
-    moves = np.where(shares[:, :, None] > 0, models - models[:, :1], 0.0)
+    # The posterior of counts uses the common dispersion, which liars can decide, so moves do not start from its mode.
+    anchors = alone.model if may_be_alone else models[:, 0]
+    moves = np.where(shares[:, :, None] > 0, models - anchors[:, None], 0.0)
+    moves[:, 0] = 0.0
     if may_be_alone and offers:
-        is_trusted = [prior.has_majority and not is_cut_off for (prior, *_) in offered]
-        limits = np.where([False, *is_trusted], HEDGE / reliabilities[:, None], 1.0) * np.sqrt(noise)[:, None]
-        moves = limit_unseen_slopes(moves, alone, limits, design)
+        is_trusted = np.array([False, *(prior.has_majority and not is_cut_off for (prior, *_) in offered)])
+        bounds = bound_unseen_slopes(moves, prior_covariances, is_trusted, alone, noise, row_counts)
+        moves = cut_unseen_slopes(moves, bounds, alone, design)
         support = measure_support(log_evidence, alone_shares) / reliabilities[:, None]
         alone_covariances = condition(prior_covariances[:, 0], alone.model, noises[:, 0])
-        moves = shorten_moves(moves, support, alone, alone_covariances, design)
-    model = models[:, 0] + (shares[:, :, None] * moves).sum(axis=1)
+        squared_errors = np.abs(np.diagonal(alone_covariances, axis1=1, axis2=2)) + (models[:, 0] - anchors) ** 2
+        moves = shorten_moves(moves, support, alone, squared_errors, design)
+    model = anchors + (shares[:, :, None] * moves).sum(axis=1)
     covariances = condition(prior_covariances[likeliest], model, noise)
     if design.family == "bernoulli" and not design.is_classical:
         model = moderate(own_rows, model[0], covariances[0])[None]
@@ -117,12 +118,3 @@ def _fit_batch(
             float(shares[index, may_be_alone:].sum()),
             (prior, *prior.rivals)[best]._replace(dispersion=prior.dispersion),
         )
-
-
-def _measure_reliability(rows: Rows) -> float:
-    """Return how far a task's rows can judge, between 0 and 1. It depends on nothing that other tasks say.
-
-    A handful of rows can neither learn alone nor tell that they cannot, so all caution costs them much.
-    """
-    count = rows.rows if isinstance(rows, PseudoRows) else len(rows.y)
-    return 1 / (1 + (ENOUGH_ROWS / max(count - 1, 2)) ** 4)

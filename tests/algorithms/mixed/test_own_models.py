@@ -79,3 +79,22 @@ def test_a_lie_that_the_rows_cannot_see_does_bounded_harm():
 
     assert measure_lie(1e6) == pytest.approx(measure_lie(1e3), rel=0.01)
     assert measure_lie(1e6) < 3 * measure_error_alone(build(datasets))
+
+
+@pytest.mark.parametrize(("deviation", "is_taken"), [(0.05, True), (1.0, False)])
+def test_the_slope_of_an_unseen_column_is_taken_only_if_the_other_tasks_agree_on_it(deviation, is_taken):
+    datasets = draw_rows(1, rows=400)
+    datasets[0].x[:, 0] = 0.0
+    (task,) = learn_alone(datasets)
+    between = np.diag([deviation**2, *[1e-3] * 4])
+    prior = Prior(task.alone + np.eye(5)[0], between, 0 * between, 1.0 * (WIDTHS == 1), 1.0, 2.0)
+    (posterior,) = fit_own_tasks([task], [prior], 1.0)
+    assert posterior.model[0] == pytest.approx(1.0 if is_taken else 2 * np.sqrt(posterior.noise / 400), rel=0.01)
+
+
+def test_separable_classes_take_the_length_of_their_model_from_the_others():
+    (data,) = draw_rows(1, rows=25, loss="logistic")
+    (task,) = learn_alone([replace(data, y=1.0 * (data.x[:, 0] > 0))], "logistic")
+    covariance = 1e-3 * np.eye(5)
+    prior = Prior(10 * task.alone, covariance, covariance, softmax(-WIDTHS / 10), 1.0, 2.0)
+    assert fit_own_tasks([task], [prior], 1.0)[0].model[0] > 9 * task.alone[0]
