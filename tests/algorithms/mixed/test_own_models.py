@@ -87,9 +87,9 @@ def test_the_slope_of_an_unseen_column_is_taken_only_if_the_other_tasks_agree_on
     datasets[0].x[:, 0] = 0.0
     (task,) = learn_alone(datasets)
     between = np.diag([deviation**2, *[1e-3] * 4])
-    prior = Prior(task.alone + np.eye(5)[0], between, 0 * between, 1.0 * (WIDTHS == 1), 1.0, 2.0)
+    prior = Prior(task.alone + 0.5 * np.eye(5)[0], between, 0 * between, 1.0 * (WIDTHS == 1), 1.0, 2.0)
     (posterior,) = fit_own_tasks([task], [prior], 1.0)
-    assert posterior.model[0] == pytest.approx(1.0 if is_taken else 2 * np.sqrt(posterior.noise / 400), rel=0.01)
+    assert posterior.model[0] == pytest.approx(0.5 if is_taken else 2 * np.sqrt(posterior.noise / 400), rel=0.01)
 
 
 def test_separable_classes_take_the_length_of_their_model_from_the_others():
