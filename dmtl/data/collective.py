@@ -36,6 +36,9 @@ _SAME = "Start all ranks with the same command."
 class Collective(ABC):
     """The place of one process among all that plan the same run."""
 
+    delivers = False
+    """Whether ``deliver`` works: processes reach each other directly, and no launcher sees their messages."""
+
     def __init__(self, rank: int, size: int) -> None:
         """``rank`` is the number of this process, and ``size`` that of all."""
         self.rank, self.size = rank, size
@@ -67,6 +70,14 @@ class Collective(ABC):
         if answers[other] != answers[0]:
             raise ConfigError(f"ranks 0 and {other} have different {what}. {_SAME}")
         return answers[0]
+
+    def ask_anew(self, topic: str, fact: T, kind: Any) -> list[T]:
+        """Return what all processes answer, without keeping it."""
+        return _decode_answers(topic, self.exchange(topic, msgspec.msgpack.encode(fact)), kind)
+
+    def deliver(self, topic: str, messages: Sequence[bytes]) -> Sequence[bytes | bytearray]:
+        """Send each process its message, and return those of all processes for this one; collective."""
+        raise NotImplementedError
 
 
 class OwnRanks:
@@ -113,6 +124,15 @@ class OwnRanks:
                     f"data with the same columns and classes."
                 )
         return [[np.frombuffer(part, np.float64).copy() for part in answer] for answer in answers]
+
+    @property
+    def collective(self) -> Collective:
+        """The processes that hold the ranks."""
+        return self._collective
+
+    def assume(self, topic: str, fact: object) -> None:
+        """Note an answer that all ranks are known to give, so that asking for it costs nothing."""
+        self._known[topic] = [msgspec.msgpack.encode(fact)] * self.size
 
     def single(self) -> Collective:
         """Return the collective of a process that has one rank, whose answers are kept here."""

@@ -21,10 +21,14 @@ from dmtl.data.tables.frames import frame_table
 from dmtl.data.tables.streams import check_file
 from dmtl.data.tables.table import Reading, Table, Text, joined, name_key, shown, unreadable
 
-__all__ = ["are_parts", "concatenate_tables", "is_partitioned", "read_parquet", "read_partitioned"]
+__all__ = ["are_parts", "concatenate_tables", "count_mixed_bytes", "is_partitioned", "read_parquet", "read_partitioned"]
 
 _BATCH_ROWS = 2**16
 """rows that are read at a time"""
+_BUFFER_BYTES = 2**20
+"""bytes of a column that are read at a time; without a buffer, Arrow loads a whole row group"""
+_SHIFT_ROWS = 2**19
+"""rows by which the end of a share may move to that of a row group; Arrow's groups have twice as many"""
 _NULL_PARTITION = "__HIVE_DEFAULT_PARTITION__"
 """the name that writers give to a missing value of a partition column"""
 _DASK_INDEX = "__null_dask_index__"
@@ -36,9 +40,9 @@ _PART = re.compile(r"(part[-._]|data_)\d.*\.parquet")
 def read_parquet(path: Path, how: Reading) -> list[Table]:
     """Read a Parquet file."""
     table = _read_file(path, how)
-    if table is None:
+    if table is None and not how.share:
         raise ConfigError(f"{str(path)!r} has no rows.")
-    return [table]
+    return [table] if table else []
 
 
 def is_partitioned(folder: Path) -> bool:
@@ -68,16 +72,26 @@ def are_parts(files: Sequence[Path], how: Reading) -> bool:
     return 0 < len(seen) < len(files)
 
 
+def count_mixed_bytes(folder: Path, how: Reading) -> int:
+    """Return the size of the parts of a table; 0 if they are partitioned by task."""
+    parts = _list_parts(folder)
+    is_by_task = any(name_key(name) == name_key(how.task) for _, partition in parts for name in partition)
+    return 0 if is_by_task else sum(path.stat().st_size for path, _ in parts)
+
+
 def read_partitioned(folder: Path, how: Reading) -> list[Table]:
     """Read the parts of a table, with their partitions as columns; no partition of an unwanted task is opened."""
     tables = []
-    parts = [*_list_partitions(folder, {})] or [(path, {}) for path in _list_parts(folder)]
-    for number, (path, partition) in enumerate(parts, 1):
+    parts = _list_parts(folder)
+    shares = _divide_share([path for path, _ in parts], how.share) if how.share else [None] * len(parts)
+    for number, ((path, partition), share) in enumerate(zip(parts, shares, strict=True), 1):
+        if share and share[0] == share[1]:
+            continue
         task = next((value for name, value in partition.items() if name_key(name) == name_key(how.task)), None)
         if how.keep and task is not None and not how.keep(task):
             continue
         check_file(path)
-        table = _read_file(path, how)
+        table = _read_file(path, how._replace(share=share))
         if table is None:  # Spark writes empty parts.
             continue
         if how.keep and partition and task is None and how.task not in table.columns:
@@ -102,10 +116,25 @@ def concatenate_tables(tables: list[Table]) -> Table:
     return first._replace(columns=columns, lines=joined([table.lines for table in tables]))
 
 
-def _list_parts(folder: Path) -> list[Path]:
-    return sorted(
-        (path for path in folder.iterdir() if _PART.fullmatch(path.name)), key=lambda path: name_order(path.name)
-    )
+def _list_parts(folder: Path) -> list[tuple[Path, Mapping[str, str]]]:
+    """Return the files of a table in order, each with its partition."""
+    paths = sorted(folder.iterdir(), key=lambda path: name_order(path.name))
+    return [*_list_partitions(folder, {})] or [(path, {}) for path in paths if _PART.fullmatch(path.name)]
+
+
+def _divide_share(paths: Sequence[Path], share: tuple[float, float]) -> Sequence[tuple[float, float] | None]:
+    """Return the share of each file that a share of all their bytes covers."""
+    sizes = np.array([max(path.stat().st_size, 1) for path in paths])
+    starts = sizes.cumsum() - sizes
+    firsts, lasts = (np.clip((fraction * sizes.sum() - starts) / sizes, 0, 1).tolist() for fraction in share)
+    return [*zip(firsts, lasts, strict=True)]
+
+
+def _find_boundary(fraction: float, starts: NDArray[np.int64]) -> int:
+    """Return the row at a fraction of a file, or the nearby start of a row group, which is then read only once."""
+    row = round(fraction * int(starts[-1]))
+    nearest = int(starts[np.abs(starts - row).argmin()])
+    return nearest if abs(nearest - row) <= _SHIFT_ROWS else row
 
 
 def _list_partitions(folder: Path, partition: Mapping[str, str]) -> Iterator[tuple[Path, Mapping[str, str]]]:
@@ -123,35 +152,36 @@ def _list_partitions(folder: Path, partition: Mapping[str, str]) -> Iterator[tup
 
 
 def _read_file(path: Path, how: Reading) -> Table | None:
-    """Return the rows of the wanted tasks, read in batches; None if the file has no rows at all."""
+    """Return the rows of the wanted tasks, read in batches; None if the file, or the share, has no rows at all."""
     optional_module("file", "pandas", "pandas")
     parquet = optional_module("file", "pyarrow", "pyarrow.parquet")
     batches = []
     try:
-        with parquet.ParquetFile(path, pre_buffer=False) as file:
+        with parquet.ParquetFile(path, pre_buffer=False, buffer_size=_BUFFER_BYTES) as file:
             _check_size(path, file.metadata)
-            if not file.metadata.num_rows:
+            sizes = [file.metadata.row_group(number).num_rows for number in range(file.num_row_groups)]
+            starts = np.cumsum([0, *sizes])
+            first, end = (_find_boundary(fraction, starts) for fraction in how.share or (0, 1))
+            if first == end:
                 return None
             names = file.schema_arrow.names
             dropped = tuple(name for name in names if name in how.drop)
             wanted = [name for name in names if name not in dropped]
             task = _find_task_column(wanted, how)
             categorical = _list_categorical(file.schema_arrow) if how.rules.reads_frame_metadata else []
-            sizes = [file.metadata.row_group(number).num_rows for number in range(file.num_row_groups)]
-            groups = np.arange(len(sizes))
+            # The first batch gives the order of the categories, so it must be complete.
+            reach = max(end, _BATCH_ROWS) if not first and _has_categories(file, wanted, how) else end
+            groups = np.flatnonzero((starts[1:] > first) & (starts[:-1] < reach))
             if task and how.only == (how.task,):
                 wanted = task
             elif task and how.keep and len(sizes) > 1:
                 groups = _choose_row_groups(path, file, wanted, sizes, how)
-            lines = np.flatnonzero(np.isin(np.arange(len(sizes)), groups).repeat(sizes))
-            chosen = file.iter_batches(_BATCH_ROWS, row_groups=groups.tolist(), columns=wanted)
-            for batch in chosen if len(lines) else [file.read_row_groups([], wanted)]:
+            for batch, lines in _read_batches(file, groups, starts, wanted, range(first, end)):
                 # Parquet stores categories that are numbers as plain numbers.
                 frame = batch.to_pandas()
                 frame = frame.assign(**{name: _as_categories(frame[name]) for name in categorical if name in frame})
                 table = frame_table(str(path), frame, how)
-                batches.append(table._replace(lines=lines[: batch.num_rows]).kept(how))
-                lines = lines[batch.num_rows :]
+                batches.append(table._replace(lines=lines).only((lines >= first) & (lines < end)).kept(how))
     except Exception as error:
         raise unreadable(repr(str(path)), error, "Write it again.") from error
     table = concatenate_tables(batches)._replace(dropped=dropped)
@@ -159,6 +189,33 @@ def _read_file(path: Path, how: Reading) -> Table | None:
         return table
     table = table._replace(categorical=_find_codes(table, frame, how))
     return table._replace(notes=(*table.notes, *_describe_columns(table, frame, names, how)))
+
+
+def _read_batches(
+    file: Any, groups: NDArray[Any], starts: NDArray[np.int64], columns: list[str], rows: range
+) -> Iterator[tuple[Any, NDArray[np.int64]]]:
+    """Yield those batches of the row groups that have some of the ``rows``, each with the numbers of its rows."""
+    if not len(groups):
+        yield file.read_row_groups([], columns), np.arange(0)
+        return
+    ends = np.diff(starts)[groups].cumsum()
+    skipped = starts[groups + 1] - ends
+    position = 0
+    for batch in file.iter_batches(_BATCH_ROWS, row_groups=groups.tolist(), columns=columns):
+        lines = np.arange(position, position + batch.num_rows)
+        lines += skipped[np.searchsorted(ends, lines, side="right")]
+        position += batch.num_rows
+        if (lines >= rows.start).any():
+            yield batch, lines
+        if (lines >= rows.stop - 1).any():
+            return
+
+
+def _has_categories(file: Any, wanted: Sequence[str], how: Reading) -> bool:
+    """Return whether a wanted column other than that of the tasks is stored as categories."""
+    dictionaries = [field.name for field in file.schema_arrow if "dictionary" in str(field.type)]
+    names = {*_list_categorical(file.schema_arrow), *dictionaries}
+    return bool(names.intersection(wanted).difference(_find_task_column(wanted, how)))
 
 
 def _find_task_column(names: Sequence[str], how: Reading) -> list[str]:
@@ -176,11 +233,9 @@ def _choose_row_groups(
     assert own is not None
     group_of_row = np.arange(len(sizes)).repeat(sizes)
     groups = [group_of_row[own.lines]]
-    types = {field.name: str(field.type) for field in file.schema_arrow if field.name in wanted}
-    categorical = {*_list_categorical(file.schema_arrow), *(name for name in types if "dictionary" in types[name])}
-    if categorical.intersection(wanted).difference(_find_task_column(wanted, how)):
+    if _has_categories(file, wanted, how):
         groups.append(group_of_row[:_BATCH_ROWS])  # The first batch gives the order of the categories.
-    truths = [name for name in types if types[name] == "bool"]
+    truths = [field.name for field in file.schema_arrow if str(field.type) == "bool" and field.name in wanted]
     if truths and any(column.null_count for column in file.read(truths).columns):
         groups.append(group_of_row)  # A gap anywhere makes the whole column text.
     return np.flatnonzero(np.bincount(np.concatenate(groups)))

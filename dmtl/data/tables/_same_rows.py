@@ -22,8 +22,9 @@ from dmtl.data.tables._formula.agreement import select_columns
 from dmtl.data.tables.formats import read
 from dmtl.data.tables.table import Reading, Table, Text
 
-__all__ = ["check_same_files", "check_same_rows", "hash_rows"]
+__all__ = ["check_same_files", "check_same_rows", "hash_rows", "hash_sample"]
 
+_SAMPLES = 9
 _SAMPLE_BYTES = 2**13
 _MULTIPLIER = np.uint64(0x9E3779B97F4A7C15)
 """An odd number near 2^64 divided by the golden ratio, which spreads the bits of what it multiplies."""
@@ -43,11 +44,9 @@ def check_same_rows(own: OwnRanks, hash_of: Callable[[int], tuple[int, int]], so
 
 
 def check_same_files(own: OwnRanks, path_of: Callable[[int], Path], how: Reading, source: str) -> None:
-    """Raise ConfigError unless all ranks have the same table; it is read only if the files look different."""
-    sample = cache(_hash_sample)
-    if len({*own.ask("sample of the table", lambda rank: sample(path_of(rank)), str)}) > 1:
-        hash_file = cache(lambda path: hash_rows(read(path, how), how))
-        check_same_rows(own, lambda rank: hash_file(path_of(rank)), source)
+    """Raise ConfigError unless all ranks have the same table, which each of them reads for that."""
+    hash_file = cache(lambda path: hash_rows(read(path, how), how))
+    check_same_rows(own, lambda rank: hash_file(path_of(rank)), source)
 
 
 def hash_rows(tables: Iterable[Table], how: Reading) -> tuple[int, int]:
@@ -83,13 +82,18 @@ def _to_bits(column: Any) -> NDArray[np.uint64]:
     return bits
 
 
-def _hash_sample(path: Path) -> str:
-    """Return a hash of the size and both ends of a file, or of the names and sizes of the files in a folder."""
-    if path.is_dir():
-        sizes = [(str(file.relative_to(path)), file.stat().st_size) for file in path.rglob("*") if file.is_file()]
-        return hashlib.sha256(ascii(sorted(sizes)).encode()).hexdigest()
-    size = path.stat().st_size
-    with path.open("rb") as file:
-        start = file.read(_SAMPLE_BYTES)
-        file.seek(max(size - _SAMPLE_BYTES, 0))
-        return hashlib.sha256(b"%d %b%b" % (size, start, file.read())).hexdigest()
+def hash_sample(path: Path, as_proof: bool = False) -> str:
+    """Return a hash of the names and sizes of the files under a path, and of evenly spaced samples of the largest.
+
+    The hash ``as_proof`` must stay secret, and does not follow from the other.
+    """
+    files = sorted(file for file in path.rglob("*") if file.is_file()) if path.is_dir() else [path]
+    sizes = [(file.stat().st_size, str(file.relative_to(path))) for file in files]
+    digest = hashlib.sha256(ascii((as_proof, sizes)).encode())
+    if as_proof or not path.is_dir():  # In a partitioned folder, a process opens no file of another's task.
+        size, name = max(sizes)
+        with (path / name).open("rb", buffering=0) as file:
+            for offset in np.linspace(0, max(size - _SAMPLE_BYTES, 0), _SAMPLES):
+                file.seek(round(offset))
+                digest.update(file.read(_SAMPLE_BYTES))
+    return digest.hexdigest()

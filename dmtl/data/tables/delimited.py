@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import IO, Any, NamedTuple
+from typing import IO, Any, NamedTuple, TextIO, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -25,6 +25,7 @@ from dmtl._inputs.text import tidy
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask
 from dmtl.data.optional import optional_module
+from dmtl.data.tables._byte_ranges import read_range
 from dmtl.data.tables.layout import BLANKS, Layout, is_footer, layout_of, records_in
 from dmtl.data.tables.streams import open_text
 from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, joined, shown, unreadable
@@ -51,25 +52,35 @@ def read_delimited(path: Path, how: Reading) -> list[Table]:
 def parsed(empty: Table, opened: Callable[[], AbstractContextManager[IO[str]]], how: Reading, given: str = "") -> Table:
     """Return ``empty`` with the table in a text; ``given`` is its separator, if that is known."""
     pandas = optional_module("file", "pandas", "pandas")
-    late = set[int]()
     try:
-        while True:
-            with opened() as file:
-                lines = _head(empty.file, file)
-                layout = layout_of(empty.file, lines, how, given)
-                body = _Body(empty, layout, how, late)
-                rest = _Rest(empty.file, layout, lines, file)
-                table = body.table(pandas, rest)
-                if table is not None and (rest.lines > body.rows or rest.longest > CELL.most):
-                    file.seek(0)
-                    _check_cells(empty, layout, file)
-            if table is not None:
-                return table
-            late = body.text
+        with opened() as file:
+            layout = layout_of(empty.file, _head(empty.file, file), how, given)
+            if not how.share:
+                return _parse_rows(pandas, empty, layout, how, file)
+            if how.task not in layout.names:
+                raise ValueError("no column names the tasks")
+            layout = layout._replace(start=0) if how.share[0] else layout
+            with read_range(Path(empty.file), how.share, layout, cast(TextIO, file).encoding) as rows:
+                return _parse_rows(pandas, empty, layout, how, rows)
     except (ValueError, OSError) as error:  # the errors of pandas and of csv
         if line := re.search(r"Expected \d+ fields in line (\d+)", str(error)):
             raise _too_long(empty, int(line[1]) - 1 + layout.start) from None
         raise unreadable(empty.place, error, "Write it again with a header and rows of equal length.") from error
+
+
+def _parse_rows(pandas: Any, empty: Table, layout: Layout, how: Reading, file: IO[str]) -> Table:
+    late = set[int]()
+    table = None
+    while table is None:
+        file.seek(0)
+        body = _Body(empty, layout, how, late)
+        rest = _Rest(empty.file, layout, file)
+        table = body.table(pandas, rest)
+        late = body.text
+    if rest.lines > body.rows or rest.longest > CELL.most:
+        file.seek(0)
+        _check_cells(empty, layout, file)
+    return table
 
 
 def _head(path: str, file: IO[str]) -> list[str]:
@@ -95,8 +106,8 @@ def _check_cells(table: Table, layout: Layout, file: IO[str]) -> None:
         if (longest := max(map(len, cells))) > CELL.most:
             CELL.check(table.file, longest)
         if start >= layout.start and end > start + 1 and not table.part and layout.separator != BLANKS:
-            lines = layout.separator.join(cells).split("\n")
-            if all(len(tight.findall(line)) >= needed for line in filter(None, lines)):
+            lines = [*filter(None, layout.separator.join(cells).split("\n"))]
+            if len(lines) > 1 and all(len(tight.findall(line)) >= needed for line in lines):
                 raise ConfigError(
                     f"{table.place}, line {start + 1}: a quotation mark opens a cell that takes in the rows up to line "
                     f"{end}. Remove it."
@@ -106,25 +117,27 @@ def _check_cells(table: Table, layout: Layout, file: IO[str]) -> None:
 class _Rest(io.TextIOBase):
     """The rows of a file below a header of numbers, with one column more than any row should have."""
 
-    def __init__(self, path: str, layout: Layout, lines: Sequence[str], file: IO[str]) -> None:
+    def __init__(self, path: str, layout: Layout, file: IO[str]) -> None:
         header = layout.separator.join(f'"{column}"' for column in range(len(layout.names) + 1))
-        self._start = "".join([header, "\n", *lines[layout.start :]])
+        self._start = f"{header}\n"
+        for _ in range(layout.start):
+            file.readline()
         self._path = path
         self._file = file
         self._line = 0
         self.lines = -1
         """The number of lines below the header."""
         self.longest = 0
-        """The length of the longest line."""
+        """The length of the longest line, if it is beyond the limit of a cell."""
 
     def read(self, size: int | None = -1, /) -> str:
-        text = self._start or self._file.read(2**18)
+        text = self._start or self._file.read(max(1, min(2**18, CELL.most)))
         self._start = ""
-        lengths = [*map(len, text.split("\n"))]
-        lengths[0] += self._line
-        self.lines += len(lengths) - 1 + bool(self._line and not text)
-        self._line = lengths[-1] if text else 0
-        self.longest = max(self.longest, *lengths)
+        # Only a line that reaches beyond a block can be longer than the longest cell.
+        breaks = text.count("\n")
+        self.lines += breaks + bool(self._line and not text)
+        self.longest = max(self.longest, self._line + (text.find("\n") if breaks else len(text)))
+        self._line = len(text) - 1 - text.rfind("\n") if breaks or not text else self._line + len(text)
         CELL.check(self._path, -(-self.longest // LINE))
         return text
 
@@ -174,7 +187,10 @@ class _Body:
                 kept.append(self._own(last.pop(0)))
         if not last:
             raise ConfigError(f"{self._empty.place} has no rows.")
-        self._remove_footer(last)
+        if not self._how.share:
+            self._remove_footer(last)
+        elif self._how.share[1] == 1 and self._looks_like_footer(last[-1]):
+            raise ValueError("only the other shares can tell whether the last row is a footer")
         kept += map(self._own, last)
         if self.text & self._typed:
             return None
@@ -185,6 +201,7 @@ class _Body:
             dropped=tuple(name for name in self._names if name in self._dropped),
             numbered=self._layout.numbered,
             separator=self._layout.separator,
+            parsed_rows=self.rows,
         )
 
     def _remove_footer(self, chunks: list[_Chunk]) -> None:
@@ -273,10 +290,13 @@ class _Body:
             first = Text.of(first[first == first[-1]])
         if not isinstance(first, Text) or np.count_nonzero(first.codes == first.codes[-1]) > 1:
             return False
-        named = [one for name, one in zip(self._names, chunk.columns, strict=True) if name or _find_filled(one).any()]
-        if is_no_data := is_footer([tidy(Text.of(column[-1:]).cell(0)) for column in named]):
+        if is_no_data := self._looks_like_footer(chunk):
             self._notes.append(f"row {chunk.lines[-1] + 1}, {shown(first.cell(-1))}, holds no data and is left out")
         return is_no_data
+
+    def _looks_like_footer(self, chunk: _Chunk) -> bool:
+        named = [one for name, one in zip(self._names, chunk.columns, strict=True) if name or _find_filled(one).any()]
+        return is_footer([tidy(Text.of(column[-1:]).cell(0)) for column in named])
 
     def _own(self, chunk: _Chunk) -> _Chunk:
         """Return the rows and columns that are kept; raise ConfigError for cells without a header."""

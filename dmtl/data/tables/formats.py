@@ -13,14 +13,21 @@ from dmtl._inputs.advice import advise
 from dmtl._inputs.text import list_some
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables._hdf5 import read_hdf5
-from dmtl.data.tables._parquet import are_parts, concatenate_tables, is_partitioned, read_parquet, read_partitioned
+from dmtl.data.tables._parquet import (
+    are_parts,
+    concatenate_tables,
+    count_mixed_bytes,
+    is_partitioned,
+    read_parquet,
+    read_partitioned,
+)
 from dmtl.data.tables.arrays import is_libsvm, leaf_files, read_leaf, read_libsvm, read_matlab, read_npz
 from dmtl.data.tables.delimited import read_delimited
 from dmtl.data.tables.streams import check_file, stem, suffix
 from dmtl.data.tables.table import Reading, Table, Text
 from dmtl.data.tables.workbook import read_workbook
 
-__all__ = ["READERS", "files_of", "names_data", "read", "read_task"]
+__all__ = ["READERS", "count_divisible_bytes", "files_of", "names_data", "read", "read_task"]
 
 
 def _read_by_content(path: Path, how: Reading) -> list[Table]:
@@ -73,9 +80,20 @@ def read(path: Path, how: Reading) -> list[Table]:
         table = table.renamed(how.known, how.rules)
         if how.task in table.columns or not (how.keep and table.name) or how.keep(table.name):
             tables.append(table.kept(how))
-    if not tables and not how.keep:
+    if not (tables or how.keep or how.share):
         raise ConfigError(f"{str(path)!r} has no rows.")
     return tables
+
+
+def count_divisible_bytes(path: Path, how: Reading) -> int:
+    """Return the size of a table whose reader follows ``Reading.share``, and 0 for any other source."""
+    if how.former or how.task in how.drop or files_of(path, how)[0]:
+        return 0
+    if path.is_dir():
+        return 0 if leaf_files(path) else count_mixed_bytes(path, how)
+    reader = READERS.get(path.suffix.lower())  # The suffix of a packed file has none.
+    is_divisible = reader in (read_delimited, read_parquet) or (reader is _read_by_content and not is_libsvm(path))
+    return path.stat().st_size if is_divisible else 0
 
 
 def _convert_strings(column: object, how: Reading) -> object:

@@ -6,7 +6,7 @@ import hashlib
 import socket
 from collections import Counter
 from collections.abc import Callable, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -21,7 +21,8 @@ from dmtl.data._disclosure import MIN_COUNT, Gate, TableError, mark_private
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Pool
 from dmtl.data.tables._advice import undivided
-from dmtl.data.tables._same_rows import check_same_files
+from dmtl.data.tables._same_rows import check_same_files, hash_sample
+from dmtl.data.tables._shares import Share, read_share
 from dmtl.data.tables._sources import RankSources
 from dmtl.data.tables.formats import files_of, read, read_task
 from dmtl.data.tables.pooling import pooled
@@ -32,6 +33,19 @@ from dmtl.data.tables.targets import Asked
 __all__ = ["own_pool"]
 
 
+class _Tasks(msgspec.Struct, frozen=True, array_like=True):
+    """What a rank tells of the tasks that it finds. Several names may be those of patients, so they are not told."""
+
+    count: int
+    """-1 if the rank cannot read its path."""
+    name: str = ""
+    """The name of the only task."""
+    digest: str = ""
+    """A hash of all names."""
+    sample: str = ""
+    """The result of ``hash_sample`` for a table of several tasks."""
+
+
 class _Listing(NamedTuple):
     """What a process finds under a path."""
 
@@ -39,16 +53,17 @@ class _Listing(NamedTuple):
     """The file of each task; empty if one source has all rows."""
     tasks: tuple[str, ...]
     notes: list[str]
+    answer: _Tasks
 
 
-class _Tasks(msgspec.Struct, frozen=True):
-    """What a rank tells of the tasks that it finds. Several names may be those of patients, so they are not told."""
+@dataclass
+class _Findings:
+    """What a process keeps of a source for the next plan, which may have more ranks."""
 
-    count: int
-    name: str = ""
-    """The name of the only task."""
-    digest: str = ""
-    """A hash of all names."""
+    share: Share | None
+    is_common: bool
+    """Whether all processes are known to find the same tasks and rows."""
+    listings: dict[Path, _Listing]
 
 
 def own_pool(
@@ -64,29 +79,31 @@ def own_pool(
 
     ``min_count`` is that of ``File``, with 0 where it depends on whether all ranks find the same files.
     """
-
-    def list_path(at: Path) -> _Listing:
-        key = (str(at), repr(how))
-        if key not in own.listings:
-            files, notes = files_of(at, how)
-            own.listings[key] = _Listing(files, tuple(sorted(files or _tasks_in(at, how), key=name_order)), notes)
-        listing: _Listing = own.listings[key]
-        return listing
-
-    listings = _list_together(own, path_of, list_path, Gate(min_count or MIN_COUNT))
+    key = (path, repr(how))
+    if key not in own.listings:
+        share = None if "{" in path else read_share(own.collective, path_of(0), how)
+        own.listings[key] = _Findings(share, share is not None, {})
+    findings: _Findings = own.listings[key]
+    listings, answers = _list_together(own, path_of, findings, how, Gate(min_count or MIN_COUNT))
     first = listings[own.ranks[0]]
-    names = ask_task_names(own, lambda rank: listings[rank].tasks, repr(path))
+    names = _compare_tasks(answers, repr(path))
     if names is None:
-        if not first.files:
+        if len({answer.sample for answer in answers}) > 1:
             check_same_files(own, path_of, how, repr(path))
+        elif "{rank}" not in path:
+            findings.is_common = True
         gate = Gate(max(min_count, 1) if first.files else 1)
         labels = arranged(first.tasks)
         # One process takes its categories and classes from all tasks, also from those that are not chosen.
-        spare = sorted({*first.tasks} - {*labels}) if 0 in own.ranks and how.rules.reads_unchosen_tasks else []
-        ranks = {labels[rank]: rank for rank in own.ranks} | dict.fromkeys(spare, 0)
+        spare = sorted({*first.tasks} - {*labels}) if how.rules.reads_unchosen_tasks else []
+        rank_of = {label: rank for rank, label in enumerate(labels)} | dict.fromkeys(spare, 0)
+        process_of = {name: int(own.process[rank]) for name, rank in rank_of.items()}
+        ranks = {name: rank for name, rank in rank_of.items() if process_of[name] == own.collective.rank}
 
         def read_tables(settings: Reading) -> list[Table]:
-            return _read_shared(ranks, path_of, listings, settings)
+            delivered = findings.share.deliver(process_of) if findings.share else []
+            tables = [table._replace(rank=own.ranks[0]) for table in delivered]
+            return tables or _read_shared(ranks, path_of, listings, settings)
     else:
         gate = Gate(min_count or (MIN_COUNT if own.size > 1 else 1))
         files = {rank: next(iter(listing.files.values()), path_of(rank)) for rank, listing in listings.items()}
@@ -132,19 +149,23 @@ def ask_task_names(own: OwnRanks, tasks_of: Callable[[int], tuple[str, ...]], so
 
     Raises ConfigError if some rank finds several tasks and another finds others.
     """
+    describe = cache(_describe_tasks)
+    return _compare_tasks(own.ask("tasks", lambda rank: describe(tasks_of(rank)), _Tasks), source)
 
-    def answer(rank: int) -> _Tasks:
-        tasks = tasks_of(rank)
-        if len(tasks) <= 1:
-            return _Tasks(len(tasks), "".join(tasks))
-        return _Tasks(len(tasks), digest=hashlib.sha256(msgspec.msgpack.encode(tasks)).hexdigest())
 
-    answers = own.ask("tasks", answer, _Tasks)
+def _describe_tasks(tasks: tuple[str, ...], table: Path | None = None) -> _Tasks:
+    if len(tasks) <= 1:
+        return _Tasks(len(tasks), "".join(tasks))
+    digest = hashlib.sha256(msgspec.msgpack.encode(tasks)).hexdigest()
+    return _Tasks(len(tasks), digest=digest, sample=hash_sample(table) if table else "")
+
+
+def _compare_tasks(answers: Sequence[_Tasks], source: str) -> list[str] | None:
     if all(tasks.count <= 1 for tasks in answers):
         return [tasks.name for tasks in answers]
     rank = next(rank for rank, tasks in enumerate(answers) if tasks.count > 1)
     for other, tasks in enumerate(answers):
-        if tasks != answers[rank]:
+        if (tasks.count, tasks.digest) != (answers[rank].count, answers[rank].digest):
             raise ConfigError(
                 f"rank {rank} finds other tasks in {source} than rank {other}: {answers[rank].count} against "
                 f"{tasks.count}. Give all ranks the same, or each the rows of one task."
@@ -158,10 +179,19 @@ def number_equal_names(names: Sequence[str]) -> list[str]:
     return [visible(name if counts[name] == 1 else f"{name} ({rank})") for rank, name in enumerate(names)]
 
 
+def _list_path(path: Path, findings: _Findings, how: Reading) -> _Listing:
+    if path not in findings.listings:
+        files, notes = ({}, []) if findings.share else files_of(path, how)
+        names = findings.share.tasks if findings.share else files or _tasks_in(path, how)
+        tasks = tuple(sorted(names, key=name_order))
+        findings.listings[path] = _Listing(files, tasks, notes, _describe_tasks(tasks, None if files else path))
+    return findings.listings[path]
+
+
 def _list_together(
-    own: OwnRanks, path_of: Callable[[int], Path], list_path: Callable[[Path], _Listing], gate: Gate
-) -> dict[int, _Listing]:
-    """Return what each own rank finds; raise ConfigError if one of them cannot read its path.
+    own: OwnRanks, path_of: Callable[[int], Path], findings: _Findings, how: Reading, gate: Gate
+) -> tuple[dict[int, _Listing], list[_Tasks]]:
+    """Return what each own rank finds, and what all ranks tell; raise ConfigError if one cannot read its path.
 
     It is not yet known whether the ranks have files of their own. So an error is private unless all ranks have it.
     """
@@ -172,16 +202,23 @@ def _list_together(
             errors[rank] = errors[min(errors)]
             continue
         try:
-            listings[rank] = list_path(path_of(rank))
+            listings[rank] = _list_path(path_of(rank), findings, how)
         except ConfigError as error:
             errors[rank] = error if path_of(rank).exists() else TableError(str(error))
-    all_alike = all(own.ask("faults", errors.__contains__, bool)) and _are_equal(own, "kinds of faults", errors.get)
+    if findings.is_common:
+        own.assume("tasks", listings[own.ranks[0]].answer)
+    answers = own.ask("tasks", lambda rank: _Tasks(-1) if rank in errors else listings[rank].answer, _Tasks)
+    failed = [rank for rank, answer in enumerate(answers) if answer.count < 0]
+    all_alike = len(failed) == own.size and _are_equal(own, "kinds of faults", errors.get)
     if errors:
         rank = min(errors)
         if gate.active and not all_alike:
             mark_private(errors[rank], f"rank {rank}")
         raise errors[rank]
-    return listings
+    if failed:
+        own.ask("faults", errors.__contains__, bool)  # A rank that has failed ends this question with its own error.
+        raise ConfigError(f"rank {failed[0]} cannot read its data, and gives no reason. Run 'dmtl check' there.")
+    return listings, answers
 
 
 def _are_equal(own: OwnRanks, topic: str, value: Callable[[int], object]) -> bool:
@@ -199,7 +236,7 @@ def _read_shared(
     tables = []
     for at, tasks in by_path.items():
         first_rank = min(tasks.values())
-        files, all_tasks, _ = listings[first_rank]
+        files, all_tasks, *_ = listings[first_rank]
         if files:
             numbers = {name: number for number, name in enumerate(all_tasks)}
             tables += [read_task(name, numbers[name], files[name], how)._replace(rank=tasks[name]) for name in tasks]

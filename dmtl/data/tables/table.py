@@ -225,6 +225,8 @@ class Reading(NamedTuple):
     loss: str = ""
     """the loss, if a setting names it"""
     counted_rows: bool = False
+    share: tuple[float, float] | None = None
+    """the fractions of a text or Parquet table between which rows are read; None: all are"""
 
     @property
     def implies_counts(self) -> bool:
@@ -308,6 +310,8 @@ class Table(NamedTuple):
     orders: Mapping[str, tuple[str, ...]] = MappingProxyType({})
     """column -> its categories in the order that a frame declares"""
     is_sheet: bool = False
+    parsed_rows: int = 0
+    """the rows of a text, with the empty ones; the ``lines`` of a share do not count those of earlier shares"""
 
     @property
     def place(self) -> str:

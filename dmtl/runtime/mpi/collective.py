@@ -11,6 +11,7 @@ one more question, as a failure; ``close`` is the last one for those that do not
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Sequence
 from math import ceil
 from typing import TYPE_CHECKING
 
@@ -34,6 +35,8 @@ class ElsewhereError(DmtlError):
 
 class MpiCollective(Collective):
     """A rank of an MPI job that plans its run."""
+
+    delivers = True
 
     def __init__(self, comm: MPI.Intracomm) -> None:
         """All ranks of ``comm`` take part."""
@@ -70,6 +73,13 @@ class MpiCollective(Collective):
         with collective_setup(self._comm):
             self._comm.Allgatherv(np.frombuffer(fact, np.uint8), (received, (lengths.tolist(), starts.tolist())))
         return [received[start : start + length].tobytes() for start, length in zip(starts, lengths, strict=True)]
+
+    def deliver(self, topic: str, messages: Sequence[bytes]) -> Sequence[bytes | bytearray]:
+        """Return the message of each rank for this one; raise ElsewhereError if a rank has failed."""
+        from dmtl.runtime.mpi._all_to_all import exchange_messages
+
+        self.exchange(topic, b"")  # A process that has failed would not take part.
+        return exchange_messages(self._comm, messages)
 
     def close(self, failed: bool = False) -> None:
         """Ask the last question; ``failed`` tells the others not to wait for this rank."""

@@ -1,0 +1,67 @@
+"""A range of a text file that begins and ends between two rows.
+
+A line break may lie inside a quoted cell, and only the text before it can prove that it does not. So each boundary is a
+guess from the lines after it, which both neighbours make alike. The parser verifies the guesses: a range that begins
+between rows and ends inside quotes is an error, and the first range begins at the start of the file. So if all ranges
+can be parsed, all boundaries are right.
+"""
+
+from __future__ import annotations
+
+import codecs
+import io
+from pathlib import Path
+from typing import IO
+
+from dmtl.data.tables.layout import Layout, records_in
+from dmtl.data.tables.streams import open_bytes
+
+__all__ = ["read_range"]
+
+_ENCODINGS = ("utf-8", "ascii", "iso8859", "cp125", "gb")
+"""Encodings that can be decoded from the start of any line."""
+_WINDOW_BYTES = 2**15
+_LONGEST_LINE = 2**25
+
+
+def read_range(path: Path, share: tuple[float, float], layout: Layout, encoding: str) -> IO[str]:
+    """Return the rows between two fractions of a file's size; raise ValueError if the file cannot be divided."""
+    encoding = codecs.lookup(encoding).name
+    if not encoding.startswith(_ENCODINGS):
+        raise ValueError(f"{encoding} can only be read from its start")
+    size = path.stat().st_size
+    with open_bytes(path) as file:
+        start, end = (_find_row(file, round(fraction * size), layout) for fraction in share)
+        if end <= start:
+            raise ValueError("it has too few rows to divide")
+        file.seek(start)
+        return io.TextIOWrapper(io.BytesIO(file.read(end - start)), encoding.removesuffix("-sig" if start else ""))
+
+
+def _find_row(file: IO[bytes], offset: int, layout: Layout) -> int:
+    """Return where the first row after ``offset`` most likely begins."""
+    if not offset:
+        return 0
+    file.seek(offset)
+    start = offset + len(_read_line(file))
+    window = file.read(_WINDOW_BYTES) + _read_line(file)
+    lines = [line.decode("latin-1") for line in window.splitlines(keepends=True)]
+    width = len(layout.names)
+    rows = [*records_in(lines, layout.separator)]
+    if b'"' in window:
+        # If the window begins inside a cell, more rows have the right length once that cell has been opened.
+        open_row, *later_rows = records_in([f'"?{lines[0]}', *lines[1:]], layout.separator)
+        misfits = sum(len(row.cells) != width for row in rows[:-1] or rows)
+        if later_rows and sum(len(row.cells) != width for row in later_rows[:-1]) < misfits:
+            start += sum(map(len, lines[: open_row.end]))
+            rows = later_rows
+    if rows and any(rows[0].cells[width:]):  # pandas would cut a first row short without an error.
+        raise ValueError("a row is longer than its header")
+    return start
+
+
+def _read_line(file: IO[bytes]) -> bytes:
+    line = file.readline(_LONGEST_LINE)
+    if len(line) == _LONGEST_LINE:
+        raise ValueError("a line is too long")
+    return line

@@ -1,0 +1,193 @@
+"""One table that several processes read together: each parses a share, and sends every row to the process of its task.
+
+Theory of operation
+-------------------
+1. Each process proves that it has the table, by a hash of samples of the file and of its own number. The proof of
+   another process is of no use to it. Unless all proofs are right, no name and no row leaves a process.
+2. Each parses its share: a range of bytes of a text file, or some row groups of Parquet files. All tell which tasks
+   they have found, how many rows they have, and which of their columns are text.
+3. Once the tasks have their processes, the rows travel. They are joined in the order of the shares, so each process
+   has the table that it would have got by reading the whole file and keeping its own rows.
+
+If a share cannot be read by itself, all processes give up after the second step and read the whole file. So a fault is
+reported in the words, and with the line, that one process reports.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.core.errors import ConfigError
+from dmtl.data.collective import Collective
+from dmtl.data.tables._parquet import concatenate_tables
+from dmtl.data.tables._same_rows import hash_sample
+from dmtl.data.tables.formats import count_divisible_bytes, read
+from dmtl.data.tables.table import Reading, Table, Text
+
+__all__ = ["Share", "read_share"]
+
+_SMALLEST_BYTES = 2**18
+"""A smaller table is read in a few milliseconds, and could be guessed from its hash."""
+_MOST_REPORT_BYTES = 2**27
+"""The limit for the reports of all processes, each of which may name every task."""
+
+
+class _Report(msgspec.Struct, frozen=True):
+    """What a process has found in its share; the last two fields concern text files."""
+
+    tasks: list[str]
+    parsed_rows: int
+    text_columns: list[str]
+
+
+class _Array(msgspec.Struct, frozen=True, array_like=True):
+    dtype: str
+    content: memoryview
+    texts: list[str] | None
+    """The texts for which the numbers stand."""
+
+
+class _Piece(msgspec.Struct, frozen=True, array_like=True):
+    """The rows of one share of a file that go to one process. The fields are those of ``Table``."""
+
+    columns: dict[str, _Array]
+    lines: _Array
+    file: str
+    number: int
+    notes: tuple[str, ...]
+    dropped: tuple[str, ...]
+    numbered: int
+    separator: str
+    categorical: tuple[str, ...]
+    orders: dict[str, tuple[str, ...]]
+
+
+class Share:
+    """The rows that this process has parsed, and the names of the tasks in all shares."""
+
+    def __init__(self, collective: Collective, tables: list[Table], task_column: str, tasks: set[str]) -> None:
+        self._collective = collective
+        self._tables = tables
+        self._task_column = task_column
+        self.tasks = tasks
+        self._is_delivered = False
+
+    def deliver(self, process_of: Mapping[str, int]) -> list[Table]:
+        """Return the rows of this process's tasks and those without a task, or nothing at a second call; collective."""
+        if self._is_delivered:
+            return []
+        self._is_delivered = True
+        pieces = defaultdict[int, list[Table]](list)
+        for sender, message in enumerate(self._collective.deliver("rows of the table", self._pack(process_of))):
+            try:
+                for piece in msgspec.msgpack.decode(message, type=list[_Piece]):
+                    pieces[piece.number].append(_decode_table(piece))
+            except (msgspec.DecodeError, ValueError, TypeError) as error:
+                raise ConfigError(
+                    f"process {sender} has sent rows that cannot be read: {error}. Start all with the same command."
+                ) from None
+        return [_join(pieces[number]) for number in sorted(pieces)]
+
+    def _pack(self, process_of: Mapping[str, int]) -> list[bytes]:
+        """Return the message for each process, and forget the tables. A piece without rows still tells the types."""
+        parts = [self._divide(table, process_of) for table in self._tables]
+        self._tables.clear()
+        return [msgspec.msgpack.encode([*map(next, parts)]) for _ in range(self._collective.size)]
+
+    def _divide(self, table: Table, process_of: Mapping[str, int]) -> Iterator[_Piece]:
+        tasks = table.text(self._task_column)
+        receivers = np.array([process_of.get(name, -1) for name in tasks.values], np.int32)[tasks.codes]
+        unnamed = ~tasks.where(bool)
+        for process in range(self._collective.size):
+            yield _encode_table(table.only((receivers == process) | unnamed))
+
+
+def read_share(collective: Collective, path: Path, how: Reading) -> Share | None:
+    """Read this process's share of a table of several tasks; collective. None: each process must read for itself."""
+    if not (collective.delivers and collective.size > 1 and _have_same_table(collective, path, how)):
+        return None
+    how = how._replace(share=(collective.rank / collective.size, (collective.rank + 1) / collective.size))
+    tables: list[Table] = []
+    report = None
+    with suppress(ConfigError):
+        tables = read(path, how)
+        report = _make_report(tables, how.task, collective.size)
+    reports = [*filter(None, collective.ask_anew("tasks of each share", report, _Report | None))]
+    tasks = {name for report in reports for name in report.tasks} - {""}
+    if len(reports) < collective.size or len(tasks) < 2:
+        return None
+    text_columns = {name for report in reports for name in report.text_columns}
+    if text_columns.difference(reports[collective.rank].text_columns):
+        tables.clear()
+        tables = read(path, how._replace(names=(*how.names, *sorted(text_columns))))
+    earlier_rows = sum(report.parsed_rows for report in reports[: collective.rank])
+    tables = [table._replace(lines=np.asarray(table.lines) + earlier_rows) for table in tables]
+    return Share(collective, tables, how.task, tasks)
+
+
+def _have_same_table(collective: Collective, path: Path, how: Reading) -> bool:
+    """Return whether all processes prove that they have the same table, and it can be divided."""
+    sample = ""
+    with suppress(ConfigError, OSError):
+        if count_divisible_bytes(path, how) >= _SMALLEST_BYTES:
+            sample = hash_sample(path, as_proof=True)
+
+    def prove(process: int) -> bytes:
+        return hashlib.sha256(f"{process} {sample}".encode()).digest()[:16] if sample else b""
+
+    proofs = collective.ask_anew("proof of the table", prove(collective.rank), bytes)
+    return bool(sample) and proofs == [*map(prove, range(collective.size))]
+
+
+def _make_report(tables: Sequence[Table], task_column: str, processes: int) -> _Report | None:
+    if not all(task_column in table.columns for table in tables):
+        return None
+    tasks = {name for table in tables for name in table.text(task_column).values}
+    columns = tables[0].columns if tables and tables[0].separator else {}
+    text_columns = [name for name, column in columns.items() if isinstance(column, Text)]
+    report = _Report(sorted(tasks), sum(table.parsed_rows for table in tables), text_columns)
+    return report if processes * len(msgspec.msgpack.encode(report)) <= _MOST_REPORT_BYTES else None
+
+
+def _encode_table(table: Table) -> _Piece:
+    fields = {name: getattr(table, name) for name in _Piece.__struct_fields__}
+    columns = {name: _encode_column(column) for name, column in table.columns.items()}
+    return _Piece(**fields | {"columns": columns, "lines": _encode_column(table.lines), "orders": {**table.orders}})
+
+
+def _encode_column(column: Any) -> _Array:
+    texts = column.values if isinstance(column, Text) else None
+    numbers = np.ascontiguousarray(column) if texts is None else column.codes.astype(np.min_scalar_type(-len(texts)))
+    return _Array(numbers.dtype.str, numbers.view(np.uint8).data, texts)
+
+
+def _decode_table(piece: _Piece) -> Table:
+    lines = np.frombuffer(piece.lines.content, np.int64)
+    columns = {name: _decode_column(array, len(lines)) for name, array in piece.columns.items()}
+    return Table(unit="column", **msgspec.structs.asdict(piece) | {"columns": columns, "lines": lines})
+
+
+def _decode_column(array: _Array, rows: int) -> NDArray[Any] | Text:
+    numbers = np.frombuffer(array.content, array.dtype)
+    if numbers.dtype.kind not in "biufM" or numbers.shape != (rows,):
+        raise ValueError("a column has the wrong type or length")
+    if array.texts is None:
+        return numbers
+    if rows and not 0 <= int(numbers.min()) <= int(numbers.max()) < len(array.texts):
+        raise ValueError("a cell has no text")
+    return Text(array.texts, numbers)
+
+
+def _join(pieces: list[Table]) -> Table:
+    notes = dict.fromkeys(note for piece in pieces for note in piece.notes)
+    categorical = dict.fromkeys(name for piece in pieces for name in piece.categorical)
+    return concatenate_tables(pieces)._replace(notes=tuple(notes), categorical=tuple(categorical))

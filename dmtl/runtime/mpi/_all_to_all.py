@@ -1,0 +1,37 @@
+"""A message of any length from each process to each other, before round 0."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+from mpi4py import MPI
+
+from dmtl.runtime.mpi.shutdown import collective_setup
+
+__all__ = ["exchange_messages"]
+
+_TAG = 7002
+_BLOCK_BYTES = 2**30
+"""Before version 4, MPI counts in 32 bits. That rules out Alltoallv, whose offsets span all messages."""
+
+
+def exchange_messages(comm: MPI.Intracomm, messages: Sequence[bytes]) -> list[bytes | bytearray]:
+    """Send ``messages[k]`` to process k, and return the message of each process for this one; collective."""
+    lengths = np.empty(comm.size, np.uint64)
+    received: list[bytes | bytearray] = [*messages]
+    requests = []
+    with collective_setup(comm):
+        comm.Alltoall(np.array([*map(len, messages)], np.uint64), lengths)
+        for step in range(1, comm.size):
+            source = (comm.rank - step) % comm.size
+            target = (comm.rank + step) % comm.size
+            received[source] = bytearray(int(lengths[source]))
+            requests += [comm.Irecv(block, source, _TAG) for block in _split(received[source])]
+            requests += [comm.Isend(block, target, _TAG) for block in _split(messages[target])]
+        MPI.Request.Waitall(requests)
+    return received
+
+
+def _split(message: bytes | bytearray) -> list[memoryview]:
+    return [memoryview(message)[start : start + _BLOCK_BYTES] for start in range(0, len(message), _BLOCK_BYTES)]
