@@ -21,8 +21,10 @@ from dmtl.experiment._powerless import warn_of_powerless
 from dmtl.experiment.plan import Plan
 from dmtl.results._defence import read_defence
 from dmtl.results._model.adapt import adapt_to_rows, write_adapted
+from dmtl.results._model.fit_record import read_fit_record
 from dmtl.results._model.flagged import describe_flagged
-from dmtl.results._model.summarise import summarise
+from dmtl.results._model.summarise import cover_all_tasks, summarise
+from dmtl.results._model.summary import FitSummary
 from dmtl.results._model.summary_display import format_summary
 from dmtl.results._model.trained import Trained, choice_of
 from dmtl.runtime._stages import Stages
@@ -113,12 +115,22 @@ def _column_names(values: Iterable[str]) -> list[str]:
     return [re.sub(r"^\[(.*,.*)\]$", r"\1", name) for name in names]
 
 
+def _summarise_job(fitted: Fitted, folder: Path) -> FitSummary:
+    """Return the summary with what other processes have written into the folder, if they share it."""
+    plan = fitted.plan
+    if not plan.seat:
+        return summarise(fitted.models, fitted.record)
+    if plan.byzantine or not cover_all_tasks(fitted.models):
+        return Trained(folder).summary()
+    labels = [*map(plan.label, range(plan.topology.size))]
+    return summarise(fitted.models, read_fit_record(folder, fitted.models, labels))
+
+
 def _print_result(fitted: Fitted, quiet: bool) -> None:
     """Print the summary without what the run has said already."""
     folder = fitted.outcome.folder
     assert folder is not None
-    # Other processes have written their errors and models into the folder, if they share it.
-    summary = Trained(folder).summary() if fitted.plan.seat else summarise(fitted.models, fitted.record)
+    summary = _summarise_job(fitted, folder)
     if quiet:
         for sentence in describe_flagged(summary):
             say(sentence, warning=True)

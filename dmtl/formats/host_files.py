@@ -268,11 +268,12 @@ def members(folder: Path) -> dict[str, Place]:
 
 
 def remove_old(folder: Path, run: int) -> None:
-    """Delete the files of the runs before ``run``, and those of single ranks; 0: none."""
+    """Delete the files of the runs before ``run``, and those of single ranks and processes; 0: none."""
     if not run:
         return
     old = [path for match, path in _files(folder) if int(match["run"]) < run]
-    for path in (*old, *folder.glob("rank-*"), *folder.glob(".rank-*")):
+    records = [path for path in folder.glob("fit-*.json") if re.fullmatch(r"fit-\d{4,5}", path.stem)]
+    for path in (*old, *folder.glob("rank-*"), *folder.glob(".rank-*"), *records):
         path.unlink(missing_ok=True)
 
 

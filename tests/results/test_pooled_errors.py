@@ -7,6 +7,9 @@ import pandas as pd
 import pytest
 
 import dmtl
+from tests.mpi.conftest import mpirun  # noqa: F401
+from tests.support import commands
+from tests.support.sites import draw_sites
 
 pytestmark = pytest.mark.filterwarnings("ignore::UserWarning")
 
@@ -46,3 +49,20 @@ def test_a_fit_of_format_4_keeps_the_figures_of_all_rows(folder):
     assert summary.validation.scores[0].model == pytest.approx(squares**0.5)
     scores = sorted(score for task in tasks for score in task["calibration"])
     assert margin == pytest.approx(scores[int(np.ceil(0.9 * (len(scores) + 1))) - 1])
+
+
+@pytest.mark.mpi
+def test_processes_print_the_summary_of_one_without_reading_models(tmp_path, mpirun):  # noqa: F811
+    table = draw_sites(10, 30)
+    table.loc[table.site == "s9", "dose"] *= 100
+    table.loc[::17, "age"] = None
+    table.to_csv(tmp_path / "rows.csv", index=False)
+    folder = tmp_path / "model"
+    fit = ("fit", str(tmp_path / "rows.csv"), "--target", "dose", "--task", "site", "--out", str(folder), "--overwrite")
+    alone = commands.dmtl(*fit)
+    assert "do not fit: 1 of 10" in alone.stdout
+    stale = (folder / "fit-0000.json").read_text().replace('"folds":5', '"folds":3')
+    (folder / "fit-0099.json").write_text(stale)
+    program = "from dmtl.cli import _fit; del _fit.Trained; from dmtl.__main__ import main; main()"
+    together = mpirun(2, "-c", program, *fit)
+    assert (together.returncode, together.stdout) == (0, alone.stdout), together.stderr

@@ -87,8 +87,11 @@ def write_fit_record(folder: Path, rank: int, record: FitRecord) -> None:
         file.write(msgspec.json.encode(record))
 
 
-def read_fit_record(folder: Path, models: Mapping[str, Model]) -> FitRecord:
-    """Return what the files of a folder say about these models; a damaged file is left out with a note."""
+def read_fit_record(folder: Path, models: Mapping[str, Model], labels: Sequence[str] = ()) -> FitRecord:
+    """Return what the files of a folder say about these models; a damaged file is left out with a note.
+
+    A fit that has just written the folder gives the ``labels`` of all its tasks, whose entries need no models.
+    """
     folds = 0
     format_number = FORMAT
     notes = list[StoredText]()
@@ -101,7 +104,8 @@ def read_fit_record(folder: Path, models: Mapping[str, Model]) -> FitRecord:
             continue
         checked(record.format, path)
         named = ((name, task) for name, task in record.tasks.items() if name in models)
-        if current := {name: task for name, task in named if task.model == digest_model(models[name])}:
+        matching = ((name, task) for name, task in named if task.model == digest_model(models[name]))
+        if current := record.tasks if labels else dict(matching):
             tasks |= current
             notes += record.notes
             folds = record.folds
@@ -113,9 +117,8 @@ def read_fit_record(folder: Path, models: Mapping[str, Model]) -> FitRecord:
         from dmtl.results._sites import site_warnings  # It loads the planner, which a prediction does not need.
 
         notes += [sentence[0].upper() + sentence[1:] for sentence in site_warnings(folder)]
-    return FitRecord(
-        format_number, folds, tuple(dict.fromkeys(notes)), {name: tasks[name] for name in models if name in tasks}
-    )
+    ordered = {name: tasks[name] for name in labels or models if name in tasks}
+    return FitRecord(format_number, folds, tuple(dict.fromkeys(notes)), ordered)
 
 
 def restore_stored_effects(summary: FitSummary, record: FitRecord, informed: str) -> FitSummary:

@@ -24,7 +24,7 @@ from dmtl.results._model.contrasts import (
 )
 from dmtl.results._model.curves import compute_curves, name_features
 from dmtl.results._model.effects import estimate_effects, list_population_effects, list_task_effects
-from dmtl.results._model.feature_ranking import rank_features
+from dmtl.results._model.feature_ranking import WIDE, rank_features
 from dmtl.results._model.fit_record import (
     FitRecord,
     TaskRecord,
@@ -48,7 +48,7 @@ from dmtl.results._model.summary_display import DisplayedSummary
 from dmtl.results._model.term_tests import list_term_tests
 from dmtl.results.baseline import LINEAR_LOSSES
 
-__all__ = ["summarise"]
+__all__ = ["cover_all_tasks", "summarise"]
 
 _TOO_FEW_COMPLETE = (
     "The effects rest on filled gaps, which can bias them. Too few rows are complete; leave out the columns with the "
@@ -98,6 +98,16 @@ def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummar
     return _complete(summary, models, record)
 
 
+def cover_all_tasks(models: Mapping[str, Model]) -> bool:
+    """Return whether further honest models would add nothing to the summary but the errors of their own effects."""
+    informed = best_informed(models)
+    if not informed:
+        return False
+    model, population = informed
+    flags = (model.complete_population or population).flags
+    return len(flags) == model.facts.ranks and Flag.MISSING not in flags and model.facts.columns < WIDE
+
+
 def _complete(summary: FitSummary, models: Mapping[str, Model], record: FitRecord) -> DisplayedSummary:
     if all(map(_has_effects, models.values())):
         summary = rank_features(summary, models)
@@ -124,7 +134,7 @@ def _with_validation(summary: FitSummary, models: Mapping[str, Model], record: F
     # Up to format 4, tasks that were cut off counted as flagged, and a finished fit keeps its figures.
     cut_off = {task.name for task in summary.tasks if task.cut_off and not record.counts_sites}
     flagged = scored.keys() & {*cut_off, *(task.name for task in summary.flagged)}
-    honest = {name: task for name, task in scored.items() if not models[name].facts.byzantine}
+    honest = {name: task for name, task in scored.items() if name not in models or not models[name].facts.byzantine}
     with entry_point("fit"):
         notes = [*summary.notes, *map(spell, record.notes)]
     validation = _pool_errors([task for name, task in honest.items() if name not in flagged], record)
