@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 
 from dmtl._inputs.advice import advise
 from dmtl.algorithms._mixed.records import SECRET_DECIMALS, Author, Seal
-from dmtl.algorithms.bayes._judging import Judge
 from dmtl.algorithms.bayes._records import digest, write_record
-from dmtl.algorithms.bayes._sealed import Sealed
 from dmtl.algorithms.bayes.empirical_bayes import MOST_FEATURES, EmpiricalBayes, count_features
 from dmtl.attacks._records import forge_first_records
 from dmtl.attacks.forge import Forge
@@ -27,6 +25,10 @@ from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.termination import GAP, parse_stop
 
+if TYPE_CHECKING:  # They load much of scipy, which a run of the mixed model does not need.
+    from dmtl.algorithms.bayes._judging import Judge
+    from dmtl.algorithms.bayes._sealed import Sealed
+
 __all__ = ["find_obstacle_to_seals", "has_sparse_models", "plan_empirical_bayes"]
 
 MOST_PARAMETERS = 500_000
@@ -37,6 +39,8 @@ _VOTERS = 40
 
 def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
     """Return the plan of a run; raise CompatibilityError if it asks for sealed records and cannot have them."""
+    from dmtl.algorithms.bayes._sealed import Sealed
+
     plan = draft.assemble(method)
     if not method.sealed:
         return plan
@@ -84,6 +88,8 @@ def has_sparse_models(plan: Plan) -> bool:
 
 def _make_judge(task: Likelihood) -> Judge:
     """Return the judge of a task. Only counts need the local model, which takes time."""
+    from dmtl.algorithms.bayes._judging import Judge
+
     rows = task._observations(keeps_sparse=True)
     return Judge(task, task.alone()[0] if rows and rows.family == "poisson" else np.zeros(task.dim))
 
@@ -100,7 +106,7 @@ def _list_obstacles(config: Config) -> dict[str, Any]:
 
 def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
     """Write the first records of the ranks of this process, and learn the seals of all."""
-    algorithm = cast(Sealed, plan.algorithm)
+    algorithm = cast("Sealed", plan.algorithm)
     tasks = {rank: cast(Likelihood, tasks_of(plan).get(rank)) for rank in datasets_of(plan).ranks}
     contents: dict[int, tuple[Vec, Vec]] = {}
     for rank, task in tasks.items():

@@ -16,7 +16,7 @@ from dmtl.network.weights import Links
 __all__ = ["by_rows", "divided", "placed"]
 
 FEW = 0.02
-"""If a smaller fraction of links crosses processes, reordering would save less time than importing scipy costs."""
+"""If a smaller fraction of links crosses processes, reordering would save less time than it costs."""
 
 
 def placed(
@@ -24,8 +24,7 @@ def placed(
 ) -> NDArray[np.int64]:
     """Return the process of each rank, given how many ``rows`` each has. The call is collective.
 
-    Process 0 stands in for ranks that may join at any time. Only two processes compute the assignment and share it, so
-    that the others need not import scipy.
+    Process 0 stands in for ranks that may join at any time. Only two processes compute the assignment and share it.
     """
     ranks = len(rows)
     if ranks < collective.size:
@@ -63,14 +62,25 @@ def divided(costs: Sequence[float], links: Links, processes: int, near: bool = T
 
     assignment = _cut(np.arange(len(costs)), costs, processes)
     if near and count_crossing(assignment) > FEW * len(links.source):
-        from scipy.sparse import csr_array
-        from scipy.sparse.csgraph import reverse_cuthill_mckee
-
-        graph = csr_array((np.ones(len(links.source)), links.source, links.start), (links.size, links.size))
-        order = reverse_cuthill_mckee(graph, symmetric_mode=not links.directed).astype(np.int64)
-        reordered = _cut(order, costs, processes)
+        reordered = _cut(_order_by_bands(links), costs, processes)
         return reordered if count_crossing(reordered) < count_crossing(assignment) else assignment
     return assignment
+
+
+def _order_by_bands(links: Links) -> NDArray[np.int64]:
+    """Return the reverse Cuthill-McKee order. For most graphs, importing scipy's takes longer than this search."""
+    degrees = np.diff(links.start).tolist()
+    order: list[int] = []
+    reached = set[int]()
+    for root in sorted(range(links.size), key=degrees.__getitem__):
+        queue = [] if root in reached else [root]
+        reached.add(root)
+        for rank in queue:
+            neighbours = [source for source in links.sources_of(rank) if source not in reached]
+            reached.update(neighbours)
+            queue += sorted(neighbours, key=degrees.__getitem__)
+        order += queue
+    return np.array(order[::-1], np.int64)
 
 
 def _cut(order: NDArray[np.int64], costs: Sequence[float], processes: int) -> NDArray[np.int64]:
