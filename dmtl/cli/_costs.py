@@ -19,7 +19,7 @@ from dmtl.results.checkpoints import checkpoint, flatten
 __all__ = ["Share", "host_lines", "measure", "memory_lines", "share_lines", "start_lines", "traffic_lines"]
 
 WITH_MPI = 1.3
-"""processor time of a rank's start with MPI over that without: ``benchmarks/speed/scaling.py --start`` compares both"""
+"""processor time of a rank's start with MPI over that without"""
 
 
 class Share(NamedTuple):
