@@ -175,6 +175,13 @@ def test_no_name_or_row_goes_to_a_process_that_repeats_the_proof_of_another(tabl
     assert {topic for topic, _ in board} == {"proof of the table", "tasks", "copy of the table"}
 
 
+def test_no_row_moves_if_one_process_names_its_own_copy(table, tmp_path):
+    table.to_csv(tmp_path / "rows-1.csv", index=False)
+    board = {}
+    load_together([make_source(tmp_path / "rows-1.csv"), make_source(tmp_path / "rows-{rank}.csv")], 2, board)
+    assert ("rows of the table", 0) not in board
+
+
 def test_damaged_rows_are_refused(table, tmp_path):
     class Damaging(Delivering):
         def deliver(self, topic, messages):

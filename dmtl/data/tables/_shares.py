@@ -111,9 +111,12 @@ class Share:
             yield _encode_table(table.only((receivers == process) | unnamed))
 
 
-def read_share(collective: Collective, path: Path, how: Reading) -> Share | None:
-    """Read this process's share of a table of several tasks; collective. None: each process must read for itself."""
-    if not (collective.delivers and collective.size > 1 and _have_same_table(collective, path, how)):
+def read_share(collective: Collective, path: Path | None, how: Reading) -> Share | None:
+    """Read this process's share of a table of several tasks; collective. None: each process must read for itself.
+
+    A process whose file is its own takes part without a ``path``, because the others may have been given one.
+    """
+    if not (collective.delivers and collective.size > 1 and _have_same_table(collective, path, how) and path):
         return None
     how = how._replace(share=(collective.rank / collective.size, (collective.rank + 1) / collective.size))
     tables: list[Table] = []
@@ -134,11 +137,11 @@ def read_share(collective: Collective, path: Path, how: Reading) -> Share | None
     return Share(collective, tables, how.task, tasks)
 
 
-def _have_same_table(collective: Collective, path: Path, how: Reading) -> bool:
+def _have_same_table(collective: Collective, path: Path | None, how: Reading) -> bool:
     """Return whether all processes prove that they have the same table, and it can be divided."""
     sample = ""
     with suppress(ConfigError, OSError):
-        if count_divisible_bytes(path, how) >= _SMALLEST_BYTES:
+        if path and count_divisible_bytes(path, how) >= _SMALLEST_BYTES:
             sample = hash_sample(path, as_proof=True)
 
     def prove(process: int) -> bytes:

@@ -44,6 +44,8 @@ class _Tasks(msgspec.Struct, frozen=True, array_like=True):
     """A hash of all names."""
     sample: str = ""
     """The result of ``hash_sample`` for a table of several tasks."""
+    depends_on_rank: bool = False
+    """Whether its process would read other paths in a run with more ranks."""
 
 
 class _Listing(NamedTuple):
@@ -63,6 +65,7 @@ class _Findings:
     share: Share | None
     is_common: bool
     """Whether all processes are known to find the same tasks and rows."""
+    depends_on_rank: bool
     listings: dict[Path, _Listing]
 
 
@@ -81,8 +84,8 @@ def own_pool(
     """
     key = (path, repr(how))
     if key not in own.listings:
-        share = None if "{" in path else read_share(own.collective, path_of(0), how)
-        own.listings[key] = _Findings(share, share is not None, {})
+        share = read_share(own.collective, None if "{" in path else path_of(0), how)
+        own.listings[key] = _Findings(share, share is not None, "{rank}" in path, {})
     findings: _Findings = own.listings[key]
     listings, answers = _list_together(own, path_of, findings, how, Gate(min_count or MIN_COUNT))
     first = listings[own.ranks[0]]
@@ -90,7 +93,7 @@ def own_pool(
     if names is None:
         if len({answer.sample for answer in answers}) > 1:
             check_same_files(own, path_of, how, repr(path))
-        elif "{rank}" not in path:
+        elif not any(answer.depends_on_rank for answer in answers):
             findings.is_common = True
         gate = Gate(max(min_count, 1) if first.files else 1)
         labels = arranged(first.tasks)
@@ -184,7 +187,9 @@ def _list_path(path: Path, findings: _Findings, how: Reading) -> _Listing:
         files, notes = ({}, []) if findings.share else files_of(path, how)
         names = findings.share.tasks if findings.share else files or _tasks_in(path, how)
         tasks = tuple(sorted(names, key=name_order))
-        findings.listings[path] = _Listing(files, tasks, notes, _describe_tasks(tasks, None if files else path))
+        answer = _describe_tasks(tasks, None if files else path)
+        answer = msgspec.structs.replace(answer, depends_on_rank=findings.depends_on_rank)
+        findings.listings[path] = _Listing(files, tasks, notes, answer)
     return findings.listings[path]
 
 
