@@ -164,7 +164,8 @@ def _make_report(tables: Sequence[Table], task_column: str, processes: int) -> _
 def _encode_table(table: Table) -> _Piece:
     fields = {name: getattr(table, name) for name in _Piece.__struct_fields__}
     columns = {name: _encode_column(column) for name, column in table.columns.items()}
-    return _Piece(**fields | {"columns": columns, "lines": _encode_column(table.lines), "orders": {**table.orders}})
+    fields.update(columns=columns, lines=_encode_column(table.lines), orders={**table.orders})
+    return _Piece(**fields)
 
 
 def _encode_column(column: Any) -> _Array:
@@ -176,7 +177,7 @@ def _encode_column(column: Any) -> _Array:
 def _decode_table(piece: _Piece) -> Table:
     lines = np.frombuffer(piece.lines.content, np.int64)
     columns = {name: _decode_column(array, len(lines)) for name, array in piece.columns.items()}
-    return Table(unit="column", **msgspec.structs.asdict(piece) | {"columns": columns, "lines": lines})
+    return Table(unit="column", **msgspec.structs.asdict(piece))._replace(columns=columns, lines=lines)
 
 
 def _decode_column(array: _Array, rows: int) -> NDArray[Any] | Text:
