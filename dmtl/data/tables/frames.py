@@ -34,7 +34,8 @@ def frame_table(source: str, frame: Any, how: Reading) -> Table:
         elif series.dtype.kind == "M":
             columns[name] = series.dt.tz_localize(None).to_numpy("datetime64[s]")
         else:
-            codes, values = series.map(str, na_action="ignore").factorize()
+            is_text = series.dtype.name in ("str", "string")
+            codes, values = (series if is_text else series.map(str, na_action="ignore")).factorize()
             CELL.check(source, max(map(len, values), default=0))
             columns[name] = Text(["", *map(clean, values)], codes + 1)
             if series.dtype.name == "category":
