@@ -52,7 +52,7 @@ those within the measured machine. The rows are those of strong scaling, in at l
 The time is modelled as `start + work / processes + a * tasks + b * processes`, and fitted to all runs above by
 non-negative least squares on relative errors. Each job has its own work, and those of `dmtl fit` share the other terms.
 As a check, the time on each number of processes is predicted without any run on that number. The range is that of
-the projections from these reduced fits.
+the projections from all these fits.
 
 {check}
 
@@ -111,7 +111,7 @@ def format_page(runs: Sequence[Run], weak: int) -> str:
         checks.append([job.title, *(f"{ratios[count]:.2f}" if count in ratios else "" for count in counts)])
         large = enlarge(series[0], PROJECTED)
         terms = predict_terms(runs, large)
-        reduced = [sum(predict_terms(runs, large, count)) for count in counts]
+        reduced = [sum(predict_terms(runs, large, count)) for count in (0, *counts)]
         figures = [f"{figure:.1f}" for figure in (*terms, sum(terms))]
         spread = f"{min(reduced):.1f} to {max(reduced):.1f}"
         projections.append([job.title, *figures, spread, f"{series[0].seconds / sum(terms):.1f}"])
