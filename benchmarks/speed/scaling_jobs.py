@@ -63,7 +63,7 @@ class Job(NamedTuple):
 
 JOBS = {
     "csv": Job("one CSV file", ".csv", 32, 200_000),
-    "parquet": Job("one Parquet file", ".parquet", 32, 190_000),
+    "parquet": Job("one Parquet file", ".parquet", 32, 230_000),
     "files": Job("a file for each site", "", 32, 250_000),
     "many": Job("small tasks", ".csv", 3000, 50),
     "laplacian": Job("laplacian with median", ".csv", 2000, 50, 5000),
