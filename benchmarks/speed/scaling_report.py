@@ -52,7 +52,8 @@ those within the measured machine. The rows are those of strong scaling, in at l
 The time is modelled as `start + work / processes + a * tasks + b * processes`, and fitted to all runs above by
 non-negative least squares on relative errors. Each job has its own work, and those of `dmtl fit` share the other terms.
 As a check, the time on each number of processes is predicted without any run on that number. The range is that of
-the projections from all these fits.
+the projections from all these fits, and no confidence interval. The last term is the least certain: a tenth of a second
+of noise on 32 processes becomes three seconds on 1,000.
 
 {check}
 
