@@ -125,13 +125,23 @@ def compare_rows(folder: Path, options: argparse.Namespace) -> Iterator[str]:
     yield format_row("the same", ours, "1e6 rows", small)
 
 
-PARTS = {"lme4": compare_with_lme4, "folds": compare_folds, "rows": compare_rows}
+def compare_versions(folder: Path, options: argparse.Namespace) -> Iterator[str]:
+    if not options.against:
+        return
+    for tasks, loss in ((30, "least-squares"), (600, "least-squares"), (30, "logistic")):
+        command = fit(draw_table(folder, tasks, loss=loss), folds=5)
+        ours, theirs = measure_in_turns(options.turns, command, ["env", "-C", options.against, *command])
+        yield format_row(f"{tasks} tasks, five folds, {loss}", ours, "the other version", theirs)
+
+
+PARTS = {"lme4": compare_with_lme4, "folds": compare_folds, "rows": compare_rows, "versions": compare_versions}
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rscript", default="Rscript")
     parser.add_argument("--parts", nargs="+", choices=PARTS, default=list(PARTS))
+    parser.add_argument("--against", metavar="FOLDER", help="a checkout of another version, for the part versions")
     parser.add_argument("--turns", type=int, default=3)
     options = parser.parse_args()
     os.environ.update(ONE_THREAD)
