@@ -4,7 +4,8 @@ Theory of operation
 -------------------
 A process that plans a run needs a few facts about the data of the others: the names of the columns, the classes, the
 scale of the features, one Lipschitz constant. It asks for them by topic. All processes ask the same questions in the
-same order; an answer is kept, so that a later question with the same topic costs nothing.
+same order; an answer is kept, so that a later question with the same topic costs nothing. An answer that depends on no
+open question is sent ahead with another one, because all processes wait for each other in every exchange.
 
 A ``Collective`` connects processes, and a backend provides it. ``OwnRanks`` asks through it for one answer of each
 rank, however the ranks are divided among the processes. A rank that returns to a running network has nobody to ask, so
@@ -14,7 +15,7 @@ rank, however the ranks are divided among the processes. A rank that returns to 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -49,6 +50,14 @@ class Collective(ABC):
     @abstractmethod
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
         """Return the facts of all processes; collective."""
+
+    def exchange_all(self, facts: Mapping[str, bytes]) -> dict[str, list[bytes]]:
+        """Return the facts of all processes on several topics, from one exchange."""
+        topics = ", ".join(facts)
+        if len(facts) == 1:
+            return {topics: self.exchange(topics, facts[topics])}
+        answers = _decode_answers(topics, self.exchange(topics, msgspec.msgpack.encode(facts)), dict[str, bytes])
+        return {topic: [answer.get(topic, b"") for answer in answers] for topic in facts}
 
     def ask(self, topic: str, fact: Callable[[], T], kind: type[T]) -> list[T]:
         """Return what all processes answer; raise ConfigError for an answer of another kind.
@@ -93,6 +102,12 @@ class OwnRanks:
         self.one_each = np.array_equal(self.process, np.arange(collective.size))
         """whether each process is the rank of its number"""
         self._known: dict[str, list[bytes]] = {}
+        self._unsent: dict[str, bytes] = {}
+
+    def send_ahead(self, topic: str, fact: Callable[[int], object]) -> None:
+        """Let the answers to a later ``ask`` travel with the next exchange. All processes call it alike."""
+        if topic not in self._known and topic not in self._unsent:
+            self._unsent[topic] = msgspec.msgpack.encode([msgspec.msgpack.encode(fact(rank)) for rank in self.ranks])
 
     def ask(self, topic: str, fact: Callable[[int], T], kind: type[T]) -> list[T]:
         """Return the answers of all ranks, ``fact(rank)`` being that of an own one; collective.
@@ -101,21 +116,27 @@ class OwnRanks:
         Raises ConfigError for an answer of another kind.
         """
         if topic not in self._known:
-            own = msgspec.msgpack.encode([msgspec.msgpack.encode(fact(rank)) for rank in self.ranks])
-            parts = _decode_answers(topic, self._collective.exchange(topic, own), list[bytes])
-            if [len(part) for part in parts] != np.bincount(self.process).tolist():
-                raise ConfigError(f"the processes differ in the number of ranks. {_SAME}")
-            waiting = [iter(part) for part in parts]
-            self._known[topic] = [next(waiting[process]) for process in self.process.tolist()]
+            self.send_ahead(topic, fact)
+            facts = {topic: self._unsent[topic]} | self._unsent  # An error names the first topic.
+            self._unsent = {}
+            for name, answers in self._collective.exchange_all(facts).items():
+                self._known[name] = self._order_by_rank(_decode_answers(name, answers, list[bytes]))
         return _decode_answers(topic, self._known[topic], kind)
+
+    def _order_by_rank(self, by_process: Sequence[Sequence[bytes]]) -> list[bytes]:
+        if [len(answers) for answers in by_process] != np.bincount(self.process).tolist():
+            raise ConfigError(f"the processes differ in the number of ranks. {_SAME}")
+        waiting = [iter(answers) for answers in by_process]
+        return [next(waiting[process]) for process in self.process.tolist()]
+
+    def send_numbers_ahead(self, topic: str, fact: Callable[[int], Sequence[Vec]]) -> None:
+        """Do what ``send_ahead`` does, for a later ``ask_numbers``."""
+        self.send_ahead(topic, lambda rank: _encode_numbers(fact(rank)))
 
     def ask_numbers(self, topic: str, fact: Callable[[int], Sequence[Vec]]) -> list[list[Vec]]:
         """Return arrays of all ranks, as many and as long on each; raise ConfigError for others."""
-
-        def encoded(rank: int) -> list[bytes]:
-            return [np.asarray(part, np.float64).tobytes() for part in fact(rank)]
-
-        answers, own = self.ask(topic, encoded, list[bytes]), self.ranks[0]
+        answers = self.ask(topic, lambda rank: _encode_numbers(fact(rank)), list[bytes])
+        own = self.ranks[0]
         lengths = [[len(part) for part in answer] for answer in answers]
         for other, their_lengths in enumerate(lengths):
             if their_lengths != lengths[own]:
@@ -176,16 +197,25 @@ class Recalled(Collective):
             )
         return answers
 
+    def exchange_all(self, facts: Mapping[str, bytes]) -> dict[str, list[bytes]]:
+        """Return the answers of the start, which are kept by topic."""
+        return {topic: self.exchange(topic, fact) for topic, fact in facts.items()}
+
     def broadcast(self, topic: str, what: str, fact: Callable[[], T], silent: T, kind: type[T]) -> T:
         """Work it out here."""
         return fact()
 
 
+def _encode_numbers(arrays: Sequence[Vec]) -> list[bytes]:
+    return [np.asarray(array, np.float64).tobytes() for array in arrays]
+
+
 def _decode_answers(topic: str, answers: Sequence[bytes], kind: type[T]) -> list[T]:
+    decoder = msgspec.msgpack.Decoder(kind)
     decoded = list[T]()
     for rank, content in enumerate(answers):
         try:
-            decoded.append(msgspec.msgpack.decode(content, type=kind))
+            decoded.append(decoder.decode(content))
         except msgspec.DecodeError as error:
             raise ConfigError(f"rank {rank} says nothing intelligible about its {topic}: {error}.") from None
     return decoded

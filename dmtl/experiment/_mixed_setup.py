@@ -27,7 +27,7 @@ from dmtl.core.likelihood import Likelihood
 from dmtl.data._disclosure import ROWS_PER_PARAMETER
 from dmtl.data.sparse import entries
 from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
-from dmtl.experiment._row_subsets import add_subsets
+from dmtl.experiment._row_subsets import add_subsets, fit_pooled_models
 from dmtl.experiment._stored_inference import describe_coding
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
@@ -236,7 +236,12 @@ def _prepare(plan: Plan, has_complete: bool, folds: int) -> Mapping[int, Gossip]
     def announce(rank: int) -> bytes:
         return session.announce(rank, forged.get(rank)) if rank in senders else b""
 
-    session.accept(gather_facts(plan, "seal of the summary", announce, bytes))
+    topic = "seal of the summary"
+    if plan.own:  # So a rank has sealed its summaries before it sees the sums for the pooled model.
+        plan.own.send_ahead(topic, announce)
+    if folds:
+        fit_pooled_models(plan, session.subsets[-folds:], sharing)
+    session.accept(gather_facts(plan, topic, announce, bytes))
     return {rank: ByzantineGossip(session, conducts[rank], tuple(own)) for rank, own in forgeries.items()}
 
 

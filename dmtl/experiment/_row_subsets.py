@@ -42,7 +42,7 @@ from dmtl.data.split import is_training
 from dmtl.experiment._checked_run import Plan, datasets_of, tasks_of
 from dmtl.experiment._folds import Labels, assign_folds
 
-__all__ = ["add_subsets", "choose_left_out", "list_test_weights", "true_targets"]
+__all__ = ["add_subsets", "choose_left_out", "fit_pooled_models", "list_test_weights", "true_targets"]
 
 
 class LeftOut(NamedTuple):
@@ -54,10 +54,7 @@ class LeftOut(NamedTuple):
 
 
 def add_subsets(plan: Plan, whole: Subset, has_complete: bool, folds: int, sharing: Collection[int]) -> list[Subset]:
-    """Return the subset of all rows and the further ones. The ranks in ``sharing`` may disclose a summary.
-
-    All processes call it together.
-    """
+    """Return the subset of all rows and the further ones. The ranks in ``sharing`` may disclose a summary."""
     subsets = [whole]
     private = dict[int, Mask]()
     if has_complete:
@@ -66,7 +63,6 @@ def add_subsets(plan: Plan, whole: Subset, has_complete: bool, folds: int, shari
         subsets.append(complete)
     if folds:
         subsets += _make_folds(plan, whole.design, folds, private)
-        _fit_pooled_models(plan, subsets[-folds:], sharing)
     return subsets
 
 
@@ -196,8 +192,8 @@ class _FoldSums:
         return TestRows(level + unit * rows.y, rows.weights, lambda model: level + unit * (rows.x @ model))
 
 
-def _fit_pooled_models(plan: Plan, folds: Sequence[Subset], sharing: Collection[int]) -> None:
-    """Give each fold the model of all tasks that may share a summary, unless they have different scales."""
+def fit_pooled_models(plan: Plan, folds: Sequence[Subset], sharing: Collection[int]) -> None:
+    """Give each fold the model of all tasks that may share a summary, unless they have different scales; collective."""
     if "own" in (plan.config.standardise, plan.config.targets):
         return
     steps = count()

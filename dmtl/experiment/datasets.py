@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from itertools import pairwise
 from math import hypot
 
@@ -67,6 +67,8 @@ from dmtl.experiment.stages.network import Byzantine
 
 __all__ = ["Datasets"]
 
+_Gather = Callable[[], Sequence[Sequence[Vec]]]
+
 _BLOCK_NUMBERS = 2**18
 """The most numbers in a block of ranks, so that the block stays in the processor's cache."""
 _BLOCK_RANKS = 512
@@ -98,14 +100,20 @@ class Datasets:
 
         The answer of a rank with too few rows is blanked; see ``Gate.blank``.
         """
+        return self._gather_later(topic, statistic)()
+
+    def _gather_later(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> _Gather:
+        """Return a function that does ``allgather``. Between processes, the answers travel with the next question."""
 
         def answer(rank: int) -> Sequence[Vec]:
             arrays = statistic(rank)  # Every rank computes it, because that may be a collective call.
             return arrays if self.may_disclose(rank) else [*map(Gate.blank, arrays)]
 
         if self.own is None:
-            return [answer(rank) for rank in range(len(self.rows))]
-        return self.own.ask_numbers(f"{topic}, {self.config.held_out:g}", answer)
+            return lambda: [answer(rank) for rank in range(len(self.rows))]
+        topic = f"{topic}, {self.config.held_out:g}"
+        self.own.send_numbers_ahead(topic, answer)
+        return partial(self.own.ask_numbers, topic, answer)
 
     def may_disclose(self, rank: int, parameters: int = 0) -> bool:
         """Return whether a local rank has enough rows to send a statistic, or the summary of so many parameters.
@@ -147,6 +155,10 @@ class Datasets:
 
     def agree(self) -> None:
         """Compute the common scales, the means for imputation and the feature map. All processes must call it."""
+        if self.own and self.local_rows_only:
+            self.own.send_ahead(ROWS, lambda rank: self._digests([rank])[0])
+        if self.config.targets == "common" and not self.config.start_from:
+            self._send_target_statistics()
         self._agree_on_population()
         if self.config.start_from:
             self._gather_new_tasks()
@@ -447,7 +459,8 @@ class Datasets:
 
         is_unchanged = self.is_complete and not self.shift
         local = self._unscaled_statistics if is_unchanged else self._measure(self._raw_data, lambda data: data.x)
-        return self._gather("features", self.pool.x.shape[1], local, is_measured)
+        gather = self._send_statistics("features", self.pool.x.shape[1], local, is_measured)
+        return [Statistics(*answer) for answer in gather()]
 
     @once
     def _agree_on_target_scale(self) -> Scale | None:
@@ -458,8 +471,13 @@ class Datasets:
 
     @once
     def _gather_target_statistics(self) -> list[Statistics]:
+        gather = self._send_target_statistics()
+        return [Statistics(*answer) for answer in gather()]
+
+    @once
+    def _send_target_statistics(self) -> _Gather:
         local = self._measure(self.unscaled, lambda data: data.y[:, None].astype(np.float64))
-        return self._gather("targets", 1, local)
+        return self._send_statistics("targets", 1, local)
 
     def list_disputed_scales(self) -> list[str]:
         """Return which of the settings ``standardise`` and ``targets`` ask for a disputed scale; it is collective."""
@@ -477,14 +495,14 @@ class Datasets:
 
         return BatchedCache(lambda rank: statistics(columns(data(rank))), compute_many, *self._blocks)
 
-    def _gather(
+    def _send_statistics(
         self,
         topic: str,
         count: int,
         local: Callable[[int], Statistics],
         measured: Callable[[int], Mask | bool] = lambda rank: True,
-    ) -> list[Statistics]:
-        """Gather the statistics of ``count`` columns from all ranks. Each sends those of its ``measured`` columns."""
+    ) -> _Gather:
+        """Return a function that gathers the statistics of ``count`` columns, of each rank its ``measured`` ones."""
 
         def describe(rank: int) -> Statistics:
             if self.attacks(rank):
@@ -492,7 +510,7 @@ class Datasets:
             disclosed = measured(rank) & self.may_disclose(rank)
             return local(rank) if disclosed is True else Statistics(*np.where(disclosed, local(rank), np.nan))
 
-        return [Statistics(*answer) for answer in self.allgather(topic, describe)]
+        return self._gather_later(topic, describe)
 
     def first_model(self, rank: int, parameters: int) -> Vec:
         """Return the model with which a rank begins, from --start-from."""

@@ -144,6 +144,11 @@ class Backend(ABC):
         """Return the ``numbers`` of each process, which are at least 0."""
         return [list(numbers)]
 
+    def gather_results(self, work: Callable[[], int]) -> tuple[int, list[int]]:
+        """Return the result of ``work``, which is at least 0, and that of each process, once all have succeeded."""
+        result = self.together(work)
+        return result, [number for (number,) in self.gather([result])]
+
     def gather_hashes(self, own: Mapping[int, bytes]) -> Mapping[int, bytes]:
         """Return the SHA-256 hashes that the processes announce for some of their own ranks; collective."""
         entries = [[rank, *np.frombuffer(digest, "<u4").tolist()] for rank, digest in own.items()]

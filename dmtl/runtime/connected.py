@@ -66,17 +66,15 @@ class Connected(Backend):
         """
         try:
             plan = self._plan_and_make_nodes(settings(), planner, ways)
+            shape = self.unit.message_shape
+            parts = (plan.job_identity, repr(shape), __version__, order_of_sums(self.nodes[0], plan.config.sums))
+            identity = hashlib.sha256("".join(parts).encode()).hexdigest()
+            is_agreed = self.end_questions(identity)
         except DmtlError as error:
             self.compare(error)
             raise
-        shape = self.unit.message_shape
-        parts = (
-            plan.job_identity,
-            repr(shape),
-            __version__,
-            order_of_sums(self.nodes[0], plan.config.sums),
-        )
-        self.compare(None, hashlib.sha256("".join(parts).encode()).hexdigest(), shape)
+        if not is_agreed:
+            self.compare(None, identity, shape)
         if self.listens(plan, [*ways, *self.ways(plan)]):
             one_machine = len({host for (host,) in self.gather([int(machine(), 16)])}) == 1
             self.address = self.together(lambda: address_of(plan.config.interface, one_machine))
@@ -108,7 +106,6 @@ class Connected(Backend):
         places = places_of(plan, collective.size, collective) if self.has_groups(plan) else None
         self.nodes = [plan.node(rank) for rank in plan.held]
         self.unit = Group(self.nodes, places, collective.rank) if places else self.nodes[0]
-        self.end_questions()
         return plan
 
     def take(self, plan: Plan, ways: Sequence[Way] = ()) -> Plan:
@@ -124,8 +121,9 @@ class Connected(Backend):
         has_more_ranks = plan.topology.size > self.collective.size + len(plan.conditions.later)
         return has_more_ranks or plan.config.place or plan.steps_jointly
 
-    def end_questions(self) -> None:
-        """Tell the other processes that this one has no more questions about their data."""
+    def end_questions(self, identity: str) -> bool:
+        """Tell the others that this process has no more questions; return whether all are seen to have its run."""
+        return False
 
     @abstractmethod
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
@@ -143,6 +141,19 @@ class Connected(Backend):
             raise
         self.compare(None)
         return result
+
+    def gather_results(self, work: Callable[[], int]) -> tuple[int, list[int]]:
+        """Return the result of ``work`` here and in each process. Errors are compared only if there are any."""
+        try:
+            result = work()
+        except DmtlError as error:
+            self.gather([])
+            self.compare(error)
+            raise
+        answers = self.gather([result])
+        if not all(answers):
+            self.compare(None)
+        return result, [answer[0] for answer in answers if answer]
 
     @property
     def ranks(self) -> Sequence[Sequence[int]]:

@@ -78,9 +78,11 @@ def places_of(plan: Plan, processes: int, collective: Collective | None = None) 
     if plan.steps_jointly:
         return Places(plan.process, links, (), ())
     attacking = [rank for rank, parts in plan.byzantine.items() if parts.attack]
-    node = next((plan.node(rank) for rank in plan.held if rank not in attacking), None)
-    by_edge = node is not None and node.send(node.start())[0].edges is not None
-    by_edge = any(collective.ask("edgewise", lambda: by_edge, bool)) if collective else by_edge
+    by_edge = False
+    if not getattr(plan.algorithm, "_broadcasts", False):
+        node = next((plan.node(rank) for rank in plan.held if rank not in attacking), None)
+        by_edge = node is not None and node.send(node.start())[0].edges is not None
+        by_edge = any(collective.ask("edgewise", lambda: by_edge, bool)) if collective else by_edge
     rushing = [rank for rank in attacking if (attack := plan.byzantine[rank].attack) and attack.rushing]
     process = plan.process if collective else plan.divided(processes)
     return Places(process, links, range(links.size) if by_edge else attacking, rushing)

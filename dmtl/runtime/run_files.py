@@ -63,24 +63,22 @@ class RunFiles(Observer):
         """number of the run's first start; 0 before the claim"""
         self._recorders: dict[int, Recorder] = {}
 
-    def check(self, backend: Backend, run: Run) -> bool:
+    def check(self, backend: Backend, run: Run, last: int) -> bool:
         """Find the round to begin with, and return whether any is left.
 
-        Raises ResultsError for a folder with other results, or with a run that has to be resumed otherwise.
+        ``last`` is the largest result of ``find_last_start`` among the processes.
         """
-        last = backend.together(self._last_start)
+        self._number = 1 + last
         if self.resume is None:
-            self._number = 1 + max(last for (last,) in backend.gather([last]))
             return True
         self._saved = Saved(self.resume)
         own = [
             sorted(set.intersection(*(set(self._saved.rounds(rank)) for rank in ranks)), reverse=True)
             for ranks in backend.ranks
         ]
-        reports = backend.gather([last, int((self.folder / loss_marker(last_run(self.folder))).exists()), *own[0]])
-        self._number = 1 + max(last for last, *_ in reports)
-        rounds = [known for _, _, *known in reports] if len(own) == 1 else own
-        since = self._since(rounds, backend) if any(lost for _, lost, *_ in reports) else 0
+        reports = backend.gather([int((self.folder / loss_marker(last_run(self.folder))).exists()), *own[0]])
+        rounds = [known for _, *known in reports] if len(own) == 1 else own
+        since = self._since(rounds, backend) if any(lost for lost, *_ in reports) else 0
         return self._goes_on(rounds, own[0], since, backend, run)
 
     def _since(self, rounds: list[list[int]], backend: Backend) -> int:
@@ -97,7 +95,11 @@ class RunFiles(Observer):
             later if 0 < resume_round(rounds, later) < plan.config.rounds and not handling(plan, node).obstacle else 0
         )
 
-    def _last_start(self) -> int:
+    def find_last_start(self) -> int:
+        """Return the number of the last start in the folder.
+
+        Raises ResultsError for a folder with other results, or with a run that has to be resumed otherwise.
+        """
         last = last_start(self.folder)  # A run that begins after this line is found below or by its claim.
         if self.resume is None:
             check_free(self._plan.config)
@@ -145,7 +147,7 @@ class RunFiles(Observer):
                 )
             return bool(behind) or has_ended(self.folder, [rank for ranks in backend.ranks for rank in ranks])
 
-        return all(ended for (ended,) in backend.gather([int(backend.together(has_models))]))
+        return all(backend.gather_results(lambda: int(has_models()))[1])
 
     def _name(self, ranks: Sequence[int]) -> str:
         return name_sites(ranks, {rank: Site(rank, self._plan.label(rank)) for rank in ranks})
@@ -171,8 +173,7 @@ class RunFiles(Observer):
         """Take the folder; a full disk or missing write access shows only now, and perhaps on one machine only."""
         if self._run:
             return
-        mine = backend.together(lambda: claim(self.folder, self._number))
-        ours = [one for (one,) in backend.gather([mine])]
+        mine, ours = backend.gather_results(lambda: claim(self.folder, self._number))
 
         def prepare_folder() -> int:
             run = self._number if self.resume is None else last_run(self.folder) or self._number
@@ -263,6 +264,10 @@ class RunningFiles(RunFiles):
         self._run = last_run(self.folder) or self._number
         self.uneven = True
 
-    def check(self, backend: Backend, run: Run) -> bool:
+    def find_last_start(self) -> int:
+        """Return the number of the start that this rank joins."""
+        return self._number
+
+    def check(self, backend: Backend, run: Run, last: int) -> bool:
         """Check nothing: the neighbours have compared the run with theirs."""
         return True

@@ -163,15 +163,20 @@ class Runner:
         if self.files is None:
             ways.append(NO_FOLDER)
         resumes = bool(self.states or (self.files and self.files.resume))
-        self.backend.together(lambda: check(self.plan, ways, resumes))
-        self.backend.open(self.plan)
-        return self.files is None or self.files.check(self.backend, self)
+
+        def check_here() -> int:
+            check(self.plan, ways, resumes)
+            self.backend.open(self.plan)
+            return self.files.find_last_start() if self.files else 0
+
+        _, last_starts = self.backend.gather_results(check_here)
+        return self.files is None or self.files.check(self.backend, self, max(last_starts))
 
     def _begin(self) -> None:
         """Load or make the states, open the files, connect to the other processes, and evaluate the start."""
         files = self.files
         given = self.states
-        if files and not given:
+        if files and files.resume and not given:
             given = self.backend.together(lambda: files.load(self.nodes))
         self._nodes = {node.view.rank: node for node in self.nodes}
         if files and files.resume:
@@ -222,7 +227,8 @@ class Runner:
     def add_files(self, files: RunFiles, starts: States) -> None:
         """Write files from now on, in a run that began at ``starts`` without any."""
         self.files = files
-        files.check(self.backend, self)
+        _, last_starts = self.backend.gather_results(files.find_last_start)
+        files.check(self.backend, self, max(last_starts))
         self._open(files)
         files.on_evaluation(Evaluation(self.nodes, starts))
 

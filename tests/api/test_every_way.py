@@ -84,7 +84,7 @@ def test_mpirun_with_all_gathers_before_round_0_only_and_none_for_each_fold(expe
     check_same(dmtl.load("model").summary(), expected)
     topics = json.loads(done.stdout)
     assert topics[-1] == "round 0"
-    assert topics.count("seal of the summary") == 1
+    assert sum("seal of the summary" in topic for topic in topics) == 1
     assert sum("pooled model" in topic for topic in topics) <= (1 if loss == "least-squares" else 8)
 
 

@@ -37,6 +37,8 @@ class Gossip(Algorithm[State]):
     self_contained: ClassVar[bool] = True
     stackable: ClassVar[bool] = False
     _keeps_model: ClassVar[bool] = True
+    _broadcasts: ClassVar[bool] = True
+    """All neighbours get the same message, so another process needs it once for all its ranks."""
 
     def exposure(self) -> str:
         """Return nothing, since the method screens the summaries itself."""

@@ -61,7 +61,7 @@ def agree_on_categories(
         textual = [name for name in names if isinstance(table.columns[name], Text)]
         return {name: _list_levels(as_names(table, name, how), counts[name], sources.gate) for name in textual}
 
-    answers = sources.ask("categories", tables, answer, dict[str, _Levels])
+    answers = sources.ask("categories", tables, answer, dict[str, _Levels]) if names else []
     categories = {}
     for name in names:
         levels = [columns[name] for columns in answers if name in columns]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 import numpy as np
 from msgspec.structs import replace
@@ -45,17 +45,23 @@ def order_levels(sources: Sources, agreement: Agreed, how: Reading, outvotes: bo
     notes: list[str] = []
     with_target = _keep_known(agreement, how, how.targets) if categories else []
     complete = _keep_known(agreement._replace(tables=with_target), how, agreement.schema.columns)
+    holders_in_rows = {}
+    holders_in_complete_rows = {}
+    for name in categories if outvotes or how.counted_rows else ():
+        holders_in_rows[name] = _ask_holders(sources, with_target, how, name, "rows")
+        if how.counted_rows:
+            holders_in_complete_rows[name] = _ask_holders(sources, complete, how, name, "complete rows")
     for name, levels in categories.items():
         first = (*_list_asked(name, levels, trees), *orders.get(name, ()))
         levels = tuple(dict.fromkeys((*first, *levels)))
         if outvotes or how.counted_rows:
-            holders = _ask_holders(sources, with_target, how, name, "rows")
+            holders = _merge_holders(holders_in_rows[name]())
             if how.counted_rows:
                 levels = tuple(level for level in levels if level in holders) or levels
             if outvotes:
                 levels = _drop_flood(name, levels, holders, notes)
             if how.counted_rows:
-                holders = _ask_holders(sources, complete, how, name, "complete rows")
+                holders = _merge_holders(holders_in_complete_rows[name]())
             levels = _choose_reference(name, levels, holders, how, outvotes and not first, notes)
         if not first:
             notes += _describe_numbers(name, levels, how)
@@ -141,8 +147,10 @@ def _list_asked(name: str, levels: Sequence[str], trees: Sequence[Node]) -> list
     return first
 
 
-def _ask_holders(sources: Sources, tables: Sequence[Table], how: Reading, name: str, rows: str) -> dict[str, set[str]]:
-    """Return sites that have each level of a column; at least two where there are several."""
+def _ask_holders(
+    sources: Sources, tables: Sequence[Table], how: Reading, name: str, rows: str
+) -> Callable[[], list[dict[str, list[str]]]]:
+    """Return a function that asks for sites that have each level of a column; at least two where there are several."""
 
     def list_holders(table: Table) -> dict[str, list[str]]:
         column = as_names(table, name, how)
@@ -151,8 +159,12 @@ def _ask_holders(sources: Sources, tables: Sequence[Table], how: Reading, name: 
         codes = sources.gate.select_frequent(range(len(column.values)), np.bincount(column.codes).tolist())
         return {column.values[code]: [sites.values[int(first[code])], sites.values[int(last[code])]] for code in codes}
 
+    return sources.ask_later(f"sites of the levels of {name} in {rows}", tables, list_holders, dict[str, list[str]])
+
+
+def _merge_holders(answers: Sequence[Mapping[str, Sequence[str]]]) -> dict[str, set[str]]:
     holders: dict[str, set[str]] = {}
-    for answer in sources.ask(f"sites of the levels of {name} in {rows}", tables, list_holders, dict[str, list[str]]):
+    for answer in answers:
         for level, sites in answer.items():
             holders.setdefault(level, set()).update(sites)
     return holders

@@ -8,7 +8,7 @@ tables and processes.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -23,19 +23,19 @@ from dmtl.data.tables.columns import as_names, as_numbers
 from dmtl.data.tables.survey import Agreed
 from dmtl.data.tables.table import Reading, Table, Text, shown
 
-__all__ = ["FEWEST_SITES", "count_sites", "find_ranges", "keep_two_classes"]
+__all__ = ["FEWEST_SITES", "count_sites_later", "find_ranges", "keep_two_classes"]
 
 FEWEST_SITES = 5
 """Among fewer sites, one is more than the fifth that may be wrong."""
 
 
-def count_sites(sources: Sources, tables: Sequence[Table], how: Reading) -> int:
-    """Return the number of sites. All ranks call it."""
-    answers = sources.ask("sites", tables, lambda table: table.sites(how).values, list[str])
-    return len({site for names in answers for site in names})
+def count_sites_later(sources: Sources, tables: Sequence[Table], how: Reading) -> Callable[[], int]:
+    """Return a function that counts the sites. All ranks call both."""
+    ask = sources.ask_later("sites", tables, lambda table: table.sites(how).values, list[str])
+    return lambda: len({site for names in ask() for site in names})
 
 
-def keep_two_classes(sources: Sources, agreement: Agreed, how: Reading, site_count: int) -> Agreed:
+def keep_two_classes(sources: Sources, agreement: Agreed, how: Reading, count_sites: Callable[[], int]) -> Agreed:
     """Leave out the targets of a single site that are neither of the two values of all others. All ranks call it.
 
     Several such sites keep their targets, and the agreement says how many they are.
@@ -85,6 +85,7 @@ def keep_two_classes(sources: Sources, agreement: Agreed, how: Reading, site_cou
 
     answers = sources.ask("sites with other targets", agreement.tables, name_sites, list[str])
     odd_sites = {site for names in answers for site in names}
+    site_count = count_sites()
     if len(odd_sites) != 1 or site_count < FEWEST_SITES:
         notes = []
         if 0 < FEWEST_SITES * len(odd_sites) <= site_count:

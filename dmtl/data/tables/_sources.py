@@ -29,6 +29,16 @@ class Sources:
         """Return the answer of each table of the run, in order."""
         return [fact(table) for table in tables]
 
+    def ask_later(
+        self, topic: str, tables: Sequence[Table], fact: Callable[[Table], T], kind: Any
+    ) -> Callable[[], list[T]]:
+        """Return a function that does ``ask``. Between processes, the answers travel with the next question."""
+        self._send_ahead(topic, tables, fact)
+        return lambda: self.ask(topic, tables, fact, kind)
+
+    def _send_ahead(self, topic: str, tables: Sequence[Table], fact: Callable[[Table], object]) -> None:
+        pass
+
     def who(self, table: Table) -> str:
         """Return a table for a message that all ranks print."""
         return table.place if table.rank < 0 else f"rank {table.rank} ({self._labels[table.rank]!r}) in {table.place}"
@@ -44,12 +54,15 @@ class RankSources(Sources):
         self._own = own
 
     def ask(self, topic: str, tables: Sequence[Table], fact: Callable[[Table], T], kind: Any) -> list[T]:
+        by_rank = self._own.ask(topic, self._answer_by_rank(tables, fact), list[tuple[int, kind]])
+        numbered = [pair for pairs in by_rank for pair in pairs]
+        return [answer for _, answer in sorted(numbered, key=lambda pair: pair[0])]
+
+    def _send_ahead(self, topic: str, tables: Sequence[Table], fact: Callable[[Table], object]) -> None:
+        self._own.send_ahead(topic, self._answer_by_rank(tables, fact))
+
+    def _answer_by_rank(self, tables: Sequence[Table], fact: Callable[[Table], Any]) -> Callable[[int], list[Any]]:
         tables_of: dict[int, list[Table]] = {rank: [] for rank in self._own.ranks}
         for table in tables:
             tables_of[table.rank].append(table)
-
-        def answer(rank: int) -> list[tuple[int, T]]:
-            return [(table.number, fact(table)) for table in tables_of[rank]]
-
-        numbered = [pair for pairs in self._own.ask(topic, answer, list[tuple[int, kind]]) for pair in pairs]
-        return [answer for _, answer in sorted(numbered, key=lambda pair: pair[0])]
+        return lambda rank: [(table.number, fact(table)) for table in tables_of[rank]]

@@ -21,7 +21,7 @@ from dmtl.data.tables._counted_rows import drop_uncounted_rows, drop_unnamed_row
 from dmtl.data.tables._formula.agreement import apply_formula, apply_offset, select_columns
 from dmtl.data.tables._levels import order_classes, order_levels
 from dmtl.data.tables._row_values import read_exposure, read_weights
-from dmtl.data.tables._single_sites import FEWEST_SITES, count_sites, keep_two_classes
+from dmtl.data.tables._single_sites import FEWEST_SITES, count_sites_later, keep_two_classes
 from dmtl.data.tables._sources import Sources
 from dmtl.data.tables._totals import has_totals, read_shares, split_outcomes
 from dmtl.data.tables.columns import as_numbers, check_distinct
@@ -129,10 +129,10 @@ def _read_tables(sources: Sources, how: Reading, asked: Asked) -> tuple[Agreed, 
     agreement = agreed(sources, tables, how, read)
     agreement = agreement._replace(notes=[*row_notes, *agreement.notes])
     if not how.stored:
-        site_count = count_sites(sources, agreement.tables, how) if how.outvote else 0
+        count_sites = count_sites_later(sources, agreement.tables, how) if how.outvote else lambda: 0
         if how.outvote and not (asked.numbers or asked.named):
-            agreement = keep_two_classes(sources, agreement, how, site_count)
-        agreement = order_levels(sources, agreement, how, outvotes=site_count >= FEWEST_SITES)
+            agreement = keep_two_classes(sources, agreement, how, count_sites)
+        agreement = order_levels(sources, agreement, how, outvotes=count_sites() >= FEWEST_SITES)
     return apply_formula(sources, agreement, how) if how.formula else (agreement, how)
 
 

@@ -52,7 +52,7 @@ class Rows(NamedTuple):
     rows: list[NDArray[np.int64]]
     task: TaskSettings
     longest: int
-    """The largest number of rows that any rank has."""
+    """The largest number of rows that any rank has. Only a stream needs it, and otherwise it may be 0."""
     warnings: list[str]
     own: OwnRanks | None = None
     local_rows_only: bool = False
@@ -120,7 +120,7 @@ def read_rows(
         _check_order(pool.labels, order_tasks(pool.labels))
         partition = make("partition", NATURAL)
         rows = [np.flatnonzero(pool.task == rank) if rank in own.ranks else np.arange(0) for rank in range(ranks)]
-        longest = max(own.ask("number of rows", lambda rank: len(rows[rank]), int))
+        longest = max(own.ask("number of rows", lambda rank: len(rows[rank]), int)) if config.stream else 0
     else:
         pool, partition, rows = _divide(
             source.load(ranks or _DEFAULT_RANKS, config.seed), data, config, ranks, order_tasks

@@ -107,9 +107,10 @@ class MpiBackend(Connected):
         ways = [MPI, SEVERAL_TASKS] if self.has_groups(plan) else [MPI]
         return ways if fault_tolerant() else [*ways, WITHOUT_ULFM]
 
-    def end_questions(self) -> None:
-        """Ask the last question."""
-        self.collective.close()
+    def end_questions(self, identity: str) -> bool:
+        """Ask the last question, which is for the ``identity``."""
+        self._awaited = False
+        return self.collective.compare_and_close(identity.encode())
 
     def compare(self, error: DmtlError | None, identity: str = "", shape: tuple[int, int] = (0, 0)) -> None:
         """Compare this process with all others, and let none wait for the answers of one that has failed."""

@@ -6,6 +6,9 @@ A rank whose file is missing must not leave the others waiting for its answer. S
 fixed size: whether the rank has failed, what it is asked, and how long its answer is. From the same table all ranks
 conclude the same: to go on, or to leave and compare their errors (``handshake.agree``). A rank that fails takes part in
 one more question, as a failure; ``close`` is the last one for those that do not.
+
+Short answers are part of the record, so that only long ones need a second call. The first record has no room for an
+answer: it has the same size in every release, so that ranks of different releases can tell each other apart.
 """
 
 from __future__ import annotations
@@ -16,6 +19,7 @@ from math import ceil
 from typing import TYPE_CHECKING
 
 import numpy as np
+from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError, DmtlError
 from dmtl.data.collective import Collective
@@ -27,6 +31,11 @@ __all__ = ["ElsewhereError", "MpiCollective"]
 
 LONGEST = 2**28
 """bytes of the answers of all ranks"""
+SHORT = 2**13
+"""The most bytes of an answer that is part of its record."""
+ALL_SHORT = 2**17
+"""The same for all ranks together, because unused room is sent too."""
+_HEADER_BYTES = 16
 
 
 class ElsewhereError(DmtlError):
@@ -43,14 +52,15 @@ class MpiCollective(Collective):
         super().__init__(comm.rank, comm.size)
         self._comm = comm
         self._open = True
+        self._room = 0
 
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:
         """Return the answers of all ranks; raise ElsewhereError if one has failed."""
         from dmtl.runtime.mpi.shutdown import collective_setup
 
         assert self._open, f"{topic} is asked after the ranks have agreed"
-        digest = int.from_bytes(hashlib.sha256(topic.encode()).digest()[:7], "little")
-        table = self._records(digest, len(fact))
+        digest = int.from_bytes(hashlib.sha256(f"{topic} {SHORT} {ALL_SHORT}".encode()).digest()[:7], "little")
+        table, beginnings = self._gather_records(digest, len(fact), fact)
         lengths = table[:, 1]
         if (lengths < 0).any():
             self._open = False
@@ -68,6 +78,8 @@ class MpiCollective(Collective):
                 f"{topic.partition(',')[0]!r}, and the limit is {LONGEST // 2**20} MiB. Lower the number of features, "
                 f"classes or tasks, or run without mpirun, in one process."
             )
+        if lengths.max() <= beginnings.shape[1]:
+            return [answer[:length].tobytes() for answer, length in zip(beginnings, lengths, strict=True)]
         received = np.empty(int(lengths.sum()), np.uint8)
         starts = np.concatenate(([0], np.cumsum(lengths)[:-1]))
         with collective_setup(self._comm):
@@ -83,19 +95,25 @@ class MpiCollective(Collective):
 
     def close(self, failed: bool = False) -> None:
         """Ask the last question; ``failed`` tells the others not to wait for this rank."""
-        if not self._open:
-            return
-        if failed:
+        if self._open and failed:
             self._open = False
-            self._records(0, -1)
-        else:
-            self.exchange("end", b"")
-            self._open = False
+            self._gather_records(0, -1, b"")
+        elif self._open:
+            self.compare_and_close(b"")
 
-    def _records(self, digest: int, length: int) -> np.ndarray[tuple[int, int], np.dtype[np.int64]]:
+    def compare_and_close(self, identity: bytes) -> bool:
+        """Ask the last question, and return whether all ranks have this ``identity``."""
+        identities = self.exchange("end", identity)
+        self._open = False
+        return len(set(identities)) == 1
+
+    def _gather_records(self, digest: int, length: int, fact: bytes) -> tuple[NDArray[np.int64], NDArray[np.uint8]]:
+        """Return (ranks, 2) the digest and the length of each rank, and the beginning of its answer."""
         from dmtl.runtime.mpi.shutdown import collective_setup
 
-        table = np.empty((self._comm.size, 2), np.int64)
+        record = np.array([digest, length], np.int64).tobytes() + fact[: self._room].ljust(self._room, b"\0")
+        table = np.empty((self.size, len(record) // 8), np.int64)
         with collective_setup(self._comm):
-            self._comm.Allgather(np.array([digest, length], np.int64), table)
-        return table
+            self._comm.Allgather(np.frombuffer(record, np.int64), table)
+        self._room = min(SHORT, ALL_SHORT // self.size) // 8 * 8
+        return table[:, :2], table.view(np.uint8)[:, _HEADER_BYTES:]
