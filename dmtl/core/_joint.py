@@ -9,14 +9,13 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.arrays import Mat
 from dmtl.core.messages import View
 from dmtl.core.task import Task
 
 __all__ = ["GatherHashes", "JointRounds", "Member", "Swap"]
 
-Swap = Callable[[Mat], Mat]
-"""Sends row i of (k, words) to neighbouring process i, and returns what they have sent; zeros for a dead one.
+Swap = Callable[[Sequence[bytes]], list[bytes]]
+"""Sends message i to neighbouring process i, and returns what they have sent; nothing for a dead one.
 
 Two processes are neighbours if a link joins two of their ranks. They are in ascending order.
 """
@@ -36,8 +35,8 @@ class Member(NamedTuple):
 class JointRounds(ABC):
     """Takes the place of ``send`` and ``step`` of all nodes of a process."""
 
-    words = 0
-    """The numbers in a message between two processes."""
+    message_bytes = 0
+    """The most bytes in a message between two processes."""
 
     @abstractmethod
     def __init__(self, members: Sequence[Member], process: NDArray[np.int64]) -> None:

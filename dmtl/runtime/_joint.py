@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache
+from math import ceil
 
 import numpy as np
 from numpy.typing import NDArray
@@ -11,9 +12,22 @@ from numpy.typing import NDArray
 from dmtl.core._joint import Member
 from dmtl.core.mailbox import inbox_of
 from dmtl.core.node import Node, NodeState
-from dmtl.core.types import Exchange, Inbox, Mat, Outbox
+from dmtl.core.types import Block, Exchange, Inbox, Mat, Outbox, Vec
 
-__all__ = ["JointNodes"]
+__all__ = ["JointNodes", "trim_message"]
+
+_LENGTH_BYTES = 8
+"""A message between processes begins with the length of its content."""
+
+
+def trim_message(message: Mat) -> Vec:
+    """Return the numbers of a message (1, d) of ``JointNodes`` that are in use."""
+    return message[0, : ceil((_LENGTH_BYTES + len(_view_content(message))) / message.itemsize)]
+
+
+def _view_content(message: Mat) -> memoryview:
+    data = message.data.cast("B")
+    return data[_LENGTH_BYTES:][: int.from_bytes(data[:_LENGTH_BYTES], "little")]
 
 
 class JointNodes:
@@ -24,7 +38,9 @@ class JointNodes:
         kind = nodes[0].algorithm._joint_rounds()
         assert kind is not None
         self._rounds = kind([Member(node.algorithm, node.task, node.view) for node in nodes], process)
-        self.message_shape = (1, self._rounds.words + 1)
+        self._dtype = np.dtype(nodes[0].dtype)
+        self._room: Block | None = None
+        self.message_shape = (1, ceil((_LENGTH_BYTES + self._rounds.message_bytes) / self._dtype.itemsize) + 1)
         """Between two processes. The last number is free, because it must not look like silence."""
 
         @cache
@@ -38,11 +54,18 @@ class JointNodes:
     def play(self, states: Sequence[NodeState], exchange: Exchange | None = None) -> list[NodeState]:
         """Return the states after one round. A process that has all ranks needs no ``exchange``."""
 
-        def swap(messages: Mat) -> Mat:
+        def swap(contents: Sequence[bytes]) -> list[bytes]:
             assert exchange is not None
-            exchange.send(Outbox((), np.pad(messages, ((0, 0), (0, 1)))[:, None, :]))
+            if self._room is None:
+                self._room = np.zeros((len(contents), *self.message_shape), self._dtype)
+            for message, content in zip(self._room, contents, strict=True):
+                data = message.data.cast("B")
+                data[:_LENGTH_BYTES] = len(content).to_bytes(_LENGTH_BYTES, "little")
+                data[_LENGTH_BYTES : _LENGTH_BYTES + len(content)] = content
+            exchange.send(Outbox((), self._room))
             inbox = exchange.receive()
-            return np.where(inbox.age[:, None] < 0, 0, inbox.messages[:, 0, :-1])
+            arrivals = zip(inbox.messages, inbox.age.tolist(), strict=True)
+            return [bytes(_view_content(message)) if age >= 0 else b"" for message, age in arrivals]
 
         round = states[0].view.round
         models = self._rounds.play([state.model for state in states], round, swap)

@@ -195,7 +195,8 @@ class Connected(Backend):
             )
         self.exchange = self.transport(states, stack, trace.write if trace else None)
         if trace:
-            self.exchange = TracedExchange(self.exchange, unit.view, unit.message_bytes, trace.write)
+            size = None if self.plan.steps_jointly else unit.message_bytes
+            self.exchange = TracedExchange(self.exchange, unit.view, size, trace.write)
         if self.plan.conditions.timed or config.seconds:
             # A method without messages waits for no other rank.
             view = unit.view if unit.message_shape[0] else unit.view._replace(sources=())

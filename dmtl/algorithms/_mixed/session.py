@@ -30,7 +30,7 @@ __all__ = ["Session"]
 
 REMEMBERED_FITS = 3
 POPULATION_BYTES = 2**20
-"""Every rank keeps the population while the copies of one process stay below this size."""
+"""Every rank keeps the population while the copies of all ranks stay below this size."""
 
 
 class Session:
@@ -244,7 +244,7 @@ class Session:
         """
         size = self.to_classes.shape[0]
         population_bytes = 24 * size**2 + (8 * size + 44) * self.selection.count
-        if len(self.own_tasks) == 1 or len(self.own_tasks) * population_bytes <= POPULATION_BYTES:
+        if len(self.own_tasks) == 1 or self.selection.links.size * population_bytes <= POPULATION_BYTES:
             return True
         if rank in self.byzantine or (conclusions.arrived_share, -rank) < self._best_informed:
             return False

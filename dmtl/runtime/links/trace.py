@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
-from dmtl.core.types import Exchange, Inbox, Outbox, View
+from dmtl.core.types import Block, Exchange, Inbox, Outbox, View
+from dmtl.runtime._joint import trim_message
 from dmtl.runtime.links.pacing import ExchangeWrapper
 
 __all__ = ["TracedComm", "TracedExchange"]
@@ -38,8 +39,8 @@ class TracedComm(NamedTuple):
 class TracedExchange(ExchangeWrapper):
     """An exchange that logs every message before it is sent, and the beginning and end of the loop."""
 
-    def __init__(self, exchange: Exchange, view: View, size: int, write: Write) -> None:
-        """``size`` is that of one message in bytes."""
+    def __init__(self, exchange: Exchange, view: View, size: int | None, write: Write) -> None:
+        """``size`` is that of one message in bytes; None for those of ``JointNodes``, which differ."""
         super().__init__(exchange)
         self._view = view
         self._size = size
@@ -51,8 +52,9 @@ class TracedExchange(ExchangeWrapper):
         # All that is logged between these two lines belongs to the loop, where no collective call is allowed.
         if self._round == 0:
             self._write("loop", state="begins")
-        for target in self._view.targets if self._size else ():
-            self._write("message", round=self._round, source=self._view.rank, target=target, bytes=self._size)
+        for row, target in enumerate(self._view.targets if self._size != 0 else ()):
+            size = self._size or trim_message(cast(Block, outbox.edges)[row]).nbytes
+            self._write("message", round=self._round, source=self._view.rank, target=target, bytes=size)
         self._round += 1
         self._exchange.send(outbox)
 

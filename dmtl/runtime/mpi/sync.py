@@ -24,6 +24,7 @@ nothing in round 0. The simulator does the same.
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 
 import numpy as np
 from mpi4py import MPI
@@ -32,6 +33,7 @@ from dmtl.core.errors import TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Outbox
+from dmtl.runtime._joint import trim_message
 from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.arrivals import Arrivals
 from dmtl.runtime.links.edges import Edges
@@ -59,6 +61,7 @@ def connect(
     poll: Callable[[], None] | None = None,
     arrivals: Arrivals | None = None,
     on_return: Callable[[int, int], None] | None = None,
+    is_joint: bool = False,
 ) -> NeighbourExchange:
     """Open the exchange of one rank; collective over ``comm``, which is duplicated and not used afterwards.
 
@@ -66,7 +69,9 @@ def connect(
     neighbour is given up, 0: never; ``on_loss`` is called for each that is. After ``stall_warning`` seconds a rank
     prints which ranks it waits for, 0: never. ``poll`` is called every 0.02 s during a wait and every 64 rounds. Lost
     neighbours may return through ``arrivals``, if given, and ``on_return`` is called with such a rank and its first
-    round. Raises TransportError for a message that MPI cannot carry.
+    round. ``is_joint`` says that the messages are those of ``JointNodes``.
+
+    Raises TransportError for a message that MPI cannot carry.
     """
     f, d = node.message_format[0]
     if f * d > LARGEST:
@@ -92,6 +97,8 @@ def connect(
     if arrivals:
         connector = Connector(arrivals, patience)
         connections.tcp = Edges(node.view, mailbox, connector, patience, on_loss, on_return, connections.idle)
+    if is_joint:
+        return _TrimmedExchange(connections, mailbox, node)
     attack = protocol_attack(node)
     if attack:
         return MalformedExchange(connections, mailbox, node, attack)
@@ -133,6 +140,23 @@ class SynchronousExchange(NeighbourExchange):
         if self.lost or connections.round % CHECK_ROUNDS == 0:
             self._complete(self._per_edge)
         return self.mailbox.open()
+
+
+class _TrimmedExchange(SynchronousExchange):
+    """The exchange of ``JointNodes``, whose messages say how long they are. Their unused ends are not sent."""
+
+    def send(self, outbox: Outbox) -> None:
+        """Start the sends and receives. The outbox is not copied, and must stay as it is until ``receive``."""
+        assert outbox.edges is not None
+        connections = self.connections
+        arrivals = connections.start(self._view.sources, (), per_edge=True)
+        sends = []
+        for target, message in zip(self._view.targets, outbox.edges, strict=True):
+            if target not in self.lost:
+                tag = connections.requests.skip(target)
+                with suppress(MPI.Exception):  # It is dead, which its receive will report.
+                    sends.append((target, connections.send_raw(trim_message(message), target, tag)))
+        self._batch = batch_of(arrivals.receives(), sends, arrivals.unmatched)
 
 
 class RushingExchange(NeighbourExchange):

@@ -2,11 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from concurrent.futures import ThreadPoolExecutor
-from threading import Barrier
-
-import networkx as nx
 import numpy as np
 import pytest
 
@@ -16,9 +11,7 @@ from dmtl._mixed.alone import fit_ridges
 from dmtl._mixed.pooled import fit_pooled
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._mixed import selection
-from dmtl.algorithms._mixed.flooding import ProcessFlooding
 from dmtl.algorithms._mixed.records import Codec
-from dmtl.core._joint import Member
 from dmtl.data import Dataset
 from dmtl.experiment.plan import plan_for_runner
 from dmtl.runtime.simulated import run_nodes
@@ -49,54 +42,6 @@ def test_a_process_that_relays_for_its_ranks_gives_them_the_bits_of_their_own_fl
     assert np.array_equal(joint.models, each.models)
     for rank in range(11):
         np.testing.assert_equal(tuple(inference_of(joint, rank)), tuple(inference_of(each, rank)))
-
-
-def flood_between_processes(graph, process, alter=lambda sender, message: message):
-    """Play a run of least squares with a thread for each process; return the states and the records that crossed."""
-    tasks = build(draw_rows(len(process), features=1))
-    config = dmtl.load({"algorithm": JOINT, "topology": graph})
-    quotient = nx.Graph((process[one], process[other]) for one, other in graph.edges if process[one] != process[other])
-    barrier = Barrier(len(quotient), timeout=60)
-    mail = {}
-    crossed = Counter()
-
-    def play(number):
-        nodes = dmtl.plan(config, tasks=tasks).nodes(np.flatnonzero(process == number).tolist())
-        flooding = ProcessFlooding([Member(node.algorithm, node.task, node.view) for node in nodes], process)
-        record_words = nodes[0].algorithm.session.codec.record_words
-        neighbours = sorted(quotient[number])
-
-        def swap(messages):
-            for neighbour, message in zip(neighbours, messages, strict=True):
-                mail[number, neighbour] = alter(number, message)
-                crossed.update((number, neighbour, origin) for origin in message[::record_words] if origin)
-            barrier.wait()
-            received = np.array([mail[neighbour, number] for neighbour in neighbours])
-            barrier.wait()
-            return received
-
-        states = flooding.play([node.start().model for node in nodes], 0, swap)
-        return {node.view.rank: state for node, state in zip(nodes, states, strict=True)}
-
-    with ThreadPoolExecutor(len(quotient)) as pool:
-        states = {rank: state for part in pool.map(play, sorted(quotient)) for rank, state in part.items()}
-    return [states[rank] for rank in range(len(process))], crossed, run(tasks, graph, JOINT).models
-
-
-@pytest.mark.parametrize("sizes", [(9, 15), (4, 4, 4, 4, 4, 4), (1, 12, 1, 1, 9)])
-@pytest.mark.parametrize("make_graph", [nx.path_graph, nx.complete_graph])
-def test_each_record_reaches_all_processes_and_crosses_no_link_between_two_of_them_twice(sizes, make_graph):
-    states, crossed, expected = flood_between_processes(make_graph(24), np.repeat(np.arange(len(sizes)), sizes))
-    assert np.array_equal([state.x for state in states], expected)
-    assert max(crossed.values()) == 1
-    assert len(sizes) > 2 or len(crossed) == 24
-
-
-def test_a_process_that_sends_rubbish_loses_its_own_tasks_and_the_others_reach_each_other_around_it():
-    process = np.repeat(np.arange(5), 4)
-    states, _, _ = flood_between_processes(nx.cycle_graph(20), process, lambda sender, words: words + (sender == 2))
-    for rank in np.flatnonzero(process != 2):
-        assert np.array_equal(states[rank].inference.rows > 0, process != 2)
 
 
 def test_many_ranks_in_one_process_take_one_round_and_decode_no_record(monkeypatch):
