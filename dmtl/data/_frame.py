@@ -61,6 +61,7 @@ class Frame(File):
             copy_hash = hash_rows([table], how)
             remedy = " For unrelated fits, give dmtl.fit comm=MPI.COMM_SELF."
             check_same_rows(own, lambda _: copy_hash, repr(self.path), remedy)
+            own.has_whole_table = True
             labels = arranged(tasks)
             unchosen = {*tasks} - {*labels} if rank == 0 else set()
             kept = {"", *unchosen, *(labels[rank] for rank in own.ranks)}

@@ -101,6 +101,8 @@ class OwnRanks:
         self.ranks: tuple[int, ...] = tuple(np.flatnonzero(self.process == collective.rank).tolist())
         self.one_each = np.array_equal(self.process, np.arange(collective.size))
         """whether each process is the rank of its number"""
+        self.has_whole_table = False
+        """whether the reader has found that every process can read the rows of all tasks"""
         self._known: dict[str, list[bytes]] = {}
         self._unsent: dict[str, bytes] = {}
 

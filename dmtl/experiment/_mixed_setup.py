@@ -219,6 +219,7 @@ def _prepare(plan: Plan, has_complete: bool, folds: int) -> Mapping[int, Gossip]
     session.prepare(tasks, site_secret, true_format(plan.config) < FIRST_FORMAT_WITH_SAMPLES)
     sharing = {rank for rank in tasks if _may_share(plan, rank, session.design)}
     session.subsets = add_subsets(plan, session.subsets[0], has_complete, folds, sharing)
+    session.shares_folds = bool(plan.own and (plan.own.has_whole_table or not plan.apart))
 
     attacks = {rank: byzantine.attack for rank, byzantine in plan.byzantine.items() if byzantine.attack}
     conducts = {rank: conduct for rank, attack in attacks.items() if (conduct := attack._conduct_with_summaries())}

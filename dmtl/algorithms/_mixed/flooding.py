@@ -3,8 +3,8 @@
 Theory of operation
 -------------------
 On reliable links, flooding gives every rank the same records, whatever way they take. So a process keeps them in one
-store, checks each once, and passes it on to the neighbouring processes that lack it; see ``_relay``. A whole pass
-fits into one round, and between rounds a rank's state holds its own records only.
+store, checks each once, and passes it on to the neighbouring processes that lack it; see ``_relay``. A whole pass fits
+into one round, and between rounds a rank's state holds its own records only.
 
 A simulated Byzantine rank that relays nothing of the honest ranks still cuts the graph. Which records get around such
 ranks follows from the graph, and each rank fits only these. So the honest ranks have the bits of ``flooding=ranks``.
@@ -19,6 +19,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.algorithms._mixed._relay import Relay
+from dmtl.algorithms._mixed._shared_folds import SharedFolds
 from dmtl.algorithms._mixed.session import Session
 from dmtl.algorithms._mixed.state import State
 from dmtl.core._joint import JointRounds, Member, Swap
@@ -42,7 +43,8 @@ class ProcessFlooding(JointRounds):
         between = linked(pairs, int(process.max()) + 1, directed=False)
         most_bytes = INBOX_BYTES // max(int(between.degree.max()), 1)
         self._relay = Relay(self._session, process, between, own, most_bytes)
-        self.message_bytes = self._relay.message_bytes
+        self._folds = SharedFolds(self._session, process, between, own, most_bytes)
+        self.message_bytes = max(self._relay.message_bytes, self._folds.message_bytes)
 
     def play(self, states: Sequence[State], round: int, swap: Swap) -> Sequence[State]:
         """Flood the records and fit, if a pass ends in this round."""
@@ -51,11 +53,18 @@ class ProcessFlooding(JointRounds):
             return states
         self._relay.spread([record for state in states for record in state.store.records], passes, swap)
         after = list(states)
-        for (kept, reachable), indices in self._group_by_records(states, passes).items():
+        groups = self._group_by_records(states, passes)
+        is_last = passes == self._session.schedule.passes
+        is_one_group = [len(indices) for indices in groups.values()] == [len(states)]
+        if is_last and not is_one_group:
+            self._folds.fit((), (), swap)  # The neighbours wait for its messages.
+        for (kept, reachable), indices in groups.items():
             records = [record for record in self._relay.store.records if record.origin in reachable]
             records = self._session.keep_connected(self._members[indices[0]].view.rank, records)
             subsets = range(len(self._session.subsets))
-            conclusions = (self._session.conclude(records, kept, subset) for subset in subsets)  # one fit at a time
+            models = self._folds.fit(records, kept, swap) if is_last and is_one_group else {}
+            # A generator keeps one fit in memory at a time.
+            conclusions = (models.get(subset) or self._session.conclude(records, kept, subset) for subset in subsets)
             members = [self._members[index] for index in indices]
             ended = members[0].algorithm.end_pass(members, [states[index] for index in indices], passes, conclusions)
             for index, state in zip(indices, ended, strict=True):

@@ -90,9 +90,16 @@ class Gossip(Algorithm[State]):
         return self.end_pass([Member(self, task, view)], [state], passes, conclusions)[0]
 
     def end_pass(
-        self, members: Sequence[Member], states: Sequence[State], passes: int, of_subsets: Iterable[Conclusions]
+        self,
+        members: Sequence[Member],
+        states: Sequence[State],
+        passes: int,
+        of_subsets: Iterable[Conclusions | list[Vec]],
     ) -> list[State]:
-        """Return the states after so many ``passes``, of ranks that have the same conclusions about each subset."""
+        """Return the states after so many ``passes``, of ranks that have the same conclusions about each subset.
+
+        In the last pass, the finished models of the members may stand for the conclusions about a fold.
+        """
         session = self.session
         is_last = passes == session.schedule.passes
         ranks = [member.view.rank for member in members]
@@ -100,6 +107,11 @@ class Gossip(Algorithm[State]):
         versions: list[list[tuple[Summary, ...]]] = [[] for _ in members]
         issues = not is_last
         for index, conclusions in enumerate(of_subsets):
+            if isinstance(conclusions, list):
+                after = [
+                    self._keep_fold_model(state, index, model) for state, model in zip(after, conclusions, strict=True)
+                ]
+                continue
             issues &= index > 0 or conclusions.fit is not None
             posteriors = session.fit_own(session.subsets[index], conclusions, ranks, passes)
             for at, ((algorithm, _, view), posterior) in enumerate(zip(members, posteriors, strict=True)):
@@ -126,10 +138,8 @@ class Gossip(Algorithm[State]):
             model = (session.to_classes @ own.model).astype(state.x.dtype)
             if kind == "all":
                 state = state._replace(x=model, cooperation=own.cooperation)
-            elif kind == "fold" and state.fold_models is not None:
-                fold_models = state.fold_models.copy()
-                fold_models[index - len(session.subsets)] = model  # The folds are the last subsets.
-                state = state._replace(fold_models=fold_models)
+            elif kind == "fold":
+                state = self._keep_fold_model(state, index, model)
         if kind == "fold" or state.passes < session.schedule.passes:
             return state
         inference = conclusions.report(view.rank, own)
@@ -141,6 +151,13 @@ class Gossip(Algorithm[State]):
             return state
         inference = inference if len(state.inference.mean) else keep_own_part(inference, view.rank)
         return state._replace(complete=inference._replace(own_model=session.to_classes @ own.model))
+
+    def _keep_fold_model(self, state: State, index: int, model: Vec) -> State:
+        if state.fold_models is None:
+            return state
+        fold_models = state.fold_models.copy()
+        fold_models[index - len(self.session.subsets)] = model  # The folds are the last subsets.
+        return state._replace(fold_models=fold_models)
 
     def summarise(self, rank: int, index: int, posterior: tuple[Prior, OwnModel] | None) -> tuple[Summary, ...]:
         """Return the rank's summary of a subset for a later pass; only an equivocating rank has several."""

@@ -14,7 +14,7 @@ import numpy as np
 
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.own_model import OwnModel
-from dmtl._mixed.own_task import ENOUGH_ARRIVED, OwnTask, fit_own_tasks, make_own_tasks, to_classes
+from dmtl._mixed.own_task import ENOUGH_ARRIVED, OwnTask, make_own_tasks, to_classes
 from dmtl.algorithms._mixed.conclusions import Conclusions
 from dmtl.algorithms._mixed.records import Author, Codec, Record, Seal, digest_rows, factorise_records
 from dmtl.algorithms._mixed.schedule import Schedule
@@ -44,6 +44,8 @@ class Session:
         self.selection = selection
         self.subsets = [Subset("all", codec.design)]
         """Those whose summaries a record holds, in its order."""
+        self.shares_folds = False
+        """Whether all processes can read the whole table, and so may fit folds for each other."""
         self.byzantine: frozenset[int] = frozenset()
         self.droppers: frozenset[int] = frozenset()
         """The simulated Byzantine ranks that relay only the records of their kind."""
@@ -222,20 +224,23 @@ class Session:
     def fit_own(
         self, subset: Subset, conclusions: Conclusions, ranks: Sequence[int], passes: int
     ) -> Sequence[tuple[Prior, OwnModel] | None]:
-        """Return the prior and the posterior of each of these ranks; None where there is no population.
-
-        Where the graph is cut, the fits without the tasks at the cut are further candidates in the last pass.
-        """
+        """Return the prior and the posterior of each of these ranks; None where there is no population."""
         if conclusions.fit is None:
             return [None] * len(ranks)
         is_last = passes == self.schedule.passes
+        priors = self.list_priors(conclusions, ranks, is_last)
+        posteriors = subset.fit_own(ranks, priors, conclusions.arrived_share, is_last)
+        return [(posterior.prior, posterior) for posterior in posteriors]
+
+    def list_priors(self, conclusions: Conclusions, ranks: Sequence[int], is_last: bool) -> list[Prior]:
+        """Return the prior of each of these ranks, which may be those of another process.
+
+        Where the graph is cut, the fits without the tasks at the cut are further candidates in the last pass.
+        """
+        assert conclusions.fit
         source = conclusions.trustworthy if is_last else conclusions
         reduced = source.leave_out_suspects(self.selection.links) if is_last else []
-        priors = [source.prior_for(rank, reduced)._replace(dispersion=conclusions.fit.dispersion) for rank in ranks]
-        posteriors = fit_own_tasks(
-            [subset.own_tasks[rank] for rank in ranks], priors, conclusions.arrived_share, is_last
-        )
-        return [(posterior.prior, posterior) for posterior in posteriors]
+        return [source.prior_for(rank, reduced)._replace(dispersion=conclusions.fit.dispersion) for rank in ranks]
 
     def keeps_population(self, rank: int, conclusions: Conclusions) -> bool:
         """Return whether a rank keeps what it knows about all tasks, which grows with their number.

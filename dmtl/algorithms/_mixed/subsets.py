@@ -6,13 +6,15 @@ same checkpoint. Each subset has a screen and a population of its own.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 import numpy as np
 
-from dmtl._mixed.own_task import OwnTask
+from dmtl._mixed.fit import Prior
+from dmtl._mixed.own_model import OwnModel
+from dmtl._mixed.own_task import OwnTask, fit_own_tasks
 from dmtl._mixed.summary import Design
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mat, Vec
@@ -41,6 +43,12 @@ class Subset:
     """Of a fold. They are taken when they are predicted, which saves memory."""
     pooled: Vec | None = None
     """Of a fold, one model for the training rows of all tasks; None if they have different scales."""
+
+    def fit_own(
+        self, ranks: Sequence[int], priors: Sequence[Prior], arrived_share: float, is_last: bool
+    ) -> list[OwnModel]:
+        """Return the posterior of each of these ranks under its prior; see ``fit_own_tasks``."""
+        return fit_own_tasks([self.own_tasks[rank] for rank in ranks], priors, arrived_share, is_last)
 
     def find_shared(self, rank: int) -> OwnTask | None:
         """Return the rows that a rank summarises."""

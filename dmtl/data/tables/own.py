@@ -96,6 +96,7 @@ def own_pool(
         elif not any(answer.depends_on_rank for answer in answers):
             findings.is_common = True
         gate = Gate(max(min_count, 1) if first.files else 1)
+        own.has_whole_table = not gate.active
         labels = arranged(first.tasks)
         # One process takes its categories and classes from all tasks, also from those that are not chosen.
         spare = sorted({*first.tasks} - {*labels}) if how.rules.reads_unchosen_tasks else []
