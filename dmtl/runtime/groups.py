@@ -18,7 +18,7 @@ round: first those of honest ranks, then those of rushing ones.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from math import prod
 from typing import Any, NamedTuple, cast
 
@@ -118,8 +118,8 @@ class Group:
         """shape and type of a rank's message"""
         slots = places.slots()
         size = prod(self.slot)
-        longest = np.unique(slots[:, :2], axis=0, return_counts=True)[1].max(initial=0)
-        self.message_shape = (1, int(longest) * size + 1 if size else 0)
+        self.slot_count = int(np.unique(slots[:, :2], axis=0, return_counts=True)[1].max(initial=0))
+        self.message_shape = (1, self.slot_count * size + 1 if size else 0)
         """one number more than the slots take: the last one must not look like silence"""
         sent, received = (slots[slots[:, end] == process] for end in (0, 1))
         self.out = {int(other): sent[sent[:, 1] == other, 2:].tolist() for other in np.unique(sent[:, 1])}
@@ -185,11 +185,13 @@ class Group:
 
 
 class _Delivery(NamedTuple):
-    """The messages of one process to the members of one node batch."""
+    """The messages of all other processes to the members of one node batch."""
 
     batch: NodeBatch
     late: bool
     """whether their sources are rushing"""
+    senders: NDArray[np.intp]
+    """the index of each message's process among the sources"""
     slots: NDArray[np.intp]
     members: NDArray[np.intp]
     rows: NDArray[np.intp]
@@ -199,7 +201,8 @@ class _Delivery(NamedTuple):
 class _Border:
     """Carries the messages of a group; see ``simulated.Border``.
 
-    Those from and to node batches are copied by arrays of indices, and only those of single nodes one by one.
+    Those from and to node batches are copied by arrays of indices, for all processes at once. Only those of single
+    nodes are copied one by one.
     """
 
     def __init__(self, group: Group, exchange: Exchange) -> None:
@@ -210,79 +213,76 @@ class _Border:
         self._room: Block = np.zeros((len(group.view.targets), *group.message_shape), group.dtype)
         self._from_single: list[tuple[int, int, Mat]] = []
         """(source, index of its message, slot)"""
-        self._from_batches: list[tuple[Block, NDArray[np.intp], Callable[[], Block]]] = []
-        """(all slots for a process, those of batched sources, their messages)"""
-        self._to_single: list[list[tuple[int, bool, Mat]]] = []
-        """for each process: (slot, whether it is taken late, row of a mailbox)"""
-        self._to_batches: list[list[_Delivery]] = []
-        """for each process"""
+        self._from_batches: tuple[tuple[NDArray[np.intp], ...], Callable[[], Block]] | None = None
+        """the indices of the slots of batched sources, and their messages"""
+        self._to_single: list[tuple[int, int, bool, Mat]] = []
+        """(index of a process, slot, whether it is taken late, row of a mailbox)"""
+        self._to_batches: list[_Delivery] = []
 
     def open(self, network: LocalRound) -> None:
         """Find out where in the buffers of the ranks each message begins and ends."""
-        group = self._group
-        for room, process in zip(self._room, group.view.targets, strict=True):
-            self._route_from(network, group.out[process], room)
-        listeners = defaultdict[int, dict[int, int]](dict)
-        for rank, node in group.nodes.items():
-            for row, source in enumerate(node.view.sources):
-                listeners[source][rank] = row
-        for process in group.view.sources:
-            self._route_to(network, group.into[process], listeners)
+        self._route_from(network)
+        self._route_to(network)
 
-    def _route_from(self, network: LocalRound, links: Sequence[Sequence[int]], room: Mat) -> None:
-        """Note which message goes into each slot for one process."""
-        slots = self._view_slots(room, len(links))
+    def _route_from(self, network: LocalRound) -> None:
+        """Note which message goes into each slot."""
+        slots = self._view_slots(self._room)
         batched = {}
-        for slot, (source, target) in enumerate(links):
+        for receiver, slot, source, target in _list_slots(self._group.out):
             index = 0 if target == ALL else self._group.nodes[source].view.targets.index(target)
             if source in network.members:
-                batched[slot] = (source, index)
+                batched[receiver, slot] = (source, index)
             else:
-                self._from_single.append((source, index, slots[slot]))
+                self._from_single.append((source, index, slots[receiver, slot]))
         if network.board and batched:
-            self._from_batches.append((slots, np.array([*batched]), network.board.select([*batched.values()])))
+            self._from_batches = tuple(np.array([*batched]).T.copy()), network.board.select([*batched.values()])
 
-    def _route_to(
-        self, network: LocalRound, links: Sequence[Sequence[int]], listeners: Mapping[int, Mapping[int, int]]
-    ) -> None:
-        """Note where each slot from one process goes; ``listeners`` has the ranks here of each source, with its row."""
-        single = []
-        batched = defaultdict[tuple[NodeBatch, bool], list[tuple[int, int, int]]](list)
-        for slot, (source, target) in enumerate(links):
-            rushing = source in self.rushing
+    def _route_to(self, network: LocalRound) -> None:
+        """Note where each slot from another process goes."""
+        listeners = defaultdict[int, dict[int, int]](dict)
+        for rank, node in self._group.nodes.items():
+            for row, source in enumerate(node.view.sources):
+                listeners[source][rank] = row
+        batched = defaultdict[tuple[NodeBatch, bool], list[tuple[int, int, int, int]]](list)
+        for sender, slot, source, target in _list_slots(self._group.into):
             for rank in listeners[source] if target == ALL else (target,):
                 row = listeners[source][rank]
                 # The new messages of a rushing rank are for honest ones, those of the last round for its own kind.
-                late = rushing and rank not in self.rushing
+                late = source in self.rushing and rank not in self.rushing
                 if rank in network.members:
                     batch, member = network.members[rank]
-                    batched[batch, late].append((slot, member, 1 + row))
+                    batched[batch, late].append((sender, slot, member, 1 + row))
                 else:
-                    single.append((slot, late, network.mailboxes[rank].received[row]))
-        self._to_single.append(single)
-        self._to_batches.append([_Delivery(*key, *np.array(places).T.copy()) for key, places in batched.items()])
+                    self._to_single.append((sender, slot, late, network.mailboxes[rank].received[row]))
+        self._to_batches = [_Delivery(*key, *np.array(places).T.copy()) for key, places in batched.items()]
 
-    def _view_slots(self, message: Mat, count: int) -> Block:
-        """Return the first slots of a message between processes; a method without messages has slots of size 0."""
-        shape = (count, *self._group.slot)
-        return message[0, : prod(shape)].reshape(shape)
+    def _view_slots(self, messages: Block) -> NDArray[Any]:
+        """Return (k, slots, f, d) of the messages between processes; a method without messages has slots of size 0."""
+        return messages[:, 0, :-1].reshape(len(messages), self._group.slot_count, *self._group.slot)
 
     def swap(self, sent: Mapping[int, Block | None], late: bool) -> None:
         """Exchange one message with each neighbouring process."""
-        for slots, chosen, gather in self._from_batches:
-            slots[chosen] = gather()
+        if self._from_batches:
+            chosen, gather = self._from_batches
+            self._view_slots(self._room)[chosen] = gather()
         for source, index, slot in self._from_single:
             messages = sent[source]
             slot[...] = self._silence if messages is None else messages[index]
         self._exchange.send(Outbox((), self._room))
         inbox = self._exchange.receive()
-        for row, process in enumerate(self._group.view.sources):
-            if inbox.age[row] < 0:  # That process has died.
-                continue
-            contents = self._view_slots(inbox.messages[row], len(self._group.into[process]))
-            for delivery in self._to_batches[row]:
-                if delivery.late == late:
-                    delivery.batch.block[delivery.members, delivery.rows] = contents.take(delivery.slots, 0)
-            for index, is_late, buffer in self._to_single[row]:
-                if is_late == late:
-                    buffer[...] = contents[index]
+        contents = self._view_slots(inbox.messages)
+        is_alive = [age >= 0 for age in inbox.age.tolist()]
+        for batch, is_late, senders, slots, members, rows in self._to_batches:
+            if is_late == late:
+                arrived = slice(None) if all(is_alive) else inbox.age[senders] >= 0
+                batch.block[members[arrived], rows[arrived]] = contents[senders[arrived], slots[arrived]]
+        for sender, index, is_late, buffer in self._to_single:
+            if is_late == late and is_alive[sender]:
+                buffer[...] = contents[sender, index]
+
+
+def _list_slots(by_process: Mapping[int, Sequence[Sequence[int]]]) -> Iterator[tuple[int, int, int, int]]:
+    """Yield the index of a process, that of a slot in its message, and the source and the target of that slot."""
+    for index, links in enumerate(by_process.values()):
+        for slot, (source, target) in enumerate(links):
+            yield index, slot, source, target
