@@ -189,17 +189,14 @@ def _run_stages(
         topology = caller.choose_topology(size)
         return make("topology", topology), msgspec.structs.replace(config, topology=topology)
 
-    shared_graph = None
-    if collective:
-        generator, graph_config = choose_generator(ranks)
-        shared_graph = broadcast_links(generator, ranks, graph_config, collective)
-
     @cache
     def make_graph(size: int) -> Graph:
         generator, graph_config = choose_generator(size)
         if tasks:  # The graph of given tasks may be disconnected; its components then learn separately.
             graph: Graph = generator.graph(size, config.seed)
             return graph
+        # It is made only now, because the data may call for another number of ranks than was assumed.
+        shared_graph = broadcast_links(generator, size, graph_config, collective) if collective else None
         return graph_of(generator, size, graph_config) if shared_graph is None else shared_graph
 
     has_names = bool(given_generator.graph_file) or isinstance(given_generator, GivenGraph)
