@@ -398,6 +398,9 @@ class MpiBackend(Connected):
 
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
         """Note an edge that was given up; dead ranks are reported at the end, by one rank for all."""
+        if self.plan.steps_jointly:  # The exchange counts messages, of which such a round has many.
+            loss = loss._replace(round=self.stop.state.view.round if self.stop.state else self.begin)
+            cast(dict[int, LostEdge], self.exchange.lost)[neighbour] = loss
         self.run.note("lost", self._ranks(neighbour), round=loss.round, why=loss.why)
         if loss.why != DIED and not self.run.halted:
             text = f"rank {self.comm.rank} goes on without rank {neighbour} from round {loss.round} on: it {loss.why}."
