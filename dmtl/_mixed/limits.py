@@ -72,7 +72,8 @@ def bound_unseen_slopes(
     smallest = np.abs(moves) - 2 * np.sqrt(np.abs(np.diagonal(prior_covariances, axis1=2, axis2=3)))
     reliabilities = measure_reliability(rows)[:, None, None]
     trusted = np.fmin(np.fmax(2 * smallest, slight / reliabilities), HEDGE * own_deviations / reliabilities)
-    return np.where(is_trusted[:, None], trusted, slight)
+    bounds: Block = np.where(is_trusted[:, None], trusted, slight)
+    return bounds
 
 
 def cut_unseen_slopes(moves: Block, bounds: Block, alone: Alone, design: Design) -> Block:
