@@ -174,5 +174,4 @@ class Judge:
         explainable = self.rows.squares / (self.rows.dof * self._shape[1])
         sharpening = np.clip(explainable / average.error, 1, _MOST_SHARPENING)
         link_variances = _LINK_VAR * self.rows.invert_ridge()[1] * np.square(average.centre).mean(axis=1)
-        variances = sharpening**2 * (average.variances + link_variances)
-        return fit_classes(observations, self.rows, sharpening * average.centre, variances)
+        return fit_classes(observations, self.rows, average.centre, average.variances + link_variances, sharpening)

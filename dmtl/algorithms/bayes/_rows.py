@@ -197,14 +197,18 @@ def _linearise(observations: Observations, local_model: Vec) -> tuple[Mat, Vec, 
     return responses @ helmert(classes).T, curvature * observations.weights, helmert(classes)
 
 
-def fit_classes(observations: Observations, rows: Rows, mean: Mat, variances: Vec) -> Vec:
-    """Return the most probable model (d,) of classes, for slopes with this prior ``mean`` (p, c) and ``variances``."""
+def fit_classes(observations: Observations, rows: Rows, mean: Mat, variances: Vec, sharpening: float) -> Vec:
+    """Return the most probable model (d,) of classes, for slopes with this prior ``mean`` (p, c) and ``variances``.
+
+    The whole prior is stretched by ``sharpening``. That includes the intercept: with steep slopes and a rare class, the
+    average row lies far from the boundary.
+    """
     to_classes = np.array([[0.0, 1.0]]) if observations.family == "bernoulli" else rows.to_scores
     indicators = np.eye(to_classes.shape[1])[observations.y.astype(np.intp)]
     weights = observations.weights[:, None]
     centres = np.append(rows.mean_x, np.zeros(int(rows.has_intercept)))
-    deviations = np.sqrt(np.append(variances, np.full(int(rows.has_intercept), _LEVEL_VAR)))[:, None]
-    start = np.vstack((mean, np.zeros((int(rows.has_intercept), mean.shape[1]))))
+    deviations = sharpening * np.sqrt(np.append(variances, np.full(int(rows.has_intercept), _LEVEL_VAR)))[:, None]
+    start = np.vstack((sharpening * mean, np.zeros((int(rows.has_intercept), mean.shape[1]))))
 
     def to_parameters(standardised: Vec) -> Mat:
         parameters: Mat = start + deviations * standardised.reshape(start.shape)
