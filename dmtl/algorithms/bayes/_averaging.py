@@ -37,6 +37,8 @@ _NEW_FEATURE = 0.3
 """with u own features, a slot is filled with the odds (u + 0.3) / (SLOTS - u): a beta-binomial prior"""
 _POOL = 64
 """features with the largest correlations that a sweep considers, for each of two residuals"""
+_POOL_SWEEPS = 4
+"""sweeps that share a pool after the burn-in; choosing it is the only part of a sweep that reads all columns"""
 _LOG_SPREAD_PRIOR = np.log(np.sqrt(SPREADS) / (1 + SPREADS))[:, None, None]
 
 
@@ -94,8 +96,8 @@ class _Table:
         fitted = 1 - 1 / (1 + SPREADS[:, None] * values)
         log_determinant = c * np.log1p(SPREADS[:, None] * values).sum(axis=1)[:, None, None]
         models = family.models.transpose(1, 0, 2).reshape(len(family.columns), -1)
-        scores = (rows.left @ (rows.x[:, family.columns] @ models)).reshape(n, -1, c).transpose(0, 2, 1)
-        solved = scores.reshape(n, -1) - basis * fitted[:, None] @ (basis.T @ scores.reshape(n, -1))
+        scores = rows.predict(models, family.columns).reshape(n, -1, c).transpose(0, 2, 1)
+        solved = scores.reshape(n, -1) - basis @ (fitted[..., None] * (basis.T @ scores.reshape(n, -1)))
         scores = scores.reshape(n * c, -1)
         solved = solved.reshape(len(SPREADS), n * c, -1)
         products = scores.T @ solved
@@ -188,9 +190,12 @@ def average_priors(rows: Rows, families: Sequence[Family], rng: np.random.Genera
         residuals = rows.y
         if has_own:
             common = directions @ (components + deviations * rng.standard_normal(len(components)))
-            pool, means, scores = own.resample(rows.y - common.reshape(-1, c), table, family, spread, noise_var, rng)
+            unexplained = rows.y - common.reshape(-1, c)
+            if sweep < 0 or sweep % _POOL_SWEEPS == 0:
+                own.choose_pool(table.solve(family, spread, np.hstack((unexplained, unexplained - own.scores))))
+            means, scores = own.resample(unexplained, table, family, spread, noise_var, rng)
             residuals = rows.y - scores
-            centre[pool] += (sweep >= 0) * means
+            centre[own.pool] += (sweep >= 0) * means
         if sweep < 0:
             continue
         components = table.estimate_components(span, spread, strength, residuals)
@@ -228,29 +233,38 @@ class _OwnFeatures:
         self._features = np.full(min(SLOTS, len(self._eligible)), self._eligible[0])
         self.sizes = np.zeros((len(self._features), rows.y.shape[1]))
         self.scores = np.zeros(rows.y.shape)
+        self._set_pool(self._eligible[: 2 * _POOL])
 
-    def _choose_pool(self, solved: Mat) -> NDArray[np.intp]:
-        """Return the features in use, and those that correlate most with one of two residuals (n, 2 c)."""
+    def _set_pool(self, pool: NDArray[np.intp]) -> None:
+        self.pool = pool
+        self._columns = self._rows.take(pool)
+        self._solved: dict[tuple[int, int], Mat] = {}
+
+    def choose_pool(self, solved: Mat) -> None:
+        """Consider the features in use, and those that correlate most with one of two residuals (n, 2 c)."""
         if len(self._eligible) <= 2 * _POOL:
-            return self._eligible
-        products = self._rows.correlate(solved)[self._eligible].reshape(len(self._eligible), 2, -1)
-        strongest = np.argpartition(-np.square(products).sum(axis=2).T / self._rows.power[self._eligible], _POOL)
-        return np.union1d(self._eligible[strongest[:, :_POOL]], self._features)
+            return
+        products = self._rows.correlate(solved).T.take(self._eligible, axis=1)
+        squares = np.square(products).reshape(2, -1, len(self._eligible)).sum(axis=1)
+        strongest = np.argpartition(-squares / self._rows.power[self._eligible], _POOL)
+        self._set_pool(np.union1d(self._eligible[strongest[:, :_POOL]], self._features))
 
     def resample(
         self, y: Mat, table: _Table, family: int, spread: int, noise_var: float, rng: np.random.Generator
-    ) -> tuple[NDArray[np.intp], Mat, Mat]:
-        """Draw each slot anew; return some features (k,), the conditional mean of b on them (k, c), and its scores."""
+    ) -> tuple[Mat, Mat]:
+        """Draw each slot anew; return the conditional mean of b on the pool (k, c), and its scores."""
         residuals = y - self.scores
-        pool = self._choose_pool(table.solve(family, spread, np.hstack((y, residuals))))
-        columns = self._rows.take(pool)
-        solved = table.solve(family, spread, columns).T / noise_var
+        pool = self.pool
+        columns = self._columns
+        if (family, spread) not in self._solved:
+            self._solved[family, spread] = table.solve(family, spread, columns)
+        solved = self._solved[family, spread].T / noise_var
         variances = 1 / (1 / self._slabs + np.vecdot(solved, columns.T))
         log_odds = y.shape[1] / 2 * np.log(variances / self._slabs) - np.log(len(SLABS) * len(self._eligible))
         total = np.zeros((len(pool), y.shape[1]))
         logs = np.empty(variances.size + 1)
         has_changed = True
-        for slot, place in enumerate(np.searchsorted(pool, self._features)):
+        for slot, place in enumerate(pool.searchsorted(self._features).tolist()):
             if self.sizes[slot, 0]:
                 residuals += columns[:, place, None] * self.sizes[slot]
                 self.sizes[slot] = 0
@@ -273,7 +287,7 @@ class _OwnFeatures:
                 self.sizes[slot] = variance * products[chosen] + np.sqrt(variance) * rng.standard_normal(y.shape[1])
                 residuals -= columns[:, chosen, None] * self.sizes[slot]
         self.scores = y - residuals
-        return pool, total, columns @ total
+        return total, columns @ total
 
 
 def _accumulate(logs: Block) -> Vec:

@@ -38,8 +38,8 @@ class Rows(NamedTuple):
 
     x: Any
     """(n, p)"""
-    left: Mat
-    """(n, n)"""
+    left: Mat | None
+    """(n, n); None for a dense ``x``, which has been multiplied by it"""
     y: Mat
     """(n, c)"""
     outside: float
@@ -74,33 +74,47 @@ class Rows(NamedTuple):
         variances = np.maximum(squares / count, self.least_noise_var)
         return variances, -(count * np.log(variances) + squares / variances) / 2
 
-    def predict(self, slopes: Mat) -> Mat:
-        """Return the scores (n, r) of ``slopes`` (p, r)."""
-        scores: Mat = self.left @ (self.x @ slopes)
-        return scores
+    def predict(self, slopes: Mat, columns: NDArray[np.intp] | None = None) -> Mat:
+        """Return the scores (n, r) of ``slopes`` (p, r), or of those (k, r) of some ``columns``."""
+        return self._centre(self.x @ slopes if columns is None else self._select(columns) @ slopes)
+
+    def _centre(self, scores: Mat) -> Mat:
+        return scores if self.left is None else self.left @ scores
+
+    def _select(self, columns: NDArray[np.intp]) -> Any:
+        """Return some columns of ``x``, without a copy if they are all."""
+        is_whole = len(columns) == len(self.power) and (np.diff(columns) == 1).all()
+        return self.x if is_whole else self.x[:, columns]
+
+    def _compute_kernel(self, x: Any) -> Mat:
+        """Return the products (n, n) of the weighted and centred rows of ``x`` (n, k)."""
+        kernel: Mat = x @ x.T if self.left is None else self.left @ (x @ x.T).toarray() @ self.left.T
+        return kernel
 
     def correlate(self, residuals: Mat) -> Mat:
         """Return the products (p, r) of the columns with ``residuals`` (n, r)."""
-        products: Mat = self.x.T @ (self.left.T @ residuals)
+        if self.left is None:  # For so few residuals, products with vectors take half the time of one of matrices.
+            products: Mat = (residuals.T.copy()[:, None] @ self.x)[:, 0].T
+        else:
+            products = self.x.T @ (self.left.T @ residuals)
         return products
 
     def take(self, columns: NDArray[np.intp]) -> Mat:
         """Return some columns (n, k), dense."""
         part = self.x[:, columns]
-        taken: Mat = self.left @ (part.toarray() if is_sparse(part) else part)
-        return taken
+        return self._centre(part.toarray() if is_sparse(part) else part)
 
     def decompose(self, columns: NDArray[np.intp], variances: Vec) -> tuple[Vec, Mat]:
         """Return eigenvalues (r,) and eigenvectors (n, r) of X diag(variances) X', for these ``columns`` of X."""
         if len(columns) < len(self.y):
             vectors, roots, _ = np.linalg.svd(self.take(columns) * np.sqrt(variances), full_matrices=False)
             return roots**2, vectors
-        values, vectors = np.linalg.eigh(self.left @ gram(self.x[:, columns].T, variances) @ self.left.T)
+        values, vectors = np.linalg.eigh(self._compute_kernel(self._select(columns) * np.sqrt(variances)))
         return np.maximum(values, 0), vectors
 
     def invert_ridge(self) -> tuple[Mat, float]:
         """Return (X X' + ridge)^-1 (n, n), and the share of a random model's variance that this ridge recovers."""
-        kernel = self.left @ gram(self.x.T, np.ones(len(self.power))) @ self.left.T
+        kernel = self._compute_kernel(self.x)
         row_squares = self.power.sum()
         ridge = RIDGE * row_squares
         inverse = np.linalg.inv(kernel + ridge * np.eye(len(kernel)))
@@ -150,7 +164,7 @@ def read_rows(task: Likelihood, local_model: Vec) -> Rows:
     dof = len(y) - has_intercept
     varies = moments(x)[1] > 0 if has_intercept else True
     offset = mean_x * is_sparse(x)
-    x = compressed(x).tocsc() if is_sparse(x) else x - mean_x
+    x = compressed(x).tocsc().astype(np.float64, copy=False) if is_sparse(x) else x - mean_x
     entry_squares = x * x
     squares = entry_squares.T @ weights
     effective_rows = squares**2 / np.maximum((entry_squares * entry_squares).T @ weights**2, 1e-300)
@@ -160,6 +174,8 @@ def read_rows(task: Likelihood, local_model: Vec) -> Rows:
     means = mean_x, mean_y, float(weights.sum())
     common = (dof, squares / max(dof, 1), is_dense, *means, to_scores, has_intercept, least_noise)
     if len(y) <= len(squares):
+        if not is_sparse(x):
+            return Rows(np.asfortranarray(roots * x), None, y, 0.0, *common)
         return Rows(x, roots * (np.eye(len(y)) - shares), y, 0.0, *common)
     lengths = np.sqrt(squares)
     to_unit = np.divide(1, lengths, out=np.zeros(len(lengths)), where=lengths > 0)
@@ -170,7 +186,7 @@ def read_rows(task: Likelihood, local_model: Vec) -> Rows:
     deviations = np.sqrt(values[is_kept])[:, None]
     reduced_y = axes * to_unit @ (x.T @ (roots * y)) / deviations
     outside = max(np.vdot(y, y) - np.vdot(reduced_y, reduced_y), _ROUNDING * np.vdot(y, y))
-    return Rows(deviations * axes * lengths, np.eye(len(axes)), reduced_y, float(outside), *common)
+    return Rows(deviations * axes * lengths, None, reduced_y, float(outside), *common)
 
 
 def _linearise(observations: Observations, local_model: Vec) -> tuple[Mat, Vec, Mat]:
