@@ -71,7 +71,7 @@ def normalise(vectors: Mat) -> Mat:
 def propose_alone(rows: Rows) -> list[Family]:
     """Return the ridge on the agreed scale of the features, and that on the rank's own, which nobody can distort."""
     columns = np.flatnonzero(rows.power)
-    agreed = _make_plain_family(rows, np.arange(len(rows.power)), np.ones(len(rows.power)), 0.45)
+    agreed = _make_plain_family(rows, np.arange(len(rows.power)), rows.damping, 0.45)
     return [agreed, _make_plain_family(rows, columns, 1 / rows.power[columns], 0.05)]
 
 

@@ -77,8 +77,7 @@ class Judge:
 
     def compute_first_record(self) -> tuple[Vec, Vec]:
         """Return the slopes (p c,) and the z-scores (p,) of the rank's rows alone."""
-        inverse, recovered = self.rows.invert_ridge()
-        return self.rows.correlate(inverse @ self.rows.y).ravel() / recovered, self.rows.compute_z_scores(inverse)
+        return self.rows.estimate_slopes(self.rows.y), self.rows.compute_z_scores()
 
     def prefers_few_features(self, rng: np.random.Generator) -> bool:
         """Return whether the rank's rows alone give a ridge without own features less than 5 % of the probability."""
@@ -95,8 +94,7 @@ class Judge:
             propose_directions(rows, self._alone[0], self._remove_echo(first, latest, steps), 0.5),
         ]
         common = average_priors(rows, families, view.rng(Purpose.INIT), has_own=False).centre
-        inverse, recovered = rows.invert_ridge()
-        return common.ravel(), rows.correlate(inverse @ (rows.y - rows.predict(common))).ravel() / recovered
+        return common.ravel(), rows.estimate_slopes(rows.y - rows.predict(common))
 
     def conclude_sealed(self, first: Mat, view: View) -> SealedModel:
         """Return m, and how far the rank may leave it."""
@@ -140,7 +138,7 @@ class Judge:
         if self._shares_rows:
             # The same noise is an echo that no seal prevents. It would pass for a common direction, and for common
             # features where targets are alike. So only unlike tasks propose, and only features.
-            cosines = normalise(models.reshape(len(models), -1)) @ normalise(self.compute_first_record()[0])
+            cosines = normalise(models.reshape(len(models), -1)) @ normalise(self.rows.estimate_slopes(self.rows.y))
             z_scores = z_scores[np.abs(cosines) < _UNLIKE]
             models = np.zeros_like(models[:1])
             if not len(z_scores):

@@ -50,6 +50,8 @@ class Rows(NamedTuple):
     """(p,) mean square of each centred column"""
     is_dense: Mask
     """(p,) whether a column varies in more than a few rows, so that a single outlying target cannot select it"""
+    damping: Vec
+    """(p,) relative prior variances of a ridge, with which no other column counts more than a typical dense one"""
     mean_x: Vec
     mean_y: Vec
     total_weight: float
@@ -113,17 +115,24 @@ class Rows(NamedTuple):
         return np.maximum(values, 0), vectors
 
     def invert_ridge(self) -> tuple[Mat, float]:
-        """Return (X X' + ridge)^-1 (n, n), and the share of a random model's variance that this ridge recovers."""
-        kernel = self._compute_kernel(self.x)
-        row_squares = self.power.sum()
+        """Return (X damping X' + ridge)^-1 (n, n), and the share of a random model's variance that it recovers."""
+        kernel = self._compute_kernel(self.x * np.sqrt(self.damping))
+        row_squares = self.power @ self.damping
         ridge = RIDGE * row_squares
         inverse = np.linalg.inv(kernel + ridge * np.eye(len(kernel)))
         # Generalised cross-validation gives the variance that is left to a new row.
         unexplained = self.dof / (np.trace(inverse) + (self.dof - len(kernel)) / ridge) - ridge
         return inverse, max(1 - unexplained / row_squares, 0.5 * min(self.dof / len(self.power), 1.0))
 
-    def compute_z_scores(self, inverse: Mat) -> Vec:
+    def estimate_slopes(self, residuals: Mat) -> Vec:
+        """Return the slopes (p c,) of that ridge for ``residuals`` (n, c), lengthened to undo its shrinkage."""
+        inverse, recovered = self.invert_ridge()
+        slopes: Mat = self.damping[:, None] * self.correlate(inverse @ residuals) / recovered
+        return slopes.ravel()
+
+    def compute_z_scores(self) -> Vec:
         """Return the size (p,) of each feature's weight in the ridge model, over its standard error, up to a factor."""
+        inverse = self.invert_ridge()[0]
         variances = np.ones(len(self.power))
         seen = np.flatnonzero(self.power)
         for start in range(0, len(seen), _CHUNK):
@@ -172,7 +181,8 @@ def read_rows(task: Likelihood, local_model: Vec) -> Rows:
     is_dense = (squares > 0) & (effective_rows >= min(_FEW_ROWS, len(y) / 6))
     least_noise = _LEAST_NOISE_VARS.get(observations.family, _ROUNDING * float(np.vdot(y, y)) / max(dof, 1))
     means = mean_x, mean_y, float(weights.sum())
-    common = (dof, squares / max(dof, 1), is_dense, *means, to_scores, has_intercept, least_noise)
+    damping = _compute_damping(squares, is_dense)
+    common = (dof, squares / max(dof, 1), is_dense, damping, *means, to_scores, has_intercept, least_noise)
     if len(y) <= len(squares):
         if not is_sparse(x):
             return Rows(np.asfortranarray(roots * x), None, y, 0.0, *common)
@@ -187,6 +197,18 @@ def read_rows(task: Likelihood, local_model: Vec) -> Rows:
     reduced_y = axes * to_unit @ (x.T @ (roots * y)) / deviations
     outside = max(np.vdot(y, y) - np.vdot(reduced_y, reduced_y), _ROUNDING * np.vdot(y, y))
     return Rows(deviations * axes * lengths, None, reduced_y, float(outside), *common)
+
+
+def _compute_damping(squares: Vec, is_dense: Mask) -> Vec:
+    """Return the factors (p,) that cut the ``squares`` of the columns that are not dense at the median of the dense.
+
+    The agreed scale is that of a typical task. On it, a feature that is rarely large, such as a pixel at the edge, can
+    be a thousand in one row, and a ridge would explain that row by this feature alone.
+    """
+    if not is_dense.any():
+        return np.ones(len(squares))
+    typical = np.median(squares[is_dense])
+    return np.where(is_dense, 1.0, typical / np.maximum(squares, typical))
 
 
 def _linearise(observations: Observations, local_model: Vec) -> tuple[Mat, Vec, Mat]:
