@@ -22,7 +22,7 @@ from dmtl.data.sparse import compressed, gram, is_sparse, moments
 __all__ = ["Rows", "fit_classes", "read_rows"]
 
 RIDGE = 0.15
-"""ridge of a record, in squared lengths of a row: weak, because others average the noise away and not the bias"""
+"""ridge of a record, over what is new in a row: weak, because others average the noise away and not the bias"""
 _ROUNDING = 1e-12
 _LEAST_NOISE_VARS = {"bernoulli": 0.2, "categorical": 0.2, "poisson": 1.0}
 """Working responses have ties, which would pass for targets without noise. Those of classes have the variance 1."""
@@ -122,7 +122,11 @@ class Rows(NamedTuple):
         inverse = np.linalg.inv(kernel + ridge * np.eye(len(kernel)))
         # Generalised cross-validation gives the variance that is left to a new row.
         unexplained = self.dof / (np.trace(inverse) + (self.dof - len(kernel)) / ridge) - ridge
-        return inverse, max(1 - unexplained / row_squares, 0.5 * min(self.dof / len(self.power), 1.0))
+        rows_per_feature = min(self.dof / len(self.power), 1.0)
+        # Where a few common factors make the rows long, a ridge of that size would hide all other directions.
+        ridge = RIDGE * max(unexplained, rows_per_feature * row_squares)
+        inverse = np.linalg.inv(kernel + ridge * np.eye(len(kernel)))
+        return inverse, max(1 - unexplained / row_squares, rows_per_feature / 2)
 
     def estimate_slopes(self, residuals: Mat) -> Vec:
         """Return the slopes (p c,) of that ridge for ``residuals`` (n, c), lengthened to undo its shrinkage."""
