@@ -22,6 +22,7 @@ __all__ = [
     "Directions",
     "Family",
     "add_directions",
+    "estimate_relevance",
     "normalise",
     "propose_alone",
     "propose_directions",
@@ -32,6 +33,8 @@ RANKS = (1, 2, 3, 5, 8)
 """numbers of common directions that are tried"""
 SUPPORT_SIZES = (3, 6, 10, 16, 28, 60, 150)
 """numbers of common features that are tried"""
+_RELEVANCE_DECAY = 1.5
+"""A power law favours no number of common features. Beyond 1, useless columns add little to its sum."""
 _LARGEST_Z = 5.0
 _TINY = 1e-300
 
@@ -116,6 +119,13 @@ def propose_supports(rows: Rows, z_scores: Mat) -> Iterator[list[Family]]:
                 families.append(_make_plain_family(rows, columns, inclusion, 1 / (len(rankings) * len(sizes))))
         if families:
             yield families
+
+
+def estimate_relevance(z_scores: Mat) -> Vec:
+    """Return relative prior variances (p,) that fall with a feature's place by the ``z_scores`` (k, p) of others."""
+    places = np.argsort(np.argsort(-next(_rank_features(z_scores)), kind="stable"))
+    relevance: Vec = (places + SUPPORT_SIZES[0]) ** -_RELEVANCE_DECAY
+    return relevance
 
 
 def add_directions(rows: Rows, supports: list[Family], models: Block, probability: float) -> list[Family]:

@@ -21,6 +21,7 @@ from dmtl.algorithms.bayes._averaging import Average, average_priors, merge_fami
 from dmtl.algorithms.bayes._candidates import (
     Family,
     add_directions,
+    estimate_relevance,
     normalise,
     propose_alone,
     propose_directions,
@@ -96,6 +97,10 @@ class Judge:
         common = average_priors(rows, families, view.rng(Purpose.INIT), has_own=False).centre
         return common.ravel(), rows.estimate_slopes(rows.y - rows.predict(common))
 
+    def refine_z_scores(self, latest: Mat) -> Vec:
+        """Return z-scores (p,) in which the features that others have found no longer mask the weaker ones."""
+        return self.rows.compute_z_scores(estimate_relevance(self._read_z_scores(latest)))
+
     def conclude_sealed(self, first: Mat, view: View) -> SealedModel:
         """Return m, and how far the rank may leave it."""
         rows = self.rows
@@ -117,7 +122,7 @@ class Judge:
         model = sealed.model
         log_factor = -np.inf
         if len(first) and self.rows.is_informative and not self._shares_rows:
-            families = self._propose(first, self._remove_echo(first, latest, steps), 0.8)
+            families = self._propose(latest, self._remove_echo(first, latest, steps), 0.8)
             families.append(propose_directions(self.rows, self._alone[0], self._read_slopes(first), 0.1))
             average = self._average(families, view)
             model = self._to_model(average)
@@ -133,8 +138,11 @@ class Judge:
     def _read_slopes(self, records: Mat) -> Block:
         return records[:, HEADER : HEADER + np.prod(self._shape)].astype(np.float64).reshape(-1, *self._shape)
 
-    def _propose(self, first: Mat, models: Block, share: float = 1.0) -> list[Family]:
-        z_scores = first[:, HEADER + self._task.dim :][:, : self._shape[0]].astype(np.float64)
+    def _read_z_scores(self, records: Mat) -> Mat:
+        return records[:, HEADER + self._task.dim :][:, : self._shape[0]].astype(np.float64)
+
+    def _propose(self, records: Mat, models: Block, share: float = 1.0) -> list[Family]:
+        z_scores = self._read_z_scores(records)
         if self._shares_rows:
             # The same noise is an echo that no seal prevents. It would pass for a common direction, and for common
             # features where targets are alike. So only unlike tasks propose, and only features.

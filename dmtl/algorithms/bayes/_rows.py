@@ -134,14 +134,20 @@ class Rows(NamedTuple):
         slopes: Mat = self.damping[:, None] * self.correlate(inverse @ residuals) / recovered
         return slopes.ravel()
 
-    def compute_z_scores(self) -> Vec:
-        """Return the size (p,) of each feature's weight in the ridge model, over its standard error, up to a factor."""
-        inverse = self.invert_ridge()[0]
+    def compute_z_scores(self, relevance: Vec | float = 1.0) -> Vec:
+        """Return the size (p,) of each feature's weight over its standard error, up to a factor.
+
+        Each feature in turn is free, and the others have a ridge whose prior variances follow their ``relevance``.
+        So a feature's own relevance does not raise its z-score.
+        """
+        prior = self.damping * relevance
+        inverse = self._replace(damping=prior).invert_ridge()[0]
         variances = np.ones(len(self.power))
         seen = np.flatnonzero(self.power)
         for start in range(0, len(seen), _CHUNK):
             columns = self.take(seen[start : start + _CHUNK])
             variances[seen[start : start + _CHUNK]] = np.vecdot(columns.T, columns.T @ inverse)
+        variances[seen] *= np.maximum(1 - prior * variances, _ROUNDING)[seen]
         z: Vec = np.linalg.norm(self.correlate(inverse @ self.y), axis=1) / np.sqrt(variances) * (self.power > 0)
         return z
 
@@ -239,11 +245,19 @@ def _linearise(observations: Observations, local_model: Vec) -> tuple[Mat, Vec, 
     return responses @ helmert(classes).T, curvature * observations.weights, helmert(classes)
 
 
+def _estimate_levels(scores: Mat, members: Mat) -> Vec:
+    """Return the intercepts of discriminant analysis for centred ``scores`` and weighted indicators (m, classes)."""
+    sizes = members.sum(axis=0) + 1 / members.shape[1]
+    discriminants = scores - scores @ sizes[:, None] / sizes.sum()
+    levels: Vec = np.log(sizes) - (members * discriminants).sum(axis=0) / sizes / 2
+    return levels
+
+
 def fit_classes(observations: Observations, rows: Rows, mean: Mat, variances: Vec, sharpening: float) -> Vec:
     """Return the most probable model (d,) of classes, for slopes with this prior ``mean`` (p, c) and ``variances``.
 
-    The whole prior is stretched by ``sharpening``. That includes the intercept: with steep slopes and a rare class, the
-    average row lies far from the boundary.
+    The whole prior is stretched by ``sharpening``. Separable rows leave the intercept to its prior, which must not be
+    centred at 0: with steep slopes and a rare class, the average row lies far from the boundary.
     """
     to_classes = np.array([[0.0, 1.0]]) if observations.family == "bernoulli" else rows.to_scores
     indicators = np.eye(to_classes.shape[1])[observations.y.astype(np.intp)]
@@ -251,6 +265,9 @@ def fit_classes(observations: Observations, rows: Rows, mean: Mat, variances: Ve
     centres = np.append(rows.mean_x, np.zeros(int(rows.has_intercept)))
     deviations = sharpening * np.sqrt(np.append(variances, np.full(int(rows.has_intercept), _LEVEL_VAR)))[:, None]
     start = np.vstack((sharpening * mean, np.zeros((int(rows.has_intercept), mean.shape[1]))))
+    if rows.has_intercept:
+        levels = _estimate_levels((observations.x @ start - centres @ start) @ to_classes, weights * indicators)
+        start[-1] = np.diff(levels) if observations.family == "bernoulli" else to_classes @ levels
 
     def to_parameters(standardised: Vec) -> Mat:
         parameters: Mat = start + deviations * standardised.reshape(start.shape)

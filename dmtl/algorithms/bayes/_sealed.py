@@ -147,7 +147,7 @@ class Sealed(Algorithm[State]):
         common, step = judge.refine(first, latest, steps, view)
         all_steps = state.steps.copy()
         all_steps[stages, : len(step)] = step
-        record = write_record(self.authors[view.rank], stages, task, common + step)
+        record = write_record(self.authors[view.rank], stages, task, common + step, judge.refine_z_scores(latest))
         return state._replace(store=state.store.add([record], self.seals), steps=all_steps)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
@@ -164,7 +164,8 @@ class Sealed(Algorithm[State]):
         store = state.store
         own = [self.first_records[view.rank]] if view.rank in self.first_records else []
         if own and slopes is not None:
-            own.append(write_record(self.authors[view.rank], min(view.round // STAGE, EDITIONS - 1), task, slopes))
+            edition = min(view.round // STAGE, EDITIONS - 1)
+            own.append(write_record(self.authors[view.rank], edition, task, slopes, own[0][HEADER + task.dim :]))
         others = [store.records[place] for place in store.choose() if relays and store.origins[place] != view.rank]
         # Once is enough for its own records where it has others to relay.
         records = [*others, *own] if view.round % STAGE > 2 else [*own, *others]

@@ -79,6 +79,42 @@ def test_the_evidence_of_each_prior_is_that_of_its_covariance_matrix(shape, kind
     assert np.ptp(logs[4, 1] - expected) < 1e-8
 
 
+@pytest.mark.parametrize("shape", [(12, 30), (30, 6)])
+@pytest.mark.parametrize("kind", [np.asarray, sparse.csr_array])
+def test_a_z_score_is_that_of_generalised_least_squares_on_the_other_features(shape, kind):
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=shape)
+    y = x[:, 0] + rng.normal(size=len(x))
+    task = LeastSquares().build(Dataset(kind(x), y, kind(x[:0]), y[:0], kind(x[:0]), y[:0], 0))
+    rows = read_rows(task, np.zeros(task.dim))
+    relevance = rng.lognormal(size=shape[1])
+    prior = relevance * rows.damping
+    covariance = np.linalg.inv(rows._replace(damping=prior).invert_ridge()[0])
+    expected = []
+    for column, variance in zip(rows.take(np.arange(shape[1])).T, prior, strict=True):
+        solved = np.linalg.solve(covariance - variance * np.outer(column, column), column)
+        expected.append(abs(solved @ rows.y[:, 0]) / np.sqrt(solved @ column))
+    np.testing.assert_allclose(rows.compute_z_scores(relevance), expected)
+
+
+def test_columns_that_are_huge_in_one_row_leave_a_record_as_it_is():
+    data = draw_sparse()[0]
+    spiked = replace(data, x=data.x.copy())
+    spiked.x[np.arange(10), np.arange(140, 150)] = 1000
+    records = [Judge(built(one), np.zeros(151)).compute_first_record()[0][:140] for one in (data, spiked)]
+    assert np.linalg.norm(records[1] - records[0]) < 0.3 * np.linalg.norm(records[0])
+
+
+def test_the_boundary_lies_midway_between_a_rare_and_a_common_class_that_are_far_apart():
+    rng = np.random.default_rng(0)
+    y = (np.arange(40) < 5).astype(np.float64)
+    x = rng.normal(size=(40, 60))
+    x[:, 0] = 3 * y + 0.2 * x[:, 0]
+    task = built(Dataset(x, y, x[:0], y[:0], x[:0], y[:0], 2))
+    model = Judge(task, np.zeros(61)).conclude_sealed(np.zeros((0, count_numbers(task))), VIEW).model
+    assert -model[-1] / model[0] == pytest.approx(1.5, abs=0.4)
+
+
 def test_a_relay_can_alter_no_record_and_an_author_not_its_first():
     task = built(draw_sparse()[0])
     author = Author(3, b"rows", b"")
@@ -105,6 +141,7 @@ def test_an_echo_in_every_later_record_costs_no_more_than_the_allowance():
     own = first[:1, HEADER:][:, :150].astype(np.float64)
     latest = first[1:].copy()
     latest[:, HEADER:][:, :150] = own + 2 * own.std() * np.random.default_rng(0).normal(size=150)
+    latest[:, HEADER + task.dim :] = first[0, HEADER + task.dim :]
     sealed = judges[0].conclude_sealed(first[1:], VIEW)
     fooled = judges[0].conclude(sealed._replace(allowance=np.inf), first[1:], latest, own, (np.ones(151), 1e3), VIEW)
     guarded = judges[0].conclude(sealed, first[1:], latest, own, (np.ones(151), 1e3), VIEW)
