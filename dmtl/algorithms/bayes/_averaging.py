@@ -31,7 +31,9 @@ SLABS = np.array([[0.03], [0.25]])
 SLOTS = 12
 """most own features"""
 SWEEPS = 48
-_BURN_IN = 8
+_CHAINS = 2
+"""They share the sweeps. A single chain can stay for all of them on own features that fit a few rows by chance."""
+_BURN_IN = 6
 _NEAR_MEAN = 0.03
 _NEW_FEATURE = 0.3
 """with u own features, a slot is filled with the odds (u + 0.3) / (SLOTS - u): a beta-binomial prior"""
@@ -166,7 +168,6 @@ def merge_families(rows: Rows, families: Sequence[Family]) -> Family:
 def average_priors(rows: Rows, families: Sequence[Family], rng: np.random.Generator, has_own: bool = True) -> Average:
     """Return the posterior means under these priors, whose probabilities sum to 1; without ``has_own``, b is 0."""
     table = _Table(rows, families)
-    own = _OwnFeatures(rows)
     c = rows.y.shape[1]
     duals = np.zeros((len(families), *rows.y.shape))
     amounts = [np.zeros(len(family.models)) for family in families]
@@ -177,7 +178,9 @@ def average_priors(rows: Rows, families: Sequence[Family], rng: np.random.Genera
     cooperative_sweeps = 0
     first_logs, first_noise_vars = table.weigh(rows.y)
     first_sums = _accumulate(first_logs)
-    for sweep in range(-_BURN_IN, SWEEPS):
+    for sweep in [*range(-_BURN_IN, SWEEPS // _CHAINS)] * _CHAINS:
+        if sweep == -_BURN_IN:
+            own = _OwnFeatures(rows)
         residuals: Mat = rows.y - own.scores
         logs, noise_vars = table.weigh(residuals) if own.sizes.any() else (first_logs, first_noise_vars)
         sums = first_sums if logs is first_logs else _accumulate(logs)
