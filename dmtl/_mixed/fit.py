@@ -31,6 +31,9 @@ WIDTH_COUNTS = np.array([0.5, 4.0, 0.5, 0.15, 0.05, 0.02, 0.01])
 WIDTH_ITERATIONS = 20
 """The prior keeps the shares near their start, so they converge within so many steps."""
 MOST_CAMPS = 4
+FEW_TASKS = 8
+WIDE = 50
+"""Up to so many tasks, and beyond so many features, a fit is repeated without each task."""
 LATENT_VARIANCE = 3.0
 """Stands for the variance of the targets where these are classes or counts."""
 LARGE_TARGETS = 9.0
@@ -138,17 +141,31 @@ class Fit:
     def describe_others(self, task: int | None) -> Prior:
         """Return that prior without rivals."""
         estimate = self.estimate
-        mean, between, uncertainty = self.leave_out(task)
+        others = self if task is None else self._refit_without(task)
+        mean, between, uncertainty = others.leave_out(task if others is self else None)
         return Prior(
-            self.origin + self.to_model @ mean,
-            self.convert(between),
-            self.convert(uncertainty),
+            others.origin + others.to_model @ mean,
+            others.convert(between),
+            others.convert(uncertainty),
             self.width_shares,
             estimate.noise,
             estimate.noise_dof,
             estimate.coupling,
             self.dispersion,
         )
+
+    def _refit_without(self, task: int) -> Fit:
+        """Return the fit of the other tasks where a few share many features, and otherwise this one.
+
+        ``leave_out`` keeps the variance of each feature. Among few tasks these variances follow the chance correlations
+        of each, so a task's rows would confirm their own noise.
+        """
+        design = self.design
+        is_wide = design.features > max(self.tasks.rows[task], WIDE)
+        if design.robust and design.is_exact and is_wide and 1 < len(self.used) <= FEW_TASKS:
+            with suppress(np.linalg.LinAlgError):
+                return Fit([*self._summaries[:task], *self._summaries[task + 1 :]], design)
+        return self
 
     def leave_out(self, task: int | None) -> tuple[Vec, Mat, Mat]:
         """Return the mean, the covariance between tasks and that of the mean without a task, by Woodbury's identity."""

@@ -21,6 +21,7 @@ from dmtl.algorithms._mixed.conclusions import Conclusions
 from dmtl.algorithms._mixed.records import Record
 from dmtl.core._inference import Flag
 from dmtl.core._observations import Observations
+from dmtl.data import Dataset
 from dmtl.data.scale import is_disputed, statistics
 from tests.support.mixed import build, draw_rows, inference_of, measure_error, measure_error_alone, run
 
@@ -40,6 +41,16 @@ def measure_first(datasets, count, loss="least-squares"):
     posteriors = fit_own_tasks(own_tasks[:count], [fit.prior_for(task) for task in range(count)], 1.0)
     error = measure_error(build(datasets[:count], loss), [posterior.model for posterior in posteriors])
     return error, [camp.members.tolist() for camp in fit.camps]
+
+
+def test_among_few_wide_tasks_the_prior_of_each_is_independent_of_its_targets():
+    rng = np.random.default_rng(0)
+    x = rng.normal(size=(4, 20, 60))
+    datasets = [Dataset(own, own[:, 0], own[:0], own[:0, 0], own[:0], own[:0, 0], 0) for own in x]
+    changed = [replace(datasets[0], y=x[0, :, 1]), *datasets[1:]]
+    first, second = (fit_first_summaries(tasks)[1].describe_others(0) for tasks in (datasets, changed))
+    np.testing.assert_array_equal(first.mean, second.mean)
+    np.testing.assert_array_equal(first.between + first.uncertainty, second.between + second.uncertainty)
 
 
 def test_the_mixture_has_the_regret_of_the_share_of_learning_alone_and_ignores_broken_candidates():
