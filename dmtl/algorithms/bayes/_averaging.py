@@ -98,7 +98,7 @@ class _Table:
         fitted = 1 - 1 / (1 + SPREADS[:, None] * values)
         log_determinant = c * np.log1p(SPREADS[:, None] * values).sum(axis=1)[:, None, None]
         models = family.models.transpose(1, 0, 2).reshape(len(family.columns), -1)
-        scores = rows.predict(models, family.columns).reshape(n, -1, c).transpose(0, 2, 1)
+        scores: Block = rows.predict(models, family.columns).reshape(n, -1, c).transpose(0, 2, 1)
         solved = scores.reshape(n, -1) - basis @ (fitted[..., None] * (basis.T @ scores.reshape(n, -1)))
         scores = scores.reshape(n * c, -1)
         solved = solved.reshape(len(SPREADS), n * c, -1)
