@@ -195,8 +195,8 @@ class MedianPull(Algorithm[State]):
     With hold_out the rank's own rows have the last word, however many neighbours are Byzantine. The network that it
     sends is not trained on that share of its rows, or on those of --held-out if there are any. It is pulled by the mean
     of the clipped differences, without the neighbours towards which the loss rises most. The held-out rows compare it
-    with a network that hears nobody. The rank's model trains on all rows, and follows the first as far as it is better:
-    the metric 'followed'. That costs about twice the training. With strength=0 the rank learns alone on all rows.
+    with a network that hears nobody. The model is a mean of the first, as far as it is better (the metric 'followed'),
+    and of a third that learns alone on all rows. That costs about twice the training. strength=0 gives the third.
     'auto' sets checks=true, and for 'mlp' and 'torch' also hold_out=0.2 and strength=1.
 
     Message: psi, f = 1.
@@ -282,12 +282,13 @@ def weigh_gains(gains: Vec, noise: float = 0.0) -> float:
     """Return the share of a cooperative candidate, from its ``gains`` over the rank's own one on single rows.
 
     It is (1 + t) / 2 between 0 and 1, where t is the sum of the gains over the root of the sum of their squares, less
-    3 / rows: two or three rows say too little to follow them far. The square of ``noise`` is added to that sum, so that
-    gains far below it say nothing.
+    3 / rows: two or three rows say too little to follow them far. The share falls to 0 as that root falls below
+    ``noise``.
     """
     if not gains.any():
         return 0.0
-    return float(np.clip((1 + gains.sum() / hypot(*gains, noise) - 3 / len(gains)) / 2, 0.0, 1.0))
+    length = hypot(*gains)
+    return float(np.clip((gains.sum() + length * (1 - 3 / len(gains))) / (2 * hypot(length, noise)), 0.0, 1.0))
 
 
 def compute_gains(own_losses: Vec, other_losses: Vec) -> Vec:

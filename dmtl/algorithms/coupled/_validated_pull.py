@@ -6,10 +6,13 @@ A rank trains three networks. The *cooperative* one is sent and pulled, and the 
 trained on the held-out rows, and both take the same steps on the same batches, so the difference of their losses on
 those rows measures what the neighbours have done. No echo of the rank's messages can fit rows that were never in them.
 
-The third network is the rank's model. It is trained on all rows exactly as if the rank were alone, and is never sent.
-Before each training it moves towards a point between the other two, which the held-out rows choose anew in each round,
-so an attacker gains nothing by waiting. While they choose the control, the model does not move, and has the bits of
-learning alone. The other two take half as many steps of twice the size, so all three cost about twice the training.
+The third network learns *alone* on all rows, and no message ever changes it. The rank's model is a weighted mean of it
+and the cooperative one. The held-out rows choose the weight anew in each round, and nothing is trained from that mean.
+So a wrong choice does not outlast its round, and an attacker gains nothing by waiting. The first two networks take half
+as many steps of twice the size, so all three cost about twice the training.
+
+The burden of proof is on cooperation. Where both networks are right on all held-out rows, honest neighbours and
+attackers look the same, however much they differ on other rows. The rank then stays alone.
 
 The held-out rows also help to leave out single neighbours. That is all that the messages disclose of them: one bit for
 each neighbour and round.
@@ -19,6 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from math import hypot
 from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 import numpy as np
@@ -40,13 +44,11 @@ from dmtl.core.types import Algorithm, Inbox, Mask, Mat, Mix, Needs, Task, Vec, 
 
 __all__ = ["Divisible", "ValidatedPull"]
 
-FOLLOWING = 0.4
-"""The largest share of the way to the chosen point that the model goes in a round."""
 MEMORY = 0.8
-"""The weight of the earlier rounds in the gains of the rows and in the slopes of the neighbours."""
-ONE_DOUBT = 0.3
-"""The score of a row whose class gets a probability just below a half. Where both networks are right on all rows, the
-more confident one is not the better one."""
+"""The weight of the earlier rounds in the slopes of the neighbours."""
+NEGLIGIBLE = 0.1
+"""The share of the control's losses, or of one wrong class, below which gains hardly count. The cooperative network has
+to make up for the rows that it lacks, and of two networks that are right, the more confident one is not the better."""
 SLOPE_MARGIN = 0.04
 """How much higher than that of the best third a neighbour's slope may be. Honest slopes differ by about as much."""
 
@@ -72,15 +74,13 @@ class State(NamedTuple):
 
     x: Vec
     """(d,) the model"""
-    moments: Moments
+    alone: Network
     cooperative: Network
     """trained for the next round, as the control is"""
     control: Network
     probes: tuple[Probe, ...]
     slopes: Vec
     """(k,) the running mean of the cosine between the gradient and the way to each neighbour"""
-    gains: Vec
-    """(rows,) the discounted sum of the control's loss less the cooperative one, on each held-out row"""
     followed: float
     """the share of the cooperative network in the model"""
     trust: Vec
@@ -115,16 +115,15 @@ class ValidatedPull(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start all networks at ``x0``, and train the cooperative one and the control once."""
-        kept, held_out = self._divide_rows(task)
+        kept, _ = self._divide_rows(task)
         start = Network(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0))
         trained = self._train_briefly(start, kept, view, 0)
         neighbours = len(view.sources)
         shared = self._select_shared(x0, task)
         blocks = split_into_blocks(len(shared))
         probes = tuple(Probe.at_start(shared[block], neighbours, self.method.checks) for block in blocks)
-        gains = np.zeros(held_out.training_rows)
         sent = self._select_shared(trained.w, task)
-        return State(*start, trained, trained, probes, np.zeros(neighbours), gains, 0.0, np.ones(neighbours), sent)
+        return State(x0, start, trained, trained, probes, np.zeros(neighbours), 0.0, np.ones(neighbours), sent)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the shared layers of the cooperative network."""
@@ -135,17 +134,17 @@ class ValidatedPull(Algorithm[State]):
         return {"trust": state.trust, "followed": state.followed}
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
-        """Pull the cooperative network, compare it with the control, move the model, and train all three."""
-        if self.method.strength:
-            kept, held_out = self._divide_rows(task)
-            state = self._pull(state, inbox, mix, (kept, held_out), view)
-            state = self._follow(state, held_out, view)
-            cooperative = self._train_briefly(state.cooperative, kept, view, 1)
-            control = self._train_briefly(state.control, kept, view, 1)
-            sent = self._select_shared(cooperative.w, task)
-            state = state._replace(cooperative=cooperative, control=control, psi=sent)
-        x, moments = self.method.train(state.x, state.moments, task, view, 0)
-        return state._replace(x=x, moments=moments)
+        """Pull the cooperative network, train all three, and choose the model."""
+        alone = Network(*self.method.train(*state.alone, task, view, 0))
+        state = state._replace(x=alone.w, alone=alone, followed=0.0)
+        if not self.method.strength:
+            return state
+        kept, held_out = self._divide_rows(task)
+        state = self._pull(state, inbox, mix, (kept, held_out), view)
+        cooperative = self._train_briefly(state.cooperative, kept, view, 1)
+        control = self._train_briefly(state.control, kept, view, 1)
+        state = state._replace(cooperative=cooperative, control=control, psi=self._select_shared(cooperative.w, task))
+        return _follow(state, task, held_out, view)
 
     def _has_checks(self) -> bool:
         return self.method.checks
@@ -179,26 +178,6 @@ class ValidatedPull(Algorithm[State]):
         cooperative = state.cooperative._replace(w=pulled)
         return state._replace(cooperative=cooperative, probes=restarted, slopes=slopes, trust=trust * voters)
 
-    def _follow(self, state: State, held_out: Weighted, view: View) -> State:
-        """Move the model towards the point between the control and the cooperative network that the rows choose."""
-        control = state.control.w
-        difference = state.cooperative.w - control
-        if not (held_out.training_rows and np.isfinite(difference).all() and difference.any()):
-            return state
-        losses = held_out.row_losses(np.array([control, state.cooperative.w]))
-        noise = 0.0
-        if isinstance(held_out, Divisible) and held_out.classes:
-            losses = np.expm1(-losses.clip(0)) ** 2  # As Brier's score: a single confident error must not decide.
-            noise = ONE_DOUBT * (1 - MEMORY ** (view.round + 1)) / (1 - MEMORY)
-        gains = MEMORY * state.gains + compute_gains(*losses)
-        share = weigh_gains(gains, noise)
-        # Where a schedule ends the training, the model could not learn the held-out rows again.
-        first_step_size = self._get_step_size(0)
-        slowing = min(1.0, self._get_step_size(view.round) / first_step_size) if first_step_size else 1.0
-        step = FOLLOWING * slowing * max(share, state.followed)
-        x = state.x + step * (control + share * difference - state.x) if step else state.x
-        return state._replace(x=x, gains=gains, followed=state.followed + step * (share - state.followed))
-
     def _divide_rows(self, task: Task) -> tuple[Weighted, Weighted]:
         if not isinstance(task, Divisible):
             raise CompatibilityError(
@@ -210,14 +189,38 @@ class ValidatedPull(Algorithm[State]):
     def _select_shared(self, w: Vec, task: Task) -> Vec:
         return select_parameters(w, Cut.of(task, self.private).shared) if self.private else w
 
-    def _get_step_size(self, round: int) -> float:
-        return ADAM_STEP if self.method.step_size is None else rate(self.method.step_size, round)
-
     def _train_briefly(self, network: Network, task: Task, view: View, round_offset: int) -> Network:
         """Return a network after half of a round's steps, which together are as long as all of them."""
         steps = max(self.method.steps // 2, 1)
-        step_size = self._get_step_size(view.round + round_offset) * self.method.steps / steps
+        schedule = ADAM_STEP if self.method.step_size is None else self.method.step_size
+        step_size = rate(schedule, view.round + round_offset) * self.method.steps / steps
         return Network(*adam(task.grad, network.w, view.batch(round_offset), step_size, steps, 0.0, network.moments))
+
+
+def _follow(state: State, task: Task, held_out: Weighted, view: View) -> State:
+    """Return the state with as much of the cooperative network in the model as the rows support."""
+    alone = state.alone.w
+    cooperative = state.cooperative.w
+    if not (held_out.training_rows and np.isfinite(cooperative).all()):
+        return state
+    has_classes = isinstance(held_out, Divisible) and held_out.classes > 0
+
+    def score(w: Vec) -> Vec:
+        losses: Vec = held_out.row_losses(w[None])[0]
+        # The probability of a wrong class is bounded, so a single confident error cannot decide.
+        return -np.expm1(-losses.clip(0)) if has_classes else losses
+
+    control_scores = score(state.control.w)
+    noise = NEGLIGIBLE * max(hypot(*control_scores), float(has_classes))
+    share = weigh_gains(compute_gains(control_scores, score(cooperative)), noise)
+    if not share:
+        return state
+    x = (1 - share) * alone + share * cooperative
+    if share < 1:  # The loss is not convex, so a mean of two networks may be worse than both.
+        loss, *losses_at_ends = (task.loss(w, view.batch()) for w in (x, alone, cooperative))
+        if not (loss <= max(losses_at_ends) and score(x).sum() <= control_scores.sum()):
+            return state
+    return state._replace(x=x, followed=share)
 
 
 def _is_gentle(slopes: Vec, trusted: Mask) -> Mask:
