@@ -80,7 +80,7 @@ class State(NamedTuple):
     control: Network
     probes: tuple[Probe, ...]
     slopes: Vec
-    """(k,) the running mean of the cosine between the gradient and the way to each neighbour"""
+    """(k,) the running mean of the cosine between the control's held-out gradient and the way to each neighbour"""
     followed: float
     """the share of the cooperative network in the model"""
     trust: Vec
@@ -140,7 +140,7 @@ class ValidatedPull(Algorithm[State]):
         if not self.method.strength:
             return state
         kept, held_out = self._divide_rows(task)
-        state = self._pull(state, inbox, mix, (kept, held_out), view)
+        state = self._pull(state, inbox, mix, held_out, view)
         cooperative = self._train_briefly(state.cooperative, kept, view, 1)
         control = self._train_briefly(state.control, kept, view, 1)
         state = state._replace(cooperative=cooperative, control=control, psi=self._select_shared(cooperative.w, task))
@@ -149,9 +149,8 @@ class ValidatedPull(Algorithm[State]):
     def _has_checks(self) -> bool:
         return self.method.checks
 
-    def _pull(self, state: State, inbox: Inbox, mix: Mix, parts: tuple[Task, Task], view: View) -> State:
+    def _pull(self, state: State, inbox: Inbox, mix: Mix, held_out: Task, view: View) -> State:
         """Move the cooperative network by the mean of its clipped differences from the neighbours that are left."""
-        task = parts[0]
         psi = state.psi
         others = inbox.messages[:, 0]
         present = inbox.valid & (view.weights[1:] > 0)
@@ -159,12 +158,11 @@ class ValidatedPull(Algorithm[State]):
         blocks = split_into_blocks(len(psi))
         pairs = zip(blocks, state.probes, strict=True)
         probes = [probe.observe(psi[block], others[:, block], present) for block, probe in pairs]
-        gradients = [part.grad(state.cooperative.w, view.batch()) for part in parts if part.training_rows]
-        directions = [_normalise(self._select_shared(gradient, task)) for gradient in gradients]
         slopes = state.slopes.copy()
-        for row in np.flatnonzero(present):
-            way = _normalise(others[row] - psi)
-            slopes[row] += (1 - MEMORY) * (np.mean([way @ direction for direction in directions]) - slopes[row])
+        if held_out.training_rows:  # The other rows would prefer an echo, which fits them, to any honest neighbour.
+            uphill = _normalise(self._select_shared(held_out.grad(state.control.w, view.batch()), held_out))
+            for row in np.flatnonzero(present):
+                slopes[row] += (1 - MEMORY) * (_normalise(others[row] - psi) @ uphill - slopes[row])
         trust = allowed * np.mean([probe.trust for probe in probes], axis=0)
         voters = present & _is_gentle(slopes, trust > 0)
         pulled = psi.copy()
@@ -173,7 +171,7 @@ class ValidatedPull(Algorithm[State]):
             pulled[block] += _average_clipped(psi[block], others[:, block], shares, voters & probe.passed, probe)
         restarted = tuple(probe.restart(pulled[block]) for block, probe in zip(blocks, probes, strict=True))
         if self.private:
-            cut = Cut.of(task, self.private)
+            cut = Cut.of(held_out, self.private)
             pulled = cut.whole(pulled, select_parameters(state.cooperative.w, cut.private))
         cooperative = state.cooperative._replace(w=pulled)
         return state._replace(cooperative=cooperative, probes=restarted, slopes=slopes, trust=trust * voters)
@@ -213,6 +211,8 @@ def _follow(state: State, task: Task, held_out: Weighted, view: View) -> State:
     control_scores = score(state.control.w)
     noise = NEGLIGIBLE * max(hypot(*control_scores), float(has_classes))
     share = weigh_gains(compute_gains(control_scores, score(cooperative)), noise)
+    if not has_classes:  # The loss of a new row has no bound, so weak evidence counts for less.
+        share *= share
     if not share:
         return state
     x = (1 - share) * alone + share * cooperative
