@@ -82,6 +82,38 @@ def test_sites_whose_labels_conflict_do_as_well_as_alone():
     assert together.mean() < 1.02 * alone.mean()
 
 
+def train_by_own_recipes(methods, rounds):
+    """Return the states of sites on a complete graph, each with a method of its own."""
+    topology = dmtl.plan(dmtl.load({"topology": "complete"}), ranks=len(methods)).topology
+    sites = make_sites()
+    nodes = [dmtl.Node(topology.view(rank), sites[rank], method, Average()) for rank, method in enumerate(methods)]
+    return run_nodes(nodes, rounds)
+
+
+@pytest.mark.parametrize("has_rows", [False, True])
+@pytest.mark.parametrize("recipe", [{"step_size": 0.0005}, {"step_size": 0.015}, {"steps": 1}])
+def test_no_group_loses_where_most_sites_have_another_step_size_or_number_of_steps(recipe, has_rows):
+    def measure(strength):
+        methods = [make_method(strength)] * 2 + [replace(make_method(strength), **recipe)] * 4
+        methods = [ValidatedPull(method) if has_rows else replace(method, hold_out=0.0) for method in methods]
+        pairs = zip(make_sites(), train_by_own_recipes(methods, 12), strict=False)
+        errors = [site.evaluate(state.x)["test_error"] for site, state in pairs]
+        return np.array([np.mean(errors[:2]), np.mean(errors[2:])])
+
+    assert (measure(1 if has_rows else 0.65) < 1.05 * measure(0)).all()
+
+
+def test_following_leaves_no_trace_in_the_network_that_learns_alone():
+    together, alone = (train_by_own_recipes([ValidatedPull(make_method(strength))] * 4, 10) for strength in (1, 0))
+    assert any(state.model.followed for state in together)
+    assert np.array_equal([state.model.alone.w for state in together], [state.x for state in alone])
+
+
+def test_simulate_holds_out_rows_under_the_name_auto():
+    names = ("auto", "median-pull:strength=1,checks=true,hold_out=0.2")
+    assert np.array_equal(*(dmtl.simulate("ring", make_sites()[:3], name, rounds=3).models for name in names))
+
+
 def test_private_heads_may_differ_in_size_and_a_rank_may_have_a_single_row():
     def make_site(site, classes, rows):
         (x, y), _, (test_x, test_y) = site.parts[:3]

@@ -217,3 +217,38 @@ def test_accelerate_starts_no_ddp_across_the_ranks_and_one_that_it_has_started_i
     assert (apart.returncode, apart.stdout.count("Linear")) == (0, 2), apart.stderr
     assert joined.returncode
     assert "torch.distributed joins 2 processes" in joined.stderr
+
+
+def test_the_judge_of_a_callback_can_keep_a_site_alone_beside_private_heads_of_other_sizes(tmp_path):
+    lightning = needs("lightning.pytorch", "lightning")
+
+    class Network(lightning.LightningModule):
+        def __init__(self, outputs):
+            super().__init__()
+            self.body = torch.nn.Linear(30, 20)
+            self.head = torch.nn.Linear(20, outputs)
+
+        def training_step(self, batch):
+            hidden = self.body(batch)
+            return (hidden - batch[:, :20]).square().mean() + self.head(hidden).square().mean()
+
+        def configure_optimizers(self):
+            return torch.optim.SGD(self.parameters(), 0.1)
+
+    def train(method):
+        torch.manual_seed(0)
+        with dmtl.join(topology="complete", method=method, private=["head"]) as peer:
+            model = Network(2 + peer.rank)
+            rows = torch.randn(32, 30, generator=torch.Generator().manual_seed(peer.rank))
+            judge = None if peer.rank else lambda: torch.ones(8)  # No pull gains anything on these rows.
+            trainer = lightning.Trainer(
+                accelerator="cpu", max_epochs=2, default_root_dir=tmp_path, logger=False, enable_checkpointing=False,
+                callbacks=[dmtl.lightning_callback(peer, every=2, judge=judge)],
+                enable_progress_bar=False, enable_model_summary=False,
+            )  # fmt: skip
+            trainer.fit(model, torch.utils.data.DataLoader(rows, 16))
+        return trained(model)
+
+    together = dmtl.spawn(lambda: train("auto"), ranks=3)
+    alone = dmtl.spawn(lambda: train("auto:0"), ranks=3)
+    assert [own == other for own, other in zip(together, alone, strict=True)] == [True, False, False]

@@ -86,6 +86,20 @@ def test_a_site_stays_where_it_is_if_its_judge_says_that_a_pull_does_harm(rows):
     assert dmtl.spawn(site, ranks=3) == [True, False, False]
 
 
+def test_a_site_is_not_held_back_by_much_slower_ones_which_still_cooperate():
+    def site():
+        with dmtl.join(topology="complete", method="auto") as peer:
+            w = np.zeros(600)
+            peer.average(w)
+            for seed in (0, 1 + peer.rank):
+                w += (0.4 if peer.rank else 1) * np.random.default_rng(seed).standard_normal(600)
+            trained = w.copy()
+            peer.average(w)
+            return np.array_equal(w, trained)
+
+    assert dmtl.spawn(site, ranks=3) == [True, False, False]
+
+
 @pytest.mark.parametrize("with_optimizer", [False, True])
 def test_a_request_to_share_running_statistics_is_refused_and_the_default_keeps_them(with_optimizer):
     torch = pytest.importorskip("torch")

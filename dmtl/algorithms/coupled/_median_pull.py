@@ -127,7 +127,7 @@ class Probe(NamedTuple):
 
     def compute_radius(self, own: Vec, last_updates: float = LAST_UPDATES) -> float:
         """Return r, the largest change of a parameter of the block that this probe has just observed."""
-        last_update = float(np.linalg.norm(own[_sample(len(own))] - self.start))
+        last_update = self._measure_update(own)
         mean_update = float(np.linalg.norm(self.learnt)) / max(self.rounds, 1)
         return min(MEAN_UPDATES * mean_update, last_updates * last_update) / sqrt(len(self.start))
 
@@ -137,6 +137,8 @@ class Probe(NamedTuple):
         if not (strength and self.rounds and trust.any()):
             return pull
         radius = self.compute_radius(own, CHECKED_LAST_UPDATES if self.checks else LAST_UPDATES)
+        if self.checks:
+            trust = trust * self.checks.keep_up(self.rounds * self._measure_update(own))
         rows = np.flatnonzero(present & self.passed)
         votes = np.zeros((1 + len(rows), min(len(own), _TILE)), own.dtype)
         for offset in range(0, len(own), _TILE):
@@ -154,6 +156,9 @@ class Probe(NamedTuple):
     def restart(self, block: Vec) -> Probe:
         """Return the probe of a block from which the rank trains on."""
         return self._replace(start=block[_sample(len(block))])
+
+    def _measure_update(self, own: Vec) -> float:
+        return float(np.linalg.norm(own[_sample(len(own))] - self.start))
 
 
 class State(NamedTuple):
@@ -191,7 +196,8 @@ class MedianPull(Algorithm[State]):
     With held-out rows the rank also distrusts neighbours and shortens the pull as 'bounded-pull' does.
     With checks=true a neighbour has no vote if its model changes 1.4 times as fast as both the rank's and the median
     one, or if it does not lack what the rank has learnt. An attacker that knows these checks can pass them. Without
-    hold_out, r_k is then at most 1.5 last updates, and held-out rows weigh each pull against staying.
+    hold_out, r_k is then at most 1.5 last updates, a neighbour that trains much more slowly votes for staying, and
+    held-out rows weigh each pull against staying.
     With hold_out the rank's own rows have the last word, however many neighbours are Byzantine. The network that it
     sends is not trained on that share of its rows, or on those of --held-out if there are any. It is pulled by the mean
     of the clipped differences, without the neighbours towards which the loss rises most. The held-out rows compare it

@@ -44,6 +44,15 @@ class Checks(NamedTuple):
         """(k,) which neighbours pass both checks."""
         return (self.spare_pace >= 0) & (self.spare_lag > 0)
 
+    def keep_up(self, reach: float) -> Mask:
+        """Return (k,) which neighbours have come nearly as far from their starts as the rank, or to ``reach``.
+
+        A pull towards the others would mostly undo the rank's training. ``reach`` is how far it would have come at its
+        present pace: once it has little left to learn, slower neighbours no longer hold it back.
+        """
+        distances = _compute_lengths(self.positions)
+        return np.asarray(distances[1:] >= min(distances[0] / MOST_PACE, reach))
+
     def observe(self, positions: Mat, present: Mask, learnt: Vec) -> Checks:
         """Return the checks after a round. Of the neighbours' ``positions``, only the ``present`` ones are read."""
         is_seen = np.append(True, present)
