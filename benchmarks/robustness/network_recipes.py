@@ -26,6 +26,8 @@ AUTO = "strength=1,checks=true,hold_out=0.2"
 NAMED = "strength=0.65"
 WITHOUT_ROWS = "checks=true"
 ALONE = "strength=0"
+ATTACKS = ("sleeper:t0=10000", "teach:scale=0.25,lesson=ascent", "forge")
+"""The first never begins, so the same ranks are measured without an attack."""
 DIGITS = "--data digits --ranks 10 --test 0.7 --loss mlp:hidden=32 --rounds 30"
 WATCH = "--data watch --test 0.9 --loss mlp:hidden=32,batch=16 --rounds 20"
 SIX = "--topology random-regular:d=6"
@@ -62,7 +64,6 @@ def main() -> None:
     flags.add_argument("--recipes", nargs="+", default=list(RECIPES), choices=list(RECIPES))
     given = flags.parse_args()
     warnings.simplefilter("ignore")
-    honest = "sleeper:t0=10000"
 
     def average(recipe: str, method: str, attack: str) -> np.ndarray:
         return np.mean([measure(recipe, method, attack, seed) for seed in given.seeds], axis=0)
@@ -70,15 +71,13 @@ def main() -> None:
     rows = []
     for recipe in given.recipes:
         alone = average(recipe, ALONE, "silent")[0]
-        ratios = [
-            average(recipe, method, attack)[0] / alone for method in (NAMED, AUTO) for attack in (honest, "forge")
-        ]
+        ratios = [average(recipe, method, attack)[0] / alone for method in (NAMED, AUTO) for attack in ATTACKS]
         kept = ""
         if recipe in GAIN_RECIPES:
             kept = f"{(1 - ratios[-1]) / (1 - average(recipe, AUTO, 'silent')[0] / alone):.0%}"
         rows.append([recipe, *(f"{ratio:.2f}" for ratio in ratios), kept])
         say(" ".join(rows[-1]))
-    head = ["`median-pull`, no attack", "`forge`", "`auto`, no attack", "`forge`", "gain kept"]
+    head = ["`median-pull`, no attack", "`teach`", "`forge`", "`auto`, no attack", "`teach`", "`forge`", "gain kept"]
     print(table(["error over learning alone", *head], rows), end="\n\n", flush=True)
 
     if BACKDOOR_RECIPE in given.recipes:
