@@ -161,6 +161,7 @@ def test_the_share_grows_with_the_evidence_and_one_row_cannot_decide_alone():
     assert weigh_gains(np.full(2, 0.1)) == pytest.approx((2**0.5 - 0.5) / 2)
     assert weigh_gains(np.full(9, -1e-9)) == 0
     assert weigh_gains(np.full(6, 1e-9), noise=0.1) < 1e-6
+    assert weigh_gains(np.array([1.0, -1.0] * 10), credit=0) == 0
     assert weigh_gains(np.array([1e6, *[-1.0] * 5])) == pytest.approx(0.75, abs=1e-4)
 
 

@@ -284,17 +284,17 @@ class MedianPull(Algorithm[State]):
         return adam(task.grad, x, view.batch(round_offset), step_size, self.steps, 0.0, moments)
 
 
-def weigh_gains(gains: Vec, noise: float = 0.0) -> float:
+def weigh_gains(gains: Vec, noise: float = 0.0, credit: float = 1.0) -> float:
     """Return the share of a cooperative candidate, from its ``gains`` over the rank's own one on single rows.
 
-    It is (1 + t) / 2 between 0 and 1, where t is the sum of the gains over the root of the sum of their squares, less
-    3 / rows: two or three rows say too little to follow them far. The share falls to 0 as that root falls below
+    It is (credit + t) / 2 between 0 and 1, where t is the sum of the gains over the root of the sum of their squares,
+    less 3 / rows: two or three rows say too little to follow them far. The share falls to 0 as that root falls below
     ``noise``.
     """
     if not gains.any():
         return 0.0
     length = hypot(*gains)
-    return float(np.clip((gains.sum() + length * (1 - 3 / len(gains))) / (2 * hypot(length, noise)), 0.0, 1.0))
+    return float(np.clip((gains.sum() + length * (credit - 3 / len(gains))) / (2 * hypot(length, noise)), 0.0, 1.0))
 
 
 def compute_gains(own_losses: Vec, other_losses: Vec) -> Vec:

@@ -210,9 +210,8 @@ def _follow(state: State, task: Task, held_out: Weighted, view: View) -> State:
 
     control_scores = score(state.control.w)
     noise = NEGLIGIBLE * max(hypot(*control_scores), float(has_classes))
-    share = weigh_gains(compute_gains(control_scores, score(cooperative)), noise)
-    if not has_classes:  # The loss of a new row has no bound, so weak evidence counts for less.
-        share *= share
+    # For numbers the loss of a new row has no bound, so cooperation gets no benefit of the doubt.
+    share = weigh_gains(compute_gains(control_scores, score(cooperative)), noise, credit=float(has_classes))
     if not share:
         return state
     x = (1 - share) * alone + share * cooperative
