@@ -45,13 +45,14 @@ def shorten_moves(moves: Block, support: Mat, alone: Alone, squared_errors: Mat,
     metric = (varies / alone.variances)[:, None]
     models = alone.model[:, None]
     growth: Mat = np.zeros_like(support)
+    strengths = support / STRONG_EVIDENCE
     if design.family in ("bernoulli", "categorical"):
+        strengths = 2 * strengths  # Unlike a number, a class can give only a bounded amount of evidence.
         growth = np.maximum(np.vecdot(moves * models, metric), 0.0) / np.maximum(np.vecdot(models**2, metric), 1.0)
     turns = moves - growth[:, :, None] * models
     squared_lengths = np.vecdot(turns**2, metric) / (1 + growth) ** 2
     # The error of a single slope is often twice its deviation, while that of many is near its expectation.
     tolerances = 1 + 3 / np.maximum(varies.sum(axis=1, keepdims=True), 1)
-    strengths = support / STRONG_EVIDENCE
     limits = np.vecdot(squared_errors[:, None], metric) * tolerances * strengths * (1 + strengths) / 2
     squared_factors = np.divide(limits, squared_lengths, out=np.ones_like(limits), where=squared_lengths > limits)
     shortened: Block = growth[:, :, None] * models + turns * np.sqrt(squared_factors)[:, :, None]
