@@ -56,6 +56,11 @@ MIXED_RUNS = {
 """of 23 rounds, from 0.4.0 on"""
 NETWORK_RUNS = {"median-pull": f"{ATTACKED} --algorithm median-pull --attack sign-flip"}
 """of 23 rounds, from 0.5.0 on"""
+GUARDED_RUNS = {
+    "sealed": f"{OWN} --algorithm auto:summaries=false",
+    "held-out": f"{DRAWN} --loss mlp:hidden=4 --algorithm auto --rounds 23",
+}
+"""from 0.6.0 on"""
 FITS = {"fit": "", "fit-curves": "--features auto"}
 FORMULAS = {"fit-formula": "y~a*b+I(a^2)", "fit-classical": "y~a+b+(a|site) --no-robust"}
 """from 0.5.0 on"""
@@ -163,6 +168,8 @@ def _store() -> None:
         for name, formula in FORMULAS.items():
             _must(f"fit sites.csv --formula {formula} --task site --folds 0 --out {name} -q")
             known[name] = np.asarray(dmtl.load(name).predict(NAMED_ROWS, task="s10", interval=0.9)).tolist()
+    if hasattr(dmtl.Config, "shared_rows"):
+        runs |= {name: _crashed(name, text) for name, text in GUARDED_RUNS.items()}
     Path("known.json").write_text(json.dumps({**known, "runs": runs}))
 
 

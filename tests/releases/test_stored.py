@@ -24,6 +24,7 @@ from dmtl.formats.table import FORMAT, SETTINGS
 from tests.releases.store import (
     FITS,
     FORMULAS,
+    GUARDED_RUNS,
     LATER_RUNS,
     MIXED_RUNS,
     NAMED_ROWS,
@@ -98,6 +99,7 @@ def test_every_release_has_all_runs():
     assert set(known("0.3.0")["runs"]) == {*RUNS, *OPEN_RUNS, *LATER_RUNS}
     assert set(known("0.4.0")["runs"]) == {*RUNS, *OPEN_RUNS, *LATER_RUNS, *MIXED_RUNS}
     assert set(known("0.5.0")["runs"]) == {*RUNS, *OPEN_RUNS, *LATER_RUNS, *MIXED_RUNS, *NETWORK_RUNS}
+    assert set(known("0.6.0")["runs"]) == {*known("0.5.0")["runs"], *GUARDED_RUNS}
     assert {*FITS, *FORMULAS} <= set(known("0.5.0"))
 
 
@@ -119,11 +121,12 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
         assert all(len(text.splitlines()) == 1 and "format 1" in text for text in said)
     else:
         has_other_effects = (release, name) == ("0.4.0", "mixed")
-        expected = [has_other_effects or None, name == "mixed" or None]
+        is_corrected = name == "mixed" and release in ("0.4.0", "0.5.0")
+        expected = [has_other_effects or None, is_corrected or None]
         assert [("corrected estimator" in text) if text else None for text in said] == expected
         # The corrected mixed model gives learning alone another weight, but both ways lead to the same models.
-        assert_models("again", known(release)["runs"][name], 1e-2 if name == "mixed" else 1e-8)
-        assert_models(name, models(Path("again")) if name == "mixed" else known(release)["runs"][name])
+        assert_models("again", known(release)["runs"][name], 1e-2 if is_corrected else 1e-8)
+        assert_models(name, models(Path("again")) if is_corrected else known(release)["runs"][name])
     if format_of(tomllib.loads(before[Path(name, "config.toml")].decode())) < FORMAT:
         for path, content in before.items():  # checkpoints are deleted when they are outdated, and events appended
             assert path.read_bytes().startswith(content) if path.exists() else path.suffix == ".tar"
