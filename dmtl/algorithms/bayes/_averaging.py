@@ -74,6 +74,9 @@ class _Table:
 
     def __init__(self, rows: Rows, families: Sequence[Family]) -> None:
         self.rows = rows
+        products = rows.y.T @ rows.y
+        self.redundancy = len(products) * np.square(products / np.trace(products)).sum() if products.any() else 1.0
+        """The number of scores over their effective number. Classes that a task lacks must not count as evidence."""
         self.bases: list[Mat] = []
         self.fitted: list[Mat] = []
         """(a, r) the share of each eigenvector of a family that v explains"""
@@ -96,7 +99,7 @@ class _Table:
         values = family.values
         basis = family.basis
         fitted = 1 - 1 / (1 + SPREADS[:, None] * values)
-        log_determinant = c * np.log1p(SPREADS[:, None] * values).sum(axis=1)[:, None, None]
+        log_determinant = c / self.redundancy * np.log1p(SPREADS[:, None] * values).sum(axis=1)[:, None, None]
         models = family.models.transpose(1, 0, 2).reshape(len(family.columns), -1)
         scores: Block = rows.predict(models, family.columns).reshape(n, -1, c).transpose(0, 2, 1)
         solved = scores.reshape(n, -1) - basis @ (fitted[..., None] * (basis.T @ scores.reshape(n, -1)))
@@ -134,7 +137,7 @@ class _Table:
         along = (self.means * (products + pulls))[:, None] + self.posterior_var * pulls[:, None] ** 2
         squares = np.vdot(y, y) - explained[:, None, self.families] - np.add.reduceat(along, self._starts, axis=2)
         noise_vars, log_likelihoods = self.rows.estimate_noise(squares + self.rows.outside)
-        return self._log_priors + log_likelihoods, noise_vars
+        return self._log_priors + log_likelihoods / self.redundancy, noise_vars
 
     def solve(self, family: int, spread: int, y: Mat) -> Mat:
         """Return ``y`` (n, .) without what v explains of it."""
@@ -261,7 +264,7 @@ class _OwnFeatures:
         columns = self._columns
         if (family, spread) not in self._solved:
             self._solved[family, spread] = table.solve(family, spread, columns)
-        solved = self._solved[family, spread].T / noise_var
+        solved = self._solved[family, spread].T / (table.redundancy * noise_var)
         variances = 1 / (1 / self._slabs + np.vecdot(solved, columns.T))
         log_odds = y.shape[1] / 2 * np.log(variances / self._slabs) - np.log(len(SLABS) * len(self._eligible))
         total = np.zeros((len(pool), y.shape[1]))

@@ -230,3 +230,12 @@ def test_auto_leaves_the_mixed_model_only_where_wide_tasks_are_sparse():
     assert choose(draw_sparse(is_shared=False), "auto:random=1") == "mixed-model"
     assert choose(draw_sparse(rows=70, features=60, is_shared=False)) == "mixed-model"
     assert choose(drawn(rows=30, features=150)) == "mixed-model"
+
+
+@pytest.mark.parametrize(("present", "redundancy"), [(2, 5.0), (3, 2.5), (6, 1.0)])
+def test_classes_that_a_task_lacks_are_no_evidence(present, redundancy):
+    x = np.random.default_rng(0).normal(size=(12, 30))
+    y = np.arange(12.0) % present
+    task = built(Dataset(x, y, x[:0], y[:0], x, y, 6))
+    rows = read_rows(task, np.zeros(task.dim))
+    assert _averaging._Table(rows, propose_alone(rows)).redundancy == pytest.approx(redundancy)
