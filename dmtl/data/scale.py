@@ -17,6 +17,7 @@ __all__ = [
     "Statistics",
     "common_scale",
     "deviation_ratios",
+    "hides_variation",
     "is_disputed",
     "own_scale",
     "standardise",
@@ -102,6 +103,17 @@ def is_disputed(ranks: Sequence[Statistics]) -> bool:
         limits = np.maximum(_SWAMPED * np.sqrt(variances), _DISPUTED * np.abs(means))
         is_swamped = (variances > 0) & (np.abs(means - scale.mean) > limits)
     return bool(5 * is_swamped.any(axis=1).sum() > len(ranks))
+
+
+def hides_variation(ranks: Sequence[Statistics]) -> bool:
+    """Return whether over a fifth of the ranks vary by less than a third of the common unit, or of their offset."""
+    scale = common_scale(ranks)
+    if scale is None:
+        return False
+    variances = np.array([rank.variance for rank in ranks], np.float64)
+    sizes = np.maximum(_variances_around(ranks, scale.mean), scale.deviation**2)
+    is_hidden = (variances > 0) & (variances < sizes / 9)
+    return bool(5 * is_hidden.all(axis=1).sum() > len(ranks))
 
 
 def deviation_ratios(ranks: Sequence[Statistics], scale: Scale) -> Mat:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import msgspec
+
 from dmtl._inputs.advice import advise
 from dmtl.algorithms._mixed.method import Auto, MixedModel
 from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
@@ -17,6 +19,7 @@ from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.registry import find
 from dmtl.experiment.specs import Given
+from dmtl.experiment.stages.data import GivenTasks
 from dmtl.tasks.linear import LinearTask
 from dmtl.tasks.mlp import MLP
 from dmtl.tasks.rows import NetworkTask
@@ -69,7 +72,17 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
         raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
     note = "'auto' chose 'median-pull', its method for neural networks."
     method = MedianPull(strength=1.0, checks=True, hold_out=0.2) if has_rows else MedianPull(checks=True)
-    return vary(draft.assemble(method), notes=(note,))
+    plan = draft.assemble(method)
+    if has_rows and _needs_own_scales(plan, draft.config):
+        plan = replace(plan, config=msgspec.structs.replace(plan.config, standardise="own", targets="own"))
+        note += " Each task has its own scale, because targets differ far more between tasks than within them."
+    return vary(plan, notes=(note,))
+
+
+def _needs_own_scales(plan: Plan, given: Config) -> bool:
+    """Return whether the user has left the scale open, and a network would learn little on the common one."""
+    is_open = given.standardise == given.targets == "auto" and not (given.features or given.start_from)
+    return is_open and not isinstance(plan.task, GivenTasks) and datasets_of(plan).hides_targets()
 
 
 def _make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:

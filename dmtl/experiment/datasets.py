@@ -35,6 +35,7 @@ from dmtl.data.scale import (
     Scale,
     Statistics,
     common_scale,
+    hides_variation,
     is_disputed,
     own_scale,
     standardise,
@@ -485,6 +486,10 @@ class Datasets:
         return [
             name for name, gather in gathers.items() if getattr(self.config, name) == "common" and is_disputed(gather())
         ]
+
+    def hides_targets(self) -> bool:
+        """Return whether the targets of many ranks look nearly constant on their common scale; it is collective."""
+        return self.config.targets == "common" and hides_variation(self._gather_target_statistics())
 
     def _measure(self, data: Callable[[int], Dataset], columns: Callable[[Dataset], Mat]) -> BatchedCache[Statistics]:
         """Return a function from a rank to the statistics of some ``columns`` of its ``data``."""

@@ -186,3 +186,17 @@ def test_what_cannot_hold_out_rows_is_refused_with_the_way_out():
         dmtl.simulate("ring", [linear.node(rank).task for rank in range(3)], "median-pull:hold_out=0.2")
     with pytest.raises(CompatibilityError, match="leave out --stream"):
         dmtl.plan(dmtl.load({"data": "digits", "task": "mlp", "algorithm": "auto", "stream": 1}), ranks=3)
+
+
+@pytest.mark.parametrize(
+    ("settings", "scale"),
+    [
+        ({"data": "produc"}, "own"),
+        ({"data": "produc", "standardise": "common"}, "common"),
+        ({"data": "exam"}, "common"),
+    ],
+)
+def test_networks_take_their_own_scale_where_the_common_one_hides_their_targets(settings, scale):
+    plan = dmtl.plan(dmtl.load({"algorithm": "auto", "task": "mlp", "tasks": "0-9", **settings}))
+    assert (plan.config.standardise, plan.config.targets) == (scale, scale)
+    assert (plan.units(0) == plan.units(1)) == (scale == "common")
