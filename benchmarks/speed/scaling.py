@@ -1,6 +1,6 @@
 """Strong and weak scaling of whole commands: measures them, and writes scaling.md and scaling.png.
 
-    python benchmarks/speed/scaling.py --again               all jobs, for at most twelve minutes
+    python benchmarks/speed/scaling.py --again               all jobs, for at most 28 minutes
     python benchmarks/speed/scaling.py --again --jobs many   repeats one job, and keeps the others
     python benchmarks/speed/scaling.py                       adds the runs that are still missing
     python benchmarks/speed/scaling.py --minutes 0           only writes the page and the figure
@@ -15,6 +15,7 @@ import argparse
 import json
 import sys
 from collections.abc import Iterator, Sequence
+from itertools import product
 from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -29,8 +30,11 @@ from benchmarks.speed.scaling_report import draw_figure, format_page
 
 def list_runs(options: argparse.Namespace) -> Iterator[tuple[str, Job, int, float]]:
     """Yield the name, the job, the processes and the size of each run; weak scaling ends at the whole job."""
-    for processes in dict.fromkeys([1, *options.processes]):
-        for name in options.jobs:
+    # The runs of a job that are compared by the clock follow each other, because the speed of a machine drifts.
+    counts = dict.fromkeys([1, *options.processes])
+    clocked = [count for count in counts if count <= CORES]
+    for group in (clocked, *([count] for count in counts if count > CORES)):
+        for name, processes in product(options.jobs, group):
             whole = JOBS[name].resize(options.scale)
             for size in sorted({1.0, min(processes / options.weak, 1.0)}):
                 job = whole._replace(tasks=round(size * whole.tasks))
@@ -54,7 +58,7 @@ def parse_options() -> argparse.Namespace:
     flags.add_argument("--processes", type=int, nargs="+", default=[2, 8, 32, 4, 16], help="the most important first")
     flags.add_argument("--weak", type=int, default=8, help="processes at which weak scaling reaches the whole job")
     flags.add_argument("--scale", type=float, default=1.0, help="times the size of the jobs")
-    flags.add_argument("--minutes", type=float, default=11.5, help="runs that do not fit into this time are left out")
+    flags.add_argument("--minutes", type=float, default=28, help="runs that do not fit into this time are left out")
     flags.add_argument("--again", action="store_true", help="forget the kept runs of these jobs and processes")
     flags.add_argument("--out", type=Path, default=Path(__file__).parent, help="folder of the three results")
     flags.add_argument("--scratch", type=Path, help="folder for 2 GB of tables, which all processes can read")

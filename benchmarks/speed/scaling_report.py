@@ -30,7 +30,8 @@ Each row is one run of a whole command, with its start and its files: `dmtl fit`
 Times are by the clock where each process has a core. **Times with a star are the processor time of the slowest
 process**, because processes shared cores. They leave out the network and the time that processes wait for each other.
 Memory and bytes read are those of the process that has most, libraries included. Bytes sent through MPI are the mean of
-the processes, rows and collective calls included. `scaling.jsonl` has the raw results.
+the processes, rows and collective calls included. `scaling.jsonl` has the raw results. On a shared machine, repeated
+times differ by a quarter or more.
 
 ## Strong scaling
 
@@ -51,6 +52,7 @@ those within the measured machine. The rows are those of strong scaling, in at l
 
 The time is modelled as `start + work / processes + a * tasks + b * processes`, and fitted to all runs above by
 non-negative least squares on relative errors. Each job has its own work, and those of `dmtl fit` share the other terms.
+The start is longer with MPI than without.
 As a check, the time on each number of processes is predicted without any run on that number. The range is that of
 the projections from all these fits, and no confidence interval. The last term is the least certain: a tenth of a second
 of noise on 32 processes becomes three seconds on 1,000.
@@ -68,16 +70,17 @@ def select_series(runs: Sequence[Run], name: str, weak: int = 0) -> list[Run]:
 
 
 def list_terms(run: Run) -> list[float]:
-    """Return the factors of the start, the tasks, the processes, and the work of each job."""
-    return [1.0, run.tasks, run.processes, *((run.job == name) * run.size / run.processes for name in JOBS)]
+    """Return the factors of the start, that of MPI, the tasks, the processes, and the work of each job."""
+    works = [(run.job == name) * run.size / run.processes for name in JOBS]
+    return [1.0, run.processes > 1, run.tasks, run.processes, *works]
 
 
 def predict_terms(runs: Sequence[Run], wanted: Run, without: int = 0) -> list[float]:
     """Return the seconds of the four terms, from the runs of the same command ``without`` one number of processes."""
     alike = [run for run in runs if JOBS[run.job].rounds == JOBS[wanted.job].rounds and run.processes != without]
     coefficients, _ = nnls(np.array([np.divide(list_terms(run), run.seconds) for run in alike]), np.ones(len(alike)))
-    start, tasks, processes, *works = coefficients * list_terms(wanted)
-    return [start, sum(works), tasks, processes]
+    start, start_of_mpi, tasks, processes, *works = coefficients * list_terms(wanted)
+    return [start + start_of_mpi, sum(works), tasks, processes]
 
 
 def enlarge(run: Run, processes: int) -> Run:
