@@ -106,13 +106,16 @@ def is_disputed(ranks: Sequence[Statistics]) -> bool:
 
 
 def hides_variation(ranks: Sequence[Statistics]) -> bool:
-    """Return whether over a fifth of the ranks vary by less than a third of the common unit, or of their offset."""
+    """Return whether over a fifth of the ranks vary by less than an eighth of the common unit, or of their offset.
+
+    Short of that, own scales gain little, and a network can extrapolate wildly on them.
+    """
     scale = common_scale(ranks)
     if scale is None:
         return False
     variances = np.array([rank.variance for rank in ranks], np.float64)
     sizes = np.maximum(_variances_around(ranks, scale.mean), scale.deviation**2)
-    is_hidden = (variances > 0) & (variances < sizes / 9)
+    is_hidden = (variances > 0) & (variances < sizes / 8**2)
     return bool(5 * is_hidden.all(axis=1).sum() > len(ranks))
 
 
