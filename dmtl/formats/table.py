@@ -12,7 +12,7 @@ from typing import Any
 
 __all__ = ["ARRAYS", "FIRST_FORMAT_WITH_SAMPLES", "FORMAT", "SETTINGS"]
 
-FORMAT = 6
+FORMAT = 7
 """the format that this version writes"""
 FIRST_FORMAT_WITH_SAMPLES = 5
 """before it, a rank of a large mixed model kept its nearest tasks and no common sample"""
@@ -76,6 +76,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "attack backdoor": {"paced": False},
         "data file": {"counted_rows": False},
     },
+    7: {},
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""
 
@@ -85,5 +86,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     4: (),
     5: ("*.energy", "*.effect_table", "*.converged", "*.dispersion", "*.is_sandwich"),
     6: (),
+    7: (),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""
