@@ -77,6 +77,18 @@ dist:
 	build/bare/bin/pip install --quiet dist/*.whl
 	cd build/bare && bin/dmtl run --data synthetic --topology file:star-8 --out run && bin/dmtl report run
 
+## The steps of a release:
+## 1. Choose the number by the rules of Semantic Versioning. Set `__version__` in
+##    `dmtl/__init__.py`, its only place, and name the release in CHANGELOG.md.
+## 2. `make release` adds its public surface and small stored runs to `tests/releases/`; commit them. `make test-all`
+##    passes, on Python 3.11 and on the newest one.
+## 3. `make docs` passes. Read the pages that have changed in a browser.
+## 4. `make dist` builds the wheel and the source archive, checks both, and runs the wheel in an empty environment.
+## 5. Tag the commit `vVERSION` and push the tag.
+## 6. Upload `dist/` with `twine upload dist/*`, first to TestPyPI. Before the first release, add the address of the
+##    repository to `[project.urls]`: the links of the README are relative.
+## 7. `python benchmarks/tools/installed_manual.py WHEEL` follows the README, Start and the tutorials in an empty
+##    environment.
 release: setup
 	version=$$($(BIN)/python -c 'import dmtl; print(dmtl.__version__)') && \
 	$(BIN)/python tests/releases/surface.py $$version && \

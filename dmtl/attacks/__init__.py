@@ -1,4 +1,8 @@
-"""Attacks: what Byzantine ranks send in place of the honest messages, one file each."""
+"""Attacks: what Byzantine ranks send in place of the honest messages, one file each.
+
+Omniscient attacks receive the graph, the rules and all data before round 0, and composite attacks pass this knowledge
+on. Attacks see vectors and not compressed bytes, so a Byzantine rank can only send what its compressor can represent.
+"""
 
 from __future__ import annotations
 
