@@ -75,7 +75,7 @@ class MixedModel(Method):
 
 @dataclass(frozen=True, slots=True)
 class Auto(EmpiricalBayes):
-    r"""Automatic choice: 'mixed-model' where summaries can travel, else 'empirical-bayes'; needs no settings.
+    r"""Automatic choice: 'mixed-model' or 'empirical-bayes' for linear models, and 'median-pull' for networks.
 
     The run says what was chosen and why, and is stored under that name. 'empirical-bayes' is chosen with
     summaries=false, with its own settings directions or folds, for more than 400 parameters, where half of the tasks
