@@ -139,6 +139,10 @@ class Method(Component, ABC):
         """
         return self
 
+    def _screened_form(self) -> Self | None:
+        """Return the method with the defence that ``--screen auto`` turns on, or None if it has no such form."""
+        return None
+
     def exposure(self) -> str:
         """Describe the harm that a Byzantine rank can do despite the screen, and how to avoid it.
 

@@ -180,6 +180,8 @@ def _run_stages(
     """Read the data, build the network and choose the method."""
     given_generator = make("topology", config.topology)
     method = make("algorithm", config.algorithm)
+    if config.screen[-1] == {"name": "auto"}:
+        method = method._screened_form() or method
     ranks = ranks or fixed_size(given_generator, config.seed)
 
     @cache

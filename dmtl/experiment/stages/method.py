@@ -51,7 +51,7 @@ def learning(
     method = method.for_links(network.plain_links)
     can_validate = all(task.held_out_rows for task in tasks)
     *pre_screens, screen_spec = config.screen
-    if screen_spec == {"name": "auto"} and method.self_contained:
+    if screen_spec == {"name": "auto"} and (method.self_contained or method._screened_form()):
         screen_spec = {"name": "average"}
     elif screen_spec == {"name": "auto"}:
         most_attackers = max(exposed(topology, byzantine).values(), default=1)
