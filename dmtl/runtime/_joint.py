@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cache
-from math import ceil
 
 import numpy as np
 from numpy.typing import NDArray
@@ -12,22 +11,10 @@ from numpy.typing import NDArray
 from dmtl.core._joint import Member
 from dmtl.core.mailbox import inbox_of
 from dmtl.core.node import Node, NodeState
-from dmtl.core.types import Block, Exchange, Inbox, Mat, Outbox, Vec
+from dmtl.core.types import Block, Exchange, Inbox, Outbox
+from dmtl.runtime._frames import measure_frame, reserve_content, view_content
 
-__all__ = ["JointNodes", "trim_message"]
-
-_LENGTH_BYTES = 8
-"""A message between processes begins with the length of its content."""
-
-
-def trim_message(message: Mat) -> Vec:
-    """Return the numbers of a message (1, d) of ``JointNodes`` that are in use."""
-    return message[0, : ceil((_LENGTH_BYTES + len(_view_content(message))) / message.itemsize)]
-
-
-def _view_content(message: Mat) -> memoryview:
-    data = message.data.cast("B")
-    return data[_LENGTH_BYTES:][: int.from_bytes(data[:_LENGTH_BYTES], "little")]
+__all__ = ["JointNodes"]
 
 
 class JointNodes:
@@ -40,8 +27,8 @@ class JointNodes:
         self._rounds = kind([Member(node.algorithm, node.task, node.view) for node in nodes], process)
         self._dtype = np.dtype(nodes[0].dtype)
         self._room: Block | None = None
-        self.message_shape = (1, ceil((_LENGTH_BYTES + self._rounds.message_bytes) / self._dtype.itemsize) + 1)
-        """Between two processes. The last number is free, because it must not look like silence."""
+        self.message_shape = measure_frame(self._rounds.message_bytes, self._dtype)
+        """Of the messages between two processes."""
 
         @cache
         def make_inbox(sources: int) -> Inbox:
@@ -59,13 +46,11 @@ class JointNodes:
             if self._room is None:
                 self._room = np.zeros((len(contents), *self.message_shape), self._dtype)
             for message, content in zip(self._room, contents, strict=True):
-                data = message.data.cast("B")
-                data[:_LENGTH_BYTES] = len(content).to_bytes(_LENGTH_BYTES, "little")
-                data[_LENGTH_BYTES : _LENGTH_BYTES + len(content)] = content
+                reserve_content(message, len(content))[:] = content
             exchange.send(Outbox((), self._room))
             inbox = exchange.receive()
             arrivals = zip(inbox.messages, inbox.age.tolist(), strict=True)
-            return [bytes(_view_content(message)) if age >= 0 else b"" for message, age in arrivals]
+            return [bytes(view_content(message)) if age >= 0 else b"" for message, age in arrivals]
 
         round = states[0].view.round
         models = self._rounds.play([state.model for state in states], round, swap)

@@ -195,7 +195,7 @@ class Connected(Backend):
             )
         self.exchange = self.transport(states, stack, trace.write if trace else None)
         if trace:
-            size = None if self.plan.steps_jointly else unit.message_bytes
+            size = None if isinstance(unit, Group) and unit.message_bytes else unit.message_bytes
             self.exchange = TracedExchange(self.exchange, unit.view, size, trace.write)
         if self.plan.conditions.timed or config.seconds:
             # A method without messages waits for no other rank.

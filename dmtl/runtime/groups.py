@@ -32,6 +32,7 @@ from dmtl.core.types import Block, Exchange, Mat, Outbox, View
 from dmtl.data.collective import Collective
 from dmtl.experiment.plan import Plan
 from dmtl.network.weights import Links
+from dmtl.runtime._frames import LENGTH_BYTES, measure_frame, reserve_content
 from dmtl.runtime._joint import JointNodes
 from dmtl.runtime._node_batches import NodeBatch, round_of
 from dmtl.runtime.simulated import LocalRound, have_terminated
@@ -117,10 +118,10 @@ class Group:
         self.slot, self.dtype = nodes[0].message_format
         """shape and type of a rank's message"""
         slots = places.slots()
-        size = prod(self.slot)
+        self.slot_bytes = prod(self.slot) * self.dtype.itemsize
         self.slot_count = int(np.unique(slots[:, :2], axis=0, return_counts=True)[1].max(initial=0))
-        self.message_shape = (1, self.slot_count * size + 1 if size else 0)
-        """one number more than the slots take: the last one must not look like silence"""
+        """of the longest border, for which all buffers have room"""
+        self.message_shape = measure_frame(self.slot_count * self.slot_bytes, self.dtype) if self.slot_bytes else (1, 0)
         sent, received = (slots[slots[:, end] == process] for end in (0, 1))
         self.out = {int(other): sent[sent[:, 1] == other, 2:].tolist() for other in np.unique(sent[:, 1])}
         """process -> (source, target) of each slot that it gets"""
@@ -211,6 +212,8 @@ class _Border:
         self._exchange = exchange
         self._silence = silence(group.dtype)
         self._room: Block = np.zeros((len(group.view.targets), *group.message_shape), group.dtype)
+        for message, slots in zip(self._room, group.out.values(), strict=True) if group.slot_bytes else ():
+            reserve_content(message, len(slots) * group.slot_bytes)
         self._from_single: list[tuple[int, int, Mat]] = []
         """(source, index of its message, slot)"""
         self._from_batches: tuple[tuple[NDArray[np.intp], ...], Callable[[], Block]] | None = None
@@ -258,7 +261,8 @@ class _Border:
 
     def _view_slots(self, messages: Block) -> NDArray[Any]:
         """Return (k, slots, f, d) of the messages between processes; a method without messages has slots of size 0."""
-        return messages[:, 0, :-1].reshape(len(messages), self._group.slot_count, *self._group.slot)
+        contents = messages[:, 0, LENGTH_BYTES // messages.itemsize : -1]
+        return contents.reshape(len(messages), self._group.slot_count, *self._group.slot)
 
     def swap(self, sent: Mapping[int, Block | None], late: bool) -> None:
         """Exchange one message with each neighbouring process."""

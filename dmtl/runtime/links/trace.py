@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple, cast
 
 from dmtl.core.types import Block, Exchange, Inbox, Outbox, View
-from dmtl.runtime._joint import trim_message
+from dmtl.runtime._frames import trim_message
 from dmtl.runtime.links.pacing import ExchangeWrapper
 
 __all__ = ["TracedComm", "TracedExchange"]
@@ -40,7 +40,7 @@ class TracedExchange(ExchangeWrapper):
     """An exchange that logs every message before it is sent, and the beginning and end of the loop."""
 
     def __init__(self, exchange: Exchange, view: View, size: int | None, write: Write) -> None:
-        """``size`` is that of one message in bytes; None for those of ``JointNodes``, which differ."""
+        """``size`` is that of one message in bytes; None for those of a ``Group``, which differ."""
         super().__init__(exchange)
         self._view = view
         self._size = size

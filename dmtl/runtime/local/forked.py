@@ -34,6 +34,7 @@ from dmtl.core.errors import TransportError
 from dmtl.core.loop import Stop
 from dmtl.core.types import Block, Exchange, Inbox, Outbox
 from dmtl.experiment.plan import Plan
+from dmtl.runtime._frames import measure_frame, trim_message
 from dmtl.runtime.abilities import ONE_PROCESS, Way
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.groups import Group, Places, places_of
@@ -162,7 +163,7 @@ class Fork:
         slots = places.slots()
         pairs, counts = np.unique(slots[:, :2], axis=0, return_counts=True)
         # This equals ``Group.message_shape``.
-        size = int(counts.max(initial=0)) * prod(shape) + 1 if prod(shape) else 0
+        size = measure_frame(int(counts.max(initial=0)) * prod(shape) * dtype.itemsize, dtype)[1] if prod(shape) else 0
         length = max(1, 2 * size * dtype.itemsize)
         self.rooms: dict[tuple[int, int], Block] = {
             (int(of), int(to)): np.frombuffer(mmap(-1, length), dtype, 2 * size).reshape(2, 1, size) for of, to in pairs
@@ -193,7 +194,8 @@ class SharedExchange(Exchange):
         """Write this round's messages, and tell all neighbours."""
         assert outbox.edges is not None
         for message, target in zip(outbox.edges, self._view.targets, strict=True):
-            self._rooms[self._view.rank, target][self._turn] = message
+            used = trim_message(message)
+            self._rooms[self._view.rank, target][self._turn, 0, : len(used)] = used
         for neighbour in self._sockets.values():
             with suppress(OSError):  # ``receive`` finds out
                 neighbour.send(b"\0")
@@ -208,7 +210,8 @@ class SharedExchange(Exchange):
             if not there:
                 raise TransportError(f"process {neighbour} of the simulation has ended.")
         for row, source in enumerate(self._view.sources):
-            self._mailbox.received[row] = self._rooms[source, self._view.rank][self._turn]
+            used = trim_message(self._rooms[source, self._view.rank][self._turn])
+            self._mailbox.received[row, 0, : len(used)] = used
         self._turn ^= 1
         return self._mailbox.open()
 

@@ -161,7 +161,7 @@ class MpiBackend(Connected):
             poll=self._poll,
             arrivals=self._open_port(stack),
             on_return=self.on_return,
-            is_joint=self.plan.steps_jointly,
+            is_framed=isinstance(self.unit, Group) and self.unit.message_bytes > 0,
         )
 
     def _open_port(self, stack: ExitStack) -> Arrivals | None:

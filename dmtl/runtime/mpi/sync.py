@@ -33,7 +33,7 @@ from dmtl.core.errors import TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Outbox
-from dmtl.runtime._joint import trim_message
+from dmtl.runtime._frames import trim_message
 from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.arrivals import Arrivals
 from dmtl.runtime.links.edges import Edges
@@ -61,7 +61,7 @@ def connect(
     poll: Callable[[], None] | None = None,
     arrivals: Arrivals | None = None,
     on_return: Callable[[int, int], None] | None = None,
-    is_joint: bool = False,
+    is_framed: bool = False,
 ) -> NeighbourExchange:
     """Open the exchange of one rank; collective over ``comm``, which is duplicated and not used afterwards.
 
@@ -69,7 +69,7 @@ def connect(
     neighbour is given up, 0: never; ``on_loss`` is called for each that is. After ``stall_warning`` seconds a rank
     prints which ranks it waits for, 0: never. ``poll`` is called every 0.02 s during a wait and every 64 rounds. Lost
     neighbours may return through ``arrivals``, if given, and ``on_return`` is called with such a rank and its first
-    round. ``is_joint`` says that the messages are those of ``JointNodes``.
+    round. ``is_framed`` says that the messages are those of ``_frames``.
 
     Raises TransportError for a message that MPI cannot carry.
     """
@@ -97,7 +97,7 @@ def connect(
     if arrivals:
         connector = Connector(arrivals, patience)
         connections.tcp = Edges(node.view, mailbox, connector, patience, on_loss, on_return, connections.idle)
-    if is_joint:
+    if is_framed:
         return _TrimmedExchange(connections, mailbox, node)
     attack = protocol_attack(node)
     if attack:
@@ -143,7 +143,7 @@ class SynchronousExchange(NeighbourExchange):
 
 
 class _TrimmedExchange(SynchronousExchange):
-    """The exchange of ``JointNodes``, whose messages say how long they are. Their unused ends are not sent."""
+    """The exchange of a ``Group``, whose messages say how long they are. Their unused ends are not sent."""
 
     def send(self, outbox: Outbox) -> None:
         """Start the sends and receives. The outbox is not copied, and must stay as it is until ``receive``."""
