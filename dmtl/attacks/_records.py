@@ -24,6 +24,12 @@ _ECHO_NOISE = 2.0
 class RelaysRecords(Protocol):
     """A method whose messages end with records."""
 
+    def _exposes_equivocation(self) -> bool:
+        """Return whether ranks leave out an author that has signed two versions of a record."""
+
+    def _has_just_heard_neighbours(self, view: View) -> bool:
+        """Return true in one round of each edition, soon after the neighbours' records of it have arrived."""
+
     def _list_latest(self, state: Any) -> dict[int, tuple[int, Vec]]:
         """Return the edition and the slopes (d,) of the latest record of each origin."""
 
@@ -75,7 +81,7 @@ class RecordForger(Rushing):
     """The attack of one round: that on the leading vectors of a message, if any, and signed false records."""
 
     aim: str
-    relays: bool
+    relay: str
     leading: Attack | None
     method: RelaysRecords
     state: Any
@@ -87,14 +93,17 @@ class RecordForger(Rushing):
         honest = {origin: record for origin, record in latest.items() if origin not in view.colluders}
         models = np.array([slopes for _, slopes in honest.values()])
         common = _forge_slopes(self.aim, models, view.rank, view.seed) if edition and honest else None
+        equivocates = self.relay == "equivocate" or not self.method._exposes_equivocation()
+        if not (equivocates or self.method._has_just_heard_neighbours(view)):
+            common = None
         for row, target in enumerate(view.targets):
             slopes = common
-            if self.aim == "echo" and common is not None and target in honest:
-                # It waits for the target's record, takes out what all have in common, and returns the rest.
-                step = _normalise(honest[target][1] - models.mean(axis=0))
-                echo = step * np.linalg.norm(common) / _ECHO_NOISE + common
-                slopes = echo if honest[target][0] >= edition else None
-            if not row or self.aim == "echo":
-                records = self.method._forge_records(self.state, slopes, self.relays, task, view)
+            victims = [honest[rank] for rank in ([target] if equivocates else view.targets) if rank in honest]
+            if self.aim == "echo" and common is not None and victims:
+                # It waits for the victims' records, takes out what all have in common, and returns the rest.
+                steps = [_normalise(model - models.mean(axis=0)) for number, model in victims if number >= edition]
+                slopes = np.sum(steps, axis=0) * np.linalg.norm(common) / _ECHO_NOISE + common if steps else None
+            if not row or (equivocates and self.aim == "echo"):
+                records = self.method._forge_records(self.state, slopes, self.relay == "honest", task, view)
             malicious[row, -len(records) :] = records
         return malicious, memory

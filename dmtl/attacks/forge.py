@@ -50,8 +50,8 @@ class Forge(Rushing):
 
     With sealed=true it also seals and signs false records, the first from the colluders' rows alone. Their
     z-scores promote decoy features. Their models oppose the honest mean (erase), add noise to it (pull), or are noise
-    that the colluders share (mislead) or do not (flatten). With aim=echo it seals its true record, and then returns to
-    each neighbour that neighbour's latest step, with noise.
+    that the colluders share (mislead) or do not (flatten). With aim=echo it seals its true record, and then returns its
+    neighbours' latest steps, with noise. With relay=equivocate each gets its own, which exposes the attacker.
 
     Against 'median-pull' and 'bounded-pull', whatever the aim, c = 1 and u holds the signs of the recent gradients of
     the attacker's own loss at x_i. Against the checks of 'median-pull', which 'auto' switches on, it takes short steps:
@@ -88,7 +88,7 @@ class Forge(Rushing):
         if not isinstance(method, RelaysRecords):
             return self._aim_at_models(method, state)
         leading = self._aim_at_models(method, state) if method._message_folds() else None
-        return RecordForger(self.aim, self.relay == "honest", leading, method, state)
+        return RecordForger(self.aim, self.relay, leading, method, state)
 
     def _aim_at_models(self, method: Algorithm[Any], state: Any) -> Attack:
         folds = method._message_folds()

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 
 from dmtl._inputs.advice import advise
-from dmtl.algorithms._mixed.records import SECRET_DECIMALS, Author, Seal
-from dmtl.algorithms.bayes._records import digest, write_record
+from dmtl.algorithms._relay.seal import SECRET_DECIMALS, Author, Seals
+from dmtl.algorithms.bayes._records import FormerSeals, write_payload
 from dmtl.algorithms.bayes.empirical_bayes import MOST_FEATURES, EmpiricalBayes, count_features
 from dmtl.attacks._records import forge_first_records
 from dmtl.attacks.forge import Forge
@@ -21,7 +21,7 @@ from dmtl.core.types import Algorithm, Vec
 from dmtl.data.sparse import entries
 from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
 from dmtl.experiment._mixed_setup import SITE_SECRET, gather_facts
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.termination import GAP, parse_stop
 
@@ -35,6 +35,7 @@ MOST_PARAMETERS = 500_000
 """A rank holds up to 82 records, each with twice as many numbers."""
 _MANY_FEATURES = 50
 _VOTERS = 40
+_FIRST_FORMAT_WITH_NONCES = 7
 
 
 def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
@@ -57,7 +58,8 @@ def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
             f"with more features than that. Here a task has {task.dim:,} parameters and {rows:,} rows. Give fewer, or "
             + advise("algorithm", "network-lasso", "use {}.")
         )
-    return vary(plan, algorithm=Sealed.for_task(method, task, bool(plan.config.shared_rows)), setup=_seal)
+    seals = (FormerSeals if true_format(plan.config) < _FIRST_FORMAT_WITH_NONCES else Seals)("empirical-bayes")
+    return vary(plan, algorithm=Sealed.for_task(method, seals, task, bool(plan.config.shared_rows)), setup=_seal)
 
 
 def find_obstacle_to_seals(plan: Plan) -> str:
@@ -125,13 +127,12 @@ def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
         forged = forge_first_records(records, {rank: attack.aim for rank, attack in attacks.items()}, plan.config.seed)
         contents |= {rank: forged[rank] for rank in contents.keys() & forged.keys()}
     for rank, content in contents.items():
-        algorithm.first_records[rank] = write_record(algorithm.authors[rank], 0, tasks[rank], *content)
+        algorithm.first_records[rank] = algorithm.issue(rank, 0, tasks[rank], *content)
 
     def announce(rank: int) -> bytes:
         if rank not in contents:
             return b""
-        return digest(algorithm.first_records[rank]) + algorithm.authors[rank].public_key
+        return algorithm.seals.announce(algorithm.authors[rank], write_payload(tasks[rank], *contents[rank]))
 
-    announcements = gather_facts(plan, "seal of the record", announce, bytes)
-    algorithm.seals.update({rank: seal for rank, one in enumerate(announcements) if (seal := Seal.parse(one))})
+    algorithm.seals.accept(gather_facts(plan, "seal of the record", announce, bytes))
     return {}

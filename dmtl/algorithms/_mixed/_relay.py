@@ -26,7 +26,7 @@ from numpy.typing import NDArray
 from dmtl.algorithms._mixed.records import Record
 from dmtl.algorithms._mixed.schedule import TURNS, count_hops
 from dmtl.algorithms._mixed.session import Session
-from dmtl.algorithms._mixed.store import Store
+from dmtl.algorithms._relay.store import Store
 from dmtl.core._joint import Swap
 from dmtl.network.weights import Links, eccentricity
 
@@ -126,7 +126,7 @@ class Relay:
         session = self._session
         if count := len(message) // session.codec.record_bytes:
             slots = np.frombuffer(message, session.codec.dtype, count * session.codec.record_words).reshape(count, -1)
-            self._keep(session.read(slots, session.selection.senders, self.passes.stop, self.store.headers))
+            self._keep(session.codec.read_new(slots, session.selection.senders, self.passes, self.store.headers))
 
 
 def _unpack(entry: struct.Struct, message: bytes) -> Iterator[tuple[Any, ...]]:

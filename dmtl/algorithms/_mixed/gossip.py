@@ -16,7 +16,7 @@ from dmtl.algorithms._mixed.flooding import ProcessFlooding
 from dmtl.algorithms._mixed.records import Record
 from dmtl.algorithms._mixed.session import Session
 from dmtl.algorithms._mixed.state import NO_INFERENCE, State, keep_own_part
-from dmtl.algorithms._mixed.store import Store
+from dmtl.algorithms._relay.store import Store
 from dmtl.core._inference import EffectRow, Inference
 from dmtl.core._joint import GatherHashes, JointRounds, Member
 from dmtl.core._summary import Summary
@@ -191,4 +191,5 @@ class Gossip(Algorithm[State]):
         return state if state.passes < passes else None
 
     def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
-        self.session.restore_seals({rank: state.store.records for rank, state in states.items()}, gather)
+        saved = {rank: state.store.find_first_letter(rank) for rank, state in states.items()}
+        self.session.codec.seals.restore(saved, gather)

@@ -6,25 +6,22 @@ process, and ranks that hold the same records share one fit, with the bits that 
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Collection, Mapping, Sequence
 from typing import cast
-
-import numpy as np
 
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.own_task import ENOUGH_ARRIVED, OwnTask, make_own_tasks, to_classes
 from dmtl.algorithms._mixed.conclusions import Conclusions
-from dmtl.algorithms._mixed.records import Author, Codec, Record, Seal, digest_rows, factorise_records
+from dmtl.algorithms._mixed.records import Codec, Record, digest_rows, factorise_records, write_summaries
 from dmtl.algorithms._mixed.schedule import Schedule
 from dmtl.algorithms._mixed.selection import Selection
 from dmtl.algorithms._mixed.subsets import Subset
-from dmtl.core._joint import GatherHashes
+from dmtl.algorithms._relay.seal import Author
 from dmtl.core._summary import Summary
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
-from dmtl.core.types import Inbox, Mat, Task
+from dmtl.core.types import Inbox, Task
 
 __all__ = ["Session"]
 
@@ -55,10 +52,6 @@ class Session:
         """What each rank of this process has sealed."""
         self._authors: dict[int, Author] = {}
         self._first_headers: set[bytes] = set()
-        self._announcements: list[bytes] = []
-        self._seals: dict[int, Seal] = {}
-        self._run = b""
-        self._records: dict[bytes, Record] = {}
         self._reachable: dict[int, frozenset[int]] = {}
         self._conclusions: dict[tuple[frozenset[bytes], frozenset[int]], list[Conclusions]] = {}
         self._best_informed = (0.0, 0)
@@ -89,30 +82,13 @@ class Session:
     def announce(self, rank: int, forged: list[Summary] | None = None) -> bytes:
         """Return the seal of a rank's first summaries, which a Byzantine rank may have ``forged``."""
         self.first_summaries[rank] = forged or self.summarise_first(rank)
-        return self._authors[rank].announce(self.first_summaries[rank], signs=self.schedule.passes > 1)
+        payload = write_summaries(self.first_summaries[rank])
+        return self.codec.seals.announce(self._authors[rank], payload, signs=self.schedule.passes > 1)
 
     def accept(self, announcements: Sequence[bytes]) -> None:
         """Keep what all ranks have announced before round 0."""
-        self._announcements = list(announcements)
-        seals = {rank: Seal.parse(announcement) for rank, announcement in enumerate(announcements)}
-        self._seals = {rank: seal for rank, seal in seals.items() if seal}
+        self.codec.seals.accept(announcements)
         self.withholding = frozenset(rank for rank, announcement in enumerate(announcements) if not announcement)
-        self._run = hashlib.sha256(b"dmtl mixed-model" + b"".join(announcements)).digest()
-
-    def restore_seals(self, saved: Mapping[int, Sequence[Record]], gather: GatherHashes) -> None:
-        """Let the ranks of a resumed run announce the first summaries that they have ``saved``; collective.
-
-        On another processor a summary that is computed anew has other last bits, and so another hash.
-        """
-        changed = {}
-        for rank, records in saved.items():
-            first = next((record for record in records if (record.origin, record.pass_number) == (rank, 0)), None)
-            if first and rank in self._seals and self.codec.read_hash(first) != self._seals[rank].first_hash:
-                changed[rank] = self.codec.read_hash(first)
-        for rank, first_hash in gather(changed).items():
-            if rank in self._seals:
-                self._announcements[rank] = first_hash + self._seals[rank].public_key
-        self.accept(self._announcements)
 
     def issue_first(self, rank: int) -> list[Record]:
         """Return the record of the summaries that a rank has sealed."""
@@ -122,10 +98,9 @@ class Session:
 
     def issue(self, rank: int, summaries: Sequence[Summary], pass_number: int) -> list[Record]:
         """Return a record of a rank of this process; none if the rank has announced that it shares nothing."""
-        if rank not in self._seals:
+        if rank not in self.codec.seals.origins:
             return []
-        record = self.codec.issue(self._authors[rank], summaries, pass_number, self._run)
-        return [self._records.get(record.header, record)]
+        return [self.codec.write(self.codec.seals.issue(self._authors[rank], write_summaries(summaries), pass_number))]
 
     def receive(self, rank: int, inbox: Inbox, known: Collection[bytes]) -> list[Record]:
         """Return the authentic records in a rank's messages that it keeps and whose headers are not ``known``."""
@@ -133,25 +108,7 @@ class Session:
             return []
         words = inbox.messages.reshape(len(inbox.age), -1)[:, : self.schedule.slots * self.codec.record_words]
         slots = words[inbox.age >= 0].reshape(-1, self.codec.record_words)
-        return self.read(slots, self.selection.find_kept(rank), self.schedule.passes, known)
-
-    def read(self, slots: Mat, kept: Collection[int], passes: int, known: Collection[bytes]) -> list[Record]:
-        """Return the new authentic records in ``slots`` (count, words) of the ``kept`` tasks and first ``passes``."""
-        headers = np.ascontiguousarray(slots[:, : self.codec.header_words])
-        keys = headers.view(f"V{headers.shape[1] * headers.itemsize}").ravel().tolist()
-        arrived: dict[bytes, Record] = {}
-        for index in [index for index, key in enumerate(keys) if key not in known]:
-            origin, pass_number = headers[index, :2].tolist()
-            if origin - 1 not in kept or not pass_number < passes or keys[index] in arrived:
-                continue
-            record = self._records.get(keys[index])
-            if record is None or record.words.tobytes() != slots[index].tobytes():
-                record = self.codec.read(slots[index], self._seals, self._run)
-            if record is not None:
-                arrived[record.header] = record
-                if len(self._records) < 4 * self.schedule.passes * len(self._seals):  # a liar can sign without end
-                    self._records.setdefault(record.header, record)
-        return list(arrived.values())
+        return self.codec.read_new(slots, self.selection.find_kept(rank), range(self.schedule.passes), known)
 
     def find_reachable(self, rank: int) -> frozenset[int]:
         """Return the tasks that a rank keeps and whose records get to it around the ``droppers``."""

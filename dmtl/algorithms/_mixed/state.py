@@ -7,7 +7,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed.store import Store
+from dmtl.algorithms._mixed.records import Record
+from dmtl.algorithms._relay.store import Store
 from dmtl.core._inference import Inference
 from dmtl.core.arrays import Mat, Vec
 
@@ -19,7 +20,7 @@ class State(NamedTuple):
 
     x: Vec
     """(d,) Its model; that of learning alone until the first pass has ended."""
-    store: Store
+    store: Store[Record]
     """The records that it holds; none after the last pass."""
     sent: int
     """How many of them it has relayed."""

@@ -1,23 +1,33 @@
 """The records that ranks relay: a model and the z-scores of the features, sealed or signed by their author.
 
-A record is a vector of single precision: origin + 1, edition, the 64 bytes of a signature, the slopes, the z-scores.
-The hash of edition 0 was announced before round 0, so it is the same for all ranks, and its author had seen no other
-record. Later editions are signed, so that a relay cannot alter them; their author may know all earlier ones.
+A record is a ``Letter`` as a vector of single precision: origin + 1, edition, 64 numbers whose low bytes are the
+signature and whose high bytes the nonce, the slopes, the z-scores. The author of edition 0 had seen no other record.
+That of a later edition may know all earlier ones.
 """
 
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms._mixed.records import SIGNATURE_BYTES, Author, Seal
+from dmtl.algorithms._relay.seal import HASH_BYTES, SIGNATURE_BYTES, Letter, Seals
 from dmtl.core.types import Mat, Task, Vec
 
-__all__ = ["EDITIONS", "HEADER", "SLOTS", "Store", "count_numbers", "digest", "write_record"]
+__all__ = [
+    "EDITIONS",
+    "HEADER",
+    "SLOTS",
+    "FormerSeals",
+    "Store",
+    "count_numbers",
+    "read_letter",
+    "write_payload",
+    "write_record",
+]
 
 EDITIONS = 3
 SLOTS = 3
@@ -34,24 +44,54 @@ def count_numbers(task: Task) -> int:
     return HEADER + task.dim + task.dim // max(task.intercepts, 1)
 
 
-def digest(record: Vec) -> bytes:
-    """Return the hash of a record without its signature."""
-    return hashlib.sha256(record[:2].astype("<f4").tobytes() + record[HEADER:].astype("<f4").tobytes()).digest()
+class FormerSeals(Seals):
+    """The seals of a run of format 6, whose stored records were hashed without a nonce and signed without the run."""
+
+    def accept(self, announcements: Sequence[bytes]) -> None:
+        """Keep the announcements of all ranks."""
+        super().accept(announcements)
+        self._run = b""
+
+    def is_authentic(self, letter: Letter) -> bool:
+        """Ignore the signature that first records had."""
+        return super().is_authentic(letter if letter.pass_number else letter._replace(signature=b""))
+
+    def _digest(self, letter: Letter) -> bytes:
+        numbers = np.array([letter.origin + 1, letter.pass_number], "<f4")
+        return hashlib.sha256(numbers.tobytes() + letter.payload).digest()
 
 
-def write_record(author: Author, edition: int, task: Task, slopes: Vec, z_scores: Vec | None = None) -> Vec:
-    """Return a signed record."""
-    record = np.zeros(count_numbers(task), np.float32)
-    record[:2] = author.rank + 1, edition
-    for start, numbers in ((HEADER, slopes), (HEADER + task.dim, z_scores)):
-        if numbers is not None:
-            record[start : start + len(numbers)] = np.clip(numbers, -_LARGEST, _LARGEST)
-    record[2:HEADER] = np.frombuffer(author.sign(digest(record)), np.uint8)
-    return record
+def write_payload(task: Task, slopes: Vec, z_scores: Vec) -> bytes:
+    """Return the payload of a letter."""
+    numbers = np.zeros(count_numbers(task) - HEADER)
+    numbers[: len(slopes)] = slopes
+    numbers[task.dim :][: len(z_scores)] = z_scores
+    return numbers.clip(-_LARGEST, _LARGEST).astype("<f4").tobytes()
+
+
+def write_record(letter: Letter) -> Vec:
+    """Return the record of a letter."""
+    proof = np.frombuffer(letter.signature, np.uint8).astype(np.float32)
+    proof[:HASH_BYTES] += 256.0 * np.frombuffer(letter.nonce, np.uint8)
+    parts = ([letter.origin + 1, letter.pass_number], proof, np.frombuffer(letter.payload, "<f4"))
+    return np.concatenate(parts, dtype=np.float32)
+
+
+def read_letter(record: Vec) -> Letter | None:
+    """Return the unchecked letter in a record, or None if no letter has that record."""
+    if not np.abs(record).max() <= _LARGEST:
+        return None
+    nonce, signature = (part.astype(np.uint8).tobytes() for part in np.divmod(record[2:HEADER].astype(np.int64), 256))
+    payload = record[HEADER:].astype("<f4").tobytes()
+    letter = Letter(payload, int(record[0]) - 1, int(record[1]), nonce[:HASH_BYTES], signature)
+    return letter if np.array_equal(write_record(letter), record) else None
 
 
 class Store(NamedTuple):
-    """The first and the latest record of each origin, in the order of their arrival."""
+    """The first and the latest record of each origin, in the order of their arrival.
+
+    A second version of the latest is kept and relayed too, as the proof that its author equivocates.
+    """
 
     records: Mat
     sent: NDArray[np.int64]
@@ -71,35 +111,34 @@ class Store(NamedTuple):
         return self._replace(sent=self.sent + np.bincount(self.choose(), minlength=len(self.sent)))
 
     def pair(self, without: int) -> tuple[Mat, Mat]:
-        """Return the first and the latest record of each origin but one, by ascending origin."""
+        """Return the first and the latest record by ascending origin, ``without`` one and the proven liars."""
         places = [np.flatnonzero(self.origins == origin) for origin in np.unique(self.origins) if origin != without]
-        first, latest = ([int(place[end]) for place in places] for end in (0, -1))
+        first, latest = ([int(place[end]) for place in places if len(place) <= 2] for end in (0, -1))
         return self.records[first], self.records[latest]
 
-    def add(self, candidates: list[Vec], seals: Mapping[int, Seal]) -> Store:
+    def add(self, candidates: list[Vec], seals: Seals) -> Store:
         """Return the store with those ``candidates`` that are new and authentic."""
         records = list(self.records)
         sent = self.sent.tolist()
-        places = {(origin, edition > 0): at for at, (origin, edition) in enumerate(self.records[:, :2].tolist())}
+        places: dict[float, list[int]] = {}
+        for place, origin in enumerate(self.records[:, 0].tolist()):
+            places.setdefault(origin, []).append(place)
         has_changed = False
         for candidate in candidates:
             origin, edition = candidate[:2].tolist()
-            place = places.get((origin, edition > 0), len(records))
-            if place < len(records) and records[place][1] >= edition:
-                continue
-            has_room = (origin, False) in places if edition else sum(not later for _, later in places) < MOST_ORIGINS
-            if has_room and edition in range(EDITIONS) and _is_authentic(candidate, seals.get(origin - 1)):
-                places[origin, edition > 0] = place
+            held = places.get(origin, [])
+            place = len(records)
+            if not held:
+                is_new = not edition and len(places) < MOST_ORIGINS
+            elif edition == records[held[-1]][1]:
+                can_prove = len(held) == 2 and not isinstance(seals, FormerSeals)
+                is_new = can_prove and not np.array_equal(candidate[HEADER:], records[held[-1]][HEADER:])
+            else:
+                is_new = len(held) <= 2 and records[held[-1]][1] < edition < EDITIONS
+                place = held[1] if len(held) == 2 else place
+            if is_new and (letter := read_letter(candidate)) and seals.is_authentic(letter):
+                places[origin] = sorted({*held, place})
                 records[place : place + 1] = [candidate.astype(np.float32)]
                 sent[place : place + 1] = [0]
                 has_changed = True
         return Store(np.array(records), np.array(sent, np.int64)) if has_changed else self
-
-
-def _is_authentic(record: Vec, seal: Seal | None) -> bool:
-    signature = record[2:HEADER]
-    if seal is None or np.abs(record).max() > _LARGEST or (signature != signature.clip(0, 255).round()).any():
-        return False
-    if not record[1]:
-        return digest(record) == seal.first_hash
-    return seal.has_signed(digest(record), signature.astype(np.uint8).tobytes())

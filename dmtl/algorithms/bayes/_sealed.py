@@ -12,11 +12,22 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms._mixed.records import Author, Seal
+from dmtl.algorithms._relay.seal import Author, Seals
 from dmtl.algorithms.bayes._judging import Judge, SealedModel
-from dmtl.algorithms.bayes._records import EDITIONS, HEADER, SLOTS, Store, count_numbers, write_record
+from dmtl.algorithms.bayes._records import (
+    EDITIONS,
+    HEADER,
+    SLOTS,
+    FormerSeals,
+    Store,
+    count_numbers,
+    read_letter,
+    write_payload,
+    write_record,
+)
 from dmtl.algorithms.bayes.empirical_bayes import ROUNDS, EmpiricalBayes, compute_log_bayes_factor, count_features
 from dmtl.algorithms.bayes.empirical_bayes import State as PrimalDualState
+from dmtl.core._joint import GatherHashes
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View
 
@@ -48,11 +59,10 @@ class Sealed(Algorithm[State]):
     """The algorithm of the ranks of one process. The planner fills its dictionaries before round 0."""
 
     primal_dual: EmpiricalBayes
+    seals: Seals
     authors: dict[int, Author] = field(default_factory=dict)
     first_records: dict[int, Vec] = field(default_factory=dict)
     """of those ranks of this process that send any"""
-    seals: dict[int, Seal] = field(default_factory=dict)
-    """of all ranks that send any"""
     has_primal_dual: bool = True
     shares_rows: bool = False
 
@@ -62,10 +72,10 @@ class Sealed(Algorithm[State]):
     stackable: ClassVar[bool] = False
 
     @classmethod
-    def for_task(cls, method: EmpiricalBayes, task: Task, shares_rows: bool) -> Sealed:
+    def for_task(cls, method: EmpiricalBayes, seals: Seals, task: Task, shares_rows: bool) -> Sealed:
         """Return the algorithm with the settings of ``method`` for tasks of this size."""
         primal_dual = EmpiricalBayes(method.directions, method.folds)
-        return cls(primal_dual, has_primal_dual=count_features(task) <= NARROW, shares_rows=shares_rows)
+        return cls(primal_dual, seals, has_primal_dual=count_features(task) <= NARROW, shares_rows=shares_rows)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return the shape of the leading vectors and of the records."""
@@ -147,13 +157,29 @@ class Sealed(Algorithm[State]):
         common, step = judge.refine(first, latest, steps, view)
         all_steps = state.steps.copy()
         all_steps[stages, : len(step)] = step
-        record = write_record(self.authors[view.rank], stages, task, common + step, judge.refine_z_scores(latest))
+        record = self.issue(view.rank, stages, task, common + step, judge.refine_z_scores(latest))
         return state._replace(store=state.store.add([record], self.seals), steps=all_steps)
+
+    def issue(self, rank: int, edition: int, task: Task, slopes: Vec, z_scores: Vec) -> Vec:
+        """Return a record of a rank of this process."""
+        return write_record(self.seals.issue(self.authors[rank], write_payload(task, slopes, z_scores), edition))
+
+    def _resume(self, states: Mapping[int, State], gather: GatherHashes) -> None:
+        for rank in self.first_records.keys() & states.keys():
+            if len(states[rank].store.sent):
+                self.first_records[rank] = states[rank].store.records[0]
+        self.seals.restore({rank: read_letter(record) for rank, record in self.first_records.items()}, gather)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and the probability that the task is like some others."""
         cooperation = state.primal_dual.cooperation if state.primal_dual else state.sealed.cooperation
         return {"trust": state.trust, "cooperation": cooperation}
+
+    def _exposes_equivocation(self) -> bool:
+        return not isinstance(self.seals, FormerSeals)
+
+    def _has_just_heard_neighbours(self, view: View) -> bool:
+        return view.round % STAGE == 2 and view.round < ROUNDS
 
     def _list_latest(self, state: State) -> dict[int, tuple[int, Vec]]:
         slopes = state.store.records[:, HEADER : HEADER + len(state.x)].astype(np.float64)
@@ -165,7 +191,7 @@ class Sealed(Algorithm[State]):
         own = [self.first_records[view.rank]] if view.rank in self.first_records else []
         if own and slopes is not None:
             edition = min(view.round // STAGE, EDITIONS - 1)
-            own.append(write_record(self.authors[view.rank], edition, task, slopes, own[0][HEADER + task.dim :]))
+            own.append(self.issue(view.rank, edition, task, slopes, own[0][HEADER + task.dim :]))
         others = [store.records[place] for place in store.choose() if relays and store.origins[place] != view.rank]
         # Once is enough for its own records where it has others to relay.
         records = [*others, *own] if view.round % STAGE > 2 else [*own, *others]

@@ -12,11 +12,11 @@ from scipy import sparse
 from scipy.linalg import helmert
 
 import dmtl
-from dmtl.algorithms._mixed.records import Author, Seal
+from dmtl.algorithms._relay.seal import Author, Seals
 from dmtl.algorithms.bayes import _averaging
 from dmtl.algorithms.bayes._candidates import propose_alone, propose_directions
 from dmtl.algorithms.bayes._judging import Judge
-from dmtl.algorithms.bayes._records import HEADER, Store, count_numbers, digest, write_record
+from dmtl.algorithms.bayes._records import HEADER, Store, count_numbers, write_payload, write_record
 from dmtl.algorithms.bayes._rows import read_rows
 from dmtl.data import Dataset
 from dmtl.experiment.config import load
@@ -115,13 +115,36 @@ def test_the_boundary_lies_midway_between_a_rare_and_a_common_class_that_are_far
     assert -model[-1] / model[0] == pytest.approx(1.5, abs=0.4)
 
 
+def issue_records(*editions, other_seal=b"", secret=b""):
+    """Return the seals of a run, and different records of rank 3, which has sealed the first of them."""
+    task = built(draw_sparse()[0])
+    author = Author(3, b"rows", secret)
+    payloads = [write_payload(task, np.full(5, index), np.ones(5)) for index in range(len(editions))]
+    seals = Seals("test")
+    seals.accept([other_seal, b"", b"", seals.announce(author, payloads[0])])
+    return seals, [write_record(seals.issue(author, *pair)) for pair in zip(payloads, editions, strict=True)]
+
+
+def test_a_record_is_of_one_run_and_its_seal_cannot_be_guessed():
+    seals, (first, later) = issue_records(0, 1)
+    empty = Store(first[None][:0], np.zeros(0, np.int64))
+    replayed = issue_records(0, 1, other_seal=bytes(64))[1][1]
+    guessed = issue_records(0, secret=b"another")[1][0]
+    np.testing.assert_array_equal(empty.add([guessed, first, replayed, later], seals).records, [first, later])
+
+
+def test_two_versions_of_a_record_are_relayed_and_exclude_their_author_for_good():
+    seals, records = issue_records(0, 1, 1, 1, 2)
+    empty = Store(records[0][None][:0], np.zeros(0, np.int64))
+    assert len(empty.add(records[:2], seals).pair(without=0)[0]) == 1
+    store = empty.add(records, seals)
+    np.testing.assert_array_equal(store.records[store.choose()], records[:3])
+    assert len(store.pair(without=0)[0]) == 0
+
+
 def test_a_relay_can_alter_no_record_and_an_author_not_its_first():
     task = built(draw_sparse()[0])
-    author = Author(3, b"rows", b"")
-    first, other_first, later = (
-        write_record(author, edition, task, np.full(5, value)) for edition, value in ((0, 1), (0, 2), (1, 3))
-    )
-    seals = {3: Seal(digest(first), author.public_key)}
+    seals, (first, other_first, later) = issue_records(0, 0, 1)
     empty = Store(np.zeros((0, count_numbers(task)), np.float32), np.zeros(0, np.int64))
     assert empty.add([other_first, later], seals) is empty
     store = empty.add([first], seals)
@@ -137,7 +160,8 @@ def test_an_echo_in_every_later_record_costs_no_more_than_the_allowance():
     judges = [Judge(task, task.solution) for task in map(built, draw_sparse(is_shared=False))]
     task = built(draw_sparse(is_shared=False)[0])
     author = Author(0, b"", b"")
-    first = np.array([write_record(author, 0, task, *judge.compute_first_record()) for judge in judges])
+    payloads = [write_payload(task, *judge.compute_first_record()) for judge in judges]
+    first = np.array([write_record(author.write(payload, 0)) for payload in payloads])
     own = first[:1, HEADER:][:, :150].astype(np.float64)
     latest = first[1:].copy()
     latest[:, HEADER:][:, :150] = own + 2 * own.std() * np.random.default_rng(0).normal(size=150)

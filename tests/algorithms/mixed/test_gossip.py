@@ -12,8 +12,9 @@ import dmtl
 from dmtl._mixed.summary import Design, factorise
 from dmtl.algorithms._mixed import conclusions
 from dmtl.algorithms._mixed.gossip import Gossip
-from dmtl.algorithms._mixed.records import Author, Codec, Seal
+from dmtl.algorithms._mixed.records import Codec, write_summaries
 from dmtl.algorithms._mixed.selection import find_nearest, make_tie_breaker
+from dmtl.algorithms._relay.seal import Author
 from dmtl.core._inference import Flag
 from dmtl.core._summary import Summary
 from dmtl.network.weights import links_of
@@ -35,31 +36,39 @@ def make_author(rank, secret=b""):
     return Author(rank, b"its rows", secret)
 
 
+def make_codec(author, dtype=np.float64, other_seal=b""):
+    codec = Codec(DESIGN, dtype)
+    codec.seals.accept([other_seal, b"", b"", codec.seals.announce(author, write_summaries([SUMMARY]))])
+    return codec
+
+
+def issue(codec, author, summary, pass_number):
+    return codec.write(codec.seals.issue(author, write_summaries([summary]), pass_number)).words
+
+
 @pytest.mark.parametrize("dtype", [np.float32, np.float64])
 @pytest.mark.parametrize("pass_number", [0, 1])
 def test_a_record_arrives_with_its_bits_and_no_word_of_it_can_be_changed(dtype, pass_number):
-    codec = Codec(DESIGN, dtype)
-    seals = {3: Seal.parse(make_author(3).announce([SUMMARY]))}
-    words = codec.issue(make_author(3), [SUMMARY], pass_number, b"run").words
-    arrived = codec.read(words, seals, b"run").summary
+    codec = make_codec(make_author(3), dtype)
+    words = issue(codec, make_author(3), SUMMARY, pass_number)
+    arrived = codec.read(words).summary
     assert all(np.array_equal(ours, theirs) for ours, theirs in zip(arrived, SUMMARY, strict=True))
     for index in range(len(words)):
         for value in (words[index] + 1, -1.0, np.nan, 1e30):
             altered = words.copy()
             altered[index] = value
-            assert codec.read(altered, seals, b"run") is None
+            assert codec.read(altered) is None
 
 
 def test_a_record_cannot_be_invented_replayed_or_written_after_its_seal():
-    codec = Codec(DESIGN, np.float64)
     author = make_author(3, b"secret of the site")
-    seals = {3: Seal.parse(author.announce([SUMMARY]))}
+    codec = make_codec(author)
     other = SUMMARY._replace(squares=10.0)
-    assert codec.read(codec.issue(author, [other], 1, b"run").words, seals, b"run") is not None
-    assert codec.read(codec.issue(author, [other], 0, b"run").words, seals, b"run") is None
-    assert codec.read(codec.issue(author, [other], 1, b"another run").words, seals, b"run") is None
-    assert codec.read(codec.issue(make_author(3), [other], 1, b"run").words, seals, b"run") is None
-    assert codec.read(codec.issue(make_author(4), [other], 1, b"run").words, seals, b"run") is None
+    assert codec.read(issue(codec, author, other, 1)) is not None
+    assert codec.read(issue(codec, author, other, 0)) is None
+    assert codec.read(issue(make_codec(author, other_seal=bytes(64)), author, other, 1)) is None
+    assert codec.read(issue(codec, make_author(3), other, 1)) is None
+    assert codec.read(issue(codec, make_author(4), other, 1)) is None
 
 
 @pytest.mark.parametrize(
@@ -226,7 +235,7 @@ def test_a_checkpoint_with_a_damaged_summary_is_refused():
     saved = checkpoint(node.start())
     arrays = flatten(saved)
     arrays["model.store"][0, 20] += 1
-    with pytest.raises(dmtl.ResultsError, match="summaries in the checkpoint are damaged"):
+    with pytest.raises(dmtl.ResultsError, match="records in the checkpoint are damaged"):
         unflatten(saved, arrays)
 
 

@@ -1,0 +1,142 @@
+"""The seal on what ranks relay, so that a relay can neither alter nor invent it.
+
+Theory of operation
+-------------------
+Before round 0 each rank announces the SHA-256 hash of its first letter and an Ed25519 public key. The first letter is
+accepted only with that hash. So it is the same for everyone, and was fixed before its author saw any other. Letters of
+later passes are signed together with the hash of all announcements, which identifies the run. Two different signed
+letters of one pass prove that their author equivocates.
+
+A rank's secrets are derived from its rows and from a secret of its site, so that a resumed or returning rank has them
+again without a file of keys. The rows enter rounded, because their last bits differ between processors.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import hmac
+import struct
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+from typing import TYPE_CHECKING, NamedTuple
+
+from dmtl.core._joint import GatherHashes
+
+if TYPE_CHECKING:  # the planner imports this module for every method
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+__all__ = ["HASH_BYTES", "SECRET_DECIMALS", "SIGNATURE_BYTES", "TRAILER", "Author", "Letter", "Seals"]
+
+HASH_BYTES = 32
+SIGNATURE_BYTES = 64
+SECRET_DECIMALS = 6
+TRAILER = struct.Struct("<qq32s")
+"""The origin, the pass and the nonce, which follow the payload."""
+
+
+class Letter(NamedTuple):
+    """What one rank tells all others in one pass."""
+
+    payload: bytes
+    origin: int
+    pass_number: int
+    nonce: bytes
+    """It keeps the announced hash from giving the payload away."""
+    signature: bytes = bytes(SIGNATURE_BYTES)
+
+    @property
+    def content(self) -> bytes:
+        """Everything but the signature."""
+        return self.payload + TRAILER.pack(self.origin, self.pass_number, self.nonce)
+
+    def digest(self) -> bytes:
+        """Return the hash of the content."""
+        return hashlib.sha256(self.content).digest()
+
+
+class Author:
+    """The secrets with which one rank seals and signs."""
+
+    def __init__(self, rank: int, rows: bytes, site_secret: bytes) -> None:
+        """``rows`` are bytes that depend on the rank's rows."""
+        self.rank = rank
+        self._seed = hmac.digest(site_secret, rows + str(rank).encode(), "sha256")
+        self._nonce = hmac.digest(self._seed, b"nonce", "sha256")
+
+    @cached_property
+    def _key(self) -> Ed25519PrivateKey:
+        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+        return Ed25519PrivateKey.from_private_bytes(hmac.digest(self._seed, b"key", "sha256"))
+
+    @property
+    def public_key(self) -> bytes:
+        """The key by which others check its signatures."""
+        return self._key.public_key().public_bytes_raw()
+
+    def write(self, payload: bytes, pass_number: int) -> Letter:
+        """Return a letter without a signature."""
+        return Letter(payload, self.rank, pass_number, self._nonce)
+
+    def sign(self, message: bytes) -> bytes:
+        """Return the signature of a message."""
+        return self._key.sign(message)
+
+
+class Seals:
+    """What all ranks of a run have announced. It signs letters for that run, and checks them."""
+
+    def __init__(self, method: str) -> None:
+        self._method = method
+        self._announcements: list[bytes] = []
+        self._run = b""
+        self.origins: frozenset[int] = frozenset()
+        """The ranks that have announced a seal."""
+
+    def announce(self, author: Author, first_payload: bytes, signs: bool = True) -> bytes:
+        """Return the seal of a rank. Only one that ``signs`` later letters needs a key."""
+        return self._digest(author.write(first_payload, 0)) + (author.public_key if signs else bytes(HASH_BYTES))
+
+    def accept(self, announcements: Sequence[bytes]) -> None:
+        """Keep the announcements of all ranks. A rank that will share nothing announces no bytes."""
+        self._announcements = list(announcements)
+        self.origins = frozenset(rank for rank, seal in enumerate(announcements) if len(seal) == 2 * HASH_BYTES)
+        self._run = hashlib.sha256(f"dmtl {self._method}".encode() + b"".join(announcements)).digest()
+
+    def restore(self, saved: Mapping[int, Letter | None], gather: GatherHashes) -> None:
+        """Let the ranks of a resumed run announce the first letters that they have ``saved``; collective.
+
+        On another processor a payload that is computed anew has other last bits, and so another hash.
+        """
+        changed = {
+            rank: self._digest(letter) for rank, letter in saved.items() if letter and not self.is_authentic(letter)
+        }
+        for rank, first_hash in gather(changed).items():
+            if rank in self.origins:
+                self._announcements[rank] = first_hash + self._announcements[rank][HASH_BYTES:]
+        self.accept(self._announcements)
+
+    def issue(self, author: Author, payload: bytes, pass_number: int) -> Letter:
+        """Return a letter of this run, which is signed unless it is the first."""
+        letter = author.write(payload, pass_number)
+        return letter._replace(signature=author.sign(self._run + self._digest(letter))) if pass_number else letter
+
+    def is_authentic(self, letter: Letter) -> bool:
+        """Return whether the origin of a letter has sealed it, or has signed it for this run."""
+        if letter.origin not in self.origins or letter.pass_number < 0:
+            return False
+        seal = self._announcements[letter.origin]
+        if not letter.pass_number:
+            return self._digest(letter) == seal[:HASH_BYTES] and not any(letter.signature)
+        from cryptography.exceptions import InvalidSignature
+        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+        try:
+            key = Ed25519PublicKey.from_public_bytes(seal[HASH_BYTES:])
+            key.verify(letter.signature, self._run + self._digest(letter))
+        except (InvalidSignature, ValueError):
+            return False
+        return True
+
+    def _digest(self, letter: Letter) -> bytes:
+        return letter.digest()
