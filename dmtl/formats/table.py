@@ -86,6 +86,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     4: (),
     5: ("*.energy", "*.effect_table", "*.converged", "*.dispersion", "*.is_sandwich"),
     6: (),
-    7: (),
+    7: ("*.silence",),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Mask, Mix, Task, Vec, View
 
@@ -19,19 +20,23 @@ class LastMessages(NamedTuple):
     messages: Block
     """(k, f, d) 0 where none was received"""
     received: Mask
-    """(k,) whether one was received"""
+    """(k,) whether one was received from a neighbour that is not absent"""
+    silence: Counts
+    """(k,) the rounds since each neighbour's last message"""
 
 
 def none_received(shape: tuple[int, int], x0: Vec, view: View) -> LastMessages:
     """Return the state before any message; ``shape`` (f, d) is that of a message."""
     neighbours = len(view.sources)
-    return LastMessages(np.zeros((neighbours, *shape), x0.dtype), np.zeros(neighbours, np.bool_))
+    return LastMessages(np.zeros((neighbours, *shape), x0.dtype), np.zeros(neighbours, np.bool_), start_silence(view))
 
 
-def updated(last: LastMessages, inbox: Inbox) -> LastMessages:
+def updated(last: LastMessages, inbox: Inbox, view: View) -> LastMessages:
     """Replace old messages by the valid ones of this round."""
     valid = inbox.valid
-    return LastMessages(np.where(valid[:, None, None], inbox.messages, last.messages), last.received | valid)
+    silence = count_silence(last.silence, valid)
+    is_present = (last.received | valid) & ~find_absent(silence, view)
+    return LastMessages(np.where(valid[:, None, None], inbox.messages, last.messages), is_present, silence)
 
 
 def average(last: LastMessages, mix: Mix, view: View) -> Vec:

@@ -7,6 +7,7 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.coupled._last_messages import check_peers, confidence
 from dmtl.algorithms.one_model.pairwise_gossip import proposal
 from dmtl.core.errors import ConfigError
@@ -25,6 +26,8 @@ class State(NamedTuple):
     """(k, d) local copy of each neighbour's model"""
     anchors: Block
     """(k, 2, d) for each edge the points Z - Lambda / rho of the local model and of the neighbour's"""
+    silence: Counts
+    """(k,) the rounds since each neighbour's last message"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +45,8 @@ class Collaborative(Algorithm[State]):
     which sum to 0 over the ends of an edge. It converges to the exact minimiser for every convex f_k and rho > 0.
     An edge without a message keeps its anchors, so random links or ``gossip`` give the paper's asynchronous form: with
     ``gossip`` only pairs of ranks that propose to each other exchange models, as in 'pairwise-gossip'. The limit is the
-    same (Wei and Ozdaglar, 2013), and was measured to be, to 1e-8, with single messages lost.
+    same (Wei and Ozdaglar, 2013), and was measured to be, to 1e-8, with single messages lost. A neighbour that has
+    never spoken, or not for most of the run, is absent: the anchors of its edge follow the local model.
     Differences from the paper: the proximal map replaces its local solver, and reflections replace copies and duals,
     which halves the messages; pairs meet in rounds; c_k. It asks no screen: a malicious message moves a model in
     proportion to its size, without a bound.
@@ -86,7 +90,7 @@ class Collaborative(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with all anchors at ``x0``, and solve the local problem."""
-        return self._solve_local(x0, np.tile(x0, (len(view.sources), 2, 1)), task, view)
+        return self._solve_local(x0, np.tile(x0, (len(view.sources), 2, 1)), start_silence(view), task, view)
 
     def send(self, state: State, view: View) -> Block:
         """Send each neighbour the reflections of the local model and of the copy of its model."""
@@ -107,13 +111,15 @@ class Collaborative(Algorithm[State]):
         anchors = state.anchors.copy()
         # Reversed: the sender's model comes first in its message, and second in the local anchors.
         anchors[used] += self.theta * (reflections[used, ::-1] - anchors[used])
-        return self._solve_local(state.x, anchors, task, view)
+        silence = count_silence(state.silence, inbox.valid)
+        anchors = np.where(find_absent(silence, view)[:, None, None], state.x, anchors)
+        return self._solve_local(state.x, anchors, silence, task, view)
 
-    def _solve_local(self, x: Vec, anchors: Block, task: Task, view: View) -> State:
+    def _solve_local(self, x: Vec, anchors: Block, silence: Counts, task: Task, view: View) -> State:
         """Solve for the model, with the copies eliminated, and then for the copies."""
         prox = cast(Proximable, task).prox
         if not view.couplings.any():
-            return State(prox(x, self.rho), anchors[:, 1], anchors)
+            return State(prox(x, self.rho), anchors[:, 1], anchors, silence)
         half = self.strength * view.couplings / 2
         through = half * self.rho / (half + self.rho)
         """(k,) weight of the neighbour's anchor in the problem for the model alone"""
@@ -122,4 +128,4 @@ class Collaborative(Algorithm[State]):
         fit = float(view.couplings.sum()) * confidence(task, self.full_rows)
         x = prox(centre.astype(x.dtype, copy=False), weight / fit)
         share = (half / (half + self.rho))[:, None]
-        return State(x, share * x + (1 - share) * anchors[:, 1], anchors)
+        return State(x, share * x + (1 - share) * anchors[:, 1], anchors, silence)

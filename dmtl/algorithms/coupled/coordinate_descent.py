@@ -137,7 +137,7 @@ class PrivateCoordinateDescent(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Store the messages, and if awake take a step on the local block."""
-        received = updated(state.received, inbox)
+        received = updated(state.received, inbox, view)
         exhausted = 0 < self.updates <= state.updates
         if exhausted or (self.wake < 1 and view.rng(Purpose.WAKE).random() >= self.wake):
             return state._replace(received=received)

@@ -86,7 +86,7 @@ class ManyTaskHierarchy(Algorithm[State]):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the models of earlier neighbours, then train close to that average."""
-        latest = updated(state.latest, inbox)
+        latest = updated(state.latest, inbox, view)
         received = latest.received & self._earlier(view)
         mix.use(latest.messages, received, _equal_weights(received, state.x))
         strength = self.strength if received.any() else 0.0

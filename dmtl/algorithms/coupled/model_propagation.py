@@ -75,7 +75,7 @@ class ModelPropagation(Algorithm[State]):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a local gradient step, then average the result with the neighbours' models."""
         local = state.local - step_size(self.step_size, view.round, task) * task.grad(state.local, view.batch())
-        latest = updated(state.latest, inbox)
+        latest = updated(state.latest, inbox, view)
         c = confidence(task, self.full_rows)
         if not view.couplings.any():
             return State(local, local, latest)

@@ -7,6 +7,7 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common.ball import into_balls
 from dmtl.algorithms.common.forces import Capped, radii
 from dmtl.core._batched.values import either
@@ -24,6 +25,8 @@ class State(NamedTuple):
     """(d,) the model"""
     z: Mat
     """(k, d) z_ij: the averaged messages of neighbour j to this rank i, with the sign A_ij = 1 if i < j, else -1"""
+    silence: Counts
+    """(k,) the rounds since each neighbour's last message"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +55,7 @@ class PDMM(Algorithm[State], Capped):
     1 - 2 theta c / (1 + c) in every round, c = mu / (rho deg_i). An infinite cap is the plain method, bit for bit.
     A screen multiplies the radius of an edge by its trust. It judges A_ij (y_ij - y_ji) / rho - x_i, the model towards
     which that message moves the dual; at the limit between ranks that trust each other it is x_j.
+    A neighbour that has never spoken, or not for most of the run, is absent: the dual of its edge is 0.
     A rank without neighbours takes proximal-point steps.
 
     Message: y_ij, one per edge, f = 1.
@@ -95,7 +99,7 @@ class PDMM(Algorithm[State], Capped):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start with the duals of consensus at ``x0``, and solve the local problem once."""
         signs = orientation(view)
-        return self._solve(x0, -self.rho * signs[:, None] * x0, task, signs)
+        return self._solve(x0, -self.rho * signs[:, None] * x0, start_silence(view), task, signs)
 
     def send(self, state: State, view: View) -> Block:
         """Send y_ij to every neighbour j."""
@@ -109,7 +113,10 @@ class PDMM(Algorithm[State], Capped):
         if self.cap is not None:
             radius = radii(self.cap, self._trust(state, inbox, mix, view), view)
             self._project(z, state, inbox.messages[:, 0], valid, radius, view)
-        return self._solve(state.x, z, task, orientation(view))
+        signs = orientation(view)
+        silence = count_silence(state.silence, valid)
+        z = np.where(find_absent(silence, view)[:, None], -self.rho * signs[:, None] * state.x, z)
+        return self._solve(state.x, z, silence, task, signs)
 
     def _messages(self, state: State, view: View) -> Mat:
         return state.z + 2 * self.rho * orientation(view)[:, None] * state.x
@@ -138,12 +145,12 @@ class PDMM(Algorithm[State], Capped):
         step = np.where(valid, 2 * self.theta, 1.0).astype(z.dtype)[:, None]
         z[over] = (state.z + step * (projected - local - state.z))[over]
 
-    def _solve(self, x: Vec, z: Mat, task: Task, signs: Vec) -> State:
+    def _solve(self, x: Vec, z: Mat, silence: Counts, task: Task, signs: Vec) -> State:
         prox = cast(Proximable, task).prox
         if not len(z):
-            return State(prox(x, self.rho), z)
+            return State(prox(x, self.rho), z, silence)
         weight = self.rho * len(z)
-        return State(prox(-(signs @ z) / weight, weight), z)
+        return State(prox(-(signs @ z) / weight, weight), z, silence)
 
 
 def orientation(view: View) -> Vec:

@@ -8,6 +8,7 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common.ball import into_balls
 from dmtl.algorithms.common.forces import Capped, radii
 from dmtl.algorithms.local_steps.steps import MOST_STEPS
@@ -34,7 +35,9 @@ class State(NamedTuple):
     sent: Vec
     """(d,) the model that this rank sent last"""
     received: Mat
-    """(k, d) the last model of each neighbour; the initial one before the first message"""
+    """(k, d) the last model of each neighbour; the local one for an absent neighbour"""
+    silence: Counts
+    """(k,) the rounds since each neighbour's last message"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,7 +62,7 @@ class MOCHA(Coupled[State], Capped):
     problems solved exactly, the largest error of all ranks shrinks by the ratio of 2 strength deg_t to
     strength (2 deg_t + delta) + l2 each time all ranks have worked and all messages have arrived, in any order and with
     any delay, so the limit is the same (Bertsekas and Tsitsiklis, chapter 6); with a few sweeps this is measured and
-    not proved.
+    not proved. A neighbour that has never spoken, or not for most of the run, is absent: its edge exerts no force.
 
     Differences from the paper: it couples tasks through the dense covariance K^-1 and a server; here neighbours
     exchange models, coupled by the sparse K, with the row sums of |K| for its sigma'. The test before a step, and the
@@ -127,24 +130,25 @@ class MOCHA(Coupled[State], Capped):
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with duals of 0."""
         alpha = np.zeros(len(cast(Dual, task).rows), x0.dtype)
-        return State(x0, alpha, x0, np.tile(x0, (len(view.sources), 1)))
+        return State(x0, alpha, x0, np.tile(x0, (len(view.sources), 1)), start_silence(view))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Run coordinate ascent on the local problem, and accept its model if that is better."""
         x = state.x
         dual = cast(Dual, task)
-        received = last_received(state.received, inbox)
+        silence = count_silence(state.silence, inbox.valid)
+        received = np.where(find_absent(silence, view)[:, None], x, last_received(state.received, inbox))
         if self.cap is not None and self.strength:
             trust = np.where(inbox.valid, mix.trust(), 1) if self.asks else np.ones_like(view.couplings)
             received = self._within(x, received, radii(self.cap, trust, view), task, view)
         rng = view.rng(Purpose.BATCH)
         steps = self._budget(rng, len(dual.rows))
         if not steps:
-            return State(x, state.alpha, x, received)
+            return State(x, state.alpha, x, received, silence)
         mu = self._widths(dual, x, view)
         c = x - self.precision.force(task, x, received, view) / np.where(mu > 0, mu, 1)
         alpha, w = ascend(dual, state.alpha, c, mu, order(rng, len(dual.rows), steps))
-        return State(w if _better(task, w, x, c, mu) else x, alpha, x, received)
+        return State(w if _better(task, w, x, c, mu) else x, alpha, x, received, silence)
 
     def _within(self, x: Vec, received: Mat, radius: Vec, task: Task, view: View) -> Mat:
         """Return the neighbours' models (k, d), each so near that its force is at most its ``radius`` (k,)."""

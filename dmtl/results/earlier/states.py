@@ -20,6 +20,8 @@ __all__ = ["fits", "upgrade_state"]
 
 Arrays = Mapping[str, Any]
 
+_FIRST_SHORTENED = 5
+"""the first format in which a final state may leave its inference to the model's file"""
 _DEEPEST = 5
 """parts of a path after its first, so that a damaged one has few readings"""
 _MOVED = {"heard": "received", "past": "channel.past", "said": "channel.sent", "copies": "channel.copies"}
@@ -60,11 +62,12 @@ def upgrade_state(stored: Arrays, start: Callable[[Vec | None], Arrays], plan: P
     number = checked(stored["format"].tolist(), "it") if "format" in stored else unnumbered
     if node.attack and number > 1 and not any(path.startswith("attack.") for path in stored):
         stored = {**stored, "attack.rows": np.zeros((0, 0))}  # 'forge' had no memory up to release 0.5.0.
-    if not any(ARRAYS[later] for later in range(number + 1, FORMAT + 1)):
-        is_shortened = "model.passes" in stored and "model.inference.ranks" not in stored
-        return {**_select(start(None), ["model.inference.*", "model.complete.*"]), **stored} if is_shortened else stored
-    first = start(None)
     added = [pattern for later in range(number + 1, FORMAT + 1) for pattern in ARRAYS.get(later, ())]
+    if number >= _FIRST_SHORTENED and "model.passes" in stored and "model.inference.ranks" not in stored:
+        added += ["model.inference.*", "model.complete.*"]
+    if not added:
+        return stored
+    first = start(None)
     if number > 1:
         return {**_select(first, added), **stored}
     state = _select(first, added) | {_rename_path(path, first): array for path, array in stored.items()}

@@ -35,9 +35,9 @@ def rows(*values: float) -> np.ndarray:
 
 def test_a_message_is_kept_until_the_next_valid_one():
     _, inbox, view = opened(rows(1, np.nan, 3))
-    last = updated(none_received((1, 4), np.zeros(4), view), inbox)
+    last = updated(none_received((1, 4), np.zeros(4), view), inbox, view)
     assert last.received.tolist() == [True, False, True]
-    last = updated(last, opened(rows(np.inf, 5, 7))[1])
+    last = updated(last, opened(rows(np.inf, 5, 7))[1], view._replace(round=1))
     assert last.received.all()
     assert last.messages[:, 0, 0].tolist() == [1, 5, 7]
 
