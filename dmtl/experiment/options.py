@@ -142,7 +142,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "--stop", metavar="GOAL", help="End at settled=0.1%, stalled=50, held_out_error=0.1 or gap=1e-6 (proven)."
         ),
         click.option(
-            "--seconds", type=float, metavar="SECONDS", help="Time limit of asynchronous ranks. Default: none."
+            "--seconds", type=float, metavar="SECONDS", help="Time limit of asynchronous ranks. Default: no limit."
         ),
     ],
     "Results": [

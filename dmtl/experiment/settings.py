@@ -44,6 +44,8 @@ SPEC_KEYS = ("data", "shift", "features", "task", "partition", "topology", "time
 """The settings whose value is one component."""
 DEFAULTS = {"data": "synthetic", "topology": "ring", "algorithm": "diffusion"}
 """The components that every run has, with their defaults."""
+_OPTIONAL = ("shift", "features", "time_varying", "compressor")
+"""The components that the word "none" leaves out."""
 _FLAGS = {"compress": "compressor", "split": "splits"}
 """The settings of those command-line options whose name differs."""
 _FAULTS = ("attack", "poison")
@@ -97,6 +99,8 @@ def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[
         _check_depth(key, value)
     if isinstance(changed.get("tune"), bool):  # True is the option without a value.
         changed["tune"] = "auto" if changed["tune"] else ""
+    if _is_none(changed.get("private")):
+        changed["private"] = ""
     if isinstance(changed.get("splits"), str):
         changed["splits"] = [changed["splits"]]
     if isinstance(parts := changed.get("partition"), tuple | str):  # With an @ it splits the network, not the data.
@@ -118,7 +122,8 @@ def overridden(settings: Mapping[str, Any], changes: Mapping[str, Any]) -> dict[
 def spelled(key: str, value: Any) -> Any:
     """Convert every component in the value of a setting to a spec."""
     if key in SPEC_KEYS:
-        return None if value is None and key not in DEFAULTS else to_spec(key.replace("_", "-"), value, key)
+        is_left_out = (value is None and key not in DEFAULTS) or (key in _OPTIONAL and _is_none(value))
+        return None if is_left_out else to_spec(key.replace("_", "-"), value, key)
     if key == "screen":
         if isinstance(value, str):
             return parse_chain(value, key)
@@ -164,6 +169,10 @@ def _check_depth(setting: str, value: Any) -> None:
         level = [item for each in containers.values() for item in (each.values() if isinstance(each, dict) else each)]
 
 
+def _is_none(value: Any) -> bool:
+    return isinstance(value, str) and value == "none"
+
+
 def _to_builtin(value: Any) -> Any:
     """Convert a path to a string, and a numpy scalar to a Python number."""
     if isinstance(value, os.PathLike):
@@ -173,7 +182,7 @@ def _to_builtin(value: Any) -> Any:
 
 def _parse_groups(given: Any) -> list[dict[str, Any]]:
     """Convert Byzantine ranks in any form to a list of groups."""
-    value = _to_builtin(given)
+    value = None if _is_none(given) else _to_builtin(given)
     if isinstance(value, str | float):
         text = str(value)
         try:
