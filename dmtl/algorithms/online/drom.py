@@ -38,6 +38,7 @@ class DROM(GraphMethod):
     The relation lengthens the steps along v up to n times. That helps while the tasks have a common error. Once they
     have learned it A is noise, and longer steps only fit that. So Om moves only if v'A'A v exceeds
     significance E (1 / sqrt n + 1 / sqrt d)^2, the level of independent noise, E being the sum of all |grad h|^2.
+    On unrelated tasks the relation can still be a little worse than g = 0.
     A power step needs one sum over all ranks, sum_j a_j v_j, with sum_j v_j^2 and E. ``sums`` chooses how:
     exact   an exact average: one round on the complete graph, n // 2 on a ring; all links in all rounds
     gossip  a tracked average, used after ``rounds`` rounds of gossip, however inexact it is
