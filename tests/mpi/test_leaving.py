@@ -58,9 +58,12 @@ class Frozen:
     def evaluate(self, w): return {}
 """
 NEVER_STARTS = """
-import itertools, os, signal
+import itertools, os, time
 if os.environ.get("OMPI_COMM_WORLD_RANK", os.environ.get("PMI_RANK")) == "1":
-    signal.pause()
+    launcher = os.getppid()
+    while os.getppid() == launcher:  # Under ULFM the launcher ends without killing this rank.
+        time.sleep(0.05)
+    os._exit(1)
 from dmtl.__main__ import main
 from dmtl.runtime.mpi import stalls
 stalls.monotonic = itertools.count(0, stalls.PAUSE / 2).__next__  # A late look cannot skip the warning.

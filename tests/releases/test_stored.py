@@ -89,8 +89,8 @@ def contents(folder: str) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in Path(folder).iterdir()}
 
 
-def assert_models(folder: str, wanted: list, tolerance: float = 1e-8) -> None:
-    np.testing.assert_allclose(models(Path(folder)), wanted, rtol=0, atol=tolerance * np.abs(wanted).max())
+def assert_models(folder: str, wanted: list) -> None:
+    np.testing.assert_allclose(models(Path(folder)), wanted, rtol=0, atol=1e-8 * np.abs(wanted).max())
 
 
 def test_every_release_has_all_runs():
@@ -124,9 +124,9 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
         is_corrected = name == "mixed" and release in ("0.4.0", "0.5.0")
         expected = [has_other_effects or None, is_corrected or None]
         assert [("corrected estimator" in text) if text else None for text in said] == expected
-        # The corrected mixed model gives learning alone another weight, but both ways lead to the same models.
-        assert_models("again", known(release)["runs"][name], 1e-2 if is_corrected else 1e-8)
-        assert_models(name, models(Path("again")) if is_corrected else known(release)["runs"][name])
+        # A corrected run must reach the models that the correcting release has stored for the same rows.
+        for folder in ("again", name):
+            assert_models(folder, known("0.6.0" if is_corrected else release)["runs"][name])
     if format_of(tomllib.loads(before[Path(name, "config.toml")].decode())) < FORMAT:
         for path, content in before.items():  # checkpoints are deleted when they are outdated, and events appended
             assert path.read_bytes().startswith(content) if path.exists() else path.suffix == ".tar"

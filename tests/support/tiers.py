@@ -18,6 +18,8 @@ LONG = 0.25
 """Processor seconds above which a test is long. Those of its child processes count."""
 LONGEST_KEPT = 8.0
 """The same for the quickest test of a file."""
+LONG_TIMEOUT = 900
+"""Seconds for a longer test, or one with real ranks, which may first wait ``waiting.TIMEOUT`` for a process."""
 SLOW_TIMEOUT = 3600
 """Seconds after which a slow test is taken to hang: it may need minutes of a processor that it has to share."""
 
@@ -42,8 +44,12 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         if item.nodeid in long_tests and not item.get_closest_marker("quick"):
             item.add_marker(pytest.mark.long)
-        if item.get_closest_marker("slow") and not item.get_closest_marker("timeout"):
+        if item.get_closest_marker("timeout"):
+            continue
+        if item.get_closest_marker("slow"):
             item.add_marker(pytest.mark.timeout(SLOW_TIMEOUT))
+        elif item.get_closest_marker("long") or item.get_closest_marker("mpi"):
+            item.add_marker(pytest.mark.timeout(LONG_TIMEOUT))
 
 
 @pytest.hookimpl(wrapper=True)
