@@ -13,7 +13,7 @@ import traceback
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from dmtl.core.errors import DmtlError, RevokedError, TransportError
 from dmtl.runtime.links.failures import fault_tolerant
@@ -146,14 +146,25 @@ def _load(finalize: bool) -> None:
 
     if not MPI.Is_initialized():
         library = ctypes.CDLL(MPI.__file__)
+        level = getattr(MPI, f"THREAD_{_choose_thread_level(mpi4py.rc).upper()}")
         with stalls.waiting(starts=True):
             # What MPI grants may be less: ``stalls.many_threads`` asks before another thread calls it.
-            if library.MPI_Init_thread(None, None, MPI.THREAD_MULTIPLE, ctypes.byref(ctypes.c_int())):
+            if library.MPI_Init_thread(None, None, level, ctypes.byref(ctypes.c_int())):
                 raise RuntimeError("MPI_Init_thread failed")
         for comm in (MPI.COMM_SELF, MPI.COMM_WORLD):  # mpi4py does the same.
             comm.Set_errhandler(MPI.ERRORS_RETURN)
     if launcher().parallel:
         mark_rank()
+
+
+def _choose_thread_level(rc: Any) -> str:
+    """Return the level that the user has asked of mpi4py, in the environment or in ``mpi4py.rc``."""
+    if os.environ.get("MPI4PY_RC_THREADS", str(rc.threads)).lower() in ("0", "false", "no", "n", "off"):
+        return "single"
+    level = os.environ.get("MPI4PY_RC_THREAD_LEVEL") or str(rc.thread_level)
+    if level not in ("single", "funneled", "serialized", "multiple"):
+        raise TransportError(f"mpi4py's thread level is {level!r}. Give single, funneled, serialized or multiple.")
+    return level
 
 
 def machine() -> tuple[int, int]:
