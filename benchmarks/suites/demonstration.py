@@ -12,11 +12,9 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from statistics import fmean
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any, NamedTuple, get_args
 
 from dmtl.attacks.forge import Aim
@@ -103,19 +101,7 @@ def read_steps(out: Path) -> tuple[list[Run], list[RunReport], list[str]]:
 
     runs = [read_run(str(out / step.name)) for step in STEPS]
     summaries, warnings = compare(runs)
-    return runs, [add_verdict(run, summary) for run, summary in zip(runs, summaries, strict=True)], warnings
-
-
-def add_verdict(run: Run, summary: RunReport) -> RunReport:
-    """Return the results with a verdict on the attack, which only a simulation measures. It has the same models."""
-    from dmtl.results._defence import read_defence
-
-    if not summary.defence or summary.defence.verdict != "unknown":
-        return summary
-    with TemporaryDirectory() as folder:
-        planned = plan(load({**run.config, "transport": "simulated", "out": folder}))
-        Runner(planned, files=RunFiles(planned), progress=False).run(judge=False)
-        return replace(summary, defence=read_defence(Path(folder)))
+    return runs, summaries, warnings
 
 
 def name_change(step: Step, run: Run) -> str:

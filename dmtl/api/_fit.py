@@ -9,11 +9,12 @@ from typing import Any
 from dmtl._inputs.advice import entry_point
 from dmtl.api._fitting.request import FOLDS, Request
 from dmtl.api._fitting.runs import Fitter
+from dmtl.api._fitting.whole_job import gather_results, shares_errors
 from dmtl.api._history import list_evaluations
 from dmtl.core.errors import TransportError
 from dmtl.experiment._cut_warnings import warn_of_cuts
 from dmtl.experiment.plan import Plan
-from dmtl.results._defence import judge_run
+from dmtl.results._defence import judge_events
 from dmtl.results._model.effects import NOT_CONVERGED
 from dmtl.results._model.flagged import describe_flagged
 from dmtl.results._model.trained import Trained, attach_record
@@ -163,8 +164,11 @@ def fit(
     )
 
     trust = TrustLog()
+    backends: list[Backend] = []
 
     def run(plan: Plan, backend: Backend, files: RunFiles | None) -> Outcome:
+        backend.shares_results = bool(plan.seat and (plan.byzantine or (folds and shares_errors(plan))))
+        backends.append(backend)
         observers = [trust] if plan.byzantine else []
         return Runner(plan, backend, observers, files=files, history=True, progress=False, measures_attack=True).run()
 
@@ -173,15 +177,16 @@ def fit(
             fitted = Fitter(request, stages, comm=comm).fit(run, writes=bool(out))
     except AgreedError as error:
         error.raise_documented()
+    record, events = gather_results(fitted, trust, backends[0])
     warn(warn_of_cuts(fitted.plan))
     fitted.outcome.warn()
     if not fitted.models:
         raise TransportError("the fit has stopped, because it cannot go on without a rank that it has lost.")
     trained = Trained.in_memory(fitted.models, list_evaluations(fitted.outcome.history, fitted.models))
-    attach_record(trained, fitted.record)
+    attach_record(trained, record)
     summary = trained.summary()
     if fitted.plan.byzantine:
-        trained.defence = judge_run(fitted.plan, trust.rounds, fitted.outcome.influences, summary)
+        trained.defence = judge_events(fitted.plan, events, summary)
     warn([*describe_flagged(summary), *([] if summary.converged else [NOT_CONVERGED])])
     return trained
 

@@ -21,6 +21,7 @@ from dmtl.algorithms._mixed.records import Codec
 from dmtl.algorithms._mixed.schedule import Schedule, count_passes, plan_schedule
 from dmtl.algorithms._mixed.selection import Selection, count_affordable, count_former_nearest, make_tie_breaker
 from dmtl.algorithms._mixed.session import Session
+from dmtl.attacks.silent import Silent
 from dmtl.core._summary import Conduct, Forgery, Summary
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
 from dmtl.core.likelihood import Likelihood
@@ -189,6 +190,8 @@ def _choose_joint_rounds(plan: Plan, method: MixedModel, design: Design, draft: 
     # Where each rank has a process, it holds and checks each record once anyway.
     ranks = plan.topology.size
     shares_processes = ranks > (plan.seat.size if plan.seat else 1)
+    if plan.seat and plan.seat.delivers:  # Under MPI, a process for each task must not cost any summary.
+        shares_processes |= count_affordable(ranks, design, True) < count_affordable(ranks, design, False)
     is_large = ranks > FEW_RANKS or ranks * design.parameters**2 > FEW_NUMBERS
     return draft.has_runner and shares_processes and is_large and not obstacle
 
@@ -197,6 +200,8 @@ def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
     """Return a clause that says why it matters which way a record takes; empty if it does not."""
     conditions = plan.conditions
     conducts = [one.attack._conduct_with_summaries() for one in plan.byzantine.values() if one.attack]
+    if method.flooding == "processes" and _is_silence(plan):
+        conducts = []
     obstacles = {
         "with nearest each rank keeps other tasks": 0 < method.nearest < plan.topology.size,
         "links lose or delay messages, or change": conditions.unreliable or conditions.timed or plan.changing,
@@ -206,6 +211,11 @@ def _find_obstacle_to_joint_rounds(plan: Plan, method: MixedModel) -> str:
         ),
     }
     return next((clause for clause, is_present in obstacles.items() if is_present), "")
+
+
+def _is_silence(plan: Plan) -> bool:
+    """Return whether no Byzantine rank sends anything."""
+    return all(isinstance(faults.attack, Silent) for faults in plan.byzantine.values())
 
 
 def _prepare(plan: Plan, has_complete: bool, folds: int) -> Mapping[int, Gossip]:
@@ -225,6 +235,9 @@ def _prepare(plan: Plan, has_complete: bool, folds: int) -> Mapping[int, Gossip]
     conducts = {rank: conduct for rank, attack in attacks.items() if (conduct := attack._conduct_with_summaries())}
     session.byzantine = frozenset(plan.byzantine)
     session.droppers = frozenset(rank for rank, conduct in conducts.items() if conduct.relay == "drop")
+    if plan.steps_jointly and _is_silence(plan):
+        session.droppers = session.byzantine
+        session.silent = session.byzantine
     senders = sharing & session.selection.senders
     forged = {rank: session.summarise_first(rank) for rank in senders.intersection(conducts)}
     forgeries: dict[int, list[Forgery | None]] = {rank: [] for rank in forged}

@@ -35,7 +35,7 @@ S = TypeVar("S", bound=msgspec.Struct)
 _SPELLED = (*SPEC_KEYS, "screen", "byzantine")
 """The settings that may be given in several forms."""
 _HOUSEKEEPING = (
-    *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline"),
+    *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline", "twin"),
     *("checkpoint_every", "on_failure", "patience", "stall_warn", "slow", "pace", "format", "interface", "returns"),
 )
 """The settings that change no result, and so are not part of a run's identity."""
@@ -199,6 +199,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     shared_rows : {"together", "apart"}, optional
         How tasks with the same rows, such as several targets, divide them. By default a row is a test row of all or of
         none. With ``"apart"``, as up to release 0.5.0, each task draws its own, and test errors are too low.
+    twin : bool, default=True
+        Whether a run with an attack is also played with silent Byzantine ranks, which doubles the work. Without that,
+        the harm of the attack is unknown.
 
     Raises
     ------
@@ -267,6 +270,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     returns: bool = True
     preprocessing: Literal["robust", "plain"] = "robust"
     shared_rows: Literal["together", "apart"] | None = None
+    twin: bool = True
 
     def __post_init__(self) -> None:
         for key in _SPELLED:

@@ -131,6 +131,11 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "Default: the plain average, unless the method has a screen of its own.",
         ),
         click.option("--force/--no-force", default=None, help="Run a screen beyond its guarantees, with a warning."),
+        click.option(
+            "--twin/--no-twin",
+            default=None,
+            help="Measure an attack against a run with silent Byzantine ranks, which doubles the work. Default: yes.",
+        ),
     ],
     "End of the run": [
         click.option(

@@ -76,7 +76,9 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "attack backdoor": {"paced": False},
         "data file": {"counted_rows": False},
     },
-    7: {},
+    7: {
+        "config": {"twin": True},
+    },
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""
 

@@ -25,6 +25,7 @@ from dmtl.experiment.families import name_screen
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import read_models
 from dmtl.results._defence_table import Defence, Influence, RankWeight
+from dmtl.results._harm import assess_harm
 from dmtl.results._model.fit_record import read_fit_record
 from dmtl.results._model.summary import FitSummary
 from dmtl.results._resumed_loops import append_continuations
@@ -32,7 +33,7 @@ from dmtl.results._sites import has_died
 from dmtl.results.files import first_start, list_ranks, read_settings
 from dmtl.results.recorder import describe_defence
 
-__all__ = ["judge_run", "read_defence", "read_screen"]
+__all__ = ["Event", "judge_events", "judge_run", "list_events", "read_defence", "read_screen"]
 
 _SUMMARY_METHOD = "mixed-model"
 """Only its last fit counts for the weights, and not its messages."""
@@ -40,10 +41,7 @@ _ZERO = 0.005
 """A weight below this is printed as 0.00."""
 _NEARLY = 0.01
 """The largest relative change of any honest model or error with which an attack counts as stopped."""
-_HARMFUL_ERROR = 0.1
-_HARMFUL_LOSS = 1.0
-"""The relative rises that count as harm. Useful sharing raises the training loss too, so that has to double."""
-_UNMEASURED = "what it did was not measured; a new synchronous simulation of up to 100 ranks measures that"
+_UNMEASURED = "what it did was not measured: that needs the silent twin of a synchronous run that loses no rank"
 _REASONS = {
     "invalid": "its messages were not finite, or too large",
     "far": "its messages were far from the others",
@@ -53,7 +51,7 @@ _REASONS = {
 }
 
 
-class _Event(msgspec.Struct):
+class Event(msgspec.Struct):
     """The few fields that are needed of any event, which are quick to decode."""
 
     event: str
@@ -77,10 +75,10 @@ class _Tally(NamedTuple):
 class _Logs(NamedTuple):
     """What the events in a folder say, by rank."""
 
-    starts: dict[int, _Event]
+    starts: dict[int, Event]
     tallies: dict[int, _Tally]
     """How the honest ranks have judged the messages of each rank."""
-    ends: dict[int, _Event]
+    ends: dict[int, Event]
     is_evaluated: bool
     """Whether an honest rank has logged a round."""
 
@@ -125,23 +123,33 @@ def judge_run(
     summary: FitSummary | None = None,
 ) -> Defence:
     """Return the defence of a finished run with Byzantine ranks and no files; ``rounds`` are those of a TrustLog."""
+    return judge_events(plan, list_events(plan, rounds, influences), summary)
+
+
+def list_events(
+    plan: Plan, rounds: Mapping[int, Sequence[Mapping[str, Any]]], influences: Mapping[int, Influence]
+) -> dict[int, list[Event]]:
+    """Return the events that each rank would have written, as far as this process knows them."""
     notes = describe_defence(plan)
 
-    def list_events(rank: int) -> Iterator[_Event]:
+    def describe_rank(rank: int) -> Iterator[Event]:
         sources = tuple(plan.topology.sources(rank))
-        yield _Event("start", plan.label(rank), rank in plan.byzantine, sources, **notes.get(rank, {}))
+        yield Event("start", plan.label(rank), rank in plan.byzantine, sources, **notes.get(rank, {}))
         for seen in rounds.get(rank, ()):
             trust = tuple(value if isfinite(value) else None for value in seen["trust"].tolist())
-            yield _Event(
-                "round", round=seen["round"], trust=trust, status=tuple(WORDS[code] for code in seen["status"])
-            )
-        yield _Event("end", influence=influences.get(rank))
+            yield Event("round", round=seen["round"], trust=trust, status=tuple(WORDS[code] for code in seen["status"]))
+        yield Event("end", influence=influences.get(rank))
 
+    return {rank: list(describe_rank(rank)) for rank in range(plan.topology.size)}
+
+
+def judge_events(plan: Plan, events: Mapping[int, Sequence[Event]], summary: FitSummary | None) -> Defence:
+    """Return the defence of a finished run from the events of all its ranks."""
     method = plan.config.algorithm["name"]
-    logs = _tally_events(((rank, list(list_events(rank))) for rank in range(plan.topology.size)), method)
+    logs = _tally_events(events.items(), method)
     groups = [msgspec.structs.asdict(group) for group in plan.config.byzantine]
     defence = _assess(groups, method, visible(name_defence(plan)), logs, summary, set())
-    return replace(defence, ranks=()) if plan.seat else defence  # One of several processes knows only some weights.
+    return replace(defence, ranks=()) if plan.seat else defence  # One of several processes knows only some reasons.
 
 
 def _assess(
@@ -178,7 +186,7 @@ def _assess(
     return Defence(screen, verdict, visible(sentence), tuple(ranks))
 
 
-def _tally_events(logs: Iterable[tuple[int, Sequence[_Event]]], method: str) -> _Logs:
+def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str) -> _Logs:
     weighs_summaries = method == _SUMMARY_METHOD
     starts = {}
     tallies: dict[int, _Tally] = defaultdict(lambda: _Tally([], Counter()))
@@ -190,7 +198,7 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[_Event]]], method: str) -> 
         starts[rank] = start
         if end := next((event for event in reversed(events) if event.event == "end"), None):
             # What was measured at an end says nothing of the rounds that a later start has added.
-            ends[rank] = end if events[-1] is end else _Event("end")
+            ends[rank] = end if events[-1] is end else Event("end")
         if start.byzantine:
             continue
         evaluations = list({event.round: event for event in events if event.event == "round" and event.round}.values())
@@ -205,10 +213,10 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[_Event]]], method: str) -> 
     return _Logs(starts, tallies, ends, is_evaluated)
 
 
-def _decode(lines: Sequence[bytes]) -> Iterator[_Event]:
+def _decode(lines: Sequence[bytes]) -> Iterator[Event]:
     for line in lines:
         with suppress(ValueError, RecursionError):  # The reader of the run warns of damaged lines.
-            yield msgspec.json.decode(line, type=_Event)
+            yield msgspec.json.decode(line, type=Event)
 
 
 def _explain(weight: float | None, reasons: Counter[str], weighs_summaries: bool) -> str:
@@ -224,7 +232,7 @@ def _explain(weight: float | None, reasons: Counter[str], weighs_summaries: bool
 
 
 def _judge(
-    attack: str, is_silence: bool, starts: Mapping[int, _Event], ranks: Sequence[RankWeight], screen: str
+    attack: str, is_silence: bool, starts: Mapping[int, Event], ranks: Sequence[RankWeight], screen: str
 ) -> tuple[str, str]:
     """Return the verdict and its sentence. Only influence shows what an attack did, and only the plan a bound."""
     attackers = [start for start in starts.values() if start.byzantine]
@@ -238,10 +246,20 @@ def _judge(
         return "no way to act", f"{attack} had no way to act, and tested no defence: {reason}"
     is_unscreened = screen in ("average", "none")
     defence = "the check of messages" if is_unscreened else f"the {screen} screen"
-    if influences and all(max(one.shift, abs(one.rise)) <= _NEARLY for one in influences.values()):
+    is_near = influences and all(max(one.shift, abs(one.rise)) <= _NEARLY for one in influences.values())
+    if is_near and not is_unscreened:
         nearness = f"each honest model stayed within {_NEARLY * 100:.0f} % of that with these ranks silent"
         return "stopped", f"{attack} was stopped: it could not get past {defence} ({nearness})"
-    figures = _describe_worst(influences, starts) if influences else _UNMEASURED
+    if is_near and max(weights, default=0) < _ZERO:
+        reason = "its messages were invalid, which is the same as silence"
+        return "no way to act", f"{attack} had no way to act, and tested no defence: {reason}"
+
+    def name_rank(rank: int) -> str:
+        sources = starts[rank].sources
+        count = sum(starts[source].byzantine for source in sources if source in starts)
+        return f"rank {rank}, with {count} of {len(sources)} neighbours Byzantine"
+
+    is_harmful, figures = assess_harm(influences, name_rank) if influences else (False, _UNMEASURED)
     weakness = attackers[0].weakness
     if weakness and is_unscreened and min(weights, default=0) > 1 - _ZERO:
         return "undefended", f"nothing held {attack} back: {weakness} ({figures})"
@@ -250,27 +268,6 @@ def _judge(
     if not influences:
         bound = "this earlier run does not record a bound" if weakness is None else f"{defence} limits its influence"
         return "unknown", f"the harm of {attack} is unknown: {bound} ({figures})"
-    if max(map(_weigh_harm, influences.values())) > 1:
+    if is_harmful:
         return "harmful", f"{attack} did harm, although {defence} limits its influence ({figures})"
     return "bounded", f"{attack} was bounded: it got through, but {defence} limits its influence ({figures})"
-
-
-def _weigh_harm(influence: Influence) -> float:
-    """Return the rise of a rank's error as a multiple of the least that counts as harm."""
-    return influence.rise / (_HARMFUL_LOSS if influence.metric == "loss" else _HARMFUL_ERROR)
-
-
-def _describe_worst(influences: Mapping[int, Influence], starts: Mapping[int, _Event]) -> str:
-    """Return a clause on the honest rank whose error has risen most, and on the largest shift of any."""
-    rank = max(influences, key=lambda rank: _weigh_harm(influences[rank]))
-    worst = influences[rank]
-    sources = starts[rank].sources
-    attackers = sum(starts[source].byzantine for source in sources if source in starts)
-    metric = "training loss" if worst.metric == "loss" else worst.metric.replace("_", " ").replace("rmse", "RMSE")
-    shift = max(one.shift for one in influences.values())
-    extent = f"up to {100 * shift:.0f} %" if shift < 10 else "more than 1,000 %"
-    return (
-        f"it moved honest models by {extent}; worst off is "
-        f"rank {rank}, with {attackers} of {len(sources)} neighbours Byzantine: {metric} {worst.error:.3g}, and "
-        f"{worst.silent_error:.3g} with the Byzantine ranks silent"
-    )

@@ -24,6 +24,9 @@ class Influence:
     """The name of a test error, or 'loss' for the training loss of a rank without test rows."""
     error: float
     silent_error: float
+    uncertainty: float = 0.0
+    """The standard error of the logarithm of their ratio, from the losses of the same test rows; 0 if unknown."""
+    test_rows: int = 0
 
     @property
     def rise(self) -> float:

@@ -164,9 +164,12 @@ def describe_sites(sites: Mapping[int, Site], byzantine: Collection[int] = ()) -
 
 def describe_deaths(rounds: Mapping[int, int], went_on: bool, sites: Mapping[int, Site] | None = None) -> str:
     """Return the one sentence on dead ranks, given the round in which each was missed first; -1 if that is unknown."""
+    by_round: dict[int, list[int]] = {}
+    for rank, round in sorted(rounds.items()):
+        by_round.setdefault(round, []).append(rank)
     clauses = [
-        f"{name_sites([rank], sites or {})} died{f' in round {round}' if round >= 0 else ''}"
-        for rank, round in sorted(rounds.items())
+        f"{name_sites(ranks, sites or {})} died{f' in round {round}' if round >= 0 else ''}"
+        for round, ranks in by_round.items()
     ]
     after = f"; the others went on without {'it' if len(rounds) == 1 else 'them'}" if went_on else ""
     return f"{', '.join(clauses)}{after}."

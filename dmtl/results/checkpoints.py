@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from math import isclose, isfinite, nan
 from pathlib import Path
@@ -68,7 +68,7 @@ __all__ = [
 GuaranteedRound = Callable[[int], int]
 """round that a rank has reached -> latest round that all ranks must have reached by then"""
 
-_STATE = re.compile(r"rank-(\d{4,9})(?:\.ckpt-\d{6,12})?\.npz")
+_STATE = re.compile(r"rank-(\d{4,9})(\.[a-z]+|)(?:\.ckpt-\d{6,12})?\.npz")
 
 _NEVER = 2**40
 """A round beyond the end of any run."""
@@ -150,9 +150,9 @@ def unflatten(like: Any, arrays: Mapping[str, Any], path: str = "") -> Any:
     return value if isinstance(like, np.ndarray) else value.item()
 
 
-def pack_state(state: Any, origin: Origin | None = None) -> bytes:
-    """Return the arrays of a state as the content of an npz file."""
-    return npz_bytes({**flatten(state), **flatten(origin, "origin"), "format": np.asarray(FORMAT)})
+def pack_state(state: Any, origin: Origin | None = None, **more: Any) -> bytes:
+    """Return the arrays of a state, and ``more``, as the content of an npz file."""
+    return npz_bytes({**flatten(state), **flatten(origin, "origin"), **more, "format": np.asarray(FORMAT)})
 
 
 class Checkpointer:
@@ -165,11 +165,15 @@ class Checkpointer:
         self._guaranteed = guaranteed
         self._saved = -1
 
-    def save(self, *states: NodeState) -> None:
-        """Write the states of one round, and keep the last one before the round that all ranks have reached."""
+    def save(self, *states: NodeState, beside: Iterable[tuple[str, bytes]] = ()) -> None:
+        """Write the states of one round, and keep the last one before the round that all ranks have reached.
+
+        The files ``beside`` them are written first, so that no complete checkpoint lacks them.
+        """
         round = states[0].view.round
         with writing(self._files.folder):
             if round != self._saved:
+                self._files.add_all(beside, round)
                 for state in states:
                     rank = state.view.rank
                     content = pack_state(checkpoint(state), Origin(self._run, rank) if self._run else None)
@@ -227,11 +231,12 @@ def _find_common_round(plan: Plan, rank: int, round: int) -> int:
 class Saved:
     """The states that a folder has: checkpoints, and final states."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, infix: str = "") -> None:
+        """With an ``infix`` they are those whose names have it after the rank, such as the silent twin's."""
         self._folder = folder
         self._members: dict[int, list[Place]] = {}
         for name, member in members(folder).items() if folder.is_dir() else ():
-            if match := _STATE.fullmatch(name):
+            if (match := _STATE.fullmatch(name)) and match[2] == infix:
                 self._members.setdefault(int(match[1]), []).append(member)
 
     def places(self, rank: int) -> dict[int, Place]:

@@ -36,7 +36,7 @@ def waiting(folder: Path) -> str:
     total = sum(sum(each.values()) for each in sums.values())
     if not total:
         return ""
-    phases = ("learn", "screen", "wait", "send", "write")
+    phases = ("learn", "screen", "wait", "send", "write", "twin")
     shares = {phase: sum(each.get(phase, 0.0) for each in sums.values()) / total for phase in phases}
     text = ", ".join(f"{phase} {100 * share:.0f} %" for phase, share in shares.items() if share >= 0.005)
     waits = {rank: each.get("wait", 0.0) / sum(each.values()) for rank, each in sums.items()}

@@ -20,7 +20,7 @@ from __future__ import annotations
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from signal import Signals
 from typing import Any, NoReturn, Protocol, TypeVar
 
@@ -29,10 +29,12 @@ import numpy as np
 from dmtl.core.errors import CompatibilityError, ConfigError, DivergedError, DmtlError, ResultsError, TransportError
 from dmtl.core.loop import Stop
 from dmtl.core.node import Node, NodeState
+from dmtl.data.collective import Collective
 from dmtl.experiment.plan import Plan
 from dmtl.results._sites import Site
 from dmtl.results.folder import run_folder
 from dmtl.runtime.abilities import Way
+from dmtl.runtime.groups import Group, Places, TwinExchange
 from dmtl.runtime.signals import StopSignals
 
 __all__ = ["AgreedError", "Backend", "Run", "States", "disagreement", "minimises", "shape_mismatch"]
@@ -117,6 +119,13 @@ class Backend(ABC):
     launcher = ""
     """what precedes ``dmtl run`` in the command that resumes the run"""
     nodes: Sequence[Node] = ()
+    shares_results = False
+    """whether ``share_results`` follows the run; all processes set it before that, and a backend may clear it"""
+    plays_twin = True
+    """whether the silent twin of an attacked run can be played here"""
+    twin_exchange: TwinExchange | None = None
+    watch: Callable[[States], None] | None = None
+    """gets the states after every synchronous round"""
 
     def open(self, plan: Plan) -> None:
         """Take a plan that fits the ``ways``, and make the nodes."""
@@ -172,6 +181,17 @@ class Backend(ABC):
         self.run = run
         self.begin = states[0].view.round
 
+    def ask_anew(self) -> AbstractContextManager[Collective | None]:
+        """Return the context in which the processes make another plan; an error in one is raised in all."""
+        return nullcontext()
+
+    def group_twin(self, twin: Plan, nodes: Sequence[Node]) -> Group:
+        """Return the group of the silent twin's nodes in this process."""
+        return Group(nodes, Places(twin.process, twin.topology.mixing.links, (), ()), 0)
+
+    def connect_twin(self, group: Group) -> None:  # noqa: B027
+        """Open the ``twin_exchange``, if there are other processes."""
+
     @abstractmethod
     def play(self, states: States) -> States:
         """Play rounds until ``stop`` or termination, and have the run evaluate those that are due."""
@@ -221,6 +241,10 @@ class Backend(ABC):
 
     def leave(self, states: States) -> None:  # noqa: B027
         """Take leave of the other processes; the files are complete."""
+
+    def share_results(self, content: bytes) -> Mapping[int, bytes]:
+        """Send ``content`` to the other processes after the run, and return theirs."""
+        return {}
 
     def exit(self, code: int) -> None:  # noqa: B027
         """End the transport, and with it the process if it has to: only the command line calls this."""

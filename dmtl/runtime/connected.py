@@ -8,12 +8,13 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, nullcontext
 from dataclasses import replace
 from math import inf
+from time import monotonic
 from typing import Any, TypeVar, cast
 
 from dmtl import __version__
 from dmtl.core.errors import CompatibilityError, DmtlError
-from dmtl.core.loop import Stop, run
-from dmtl.core.node import Node
+from dmtl.core.loop import Stop, play_round, play_rushing, run
+from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange
 from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config
@@ -44,7 +45,9 @@ class Connected(Backend):
     unit: Node | Group
     exchange: Exchange
     _timing: Timing | None = None
+    _pacing: PacedExchange | None = None
     _local_rank = 0
+    plays_twin = False
     private_output = False
     command = ""
     """how a user starts a ``{size}`` of such processes"""
@@ -67,7 +70,8 @@ class Connected(Backend):
         try:
             plan = self._plan_and_make_nodes(settings(), planner, ways)
             shape = self.unit.message_shape
-            parts = (plan.job_identity, repr(shape), __version__, order_of_sums(self.nodes[0], plan.config.sums))
+            sums = order_of_sums(self.nodes[0], plan.config.sums)
+            parts = (plan.job_identity, repr((shape, plan.config.twin)), __version__, sums)
             identity = hashlib.sha256("".join(parts).encode()).hexdigest()
             is_agreed = self.end_questions(identity)
         except DmtlError as error:
@@ -200,7 +204,8 @@ class Connected(Backend):
         if self.plan.conditions.timed or config.seconds:
             # A method without messages waits for no other rank.
             view = unit.view if unit.message_shape[0] else unit.view._replace(sources=())
-            self.exchange = PacedExchange(self.exchange, view, self.plan.conditions, self.stop, config.seconds)
+            self._pacing = PacedExchange(self.exchange, view, self.plan.conditions, self.stop, config.seconds)
+            self.exchange = self._pacing
         if config.timeline:
             self._timing = Timing([*self.nodes])
             self.exchange = TimedExchange(self.exchange, self._timing)
@@ -210,12 +215,26 @@ class Connected(Backend):
         unit = self.unit
         config = self.plan.config
         if isinstance(unit, Group):
-            return unit.run(self.exchange, config.rounds, self._evaluate, config.every, states, self.stop)
+            return unit.run(self.exchange, config.rounds, self._evaluate, config.every, states, self.stop, self._watch)
 
         def record(state: Any) -> None:
             self._evaluate([state])
 
-        return [run(unit, self.exchange, config.rounds, record, config.every, states[0], self.stop)]
+        def play_and_watch(node: Node, exchange: Exchange, state: NodeState) -> NodeState:
+            state = (play_rushing if node.rushing else play_round)(node, exchange, state)
+            self._watch([state])
+            return state
+
+        play = play_and_watch if self.watch else None
+        return [run(unit, self.exchange, config.rounds, record, config.every, states[0], self.stop, play)]
+
+    def _watch(self, states: States) -> None:
+        if self.watch:
+            began = monotonic()
+            with self._timing.span("twin") if self._timing else nullcontext():
+                self.watch(states)
+            if self._pacing:  # Slow ranks would multiply the time that their twins wait for each other.
+                self._pacing.exclude(monotonic() - began)
 
     def _evaluate(self, states: States) -> None:
         with self._timing.span("write") if self._timing else nullcontext():

@@ -37,7 +37,7 @@ from dmtl.runtime._joint import JointNodes
 from dmtl.runtime._node_batches import NodeBatch, round_of
 from dmtl.runtime.simulated import LocalRound, have_terminated
 
-__all__ = ["Group", "GroupState", "Places", "places_of"]
+__all__ = ["Group", "GroupState", "Places", "TwinExchange", "places_of"]
 
 States = Sequence[NodeState]
 Record = Callable[[States], None]
@@ -87,6 +87,14 @@ def places_of(plan: Plan, processes: int, collective: Collective | None = None) 
     rushing = [rank for rank in attacking if (attack := plan.byzantine[rank].attack) and attack.rushing]
     process = plan.process if collective else plan.divided(processes)
     return Places(process, links, range(links.size) if by_edge else attacking, rushing)
+
+
+class TwinExchange(Exchange):
+    """The exchange of the silent twin's group. A round raises TransportError once a neighbour has left."""
+
+    has_run_ended = False
+    """Whether the attacked run has terminated here. A round also fails where neighbours differ in this, because one
+    would then wait for the other's twin, and the other for its run."""
 
 
 class GroupState(NamedTuple):
@@ -164,25 +172,38 @@ class Group:
         return have_terminated(self.nodes.values(), model)
 
     def run(
-        self, exchange: Exchange, rounds: int, record: Record | None, every: int, states: States, stop: Stop | None
+        self,
+        exchange: Exchange,
+        rounds: int,
+        record: Record | None,
+        every: int,
+        states: States,
+        stop: Stop | None,
+        watch: Record | None = None,
     ) -> States:
-        """Play rounds like ``loop.run``, from the states of all nodes."""
+        """Play rounds like ``loop.run``, from the states of all nodes; ``watch`` gets them after every round."""
+
+        def play(_: object, exchange: Exchange, state: GroupState) -> GroupState:
+            after = self.advance(state.nodes, exchange)
+            if watch:
+                watch(after)
+            return self.state(after)
+
         recording: Any = (lambda state: record(state.nodes)) if record else None
         start = cast("Any", self.state(states))
-        end: Any = run(cast("Any", self), exchange, rounds, recording, every, start, stop, self.play)
+        end: Any = run(cast("Any", self), exchange, rounds, recording, every, start, stop, play)
         return cast(GroupState, end).nodes
 
-    def play(self, _: object, exchange: Exchange, state: GroupState) -> GroupState:
-        """Play one round; see ``loop.Play``."""
-        states = state.nodes
+    def advance(self, states: States, exchange: Exchange | None) -> States:
+        """Return the states after one round. A process that has all ranks needs no ``exchange``."""
         if self._joint:
-            return self.state(self._joint.play(states, exchange))
+            return self._joint.play(states, exchange)
         if self._network is None:
-            border = _Border(self, exchange) if self.into or self.out else None
+            border = _Border(self, exchange) if exchange and (self.into or self.out) else None
             self._network = LocalRound(self.nodes, dict(zip(self.nodes, states, strict=True)), border)
             if border:
                 border.open(self._network)
-        return self.state(self._network.play(states))
+        return self._network.play(states)
 
 
 class _Delivery(NamedTuple):

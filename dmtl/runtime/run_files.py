@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -26,7 +26,7 @@ from dmtl.results.checkpoints import (
 )
 from dmtl.results.claim import check_claim, claim, last_start
 from dmtl.results.earlier.corrections import describe_stopped_fit
-from dmtl.results.folder import PRIVATE, check_free, is_first, prepare, run_folder
+from dmtl.results.folder import PRIVATE, check_free, is_first, prepare, run_folder, writing
 from dmtl.results.recorder import Recorder, begin_all, finish_all, observe, record_all
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.evaluation import Evaluation
@@ -234,9 +234,14 @@ class RunFiles(Observer):
         """Return whether this process is the first of this start to speak of a topic."""
         return is_first(self.folder, f".{topic}.{self._number}")
 
-    def save(self, states: States) -> None:
-        """Write a checkpoint of all nodes."""
-        self._checkpoints.save(*states)
+    def save(self, states: States, twin: Iterable[tuple[str, bytes]] = ()) -> None:
+        """Write a checkpoint of all nodes, with the files of their silent ``twin``."""
+        self._checkpoints.save(*states, beside=twin)
+
+    def add_final(self, members: Iterable[tuple[str, bytes]]) -> None:
+        """Write files beside the final states."""
+        with writing(self.folder):
+            self._files.add_all(members)
 
     def stop(self, states: States, signal: str) -> None:
         """Write the last event of a run that is stopped."""

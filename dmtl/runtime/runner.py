@@ -26,11 +26,12 @@ from dmtl._inputs.kinds import Kind, find_kind
 from dmtl.algorithms.coupled._privacy import draw_noise_from
 from dmtl.core.growth import Growth
 from dmtl.core.node import Node
+from dmtl.experiment._twin_plan import needs_twin
 from dmtl.experiment.plan import Plan
 from dmtl.results._sites import Site, find_gaps, name_sites
 from dmtl.results.earlier.corrections import correction
 from dmtl.runtime._node_batches import round_of, start_nodes
-from dmtl.runtime._silent_twin import SilentTwin, make_twin
+from dmtl.runtime._silent_twin import SilentTwin
 from dmtl.runtime._site_log import keep_at_site
 from dmtl.runtime._site_secret import choose_noise_key
 from dmtl.runtime.abilities import NO_FOLDER, ONE_PROCESS, VIRTUAL_CLOCK, Way, check
@@ -127,12 +128,9 @@ class Runner:
             is_simulated = ONE_PROCESS in self.backend.ways(self.plan)
             key, warning = choose_noise_key(self.plan, is_simulated, bool(self.files and self.files.resume))
             with self, draw_noise_from(key):
-                self._begin()
+                self._begin(self._measures_attack and self.backend.plays_twin and needs_twin(self.plan))
                 if warning:  # Real sites have secrets of their own, so each speaks for itself.
                     self.tell(warning, warning=True, urgent=self.backend.first or not is_simulated)
-                if self._measures_attack and isinstance(self.backend, Local) and not self.round:
-                    self._twin = make_twin(self.plan)
-                    self.backend.watch = self._twin.follow if self._twin else None
                 self.advance(self.plan.config.rounds)
                 return self.finish()
 
@@ -172,7 +170,7 @@ class Runner:
         _, last_starts = self.backend.gather_results(check_here)
         return self.files is None or self.files.check(self.backend, self, max(last_starts))
 
-    def _begin(self) -> None:
+    def _begin(self, with_twin: bool = False) -> None:
         """Load or make the states, open the files, connect to the other processes, and evaluate the start."""
         files = self.files
         given = self.states
@@ -189,10 +187,15 @@ class Runner:
         self._tell_notes()
         for observer in self._observers:
             self._stack.callback(observer.close)
+        if with_twin and (not given or (files and files.resume)):
+            self._twin = SilentTwin(self, self.backend, round_of(given) if given else 0)
+            self._stack.callback(self._twin.leave)
         self._connected = True
         self._deaths = Deaths(self.plan, self.backend, files)
         self.states = self._deaths.prepare(given or start_nodes(self.nodes))
         self.backend.connect(self, self.states, self._stack)
+        if self._twin:
+            self._twin.connect()
         if self._signals and self.backend.handles_signals:
             self._stack.enter_context(self.backend.signals)
         if not given:
@@ -251,7 +254,11 @@ class Runner:
         reason = self._find_reason()
         is_finished = reason not in ("signal", "left")
         ending = ""
-        influences = self._twin.finish(self.nodes, self.states) if self._twin and is_finished else {}
+        influences = {}
+        if self._twin and reason in ("rounds", "goal"):
+            if self.files:
+                self.files.add_final(self._twin.pack(self.round, is_final=True))
+            influences = self._twin.finish(self.states)
         if events := self.backend.timeline():
             self.note("timeline", **events)
         if is_finished:
@@ -263,6 +270,8 @@ class Runner:
             ending = "" if reason == "death" else self._tell_goal()
         else:
             self._stop(Signals(self.backend.signal).name if self.backend.signal else "")
+        if self._twin:
+            self._twin.leave()
         self._report(is_finished)
         self.backend.leave(self.states)
         missed = ending if self.plan.config.stop and reason != "goal" else ""
@@ -399,7 +408,7 @@ class Runner:
     def save(self, states: States) -> None:
         """Write a checkpoint, if there is a folder."""
         if self.files:
-            self.files.save(states)
+            self.files.save(states, self._twin.pack(round_of(states)) if self._twin else ())
 
     def note(self, event: str, about: Collection[int] | None = None, **values: Any) -> None:
         """Write an event, if there is a folder; see ``Run.note``."""

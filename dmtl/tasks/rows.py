@@ -174,6 +174,10 @@ class RowTask(Windowed):
         """Return the losses (m, rows) of ``models`` (m, d) on each held-out row, without the ridge."""
         return self._losses(self.parts.held_out, models)
 
+    def test_losses(self, w: Vec) -> Vec:
+        """Return the loss of ``w`` (d,) on each test row, without the ridge."""
+        return self._row_losses(self.parts.test, w) if len(self.parts.test.y) else np.zeros(0)
+
     def window(self, first: int, last: int) -> Self:
         """Return the task with the training rows ``first`` .. ``last`` - 1 alone.
 

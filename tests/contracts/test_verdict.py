@@ -50,7 +50,11 @@ def check_verdicts(settings, faults):
             continue  # The rank has sent its true summary before it woke.
         assert (defence.verdict in ("stopped", "no way to act")) == is_near, (fault, defence.sentence)
         if defence.verdict in ("bounded", "harmful"):
-            assert (defence.verdict == "harmful") == (rises.max() > 0.1)
+            mean_rise = np.mean(attacked.errors) / np.mean(silent.errors) - 1
+            if defence.verdict == "harmful":
+                assert mean_rise > 0.1 or rises.max() > 1
+            else:
+                assert (mean_rise > 0.1) == ("cannot tell apart" in defence.sentence)
         if defence.verdict != "no way to act":
             assert [defence.ranks[rank].influence.silent_error for rank in HONEST] == silent.errors
         verdicts.append(defence.verdict)
@@ -62,7 +66,7 @@ def test_a_screen_has_stopped_an_attack_exactly_if_the_models_are_those_of_silen
     screen = {"name": name, **find("screen", name).example}
     settings = {"algorithm": "laplacian", "screen": [screen], "rounds": 6}
     verdicts = check_verdicts(settings, [{"attack": attack} for attack in ATTACKS])
-    assert verdicts[0] == "stopped"
+    assert verdicts[0] == ("no way to act" if name == "average" else "stopped")
 
 
 @pytest.mark.parametrize("name", [*filter(claims_a_defence, names("algorithm"))])
@@ -83,4 +87,5 @@ def test_rejected_finite_messages_are_stopped_and_clipped_ones_are_not():
     faults = [{"attack": "constant:value=1e6"}]
     settings = {"algorithm": "laplacian", "rounds": 30}
     assert check_verdicts(settings | {"screen": "gate-cap-anchor"}, faults) == ["stopped"]
-    assert check_verdicts(settings | {"screen": "centred-clipping:tau=1"}, faults) == ["harmful"]
+    assert check_verdicts(settings | {"screen": "centred-clipping:tau=1"}, faults) == ["bounded"]
+    assert check_verdicts(settings | {"screen": "centred-clipping:tau=10"}, faults) == ["harmful"]

@@ -1,17 +1,26 @@
-"""More tasks than MPI ranks, and where their time goes."""
+"""Groups of nodes on MPI processes, for many tasks and for the silent twin, and where their time goes."""
 
 from __future__ import annotations
 
 import json
+import signal
 from itertools import pairwise
 
 import pytest
 
+from dmtl.results._defence import read_defence
 from dmtl.results.files import list_ranks, read_events
+from tests.mpi.jobs import events, send, wait_for_round
+from tests.runtime.test_silent_twin import FRAGILE, GOSSIP, RUNS, SMALL, read_influences
 from tests.support.commands import dmtl
 from tests.support.runs import check_equal
+from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.mpi
+
+RUN = ("-m", "dmtl", "run")
+AUTO = ["--algorithm", "auto", "--attack", "forge"]
+FLIPPED = [*SMALL, *GOSSIP, "--ranks", "12", "--byzantine", "1,", "--attack", "sign-flip", "--rounds", "40"]
 
 
 def test_fewer_mpi_ranks_than_tasks_share_them_with_the_bits_of_one_process(mpirun, tmp_path):
@@ -36,3 +45,69 @@ def test_the_times_of_all_phases_fill_the_run_without_overlap(mpirun, tmp_path):
         assert all(start + length <= after + 1 for (start, length), (after, _) in pairwise(outer))
         (end,) = (event for event in read_events(list_ranks(tmp_path)[rank])[0] if event["event"] == "timeline")
         assert sum(length for _, length in outer) <= 1e6 * sum(end["sums"].values()) + 1
+
+
+@pytest.mark.parametrize(
+    ("processes", "ranks", "options"),
+    [(4, 4, RUNS["rushing"]), (2, 20, RUNS["stop"]), (3, 3, AUTO), (2, 120, AUTO)],
+    ids=["rushing", "stop", "auto", "auto-joint"],
+)
+def test_a_job_has_the_verdict_of_the_simulator(processes, ranks, options, mpirun, tmp_path):
+    options = [*SMALL, "--ranks", str(ranks), "--topology", "exponential", "--byzantine", "1,2", *options]
+    done = mpirun(processes, *RUN, *options, "--out", str(tmp_path / "job"))
+    assert done.returncode == 0, done.stderr
+    assert dmtl("run", *options, "--out", str(tmp_path / "one")).code == 0
+    assert read_influences(tmp_path / "job") == read_influences(tmp_path / "one")
+
+
+def test_a_twin_that_fails_in_one_process_leaves_the_job_as_it_is(mpirun, tmp_path):
+    options = [*SMALL, *FRAGILE, "--ranks", "4", "--patience", "0"]
+    done = mpirun(4, *RUN, *options, "--out", str(tmp_path / "job"))
+    assert (done.returncode, done.stderr.count("failed: a neighbour is missing")) == (0, 1), done.stderr
+    assert dmtl("run", *options, "--no-twin", "--out", str(tmp_path / "one")).code == 0
+    check_equal(tmp_path / "job", tmp_path / "one", 4)
+
+
+def test_a_job_that_a_signal_has_stopped_resumes_with_its_twin(mpirun, gate, tmp_path):
+    gate.close(9)
+    job = mpirun(2, *RUN, *FLIPPED, "--out", str(tmp_path / "job"), wait=False)
+    wait_for_round(job, tmp_path / "job", range(12), 8)
+    send(tmp_path / "job", signal.SIGUSR1, 0, 11)
+    gate.open()
+    assert "stopped by SIGUSR1" in job.communicate(timeout=TIMEOUT)[1]
+    assert mpirun(3, *RUN, "--resume", str(tmp_path / "job")).returncode == 0
+    assert dmtl("run", *FLIPPED, "--out", str(tmp_path / "one")).code == 0
+    assert read_influences(tmp_path / "job") == read_influences(tmp_path / "one")
+
+
+def test_after_a_death_the_others_finish_and_name_the_ranks_of_the_process(mpirun, ulfm, gate, tmp_path):
+    gate.close(9)
+    job = mpirun(4, *RUN, *FLIPPED, "--patience", "0", "--out", str(tmp_path), launcher=ulfm, wait=False)
+    wait_for_round(job, tmp_path, range(12), 8)
+    send(tmp_path, signal.SIGKILL, 11)
+    gate.open()
+    assert "ranks 9, 10, 11 died" in job.communicate(timeout=TIMEOUT)[1]
+    assert [events(tmp_path, rank)[-1]["event"] for rank in range(9)] == ["end"] * 9
+    defence = read_defence(tmp_path)
+    assert "not measured" in defence.sentence
+    assert [one.rank for one in defence.ranks if one.reason == "it died"] == [9, 10, 11]
+
+
+FIT = """
+import mpi4py, numpy as np, pandas as pd
+mpi4py.rc.thread_level = "serialized"
+import dmtl
+rng = np.random.default_rng(0)
+rows = pd.DataFrame({"site": np.repeat(list("abcdefgh"), 20), "x": rng.normal(size=160)})
+rows["y"] = rows.x + rng.normal(size=160)
+job, one = (dmtl.fit(rows, "y", "site", byzantine=1, attack="forge", transport=way) for way in ("auto", "simulated"))
+assert job.summary().validation == one.summary().validation
+assert job.defence.sentence == one.defence.sentence and job.defence.verdict != "unknown"
+assert mpi4py.MPI.Query_thread() == mpi4py.MPI.THREAD_SERIALIZED
+print("equal")
+"""
+
+
+def test_each_process_of_a_fit_has_the_errors_and_the_verdict_of_all(mpirun):
+    done = mpirun(2, "-c", FIT, launcher=("--with-ft", "ulfm") if mpirun.fault_tolerant else ())
+    assert done.stdout.count("equal") == 2, done.stderr

@@ -32,14 +32,15 @@ def run(folder, *options):
     ("options", "screen", "verdict"),
     [
         ([*LAPLACIAN, *FAR], "average", "undefended"),
-        ([*LAPLACIAN, *FAR, "--screen", "median"], "median", "harmful"),
+        ([*LAPLACIAN, *FAR, "--screen", "median"], "median", "bounded"),
         ([*LAPLACIAN, *FAR, "--screen", "gate-cap-anchor"], "gate-cap-anchor", "stopped"),
         (
             [*LAPLACIAN, *FAR, "--screen", "trimmed-mean:b=1", "--byzantine", "3", "--force"],
             "trimmed-mean",
             "not bounded",
         ),
-        ([*LAPLACIAN, "--attack", "nan"], "average", "stopped"),
+        ([*LAPLACIAN, "--attack", "nan"], "average", "no way to act"),
+        (["--algorithm", "laplacian:strength=1e-6", "--rounds", "8", "--attack", "sign-flip"], "average", "undefended"),
         ([*LAPLACIAN, "--attack", "silent"], "average", "no way to act"),
         (["--algorithm", "trace-norm", "--rounds", "8", "--attack", "sign-flip"], "none", "undefended"),
         (["--algorithm", "bounded-pull", "--rounds", "8", *FAR], "built-in", "harmful"),
@@ -78,7 +79,7 @@ def test_an_attack_on_summaries_has_no_way_to_act_on_messages(tmp_path):
 
 def test_an_attack_that_is_rejected_only_in_the_last_rounds_does_not_count_as_stopped(tmp_path):
     run(tmp_path, *LAPLACIAN, "--screen", "median", "--attack", "sleeper:t0=4,inner=(constant:value=100)")
-    assert read_defence(tmp_path).verdict == "harmful"
+    assert read_defence(tmp_path).verdict == "bounded"
 
 
 def test_the_table_of_thousands_of_ranks_is_short_and_begins_with_the_most_trusted_attacker():
@@ -97,12 +98,13 @@ def test_a_run_without_logged_rounds_claims_nothing(tmp_path):
 
 
 def test_a_run_that_has_not_measured_the_influence_is_never_called_stopped(tmp_path):
-    """Earlier releases and jobs of several processes store no influence, and a resumed run has missed some rounds."""
-    for name in ("earlier", "resumed"):
-        run(tmp_path / name, *LAPLACIAN, *FAR, "--screen", "gate-cap-anchor")
+    """Earlier releases store no influence, and a run that began without its twin has missed some rounds."""
+    for name, switch in (("earlier", "--twin"), ("resumed", "--no-twin")):
+        run(tmp_path / name, *LAPLACIAN, *FAR, "--screen", "gate-cap-anchor", switch)
     for path in (tmp_path / "earlier").glob("*.jsonl"):
         path.write_text(path.read_text().replace('"influence"', '"other"'))
-    assert dmtl("run", "--resume", str(tmp_path / "resumed"), "--rounds", "12").code == 0
+    resumed = dmtl("run", "--resume", str(tmp_path / "resumed"), "--rounds", "12", "--twin")
+    assert (resumed.code, "state of round 8 was not saved" in resumed.stderr) == (0, True)
     for name in ("earlier", "resumed"):
         defence = read_defence(tmp_path / name)
         assert (defence.verdict, defence.ranks[2].weight) == ("unknown", 0)

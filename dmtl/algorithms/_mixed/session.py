@@ -43,6 +43,8 @@ class Session:
         """Those whose summaries a record holds, in its order."""
         self.shares_folds = False
         """Whether all processes can read the whole table, and so may fit folds for each other."""
+        self.silent: frozenset[int] = frozenset()
+        """The ``droppers`` that do not even send their own records."""
         self.byzantine: frozenset[int] = frozenset()
         self.droppers: frozenset[int] = frozenset()
         """The simulated Byzantine ranks that relay only the records of their kind."""
@@ -117,6 +119,7 @@ class Session:
             return kept
         if rank not in self._reachable:
             links = self.selection.links
+            colluders = self.byzantine - self.silent
             relays = {rank}
             frontier = [rank]
             while frontier:
@@ -125,8 +128,8 @@ class Session:
                 relays |= new
                 frontier += new
                 if one in self.droppers:  # It hears all that its neighbours hear, which may be known already.
-                    return frozenset().union(kept & self.byzantine, *map(self.find_reachable, new))
-            self._reachable.update(dict.fromkeys(relays, kept & (relays | self.byzantine)))
+                    return frozenset().union(kept & colluders, *map(self.find_reachable, new))
+            self._reachable.update(dict.fromkeys(relays, kept & (relays | colluders)))
         return self._reachable[rank]
 
     def keep_connected(self, rank: int, records: list[Record]) -> list[Record]:

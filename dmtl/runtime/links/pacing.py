@@ -123,6 +123,10 @@ class PacedExchange(ExchangeWrapper):
         sleep(max(0.0, self._factor * max(took, self._conditions.pace) - took))
         self._exchange.send(outbox)
 
+    def exclude(self, seconds: float) -> None:
+        """Leave time that was spent on something else out of this round's computation."""
+        self._began += seconds
+
     def receive(self) -> Inbox:
         """Receive; on a synchronous exchange sleep for as long as the slowest message is in flight."""
         inbox = self._exchange.receive()

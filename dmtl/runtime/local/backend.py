@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack
 from functools import cached_property
 from math import inf
@@ -29,8 +29,6 @@ class Local(Backend):
     def __init__(self, nodes: Sequence[Node] = ()) -> None:
         """``nodes`` are those of all ranks; none: the plan makes them."""
         self.nodes = nodes
-        self.watch: Callable[[States], None] | None = None
-        """Gets the states after every synchronous round."""
         self._now = 0.0
 
     def ways(self, plan: Plan) -> Sequence[Way]:

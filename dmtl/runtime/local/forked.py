@@ -32,12 +32,14 @@ import numpy as np
 
 from dmtl.core.errors import TransportError
 from dmtl.core.loop import Stop
-from dmtl.core.types import Block, Exchange, Inbox, Outbox
+from dmtl.core.node import Node
+from dmtl.core.types import Block, Inbox, Outbox
+from dmtl.experiment._twin_plan import needs_twin
 from dmtl.experiment.plan import Plan
 from dmtl.runtime._frames import measure_frame, trim_message
 from dmtl.runtime.abilities import ONE_PROCESS, Way
 from dmtl.runtime.backend import Backend, Run, States
-from dmtl.runtime.groups import Group, Places, places_of
+from dmtl.runtime.groups import Group, Places, TwinExchange, places_of
 from dmtl.runtime.signals import SIGNALS
 
 __all__ = ["Fork", "Forked", "SharedExchange", "SharedStop", "fork", "processes_for"]
@@ -75,7 +77,10 @@ class Forked(Backend):
         """Claim the folder and fork; each process makes its own nodes."""
         self.plan.settle()
         places = places_of(self.plan, self._processes)
-        self._fork = Fork(places, self._processes, *self.plan.node(0).message_format)
+        message_format = self.plan.node(0).message_format
+        self._fork = Fork(places, self._processes, *message_format)
+        self._twin_places = places._replace(edgewise={*places.edgewise, *self.plan.byzantine}, rushing=())
+        twin_fork = Fork(self._twin_places, self._processes, *message_format) if needs_twin(self.plan) else None
         run.claim()
 
         def part(process: int) -> T:
@@ -83,10 +88,13 @@ class Forked(Backend):
             self.nodes = self.plan.nodes(places.ranks(process))
             self._group = Group(self.nodes, places, process)
             self._exchange = SharedExchange(self._fork, self._group)
+            if twin_fork:  # It is opened now, so that a twin that cannot even be planned can leave it.
+                self.twin_exchange = SharedExchange(twin_fork, self.group_twin(self.plan, self.nodes))
             try:
                 return work()
             finally:
-                self._exchange.close()
+                for exchange in filter(None, (self._exchange, self.twin_exchange)):
+                    exchange.close()
 
         return fork(self._processes, part)
 
@@ -95,10 +103,15 @@ class Forked(Backend):
         super().connect(run, states, stack)
         run.tell(f"{self.plan.topology.size} ranks in {self._processes} processes; mpirun gives each its own")
 
+    def group_twin(self, twin: Plan, nodes: Sequence[Node]) -> Group:
+        """Return the group of the silent twin's nodes in this process."""
+        return Group(nodes, self._twin_places, self._group.view.rank)
+
     def play(self, states: States) -> States:
         """Play the rounds of the ranks of this process."""
         config = self.plan.config
-        return self._group.run(self._exchange, config.rounds, self.run.evaluate, config.every, states, self.stop)
+        evaluate = self.run.evaluate
+        return self._group.run(self._exchange, config.rounds, evaluate, config.every, states, self.stop, self.watch)
 
     def reached_by_all(self, round: int) -> int:
         """Return a round that the process furthest away has reached."""
@@ -173,8 +186,8 @@ class Fork:
         self.sockets = {pair: socketpair() for pair in combinations(range(processes), 2) if pair in near}
 
 
-class SharedExchange(Exchange):
-    """The exchange of one process with its neighbours."""
+class SharedExchange(TwinExchange):
+    """The exchange of one process with its neighbours, for a run or for its silent twin."""
 
     def __init__(self, fork: Fork, group: Group) -> None:
         """Close what other processes need: where one dies, its neighbours must notice."""
@@ -198,7 +211,7 @@ class SharedExchange(Exchange):
             self._rooms[self._view.rank, target][self._turn, 0, : len(used)] = used
         for neighbour in self._sockets.values():
             with suppress(OSError):  # ``receive`` finds out
-                neighbour.send(b"\0")
+                neighbour.send(bytes([self.has_run_ended]))
 
     def receive(self) -> Inbox:
         """Wait for all neighbours, and return their messages."""
@@ -207,7 +220,7 @@ class SharedExchange(Exchange):
                 there = end.recv(1)
             except OSError:
                 there = b""
-            if not there:
+            if there != bytes([self.has_run_ended]):
                 raise TransportError(f"process {neighbour} of the simulation has ended.")
         for row, source in enumerate(self._view.sources):
             used = trim_message(self._rooms[source, self._view.rank][self._turn])
@@ -219,6 +232,10 @@ class SharedExchange(Exchange):
         """Close all sockets."""
         for end in self._sockets.values():
             end.close()
+
+    def leave(self) -> None:
+        """Let the neighbours notice that no more messages follow."""
+        self.close()
 
 
 def fork(processes: int, work: Callable[[int], T]) -> T:

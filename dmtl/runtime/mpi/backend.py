@@ -28,8 +28,8 @@ import logging
 import os
 import signal
 import traceback
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
 from math import inf
 from pathlib import Path
 from time import monotonic
@@ -38,17 +38,18 @@ from typing import TYPE_CHECKING, Any, cast
 from msgspec.structs import replace
 
 from dmtl._inputs.kinds import Kind, mark
+from dmtl.attacks.omniscient import parts
 from dmtl.core.errors import DmtlError, TransportError
 from dmtl.core.node import Node
-from dmtl.core.types import Exchange, LostEdge
+from dmtl.core.types import Exchange, LostEdge, Needs, ProtocolAttack
 from dmtl.experiment.plan import Plan
 from dmtl.formats.host_files import members
-from dmtl.results._sites import describe_deaths
+from dmtl.results._sites import describe_deaths, name_sites
 from dmtl.results.folder import is_first
 from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, Way
 from dmtl.runtime.backend import AgreedError, States
 from dmtl.runtime.connected import Connected
-from dmtl.runtime.groups import Group
+from dmtl.runtime.groups import Group, places_of
 from dmtl.runtime.links.arrivals import Arrivals
 from dmtl.runtime.links.contacts import listen
 from dmtl.runtime.links.failures import DIED, FLOODS, fault_tolerant
@@ -136,6 +137,32 @@ class MpiBackend(Connected):
         self.says_stop = False
         self._neighbours = {rank for rank in (*unit.view.sources, *unit.view.targets) if rank < self.comm.size}
         """those in this job"""
+        attacks = [part for faults in plan.byzantine.values() for part in parts(faults.attack)]
+        breaks_edges = plan.conditions.later or any(isinstance(attack, ProtocolAttack) for attack in attacks)
+        # The messages of a twin would cost a private method its epsilon again.
+        self.plays_twin = not (breaks_edges or Needs.CLIPPING in plan.algorithm.needs)
+        self.shares_results &= not (breaks_edges or plan.config.asynchronous)
+
+    @contextmanager
+    def ask_anew(self) -> Iterator[MpiCollective]:
+        """Yield a new collective, and close it so that no process waits for one that has failed."""
+        collective = MpiCollective(self.comm)
+        try:
+            yield collective
+        except Exception:
+            collective.close(failed=True)
+            raise
+        collective.close()
+
+    def group_twin(self, twin: Plan, nodes: Sequence[Node]) -> Group:
+        """Return the group of the silent twin's nodes in this process; collective."""
+        return Group(nodes, places_of(twin, self.comm.size, twin.seat), self.comm.rank)
+
+    def connect_twin(self, group: Group) -> None:
+        """Open the ``twin_exchange``; collective."""
+        from dmtl.runtime.mpi._twin_exchange import MpiTwinExchange
+
+        self.twin_exchange = MpiTwinExchange(self.comm, group, self.plan.config, self._connections, self._poll)
 
     def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
         """Open the notices and the exchange; collective."""
@@ -155,7 +182,7 @@ class MpiBackend(Connected):
             late = bool(conditions.link.delay or conditions.link.jitter or conditions.link.drop)
             delay = (lambda source, count: conditions.delay(count, source, self.comm.rank)) if late else None
             return connect_async(comm, node, config.max_age, False, delay, self._on_loss, config.patience, self._poll)
-        return connect(
+        exchange = connect(
             *(comm, node, states[0], config.patience, self._on_loss),
             stall_warning=config.stall_warn,
             poll=self._poll,
@@ -163,6 +190,25 @@ class MpiBackend(Connected):
             on_return=self.on_return,
             is_framed=isinstance(self.unit, Group) and self.unit.message_bytes > 0,
         )
+        self._connections = exchange.connections
+        if self.shares_results:
+            from dmtl.runtime.mpi._results_exchange import ResultsExchange
+
+            self._results = ResultsExchange(self.comm, node.view, config, self._list_gone)
+        return exchange
+
+    def share_results(self, content: bytes) -> Mapping[int, bytes]:
+        """Return the contents of the other processes that have finished."""
+        return self._results.swap(content)
+
+    def _list_gone(self) -> set[int]:
+        """Return the processes that have failed or were given up. Without fault tolerance, ``leave`` has heard all."""
+        from dmtl.runtime.mpi.notices import Status
+
+        if fault_tolerant():
+            self.notices.read()
+        failed = {process for process, notice in self.notices.heard.items() if notice.status == Status.FAILED}
+        return failed.union(self.exchange.lost)
 
     def _open_port(self, stack: ExitStack) -> Arrivals | None:
         """Open a port for neighbours that return or join, unless none may; ``stack`` closes it. Collective."""
@@ -299,7 +345,9 @@ class MpiBackend(Connected):
         if fault_tolerant():
             # A rank that has not begun yet would take this one's end for a death before round 0.
             begun = notices.others if self.plan.config.asynchronous or not self.reached_by_all(round) else ()
-            farewell(notices, self._neighbours, patience, exchange, with_lost=attacks, begun=begun)
+            # The verdict, which the first process tells, needs the last events of all.
+            awaited = notices.others if self.first and self.twin_exchange else self._neighbours
+            farewell(notices, awaited, patience, exchange, with_lost=attacks, begun=begun)
             self._report_dead()
             return False
         if self.plan.config.asynchronous and not lost:
@@ -307,6 +355,8 @@ class MpiBackend(Connected):
         together = farewell(notices, notices.others, patience, exchange, with_lost=True)
         statuses = {notice.status for notice in (notices.mine, *notices.heard.values())}
         if together and statuses == {Status.FINISHED}:
+            if self.twin_exchange:
+                self.twin_exchange.close()
             exchange.close()
             notices.close()
             return True
@@ -322,10 +372,11 @@ class MpiBackend(Connected):
         left = {rank for rank, notice in self.notices.heard.items() if notice.status}
         # The first of its machine, because a rank that returns clears its files, and of all machines.
         new = {
-            rank: dead[rank]
-            for rank in dead.keys() - left
-            if watchdog.is_first(f"died-{rank}")
-            and (not self.run.writes or is_first(self.folder, f".rank-{rank:04d}.died"))
+            rank: dead[process]
+            for process in dead.keys() - left
+            if watchdog.is_first(f"died-{process}")
+            for rank in self._ranks(process)
+            if not self.run.writes or is_first(self.folder, f".rank-{rank:04d}.died")
         }
         if new:
             self.run.tell(describe_deaths(new, not self.run.halted), warning=True, urgent=True)
@@ -388,20 +439,26 @@ class MpiBackend(Connected):
             if is_first(self.folder, ".stopped"):
                 self.run.tell(self.describe_stop(round), urgent=True)
             return
-        rank = self.comm.rank
-        text = f"rank {rank} leaves after {round} rounds: it got {self.signals.name} and most others did not"
+        name = self._name(self.comm.rank)
+        text = f"{name} leaves after {round} rounds: it got {self.signals.name} and most others did not"
         self.run.tell(text, warning=True, urgent=True)
 
     def _ranks(self, process: int) -> list[int]:
         """Return the ranks of a process."""
         return self.unit.places.ranks(process) if isinstance(self.unit, Group) else [process]
 
+    def _name(self, process: int) -> str:
+        """Return how a message calls a process."""
+        ranks = self._ranks(process)
+        return f"{'the process of ' if len(ranks) > 1 else ''}{name_sites(ranks, {})}"
+
     def _on_loss(self, neighbour: int, loss: LostEdge) -> None:
         """Note an edge that was given up; dead ranks are reported at the end, by one rank for all."""
-        if self.plan.steps_jointly:  # The exchange counts messages, of which such a round has many.
+        if isinstance(self.unit, Group):  # The exchange counts messages, and a round may have several.
             loss = loss._replace(round=self.stop.state.view.round if self.stop.state else self.begin)
             cast(dict[int, LostEdge], self.exchange.lost)[neighbour] = loss
         self.run.note("lost", self._ranks(neighbour), round=loss.round, why=loss.why)
         if loss.why != DIED and not self.run.halted:
-            text = f"rank {self.comm.rank} goes on without rank {neighbour} from round {loss.round} on: it {loss.why}."
+            parting = f"{self._name(self.comm.rank)} goes on without {self._name(neighbour)}"
+            text = f"{parting} from round {loss.round} on: it {loss.why}."
             self.run.tell(text, warning=True, urgent=True)

@@ -85,7 +85,11 @@ class MpiWire(Exchange):
         both = view._replace(sources=around, targets=around)
         empty = Mailbox(both, (0, 0))
         self._connections = _Rooms(
-            *(self._comm, both, empty), patience=patience, stall_warning=stall_warning, on_loss=on_loss, poll=poll
+            *(self._comm, both, empty, view.round),
+            patience=patience,
+            stall_warning=stall_warning,
+            on_loss=on_loss,
+            poll=poll,
         )
         self.lost: dict[int, LostEdge] = self._connections.lost
         self.outer: Exchange = self
@@ -101,10 +105,10 @@ class MpiWire(Exchange):
         """The number of times that it has played."""
         return self._connections.round
 
-    def post(self, targets: Sequence[int], message: NDArray[Any]) -> None:
-        """Begin to send a message."""
+    def post(self, targets: Sequence[int], message: NDArray[Any], with_lost: bool = False) -> None:
+        """Begin to send a message; ``with_lost`` also over edges that were given up."""
         for target in targets:
-            if target not in self.lost:
+            if with_lost or target not in self.lost:
                 try:
                     self._sends.append((target, self._comm.Isend([message, MPI.BYTE], target, _TAG)))
                 except MPI.Exception:  # It is dead, which the next receive will report.

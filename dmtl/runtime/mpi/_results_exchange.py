@@ -1,0 +1,49 @@
+"""Lets the processes of ``dmtl.fit`` tell each other their results after the last round.
+
+A collective call would fail or hang with any one process, so each sends to each, and every wait has a bound.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+import numpy as np
+from mpi4py import MPI
+
+from dmtl.core.types import View
+from dmtl.experiment.config import Config
+from dmtl.runtime.links.failures import DIED
+from dmtl.runtime.mpi.collective import LONGEST
+from dmtl.runtime.mpi.wire import MpiWire
+
+__all__ = ["ResultsExchange"]
+
+
+class ResultsExchange:
+    """Edges to all other processes. Opening them is collective."""
+
+    def __init__(self, comm: MPI.Intracomm, view: View, config: Config, list_gone: Callable[[], Iterable[int]]) -> None:
+        """``list_gone`` returns the processes that will send nothing."""
+        self._others = tuple(process for process in range(comm.size) if process != comm.rank)
+
+        def poll() -> None:
+            for process in list_gone():
+                self._wire.give_up(process, DIED)
+
+        view = view._replace(sources=self._others, targets=self._others, round=config.rounds)
+        self._wire = MpiWire(comm, view, config.patience, config.stall_warn, lambda *_: None, poll)
+
+    def swap(self, content: bytes) -> dict[int, bytes]:
+        """Send ``content`` to all, and return that of each other process that answers. It can be called once."""
+        wire = self._wire
+        lengths = {process: np.zeros(1, np.uint32) for process in self._others}
+        wire.post(self._others, np.array([len(content)], np.uint32))
+        rooms = {process: np.zeros(min(lengths[process][0], LONGEST), np.uint8) for process in wire.collect(lengths)}
+        wire.post(self._others, np.frombuffer(content, np.uint8))
+        contents = {process: rooms[process][:length].tobytes() for process, length in wire.collect(rooms).items()}
+        # MPI may drop the messages of a process that ends, so each waits for the receipts of the others.
+        wire.post(self._others, np.zeros(0))
+        wire.collect(lengths)
+        if not wire.lost:
+            wire.close()
+        return contents

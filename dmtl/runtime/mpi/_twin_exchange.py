@@ -1,0 +1,90 @@
+"""The messages of the silent twin between neighbouring MPI processes, on a communicator of their own.
+
+A round begins with one byte to each neighbour, and models follow only where both have sent the same. So a process can
+leave at any time by sending another byte, without waiting, and no long message stays without a receiver.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from time import monotonic
+
+import numpy as np
+from mpi4py import MPI
+
+from dmtl.core.errors import TransportError
+from dmtl.core.types import Inbox, Outbox
+from dmtl.experiment.config import Config
+from dmtl.runtime._frames import trim_message
+from dmtl.runtime.groups import Group, TwinExchange
+from dmtl.runtime.mpi.requests import Connections
+from dmtl.runtime.mpi.wire import MpiWire
+
+__all__ = ["MpiTwinExchange"]
+
+_LEAVES = 2
+"""The byte of a process that leaves. Otherwise it is ``has_run_ended``."""
+
+
+class MpiTwinExchange(TwinExchange):
+    """The twin's exchange, beside the connections of the ``run``. Opening it is collective."""
+
+    def __init__(
+        self, comm: MPI.Intracomm, group: Group, config: Config, run: Connections, poll: Callable[[], None]
+    ) -> None:
+        self._view = group.view._replace(round=run.round)
+        self._mailbox = group.mailbox()
+        self._run = run
+        self._poll_run = poll
+        self._heartbeat_delay = config.patience / 4
+        self._waits_since = monotonic()
+        self._wire = MpiWire(comm, self._view, config.patience, config.stall_warn, lambda *_: None, self._poll)
+        self._heard = {process: np.zeros(1, np.uint8) for process in (*self._view.sources, *self._view.targets)}
+
+    def send(self, outbox: Outbox) -> None:
+        """Swap the messages of a round; raise TransportError if the run or its twin lacks a neighbour."""
+        self._waits_since = monotonic()
+        if not self._run.lost:
+            self._wire.play(lambda: self._swap(outbox))
+        if self._run.lost or self._wire.lost or not all(map(self._agrees, self._heard)):
+            raise TransportError("the silent twin has lost a neighbour.")
+
+    def _swap(self, outbox: Outbox) -> None:
+        assert outbox.edges is not None
+        self._wire.post([*self._heard], np.array([self.has_run_ended], np.uint8))
+        self._wire.collect(self._heard, flush=False)
+        for target, message in zip(self._view.targets, outbox.edges, strict=True):
+            if self._agrees(target):
+                self._wire.post([target], trim_message(message))
+        rooms = zip(self._view.sources, self._mailbox.received, strict=True)
+        self._wire.collect({source: room for source, room in rooms if self._agrees(source)})
+
+    def _agrees(self, process: int) -> bool:
+        return bool(self._heard[process][0] == self.has_run_ended)
+
+    def receive(self) -> Inbox:
+        """Return the messages that have been swapped."""
+        return self._mailbox.open()
+
+    def _poll(self) -> None:
+        """Attend to the run during a wait: its neighbours must not take this process for one that hangs."""
+        if monotonic() - self._waits_since > self._heartbeat_delay:
+            self._run.idle(0)
+        else:
+            self._poll_run()
+        for process, loss in self._run.lost.items():
+            self._wire.give_up(process, loss.why)
+
+    def leave(self) -> None:
+        """Tell the neighbours that no more rounds follow, also those that were given up for being late."""
+        self._wire.post([*self._heard], np.array([_LEAVES], np.uint8), with_lost=True)
+
+    def close(self) -> None:
+        """Receive the last bytes, and free the communicator. All processes must have left."""
+        self._waits_since = monotonic()
+        while not self._wire.lost:
+            awaited = {process: byte for process, byte in self._heard.items() if byte[0] != _LEAVES}
+            self._wire.collect(awaited)
+            if not awaited:
+                self._wire.close()
+                return

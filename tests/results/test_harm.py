@@ -1,0 +1,41 @@
+"""A rise of the error counts as harm only if it is large, and beyond the chance of the test rows."""
+
+import numpy as np
+import pytest
+
+from dmtl.results._defence_table import Influence
+from dmtl.results._harm import assess_harm
+from dmtl.runtime._influence import _estimate_uncertainty
+
+
+def draw_influences(rng, factors, rows):
+    """Two models share half of their squared error, and the attacked one's RMSE is so many times the other's."""
+    influences = {}
+    for rank, factor in enumerate(factors):
+        shared, own, other = rng.normal(size=(3, rows))
+        losses = (factor * (shared + own)) ** 2, (shared + other) ** 2
+        errors = np.sqrt(np.mean(losses, axis=1))
+        influences[rank] = Influence(1.0, "test_rmse", *errors, _estimate_uncertainty(*losses) / 2, rows)
+    return influences
+
+
+def measure_share_harmful(factors, rows):
+    rng = np.random.default_rng(0)
+    return np.mean([assess_harm(draw_influences(rng, factors, rows), str)[0] for _ in range(200)])
+
+
+def test_the_uncertainty_is_the_spread_over_other_test_rows():
+    draws = draw_influences(np.random.default_rng(0), [1.3] * 2000, 100).values()
+    spread = np.std([np.log(one.error / one.silent_error) for one in draws])
+    assert np.mean([one.uncertainty for one in draws]) == pytest.approx(spread, rel=0.05)
+
+
+@pytest.mark.parametrize("ranks", [8, 100])
+@pytest.mark.parametrize("rows", [1, 2, 3, 5, 18])
+def test_equally_good_models_are_rarely_called_harmed_however_many_ranks_there_are(ranks, rows):
+    assert measure_share_harmful([1.0] * ranks, rows) <= 0.07
+
+
+@pytest.mark.parametrize(("factors", "rows"), [([1.5] * 8, 18), ([1e6] * 8, 1), ([8.0] + [1.0] * 99, 18)])
+def test_a_general_rise_and_a_single_captured_rank_are_harm(factors, rows):
+    assert measure_share_harmful(factors, rows) >= 0.95
