@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 import numpy as np
 from numpy.typing import NDArray
@@ -11,12 +11,16 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.collective import Collective
 from dmtl.experiment.config import Config
 from dmtl.network.conditions import parse_joins
-from dmtl.network.weights import Links
+from dmtl.network.weights import Links, linked
 
 __all__ = ["by_rows", "divided", "placed"]
 
 FEW = 0.02
 """If a smaller fraction of links crosses processes, reordering would save less time than it costs."""
+_IMBALANCE = 1.05
+"""The most costs of a process, as a multiple of the mean, unless a single rank makes the difference."""
+_RESOLUTION = 100
+"""METIS takes whole numbers, and gets this one for the mean cost."""
 
 
 def placed(
@@ -53,34 +57,39 @@ def by_rows(rows: Sequence[int], links: Links, processes: int) -> NDArray[np.int
 def divided(costs: Sequence[float], links: Links, processes: int, near: bool = True) -> NDArray[np.int64]:
     """Return the process of each rank, balancing their ``costs``. No process is empty if there are enough ranks.
 
-    Each process gets consecutive ranks. With ``near``, the reverse Cuthill-McKee order is used if that leaves fewer
-    links between processes.
+    Each process gets consecutive ranks. With ``near`` the graph is partitioned, if that leaves fewer links between
+    processes.
     """
 
     def count_crossing(process: NDArray[np.int64]) -> int:
         return int((process[links.source] != process[links.target]).sum())
 
-    assignment = _cut(np.arange(len(costs)), costs, processes)
-    if near and count_crossing(assignment) > FEW * len(links.source):
-        reordered = _cut(_order_by_bands(links), costs, processes)
-        return reordered if count_crossing(reordered) < count_crossing(assignment) else assignment
-    return assignment
+    consecutive = _cut(np.arange(len(costs)), costs, processes)
+    if not near or len(costs) <= processes or count_crossing(consecutive) <= FEW * len(links.source):
+        return consecutive
+    undirected = linked(links.pairs, links.size, directed=False) if links.directed else links
+    return min([consecutive, *_partition(costs, undirected, processes)], key=count_crossing)
 
 
-def _order_by_bands(links: Links) -> NDArray[np.int64]:
-    """Return the reverse Cuthill-McKee order. For most graphs, importing scipy's takes longer than this search."""
-    degrees = np.diff(links.start).tolist()
-    order: list[int] = []
-    reached = set[int]()
-    for root in sorted(range(links.size), key=degrees.__getitem__):
-        queue = [] if root in reached else [root]
-        reached.add(root)
-        for rank in queue:
-            neighbours = [source for source in links.sources_of(rank) if source not in reached]
-            reached.update(neighbours)
-            queue += sorted(neighbours, key=degrees.__getitem__)
-        order += queue
-    return np.array(order[::-1], np.int64)
+def _partition(costs: Sequence[float], links: Links, processes: int) -> Iterator[NDArray[np.int64]]:
+    """Yield balanced assignments: by both methods of METIS, or without it by the reverse Cuthill-McKee order."""
+    try:
+        import pymetis
+    except ImportError:
+        from scipy.sparse import csgraph, csr_array
+
+        matrix = csr_array((np.ones(len(links.source)), links.source, links.start), shape=(links.size, links.size))
+        yield _cut(csgraph.reverse_cuthill_mckee(matrix, symmetric_mode=True), costs, processes)
+        return
+    graph = pymetis.CSRAdjacency(links.start.tolist(), links.source.tolist())
+    fair_share = sum(costs) / processes
+    # METIS prints complaints about parts that it leaves empty, beside a rank that outweighs them.
+    weights = np.ceil(_RESOLUTION * np.minimum(costs, fair_share) / np.mean(costs)).astype(np.int64).tolist()
+    for recursive in (True, False):
+        parts = np.array(pymetis.part_graph(processes, graph, vweights=weights, recursive=recursive)[1], np.int64)
+        loads = np.bincount(parts, costs, processes)
+        is_balanced = loads.min() > 0 and loads.max() < max(_IMBALANCE * fair_share, fair_share + max(costs))
+        yield parts if is_balanced else _cut(np.argsort(parts, kind="stable"), costs, processes)
 
 
 def _cut(order: NDArray[np.int64], costs: Sequence[float], processes: int) -> NDArray[np.int64]:

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import ctypes
+import sys
+
 import networkx as nx
 import numpy as np
 import pytest
 
 from dmtl.cli import start
 from dmtl.experiment.config import load
-from dmtl.experiment.placement import divided
+from dmtl.experiment.placement import by_rows, divided
 from dmtl.experiment.plan import plan
 from dmtl.network.weights import links_of
 from dmtl.runtime._node_batches import form_batches
@@ -81,6 +84,37 @@ def test_neighbours_are_together_and_no_process_has_much_more_to_do_than_others(
     apart = process[links.source] != process[links.target]
     assert apart.sum() / 2 <= 32  # of 346 links; a straight cut has four, and there are four cuts
     assert set(divided([1000.0, 1, 1, 1], links_of(nx.path_graph(4)), 4)) == {0, 1, 2, 3}
+
+
+@pytest.mark.parametrize(
+    ("graph", "share"), [(nx.balanced_tree(2, 9), 0.05), (nx.grid_graph((8, 8, 8), periodic=True), 1.5 * 0.25)]
+)
+def test_few_links_cross_processes_whatever_the_numbering(graph, share):
+    pytest.importorskip("pymetis")
+    numbers = np.random.default_rng(0).permutation(len(graph)).tolist()
+    links = links_of(nx.relabel_nodes(graph, dict(zip(graph, numbers, strict=True))))
+    process = divided([1.0] * len(graph), links, 8)
+    assert (process[links.source] != process[links.target]).mean() <= share
+    assert np.bincount(process).max() <= 1.05 * len(graph) / 8
+
+
+@pytest.mark.parametrize("has_metis", [True, False])
+def test_no_process_is_empty_and_nothing_is_printed_on_odd_graphs(has_metis, monkeypatch, capfd):
+    if not has_metis:
+        monkeypatch.setitem(sys.modules, "pymetis", None)
+    rng = np.random.default_rng(0)
+    for seed in range(300):
+        ranks = int(rng.integers(3, 80))
+        processes = int(rng.integers(2, ranks))
+        graph = (
+            nx.gnm_random_graph(ranks, ranks * (seed % 4), seed, seed % 3 == 0)
+            if seed % 4
+            else nx.star_graph(ranks - 1)
+        )
+        rows = np.ceil(rng.lognormal(2, seed % 5, ranks)).astype(int).tolist()
+        assert set(by_rows(rows, links_of(graph), processes)) == set(range(processes))
+    ctypes.CDLL(None).fflush(None)
+    assert capfd.readouterr() == ("", "")
 
 
 def test_a_large_simulation_uses_several_processes_with_the_files_of_one(tmp_path, monkeypatch):
