@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from math import sqrt
 from typing import Literal, get_args
 
@@ -16,6 +18,15 @@ from dmtl.data.pool import Data, Pool, check_size
 __all__ = ["Synthetic"]
 
 Shape = Literal["low-rank", "clustered", "graph-smooth"]
+
+
+class _SomeTasks(Pool):
+    """The rows of one process."""
+
+    @cached_property
+    def task_count(self) -> int:
+        assert self.truth is not None
+        return len(self.truth)
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,19 +93,25 @@ class Synthetic(Data):
 
     def load(self, ranks: int, seed: int) -> Pool:
         count = self.tasks or ranks
-        check_size("synthetic", max(count * self.rows, self.rank, self.clusters), self.features)
+        return self.draw_tasks(range(count), count, seed)
+
+    def draw_tasks(self, tasks: Sequence[int], count: int, seed: int) -> Pool:
+        """Return the rows of some of ``count`` tasks, ascending. The generating parameters of the others are 0."""
+        check_size("synthetic", max(len(tasks) * self.rows, self.rank, self.clusters), self.features)
         common = stream(seed, Purpose.DATA)
         shared = [self._draw_shared(common) for _ in range(2 if self.drift else 1)]
-        w, x = np.empty((count, self.features)), np.empty((count, self.rows, self.features))
-        y = np.empty((count, self.rows))
-        for t, rng in enumerate(streams(seed, Purpose.DATA, range(count))):
-            w[t], x[t], y[t] = self._task([self._parameters(t, count, own, rng) for own in shared], rng)
+        w = np.zeros((count, self.features))
+        x = np.empty((len(tasks), self.rows, self.features))
+        y = np.empty((len(tasks), self.rows))
+        for index, (t, rng) in enumerate(zip(tasks, streams(seed, Purpose.DATA, tasks), strict=True)):
+            w[t], x[index], y[index] = self._task([self._parameters(t, count, own, rng) for own in shared], rng)
         scale = self.noise if self.classes and self.noise else 1.0
-        return Pool(
+        kind = Pool if len(tasks) == count else _SomeTasks
+        return kind(
             x=x.reshape(-1, self.features),
             y=y.ravel(),
-            task=np.repeat(np.arange(count), self.rows),
-            group=np.arange(count * self.rows),
+            task=np.repeat(tasks, self.rows),
+            group=np.add.outer(self.rows * np.array(tasks), np.arange(self.rows)).ravel(),
             classes=self.classes,
             truth=np.column_stack([w / scale, np.zeros(count)]),
         )

@@ -35,7 +35,7 @@ from dmtl.experiment.config import Config
 from dmtl.experiment.datasets import Datasets
 from dmtl.experiment.nodes import NodeFactory
 from dmtl.experiment.placement import by_rows
-from dmtl.experiment.rough import rough_rows, rough_text
+from dmtl.experiment.rough import rough_text
 from dmtl.experiment.specs import make
 from dmtl.experiment.stages.data import NATURAL, GivenTasks
 from dmtl.experiment.stages.method import on_graph
@@ -479,7 +479,7 @@ def hash_data(plan: Plan) -> str:
     if isinstance(plan.task, GivenTasks) or (source := make("data", plan.config.data)).own or source.splits:
         rows = "".join(plan._data.digests())
     else:
-        rows = rough_rows(plan.pool, plan.rows)
+        rows = plan._data.hash_roughly()
     return hash_inputs(plan.config, rough_text(plan.topology.text), rows)
 
 

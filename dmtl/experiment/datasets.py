@@ -62,6 +62,7 @@ from dmtl.experiment._caches import BatchedCache, once
 from dmtl.experiment._data_warnings import column_name, warn_of_gaps, warn_of_scales
 from dmtl.experiment._earlier_run import EarlierRun
 from dmtl.experiment.config import Config
+from dmtl.experiment.rough import rough_rows, rough_tasks
 from dmtl.experiment.saved_models import Model
 from dmtl.experiment.stages.data import NATURAL
 from dmtl.experiment.stages.network import Byzantine
@@ -224,6 +225,13 @@ class Datasets:
         """Return the name of a rank's task."""
         return self.pool.labels[rank] if self.config.partition == NATURAL and self.pool.labels else f"rank {rank}"
 
+    @once
+    def hash_roughly(self) -> str:
+        """Return a hash of all rows that ignores their last bits. It is collective if the others are elsewhere."""
+        if self.own and self.local_rows_only:
+            return rough_tasks(self.pool, self.own)
+        return rough_rows(self.pool, self.rows)
+
     def digests(self) -> list[str]:
         """Return a hash of the rows of each rank. Processes that read the same data compute all hashes locally."""
         if self.own and self.local_rows_only:
@@ -314,7 +322,7 @@ class Datasets:
 
     def unscaled(self, rank: int) -> Dataset:
         """Return a rank's rows as they were read, divided into training, held-out and test rows."""
-        if self.own and self.local_rows_only and rank not in self.own.ranks:
+        if self.own and self.local_rows_only and self.own.process[rank] != self.own.collective.rank:
             raise CompatibilityError(
                 f"the rows of rank {rank} are on that rank alone, and the method or an attack needs them here. "
                 f"Start it without mpirun."

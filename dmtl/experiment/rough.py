@@ -9,16 +9,18 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core.types import Vec
+from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import arrays
 
-__all__ = ["rough_rows", "rough_text"]
+__all__ = ["rough_rows", "rough_tasks", "rough_text"]
 
 DIGITS = 9
 """The significant digits that are hashed. Rounding errors of 1e-15 change them in one case of a million."""
@@ -36,19 +38,43 @@ def rough_rows(pool: Pool, rows: Sequence[NDArray[np.int64]]) -> str:
     digest = hashlib.sha256(repr((pool.x.shape, [*map(len, rows)])).encode())
     for array in (*arrays(pool.x), pool.y, pool.task, pool.group, pool.test, np.concatenate(rows)):
         if array is not None:
-            digest.update(
-                " ".join(_sums(array)).encode() if array.dtype.kind == "f" else np.ascontiguousarray(array).data
-            )
+            digest.update(_round(_add_up(array)) if array.dtype.kind == "f" else np.ascontiguousarray(array).data)
     return digest.hexdigest()
 
 
-def _sums(array: NDArray[Any]) -> Iterator[str]:
-    """Yield the rounded weighted sums of the positive numbers, the negative numbers and the missing values."""
+def rough_tasks(pool: Pool, own: OwnRanks) -> str:
+    """Return ``rough_rows`` of equally large generated tasks, from a pool with only the ``own`` ones; collective."""
+    rows = len(pool.y) // len(own.ranks)
+    starts = {rank: index * rows for index, rank in enumerate(own.ranks)}
+
+    def add_up(rank: int) -> list[Vec]:
+        parts = (array[starts[rank] : starts[rank] + rows] for array in (pool.x, pool.y))
+        return [np.concatenate([_add_up(part, rank * part.size) for part in parts])]
+
+    totals = np.sum(own.ask_numbers("sums of the rows", add_up), axis=0).reshape(2, -1)
+    digest = hashlib.sha256(repr(((own.size * rows, pool.x.shape[1]), [rows] * own.size)).encode())
+    digest.update(b"".join(map(_round, totals)))
+    for divisor in (rows, 1, 1):  # These give the task, the group and the index of each row.
+        for start in range(0, own.size * rows, len(_WEIGHTS)):
+            digest.update((np.arange(start, min(start + len(_WEIGHTS), own.size * rows)) // divisor).data)
+    return digest.hexdigest()
+
+
+@np.errstate(over="ignore")
+def _add_up(array: NDArray[Any], position: int = 0) -> Vec:
+    """Return the weighted sums of the positive, the negative and the missing values, the first at that ``position``."""
     flat = array.reshape(-1)
     totals = np.zeros(3)
-    for index, start in enumerate(range(0, len(flat), len(_WEIGHTS))):
-        block = flat[start : start + len(_WEIGHTS)].astype(np.float64, copy=False)
+    while len(flat):
+        index, offset = divmod(position, len(_WEIGHTS))
+        weights = _WEIGHTS[offset : offset + len(flat)]
+        block = flat[: len(weights)].astype(np.float64, copy=False)
         parts = np.fmax(block, 0.0), np.fmin(block, 0.0), np.isnan(block)
-        with np.errstate(over="ignore"):
-            totals += _WEIGHTS[index % len(_WEIGHTS)] * np.array([part @ _WEIGHTS[: len(block)] for part in parts])
-    return (f"{total:.{DIGITS}g}" for total in totals)
+        totals += _WEIGHTS[index % len(_WEIGHTS)] * np.array([part @ weights for part in parts])
+        flat = flat[len(weights) :]
+        position += len(weights)
+    return totals
+
+
+def _round(totals: Vec) -> bytes:
+    return " ".join(f"{total:.{DIGITS}g}" for total in totals).encode()

@@ -32,6 +32,22 @@ def test_fewer_mpi_ranks_than_tasks_share_them_with_the_bits_of_one_process(mpir
     check_equal(tmp_path / "three", tmp_path / "one", 11)
 
 
+def test_processes_generate_only_their_tasks_and_send_only_their_borders(mpirun, tmp_path):
+    given = ["-q", "--data", "synthetic:tasks=90", "--topology", "barabasi-albert:m=2", "--algorithm", "laplacian"]
+    done = mpirun(3, *RUN, *given, "--rounds", "2", "--trace", "--out", str(tmp_path / "three"))
+    assert done.returncode == 0, done.stderr
+    starts = [events(tmp_path / "three", rank)[0] for rank in range(90)]
+    models = sum(len({starts[target]["pid"] for target in start["targets"]} - {start["pid"]}) for start in starts)
+    lines = [
+        json.loads(line) for path in tmp_path.glob("three/*.trace.jsonl") for line in path.read_text().splitlines()
+    ]
+    assert sum(line["bytes"] - 8 for line in lines if line["event"] == "message") == 2 * models * 21 * 8
+    # One process with all rows recognises the hash that the three have made of theirs.
+    assert dmtl("run", "-q", "--resume", str(tmp_path / "three"), "--rounds", "4", "--no-trace").code == 0
+    assert dmtl("run", *given, "--rounds", "4", "--out", str(tmp_path / "one")).code == 0
+    check_equal(tmp_path / "three", tmp_path / "one", 90)
+
+
 def test_the_times_of_all_phases_fill_the_run_without_overlap(mpirun, tmp_path):
     given = ["-q", "--data", "exam", "--tasks", "0-4", "--rounds", "30", "--topology", "complete", "--screen", "median"]
     done = mpirun(3, "-m", "dmtl", "run", *given, "--force", "--timeline", "--out", str(tmp_path))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import msgspec
 import numpy as np
@@ -14,12 +14,13 @@ from dmtl.attacks.omniscient import Omniscient, parts
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Needs
-from dmtl.data.collective import Collective, OwnRanks
+from dmtl.data.collective import ROWS, Collective, OwnRanks
 from dmtl.data.file import File, continue_schema, read_for_loss
 from dmtl.data.partition import check_count
 from dmtl.data.pool import Data, Partition, Poison, Pool
 from dmtl.data.sparse import dense, is_sparse
 from dmtl.data.split import choose_tasks, chosen, reordered
+from dmtl.data.synthetic import Synthetic
 from dmtl.data.tables._notes import list_names
 from dmtl.experiment._earlier_run import EarlierRun
 from dmtl.experiment.config import Config
@@ -36,6 +37,8 @@ NATURAL = {"name": "natural"}
 """The partition that gives each rank one task."""
 _DEFAULT_RANKS = 8
 """The number of ranks if neither the settings nor the tasks of the data decide it."""
+_FEW_NUMBERS = 2**16
+"""So many are generated sooner than the processes could tell each other about theirs."""
 _ROW_SETTINGS = (
     *("data", "task", "partition", "tasks", "test", "held_out", "standardise", "targets", "shift", "features"),
     *("tune", "start_from"),
@@ -112,14 +115,27 @@ def read_rows(
     def assign_ranks(collective: Collective, rows: Sequence[int]) -> OwnRanks:
         return OwnRanks(collective, placed(config, rows, lambda: links_of(graph(ranks)), collective))
 
+    is_generated = _generates_separately(data, config, ranks)
+    if collective and is_generated:
+        check_count(cast(Synthetic, data).tasks or ranks, ranks)
+    is_separable = (data.splits or is_generated) and _can_read_separately(config)
     # The numbers of rows are unknown until they are read, so all ranks count as equally large.
-    own = assign_ranks(collective, [1] * ranks) if collective and _can_read_separately(data, config) else None
-    local_rows_only = bool(own and (own.one_each or type(data).load_ranks is not Data.load_ranks))
+    own = assign_ranks(collective, [1] * ranks) if collective and is_separable else None
+    local_rows_only = bool(own and (own.one_each or is_generated or type(data).load_ranks is not Data.load_ranks))
     if own and local_rows_only:
-        pool = source.load_ranks(own, arrange)
-        _check_order(pool.labels, order_tasks(pool.labels))
+        if is_generated:
+            pool = cast(Synthetic, data).draw_tasks(own.ranks, ranks, config.seed)
+            own.has_whole_table = True
+            own.assume(ROWS, "")  # Their last bits depend on the processor, so they get a rough hash.
+        else:
+            pool = source.load_ranks(own, arrange)
+            _check_order(pool.labels, order_tasks(pool.labels))
         partition = make("partition", NATURAL)
-        rows = [np.flatnonzero(pool.task == rank) if rank in own.ranks else np.arange(0) for rank in range(ranks)]
+        by_task = np.argsort(pool.task, kind="stable")
+        starts = np.searchsorted(pool.task[by_task], np.arange(ranks + 1)).tolist()
+        rows = [np.arange(0)] * ranks
+        for rank in own.ranks:
+            rows[rank] = by_task[starts[rank] : starts[rank + 1]]
         longest = max(own.ask("number of rows", lambda rank: len(rows[rank]), int)) if config.stream else 0
     else:
         pool, partition, rows = _divide(
@@ -233,14 +249,22 @@ def _find_dense_component(config: Config, task: TaskSettings, method: Method) ->
     return f"method {config.algorithm['name']!r}" if method.needs & Needs.DUAL else ""
 
 
-def _can_read_separately(data: Data, config: Config) -> bool:
-    """Return whether each process can read its own rows alone."""
+def _generates_separately(data: Data, config: Config, ranks: int) -> bool:
+    """Return whether a process gains by generating only its own tasks. Formats 1 and 2 hash the bits of all."""
+    if type(data) is not Synthetic or config.tasks or config.format < 3:
+        return False
+    count = data.tasks or ranks
+    return count > 1 and count * data.rows * data.features > _FEW_NUMBERS
+
+
+def _can_read_separately(config: Config) -> bool:
+    """Return whether the settings let each process do with its own rows."""
     attacks = [optional("attack", group.attack) for group in config.byzantine]
     poisons = [optional("poison", group.poison) for group in config.byzantine]
     # An omniscient attack, or a poison that copies another rank's rows, needs all rows in its process.
     omniscient = any(isinstance(part, Omniscient) for attack in attacks if attack for part in parts(attack))
     copying = any(type(poison).source is not Poison.source for poison in poisons if poison)
-    return data.splits and config.partition in (None, NATURAL) and not (omniscient or copying)
+    return config.partition in (None, NATURAL) and not (omniscient or copying)
 
 
 def _warn_of_untested_ranks(
