@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from dmtl.cli._columns import Column, in_lines, tables
 from dmtl.cli._console import say
+from dmtl.cli._figures import Request
 from dmtl.legacy.keys import in_report
 from dmtl.results.report._fitted import read_fitted
 from dmtl.results.report.answer import answers, baseline_advice
@@ -30,26 +31,36 @@ from dmtl.results.report.formatting import (
     number,
     quartiles,
     short,
+    significant,
 )
 from dmtl.results.report.grid import Grid, grid
 from dmtl.results.report.message_status import StatusShares, status_shares
 from dmtl.results.report.metrics import compare
 from dmtl.results.report.page import errors_by_task, write_page
-from dmtl.results.report.reader import read_run
-from dmtl.results.report.summary import Classes, Outcome, RunReport, judge_gain
+from dmtl.results.report.reader import PER_LINK, read_run
+from dmtl.results.report.summary import Classes, Outcome, RunReport, judge_gain, mean
 from dmtl.results.report.trust_history import trust_varies
 from dmtl.results.timeline import waiting
+from dmtl.study._plots.sources import arrange_runs
 
 if TYPE_CHECKING:
     from rich.text import Text
 
 __all__ = ["print_report"]
 
+_NO_FIGURE = Request()
 COST = "cost without attack: error - that of the plain average, both without Byzantine ranks."
 STATUS = "whole, in part, unused: shares of the messages of all evaluated rounds; trust says how large the part is."
 
 
-def print_report(folders: tuple[str, ...], as_json: bool, html: bool, out: str | None, everything: bool = True) -> None:
+def print_report(
+    folders: tuple[str, ...],
+    as_json: bool,
+    html: bool,
+    out: str | None,
+    everything: bool = True,
+    request: Request = _NO_FIGURE,
+) -> None:
     """Print the results of the runs in ``folders``; with ``html`` or a folder ``out``, write the page as well.
 
     Without ``everything`` the terminal gets one table and the answer in words.
@@ -76,11 +87,29 @@ def print_report(folders: tuple[str, ...], as_json: bool, html: bool, out: str |
         print(json.dumps(in_report(document), indent=1))
     else:
         _print_tables(summaries, table, sentences, everything, any(map(trust_varies, runs)))
+        if request.metric not in ("", "gap", "objective"):
+            name = "round" if request.metric == "rounds" else request.metric
+            print(f"\n{request.metric}, mean over honest ranks:")
+            for run, summary in zip(runs, summaries, strict=True):
+                value = None if name in PER_LINK else mean(rank.last(name) for rank in run.honest)
+                print(f"  {summary.name}: {'not recorded' if value is None else significant(value)}")
         for run in runs:
             if text := waiting(run.folder):
                 print(f"\n{run.folder}: {text}")
-    if html or out:
-        page = write_page(runs, summaries, table, warnings, Path(out) if out else runs[0].folder, fitted)
+    has_plot = bool(request.plot or request.figure or request.along or request.metric in ("gap", "objective"))
+    if not (has_plot or html or out):
+        return
+    folder = Path(out) if out else runs[0].folder
+    sources = arrange_runs(runs, [summary.name for summary in summaries])
+    labels = request.read_labels([source.line for source in sources])
+    for source in sources:
+        source.line = labels[source.line]
+    if has_plot:
+        request.write(sources, folder)
+    if html or (out and not request.plot):
+        with_trust = any(run.byzantine or trust_varies(run) for run in runs)
+        written = [] if table and len(runs) > MANY_RUNS else request.write_all(sources, folder, with_trust)
+        page = write_page(runs, summaries, table, warnings, folder, fitted, written)
         print(f"page with figures: {page}", file=sys.stderr if as_json else sys.stdout)
 
 

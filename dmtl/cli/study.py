@@ -6,6 +6,7 @@ import csv
 import os
 import re
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 from importlib.util import find_spec
 from io import TextIOWrapper
 from pathlib import Path
@@ -15,6 +16,7 @@ from dmtl._inputs.kinds import Kind, find_kind
 from dmtl._inputs.text import csv_cell
 from dmtl.cli._console import format_bytes, plural, say
 from dmtl.cli._diagnosis import local_ranks
+from dmtl.cli._figures import Request
 from dmtl.cli.check import cores
 from dmtl.cli.options import check_code, reader
 from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError, unknown
@@ -27,12 +29,13 @@ from dmtl.runtime.mpi.watchdog import is_first
 from dmtl.runtime.mpi.world import launcher
 from dmtl.study._figures import draw
 from dmtl.study._former_stars import FIRST_FORMAT_WITH_T_TESTS, restore_former_stars
+from dmtl.study._plots.sources import arrange_study
 from dmtl.study._references import count_ranks, has_open_bound, make_reference, set_open_bounds
 from dmtl.study._results import GRID, Grid, Result, read_format, read_grid
 from dmtl.study.grid import Study, combinations, name_setting, parse_over, read_study
 from dmtl.study.page import write_page
-from dmtl.study.runs import FILE, Done, compute, estimate, key_of, known, run_on_mpi, run_once, shown
-from dmtl.study.statistics import METHOD, Layout, summarise
+from dmtl.study.runs import FILE, Done, compute, estimate, key_of, known, name_weakness, run_on_mpi, run_once, shown
+from dmtl.study.statistics import METHOD, Layout, check_layout, summarise
 from dmtl.study.tables import formatted
 
 __all__ = ["count_runs", "free_cores", "is_study", "print_study", "report_study", "start_study", "study_of"]
@@ -112,7 +115,12 @@ def print_study(
         return
     grid.write(path, number)
     name = f"runs-{first + 1}.jsonl" if count > 1 else FILE
-    done |= {result.key: result for result in shown(compute(todo, path, workers, name, run), len(todo), silent)}
+    if unjudged := {key: runs[key] for key in mine & done.keys() if _lacks_weakness(done[key])}:
+        # Of two lines for a run the later counts, and this file is read last.
+        judged = compute(unjudged, path, 1, name.replace("runs", "runs_judged"), partial(_add_weakness, done))
+        done |= {result.key: result for result in judged}
+    computed = compute(todo, path, workers, name, partial(run, study=path))
+    done |= {result.key: result for result in shown(computed, len(todo), silent)}
     if count > 1:
         done = _read_done(path, runs)
         if len(done) < len(runs):
@@ -127,6 +135,18 @@ def print_study(
     _say(f"results are in {path / TABLE}; see: dmtl report {path}", quiet)
     if "byzantine" in grid.over:
         _write_paper(path, grid, grid.list_results(done), quiet)
+
+
+def _lacks_weakness(run: Done) -> bool:
+    """Return whether an earlier release has stored an attacked run without saying whether the attack was bounded."""
+    return run.weakness is None and any(row["byzantine"] for row in run.rows)
+
+
+def _add_weakness(done: Mapping[str, Done], key: str, raw: Mapping[str, Any]) -> Done:
+    try:
+        return done[key]._replace(weakness=name_weakness(plan(load(raw))))
+    except CompatibilityError as error:  # This release would refuse the run.
+        return done[key]._replace(weakness=str(error))
 
 
 def _plan_runs(study: Study, number: int, dry: bool, mpi: bool) -> tuple[Grid, dict[str, Mapping[str, Any]], list[str]]:
@@ -161,7 +181,7 @@ def _plan_runs(study: Study, number: int, dry: bool, mpi: bool) -> tuple[Grid, d
             alone = make_reference(raw, planned)
             references[key] = key_of(alone) + suffix
             runs[references[key]] = alone
-    return Grid(over, chosen, references), runs, why
+    return Grid(over, chosen, references, runs), runs, why
 
 
 def _list_settings(study: Study, number: int, mpi: bool) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
@@ -225,28 +245,46 @@ def report_study(
     where: Sequence[str] = (),
     against: Sequence[str] = (),
     worst: str = "",
+    plot: str = "",
+    along: str = "",
+    labels: Sequence[str] = (),
 ) -> None:
-    """Print a table of a study's results, and draw it into a file; with ``html`` write the page instead."""
+    """Print a table of a study's results, and draw it into a file; or write a ``plot``, or with ``html`` the page."""
     path = Path(folder)
     grid = read_grid(path)
     runs = known(path)
+    request = Request(plot, figure, metric, along, width, labels)
+    label_of = request.read_labels([value for values in grid.over.values() for value in values])
+    grid = grid.relabel(label_of)
     results = grid.list_results(runs)
-    if html:
-        page = Path(out or path) / "study.html"
-        write_page(results, grid.over, page)
-        print(f"page: {page}")
-        return
+    if any(_lacks_weakness(runs[result.key]) for result in results):
+        say("an earlier release may not have marked all runs beyond a guarantee. Start the study again.", warning=True)
     partner = parse_over(against, "--against")
     if any(len(values) > 1 for values in partner.values()):
         raise ConfigError("--against takes one value of each setting. Write --against algorithm=local.")
     row_settings = tuple(name_setting(name) for name in rows.split(",") if name.strip())
-    single = {name: values[0] for name, values in partner.items()}
+    single = {name: label_of.get(values[0], values[0]) for name, values in partner.items()}
     worst_of = [name_setting(name) for name in worst.split(",")]
     worst_setting = ",".join(name for name in worst_of if name != "rank")
-    restrictions = parse_over(where, "--where")
+    chosen = parse_over(where, "--where")
+    restrictions = {name: [label_of.get(value, value) for value in values] for name, values in chosen.items()}
     layout = Layout(
         row_settings, name_setting(columns), metric, restrictions, single, worst_setting, "rank" in worst_of
     )
+    has_plot = bool(plot or along or metric in ("gap", "objective"))
+    if has_plot and (against or worst):
+        raise ConfigError("--against and --worst are for the table of a study. Leave them out, or leave out --plot.")
+    if has_plot or html:
+        check_layout(layout, grid.over, with_reference=True)
+        sources = arrange_study(path, grid, results, layout)
+        if has_plot:
+            request.write(sources, Path(out or path))
+        if html:
+            page = Path(out or path) / "study.html"
+            write_page(results, grid.over, page, request.write_all(sources, page.parent))
+            print(f"page: {page}")
+        if has_plot or not figure:
+            return
     table = summarise(results, grid.over, _choose_layout(grid, layout))
     if read_format(path) < FIRST_FORMAT_WITH_T_TESTS:
         table = restore_former_stars(table, results)
@@ -255,7 +293,7 @@ def report_study(
     _say_reasons([one.why for one in done if Kind.DIVERGED in one.kinds], False)
     _warn(done, False)
     if figure:
-        draw(table, Path(figure), width, results)
+        draw(table, Path(figure), width or 1, results)
 
 
 def _choose_layout(grid: Grid, given: Layout) -> Layout:
@@ -286,9 +324,8 @@ def _settings(study: Study, chosen: Mapping[str, Any]) -> dict[str, Any]:
     if isinstance(assignment := chosen.get("assignments"), str):
         given["assignments"] = (*study.fixed.get("assignments", ()), *[assignment] * (assignment != NONE))
     given = {key: value for key, value in given.items() if not (key in _OPTIONAL and value == NONE)}
-    method, _, screen = str(given.get("algorithm", "")).rpartition("/")
-    is_screen = bool(method) and re.split("[:+]", screen)[0] in {"auto", *names("screen"), *names("pre-screen")}
-    if is_screen:  # Otherwise the slash belongs to a path.
+    method, screen = _split_pair(str(given.get("algorithm", "")))
+    if screen:
         if "screen" in given:
             raise ConfigError(f"the algorithm {given['algorithm']!r} names its screen. Leave out the setting 'screen'.")
         given |= {"algorithm": method, "screen": screen}
@@ -298,6 +335,19 @@ def _settings(study: Study, chosen: Mapping[str, Any]) -> dict[str, Any]:
     given = {key: str(value) if key == "byzantine" else value for key, value in given.items()}
     several = {key: (given[key],) for key in ("partition", "splits", "assignments") if isinstance(given.get(key), str)}
     return reader(given | several)()
+
+
+def _split_pair(text: str) -> tuple[str, str]:
+    """Return the method and the screen of METHOD/SCREEN; no screen if each slash belongs to a path or a setting."""
+    screens = {"auto", *names("screen"), *names("pre-screen")}
+    for slash in re.finditer(r"/(?!t/)", text):  # A step size may be 3/t.
+        method = text[: slash.start()]
+        screen = text[slash.end() :]
+        is_method = ":" in method or (method in names("algorithm") and not Path(text.partition(":")[0]).is_file())
+        is_own_screen = is_method and method.count("(") == method.count(")") and re.match(r"[^:,=()]+:[^\W\d]", screen)
+        if method and (re.split("[:+]", screen)[0] in screens or is_own_screen):
+            return method, screen
+    return text, ""
 
 
 def _ranks(runs: Mapping[str, Mapping[str, Any]]) -> int:

@@ -25,10 +25,12 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-__all__ = ["draw"]
+__all__ = ["STYLE", "WIDTHS", "add_legend", "add_notes", "check_suffix", "draw", "draw_rings", "make_panels"]
 
 WIDTHS = {1: 3.3, 2: 6.9}
 """The inches of a figure over one or two columns of a paper."""
+STYLE: Any = {"font.size": 8, "pdf.fonttype": 42}
+"""Publishers refuse the fonts of type 3, which are matplotlib's default."""
 _MARKERS = "osD^vPX"
 """Seven markers go with eight colours, so that 56 lines differ, and neighbours differ in grey as well."""
 _BEYOND = "diverged or off the scale"
@@ -44,10 +46,8 @@ def draw(table: Table, path: Path, columns: int, results: Sequence[Result] = ())
     optional_module("report", "matplotlib", "matplotlib", "report")
     from matplotlib import rc_context
 
-    if path.suffix.lower() not in (".pdf", ".svg", ".png"):
-        raise ConfigError(f"{str(path)!r} has an unknown suffix. Allowed: .pdf, .svg, .png.")
-    # Publishers refuse the fonts of type 3, which are matplotlib's default.
-    with rc_context({"font.size": 8, "pdf.fonttype": 42}), writing(path.parent):
+    check_suffix(path)
+    with rc_context(STYLE), writing(path.parent):
         if compares_data(table):
             figure = _draw_places(table, WIDTHS[columns])
         elif table.layout.columns == "byzantine":
@@ -60,12 +60,37 @@ def draw(table: Table, path: Path, columns: int, results: Sequence[Result] = ())
             notes.insert(0, f"{ranks}, with 95 % intervals over {table.seeds} seeds.")
         if any(cell.beyond for cell in table.cells.values()):
             notes.append(f"Ringed: {BEYOND}.")
-        if notes:
-            text = fill(literal(" ".join(notes)), int(18 * figure.get_figwidth()), break_on_hyphens=False)
-            figure.supxlabel(text, fontsize=6.5, color="0.3")
-            figure.set_figheight(figure.get_figheight() + 0.12 * len(text.splitlines()))
+        add_notes(figure, notes)
         path.parent.mkdir(parents=True, exist_ok=True)
         add_fallback_fonts(figure).savefig(path, dpi=200)
+
+
+def check_suffix(path: Path) -> None:
+    """Raise ConfigError unless a figure can have that name."""
+    if path.suffix.lower() not in (".pdf", ".svg", ".png"):
+        raise ConfigError(f"{str(path)!r} has an unknown suffix. Allowed: .pdf, .svg, .png.")
+
+
+def add_notes(figure: Figure, notes: Sequence[str]) -> None:
+    """Write sentences below a figure, which grows by their height."""
+    if notes:
+        text = fill(literal(" ".join(notes)), int(18 * figure.get_figwidth()), break_on_hyphens=False)
+        figure.supxlabel(text, fontsize=6.5, color="0.3")
+        figure.set_figheight(figure.get_figheight() + 0.12 * len(text.splitlines()))
+
+
+def make_panels(
+    titles: Sequence[str], width: float, least_width: float, height: float, shares_scale: bool = False
+) -> tuple[Figure, list[Axes]]:
+    """Return a figure of that ``width`` with a panel for each title; the other sizes are a panel's, in inches."""
+    rows = ceil(len(titles) / int(width / least_width))
+    across = ceil(len(titles) / rows)
+    figure = new_figure(width, height * rows)
+    for axes in figure.subplots(rows, across, squeeze=False, sharey=shares_scale).flat[len(titles) :]:
+        axes.remove()
+    for axes, title in zip(figure.axes, titles, strict=True):
+        axes.set_title(fill(literal(title), int(13 * width / across)), fontsize=8)
+    return figure, figure.axes
 
 
 def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figure:
@@ -75,24 +100,21 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
     panels = [*dict.fromkeys(map(layout.group_of, table.rows))]
     labels = {row: _name_line(layout.rows, row) for row in table.rows}
     lines = [label for label in dict.fromkeys(labels.values()) if label != ALONE]
-    most = int(width / 1.6)
-    across = ceil(len(panels) / ceil(len(panels) / most))
-    figure = new_figure(width, 2.3 * ceil(len(panels) / across))
+    titles = [
+        ", ".join(value if name == "topology" else f"{name} {value}" for name, value in zip(names, panel, strict=True))
+        for panel in panels
+    ]
     # Graphs share their scale, so that they can be compared by eye. Other settings may change the units.
-    grid = figure.subplots(ceil(len(panels) / across), across, squeeze=False, sharey=names == ("topology",))
-    for axes in grid.flat[len(panels) :]:
-        axes.remove()
+    figure, grid = make_panels(titles, width, 1.6, 2.3, shares_scale=names == ("topology",))
     means = np.abs([cell.mean for cell in table.cells.values()])
     ceiling = _CEILING * np.quantile(means, 0.25, method="lower") if not layout.against else np.inf
-    for axes, panel in zip(grid.flat, panels, strict=False):
+    for axes, panel in zip(grid, panels, strict=True):
         settings = dict(zip(names, panel, strict=True))
         shares = _find_shares(results, settings)
         for row in (row for row in table.rows if layout.group_of(row) == panel):
             cells = {one: table.cells[row, one] for one in shares if (row, one) in table.cells}
             points = [(shares[one], cell.mean, cell.spread, cell.beyond) for one, cell in cells.items()]
             _draw_line(axes, np.array(sorted(points)).reshape(-1, 4), ceiling, labels[row], lines)
-        title = ", ".join(value if name == "topology" else f"{name} {value}" for name, value in settings.items())
-        axes.set_title(fill(literal(title), int(13 * width / across)), fontsize=8)
         axes.set_xlabel("Byzantine ranks, %")
         axes.spines[["top", "right"]].set_visible(False)
         axes.grid(alpha=0.3, linewidth=0.5)
@@ -104,9 +126,9 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
             _scale_logarithmically(axes, shown.min(), shown.max())
         elif len(shown) and min(cell.mean for cell in table.cells.values()) >= 0:
             axes.set_ylim(bottom=max(0, axes.get_ylim()[0]))
-    for axes in grid[:, 0]:
-        axes.set_ylabel(_name_metric(table))
-    _add_legend(figure, "")
+        if (position := axes.get_subplotspec()) and position.is_first_col():
+            axes.set_ylabel(_name_metric(table))
+    add_legend(figure, "")
     return figure
 
 
@@ -143,15 +165,15 @@ def _draw_line(axes: Axes, points: NDArray[np.float64], ceiling: float, label: s
     marker = _MARKERS[index % len(_MARKERS)]
     axes.plot(shares, means, color=colour, marker=marker, linewidth=1.3, markersize=3.5, label=literal(label))
     axes.vlines(shares, means - spreads, means + spreads, color=colour, linewidth=0.8)
-    _draw_rings(axes, shares[rings > 0], means[rings > 0], colour)
+    draw_rings(axes, shares[rings > 0], means[rings > 0], colour)
     if beyond.any():
         edge: dict[str, Any] = {"transform": axes.get_xaxis_transform(), "clip_on": False}
         axes.plot(shares[beyond], np.ones(beyond.sum()), "x", color=colour, markersize=4, **edge)
-        _draw_rings(axes, shares[beyond & (rings > 0)], np.ones(beyond.sum())[rings[beyond] > 0], colour, **edge)
+        draw_rings(axes, shares[beyond & (rings > 0)], np.ones(beyond.sum())[rings[beyond] > 0], colour, **edge)
         axes.plot([], [], "x", color="0.3", markersize=4, label=_BEYOND)
 
 
-def _draw_rings(axes: Axes, across: ArrayLike, up: ArrayLike, colour: Any = "black", **look: Any) -> None:
+def draw_rings(axes: Axes, across: ArrayLike, up: ArrayLike, colour: Any = "black", **look: Any) -> None:
     """Mark the points of cells that are beyond a guarantee."""
     if np.size(across):
         axes.scatter(across, up, s=60, facecolors="none", edgecolors=[colour], linewidths=0.7, zorder=3, **look)
@@ -178,7 +200,7 @@ def _draw_points(table: Table, width: float) -> Figure:
         label = literal(column) or None
         bars = axes.errorbar(means, heights, xerr=np.nan_to_num(spreads), fmt="o", markersize=3, label=label)
         rings = np.array([(row, column) in table.cells and table.cells[row, column].beyond for row in table.rows])
-        _draw_rings(axes, means[rings], heights[rings])
+        draw_rings(axes, means[rings], heights[rings])
         for height in heights[np.isinf(means)]:
             edge: dict[str, Any] = {"transform": axes.get_yaxis_transform(), "color": bars[0].get_color()}
             axes.text(0.99, height, "diverged", ha="right", va="center", fontsize=6, **edge)
@@ -187,7 +209,7 @@ def _draw_points(table: Table, width: float) -> Figure:
     axes.set(xlabel=_name_metric(table), ylim=(len(table.rows) - 0.4, -0.6))
     axes.grid(axis="x", alpha=0.3)
     if table.layout.columns:
-        _add_legend(figure, table.layout.columns)
+        add_legend(figure, table.layout.columns)
     return figure
 
 
@@ -196,7 +218,7 @@ def _name_metric(table: Table) -> str:
     return f"difference in {name}" if table.layout.against else name
 
 
-def _add_legend(figure: Figure, title: str) -> None:
+def add_legend(figure: Figure, title: str) -> None:
     """Add a legend with as many columns as fit into the figure, which grows by its height."""
     handles = {}
     for axes in figure.axes:
@@ -231,7 +253,7 @@ def _draw_places(table: Table, width: float) -> Figure:
         axes.plot([mean, mean], [0, index + 1], color="0.7", linewidth=0.8, zorder=1)
         axes.plot(mean, index + 1, "o", color="black", markersize=3)
         if any(cell.beyond and ", ".join(row) == name for (row, _), cell in table.cells.items()):
-            _draw_rings(axes, [mean], [index + 1])
+            draw_rings(axes, [mean], [index + 1])
         axes.annotate(f" {literal(name)} {mean:.2f}", (mean, index + 1), va="center", fontsize=7)
     for above, (first, last) in enumerate(groups):
         axes.plot([means[first], means[last]], [-0.5 - 0.5 * above] * 2, color="black", linewidth=2.5)

@@ -14,11 +14,13 @@ from dmtl.formats.table import FORMAT
 from dmtl.results.folder import replacing, writing
 from dmtl.study.runs import Done
 
-__all__ = ["GRID", "Grid", "Ranks", "Result", "read_format", "read_grid"]
+__all__ = ["COSTS", "GRID", "Grid", "Ranks", "Result", "read_format", "read_grid"]
 
 GRID = "study.json"
 """The file that says what a study compares."""
-_FACTS = ("rank", "task", "byzantine", "rounds", "bytes", "seconds")
+COSTS = ("rounds", "bytes")
+"""The metrics that are not compared with learning alone."""
+_FACTS = ("rank", "task", "byzantine", "seconds")
 """What a run stores about a rank beside its metrics."""
 _RENAMED = {"byzantine": "is_byzantine", "task": "task_name", "rounds": "rounds_run"}
 """The column of such a fact in the table of a study that varies the setting of the same name."""
@@ -43,6 +45,7 @@ class Result(NamedTuple):
     """Whether their attack had no way to act on the method."""
     beyond: bool = False
     """Whether it ran beyond the guarantee of its screen or method."""
+    key: str = ""
 
 
 class Grid(NamedTuple):
@@ -57,6 +60,14 @@ class Grid(NamedTuple):
     """
     references: Mapping[str, str]
     """For the key of a run, that of the run in which the same ranks learn alone."""
+    settings: Mapping[str, Mapping[str, Any]] = {}
+    """All settings of each run, by its key. Releases up to 0.6.0 did not store them."""
+
+    def relabel(self, labels: Mapping[str, str]) -> Grid:
+        """Return the grid with other names for the values of its settings."""
+        over = {name: [labels[value] for value in values] for name, values in self.over.items()}
+        runs = {key: {name: labels.get(value, value) for name, value in run.items()} for key, run in self.runs.items()}
+        return self._replace(over=over, runs=runs)
 
     def write(self, folder: Path, number: int) -> None:
         """Store the grid with the ``number`` of its format."""
@@ -71,7 +82,7 @@ class Grid(NamedTuple):
         has_marks = any(map(_is_beyond, done.values()))
         return [
             {**values, **{renamed.get(name, name): value for name, value in row.items()}}
-            | {f"alone_{name}": value for name, value in alone.get(row["rank"], {}).items()}
+            | {f"alone_{name}": value for name, value in alone.get(row["rank"], {}).items() if name not in COSTS}
             | ({"beyond_guarantee": _is_beyond(run)} if has_marks else {})
             for values, run, alone in self._match(done)
             for row in run.rows
@@ -87,7 +98,8 @@ class Grid(NamedTuple):
                 share = 1 - len(honest) / len(run.rows) if honest else 0.0
                 same_ranks = {rank: alone[rank] for rank in honest or alone if rank in alone}
                 powerless = Kind.POWERLESS in run.kinds
-                results.append(Result(settings, values["seed"], honest, same_ranks, share, powerless, _is_beyond(run)))
+                beyond = _is_beyond(run)
+                results.append(Result(settings, values["seed"], honest, same_ranks, share, powerless, beyond, run.key))
         return results
 
     def _match(self, done: Mapping[str, Done]) -> list[tuple[Mapping[str, Any], Done, Ranks]]:
@@ -106,7 +118,7 @@ def read_grid(folder: Path) -> Grid:
     read_format(folder)
     try:
         stored = json.loads((folder / GRID).read_text(encoding="utf-8"))
-        return Grid(stored["over"], stored["runs"], stored.get("references", {}))
+        return Grid(stored["over"], stored["runs"], stored.get("references", {}), stored.get("settings", {}))
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise ResultsError(f"{folder} has no readable {GRID}. Start the study again; what is done stays.") from error
 
@@ -121,7 +133,7 @@ def read_format(folder: Path) -> int:
 
 
 def _is_beyond(run: Done) -> bool:
-    return Kind.FORCED in run.kinds or Kind.VOID_BOUND in run.kinds
+    return bool(run.weakness) or Kind.FORCED in run.kinds or Kind.VOID_BOUND in run.kinds
 
 
 def _list_honest(run: Done) -> Ranks:

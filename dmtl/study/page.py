@@ -10,6 +10,7 @@ import numpy as np
 
 from dmtl.results.folder import json_value, writing
 from dmtl.results.report.metrics import METRICS
+from dmtl.results.report.page import Picture
 from dmtl.study._results import Result
 from dmtl.study.statistics import LEVEL, Layout, combine_ranks, measured
 
@@ -20,11 +21,15 @@ MOST_SEEDS = 60
 """for which the page has an exact interval"""
 
 
-def write_page(results: Sequence[Result], over: Mapping[str, Sequence[str]], path: Path) -> None:
+def write_page(
+    results: Sequence[Result], over: Mapping[str, Sequence[str]], path: Path, pictures: Sequence[Picture] = ()
+) -> None:
     """Write the mean and the worst of the honest ranks of each run, and what shows them."""
     from scipy.stats import t
 
-    names = sorted(measured(results), key=lambda name: (METRICS.index(name) if name in METRICS else 9, name))
+    names = sorted(
+        measured(results), key=lambda name: (METRICS.index(name) if name in METRICS else 9, name != "loss", name)
+    )
     entries = [
         {
             "seed": result.seed,
@@ -39,6 +44,7 @@ def write_page(results: Sequence[Result], over: Mapping[str, Sequence[str]], pat
     data = json.dumps(json_value({"over": over, "runs": entries, "metrics": names, "quantiles": quantiles}))
     # A value such as </script> must not end the data.
     text = TEMPLATE.read_text(encoding="utf-8").replace("DATA", data.replace("<", "\\u003c"), 1)
+    text = text.replace("FIGURES", "\n".join(picture.as_html() for picture in pictures), 1)
     with writing(path.parent):
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")

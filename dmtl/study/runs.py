@@ -23,11 +23,14 @@ from pathlib import Path
 from resource import RUSAGE_CHILDREN, RUSAGE_SELF, getrusage
 from tempfile import TemporaryDirectory
 from time import perf_counter
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dmtl._inputs.kinds import Kind, find_kind, mark
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.results.folder import json_value, writing
+
+if TYPE_CHECKING:
+    from dmtl.experiment.plan import Plan
 
 __all__ = [
     "FILE",
@@ -37,6 +40,7 @@ __all__ = [
     "estimate",
     "key_of",
     "known",
+    "name_weakness",
     "run_on_mpi",
     "run_once",
     "shown",
@@ -58,6 +62,8 @@ class Done(NamedTuple):
     why: str = ""
     """why it was left out"""
     warnings: Sequence[str] = ()
+    weakness: str | None = None
+    """Why its attack was not bounded; empty if it was. Releases up to 0.6.0 did not record that."""
 
     @property
     def kinds(self) -> list[Kind]:
@@ -78,22 +84,37 @@ def key_of(raw: Mapping[str, Any]) -> str:
     return hashlib.sha256(digest(config).encode() + hash_files(identity(config))).hexdigest()
 
 
-def run_once(key: str, raw: Mapping[str, Any]) -> Done:
-    """Compute all ranks of one run; ``key`` is its digest."""
+def name_weakness(plan: Plan) -> str:
+    """Return why the attack of a run is not bounded, as its verdict says; empty if it is, or has no way to act."""
+    from dmtl.results.recorder import describe_defence
+
+    notes = describe_defence(plan).values() if plan.byzantine else ()
+    return next((note["weakness"] for note in notes if note.get("weakness") and not note["powerless"]), "")
+
+
+def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Done:
+    """Compute all ranks of one run; ``key`` is its digest. The folder of a ``study`` gets its curves."""
     from dmtl.experiment.config import load
     from dmtl.experiment.plan import plan_for_runner
     from dmtl.runtime.evaluation import Evaluation
     from dmtl.runtime.runner import Runner
+    from dmtl.study._plots.course import CourseLog
 
     began = perf_counter()
     warnings: list[str] = []
+    weakness = ""
+    log = None
     try:
         plan = plan_for_runner(load(raw))
-        runner = Runner(plan, progress=False)
+        weakness = name_weakness(plan)
+        log = CourseLog(plan)
+        runner = Runner(plan, observers=[log] if study else [], progress=False)
         warnings = runner.warnings
         outcome = runner.run()
     except DivergedError as error:
-        return Done(key, [], mark(Kind.DIVERGED, f"diverged: {error}"), warnings)
+        if study and log:
+            log.finish().write(study, key)
+        return Done(key, [], mark(Kind.DIVERGED, f"diverged: {error}"), warnings, weakness)
     except ConfigError as error:
         return Done(key, [], mark(find_kind(error.args[0]), str(error)))
     seconds, rows = perf_counter() - began, []
@@ -102,15 +123,19 @@ def run_once(key: str, raw: Mapping[str, Any]) -> Done:
         rank, rounds = state.view.rank, state.view.round
         facts = {"rank": rank, "task": plan.label(rank), "byzantine": rank in plan.byzantine, "rounds": rounds}
         rows.append(json_value({**facts, **metrics, "bytes": node.bytes_sent(rounds), "seconds": seconds}))
-    return Done(key, rows, warnings=[*dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged]))])
+    if study:
+        log.finish().write(study, key)
+    return Done(key, rows, "", [*dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged]))], weakness)
 
 
-def run_on_mpi(key: str, raw: Mapping[str, Any]) -> Done:
+def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Done:
     """Compute one run as a job of MPI ranks on this machine; some ranks may have no results, as after an attack."""
     from dmtl.experiment.config import load, to_toml
     from dmtl.experiment.plan import plan
     from dmtl.results.files import list_ranks, read_events
+    from dmtl.results.report.reader import read_run
     from dmtl.runtime.mpi.local_job import command, environment
+    from dmtl.study._plots.course import read_course
 
     config = load(raw)
     with TemporaryDirectory(prefix="dmtl-") as folder:
@@ -120,8 +145,11 @@ def run_on_mpi(key: str, raw: Mapping[str, Any]) -> Done:
         job = command(config.ranks or plan(config).topology.size, arguments)
         ended = subprocess.run(job, env=environment(), capture_output=True, text=True, errors="replace", check=False)
         rows = []
+        weakness = ""
         for rank, log in list_ranks(out).items() if out.exists() else ():
             events = read_events(log)[0]
+            if events and not events[0].get("powerless"):
+                weakness = events[0].get("weakness") or weakness
             last = next((event for event in reversed(events) if event["event"] == "round"), None)
             if last:
                 task, byzantine = events[0].get("label", ""), events[0].get("byzantine", False)
@@ -130,13 +158,15 @@ def run_on_mpi(key: str, raw: Mapping[str, Any]) -> Done:
                 rows.append({**facts, **numbers})
             elif events and events[0].get("byzantine"):  # It still counts in the share of Byzantine ranks.
                 rows.append({"rank": rank, "task": events[0].get("label", ""), "byzantine": True})
+        if study and rows:
+            read_course(read_run(out)).write(study, key)
     lines = ended.stderr.splitlines()
     errors, warnings = (_after(lines, f"dmtl: {kind}: ") for kind in ("error", "warning"))
     if ended.returncode == DivergedError.exit_code:  # its last evaluations are no result
-        return Done(key, [], mark(Kind.DIVERGED, f"diverged: {next(iter(errors), '')}"), warnings)
+        return Done(key, [], mark(Kind.DIVERGED, f"diverged: {next(iter(errors), '')}"), warnings, weakness)
     if rows:
         missed = [line for line in _after(lines, "dmtl: ") if line.startswith("did not terminate")]
-        return Done(key, rows, warnings=[*warnings, *missed])
+        return Done(key, rows, warnings=[*warnings, *missed], weakness=weakness)
     return Done(key, [], next(iter(errors or lines), f"the job ended with {ended.returncode}"))
 
 

@@ -16,7 +16,7 @@ from numpy.typing import ArrayLike
 
 from dmtl.core.errors import ConfigError
 from dmtl.results.report.metrics import METRICS
-from dmtl.study._results import Ranks, Result
+from dmtl.study._results import COSTS, Ranks, Result
 
 __all__ = [
     "ALONE",
@@ -27,6 +27,7 @@ __all__ = [
     "Places",
     "Row",
     "Table",
+    "check_layout",
     "combine_ranks",
     "find_sign",
     "interval",
@@ -122,7 +123,7 @@ def summarise(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     Raises ConfigError for a setting or value that the study does not have, a metric that some runs lack, or a table
     without a cell.
     """
-    _check(layout, over, with_reference=any(result.alone for result in results))
+    check_layout(layout, over, with_reference=any(result.alone for result in results))
     chosen = [one for one in results if all(one.settings[name] in values for name, values in layout.where.items())]
     names = sorted(measured(chosen))
     is_metric_given = bool(layout.metric)
@@ -225,7 +226,7 @@ def interval(values: Sequence[float]) -> Cell:
     return Cell(float(means.mean()), float(spread))
 
 
-def _check(layout: Layout, over: Mapping[str, Sequence[str]], with_reference: bool) -> None:
+def check_layout(layout: Layout, over: Mapping[str, Sequence[str]], with_reference: bool) -> None:
     """Raise ConfigError if the layout names a setting or a value that the study does not have, or a setting twice."""
     shown = [name for name in (*layout.rows, layout.columns, layout.worst) if name]
     for name in (*shown, *layout.where, *layout.against):
@@ -248,7 +249,7 @@ def _measure(chosen: Sequence[Result], results: Sequence[Result], layout: Layout
     """
     partners = {(result.seed, *result.settings.values()): result.ranks for result in results}
     worst = find_sign(layout.metric) * np.inf
-    if "algorithm" in layout.rows and not layout.against:
+    if "algorithm" in layout.rows and not layout.against and layout.metric not in COSTS:
         yield from _measure_alone(chosen, layout)
     for result in chosen:
         settings = result.settings

@@ -121,8 +121,9 @@ def _lines(
 
 
 def _plain(cell: Cell, sign: str = "+-") -> str:
-    spread = "" if isnan(cell.spread) else f" {sign} {number(cell.spread)}"
-    return f"{number(cell.mean)}{spread}"
+    values = [cell.mean] if isnan(cell.spread) else [cell.mean, cell.spread]
+    # One digit would not tell counts of bytes apart.
+    return f" {sign} ".join(f"{value:.3g}" if abs(value) >= 1e5 else number(value) for value in values)
 
 
 def _text(table: Table) -> str:

@@ -78,11 +78,28 @@ def rejoin(run_folder: str, rank: int, trust_code: bool, quiet: bool) -> int:
 @click.option("--out", metavar="DIR", help="Write page and figures into this folder.")
 @click.option("--rows", default="", metavar="SETTING,..", help="Of a study: the settings whose values make the rows.")
 @click.option("--columns", default="", metavar="SETTING", help="Of a study: the setting with a column for each value.")
-@click.option("--metric", default="", help="Of a study: the numbers to compare. Default: the test error.")
-@click.option("--format", "form", default="text", help="Of a study: text, markdown, latex, csv or json. Default: text.")
-@click.option("--figure", default="", metavar="FILE", help="Of a study: draw the table into a PDF, SVG or PNG file.")
 @click.option(
-    "--width", type=click.IntRange(1, 2), default=1, help="Width of the figure in columns of a paper. Default: 1."
+    "--metric", default="", help="What to compare: loss, objective, bytes, rounds... Default: the test error."
+)
+@click.option("--format", "form", default="text", help="Of a study: text, markdown, latex, csv or json. Default: text.")
+@click.option(
+    "--plot",
+    type=click.Choice(["convergence", "gap", "relations", "features", "trust"]),
+    help="Write this figure as PNG and PDF, and its numbers as CSV.",
+)
+@click.option(
+    "--figure",
+    default="",
+    metavar="FILE",
+    help="Draw into this PDF, SVG or PNG file. Without --plot: the convergence of runs, or the table of a study.",
+)
+@click.option("--along", type=click.Choice(["rounds", "bytes"]), help="The horizontal axis of curves. Default: rounds.")
+@click.option("--label", "labels", multiple=True, metavar="NAME=LABEL", help="Rename a line, or a value of a study.")
+@click.option(
+    "--width",
+    type=click.IntRange(1, 2),
+    default=1,
+    help="Width in columns of a paper. Default: 1, or 2 for a --plot with panels.",
 )
 @click.option("--where", multiple=True, metavar="SETTING=A,..", help="Of a study: use only the runs with these values.")
 @click.option(
@@ -104,14 +121,18 @@ def report(runs: tuple[str, ...], everything: bool, as_json: bool, html: bool, o
     """
     from dmtl.cli.study import is_study, report_study
 
+    if click.get_current_context().get_parameter_source("width") == click.core.ParameterSource.DEFAULT:
+        study["width"] = 0  # The panels decide.
     if len(runs) == 1 and is_study(runs[0]):
         if as_json:
             study["form"] = "json"
         report_study(runs[0], html, out, **study)
         return
+    from dmtl.cli._figures import Request
     from dmtl.cli.report import print_report
 
-    print_report(runs, as_json, html, out, everything)
+    request = Request(**{name: study[name] for name in Request._fields if study[name]})
+    print_report(runs, as_json, html, out, everything, request)
 
 
 @click.command()

@@ -25,6 +25,8 @@ __all__ = [
     "COLOURS",
     "MOST_BARS",
     "RED",
+    "STYLES",
+    "choose_scale",
     "curves",
     "errors",
     "literal",
@@ -33,6 +35,7 @@ __all__ = [
     "png",
     "run_colour",
     "streams",
+    "style_axes",
 ]
 
 COLOURS = ("#0072b2", "#e69f00", "#009e73", "#cc79a7", "#56b4e9", "#d55e00", "#8c6d1f", "#777777")
@@ -68,7 +71,7 @@ def errors(summaries: Sequence[RunReport]) -> Figure:
     many = ranks > MOST_BARS
     figure = new_figure(8 if many else min(16.0, max(6.5, 2 + 0.2 * ranks * len(summaries))), 4.2)
     axes = figure.add_subplot()
-    _style_axes(axes)
+    style_axes(axes)
     (_draw_distribution if many else _draw_bars)(axes, summaries)
     _add_legend(figure, axes)
     return figure
@@ -81,11 +84,11 @@ def curves(summaries: Sequence[RunReport]) -> Figure:
     figure = new_figure(1.5 + 3.5 * len(keys), 3.9)
     parts = figure.subplots(1, len(keys), squeeze=False)[0]
     for axes, key in zip(parts, keys, strict=True):
-        _style_axes(axes)
+        style_axes(axes)
         for number, summary in enumerate(summaries):
             values = _drawable(getattr(summary.series, key))
             axes.plot(summary.series.rounds, values, label=literal(summary.name), **_style_line(summaries, number))
-        _choose_scale(axes)
+        choose_scale(axes)
         axes.set_title(titles[key], fontsize=10)
         axes.set_xlabel("round")
     _add_legend(figure, parts[0])
@@ -114,7 +117,7 @@ def metric_text(metric: str) -> str:
     return metric.replace("_", " ").replace("rmse", "RMSE") or "test error"
 
 
-def _style_axes(axes: Axes) -> None:
+def style_axes(axes: Axes) -> None:
     """Remove the frame and add horizontal grid lines."""
     axes.spines[["top", "right"]].set_visible(False)
     axes.set_axisbelow(True)
@@ -192,7 +195,7 @@ def _draw_distribution(axes: Axes, summaries: Sequence[RunReport]) -> None:
     axes.set_ylabel("share of honest ranks with at most this error")
 
 
-def _choose_scale(axes: Axes) -> None:
+def choose_scale(axes: Axes) -> None:
     """Make the axis logarithmic if all values are positive and span more than a factor of ten."""
     values = np.concatenate([np.asarray(line.get_ydata(), dtype=float) for line in axes.get_lines()])
     values = values[np.isfinite(values)]
@@ -225,14 +228,14 @@ def streams(summaries: Sequence[RunReport]) -> Figure | None:
     parts = figure.subplots(1, 2)
     titles = ("error on new rows, all rounds so far", "error on new rows, last 50 rounds")
     for axes, key, title in zip(parts, ("cumulative", "windowed"), titles, strict=True):
-        _style_axes(axes)
+        style_axes(axes)
         for number, name, online in shown:
             spread = getattr(online, key)
             mean, low, high = (_drawable(values) for values in (spread.mean, spread.low, spread.high))
             style = _style_line(summaries, number)
             axes.plot(spread.rounds, mean, label=literal(name), **style)
             axes.fill_between(spread.rounds, low, high, color=style["color"], alpha=0.15, linewidth=0)
-        _choose_scale(axes)
+        choose_scale(axes)
         axes.set_title(title, fontsize=10)
         axes.set_xlabel("round")
     _add_legend(figure, parts[0])

@@ -25,7 +25,7 @@ from dmtl.tasks.newton import Function, newton
 from dmtl.tasks.rows import Part
 from dmtl.tasks.softmax import SoftmaxTask
 
-__all__ = ["Hindsight", "hindsight", "minimum_loss", "pool_tasks", "rows_of"]
+__all__ = ["Hindsight", "hindsight", "minimum_loss", "pool_tasks", "refuse_code", "rows_of"]
 
 LINEAR = "hinge, least-squares, logistic and softmax"
 Linear = HingeTask | LeastSquaresTask | LogisticTask | SoftmaxTask
@@ -61,7 +61,7 @@ def hindsight(run: Run, rows: dict[int, int]) -> Hindsight:
     if not run.config:
         return _unknown("config.toml is missing or incomplete")
     try:
-        with checked(_refuse), limit_resources(MOST_MEMORY, MOST_SECONDS):
+        with checked(refuse_code), limit_resources(MOST_MEMORY, MOST_SECONDS):
             tasks = _rebuild_tasks(run, rows)
         work = sum(float(task.parts.train.x.size) * task.parts.train.x.shape[1] for task in tasks)
         if work > MOST_WORK:
@@ -108,8 +108,9 @@ def _rebuild_tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
     return tasks
 
 
-def _refuse(location: str) -> None:
-    raise NotImplementedError(f"its data or task need the code {location}, and a report runs no code")
+def refuse_code(location: str) -> None:
+    """Raise NotImplementedError in place of running the code that a stored setting names."""
+    raise NotImplementedError(f"its settings need the code {location}, and a report runs no code")
 
 
 def _in_double_precision(task: Linear) -> Linear:

@@ -7,6 +7,7 @@ import re
 import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from html import escape
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -24,7 +25,7 @@ from dmtl.results.report.reader import Run
 from dmtl.results.report.summary import Outcome, RunReport, difference, judge_gain
 from dmtl.results.report.trust_history import trust_history, trust_varies
 
-__all__ = ["errors_by_task", "write_page"]
+__all__ = ["Picture", "errors_by_task", "write_page"]
 
 _MOST_DETAILED = 4
 """Runs that get figures of their own effects and gains."""
@@ -37,7 +38,7 @@ class Picture:
     """A figure with its texts."""
 
     section: str
-    """where it goes: forest, validation, errors, gain, calibration, overview, graph, history or matrix"""
+    """where it goes: forest, validation, errors, gain, calibration, overview, graph, history, matrix or paper"""
     file: str
     """name of its PNG file"""
     content: bytes
@@ -53,6 +54,11 @@ class Picture:
         """Its content as a data URL."""
         return "data:image/png;base64," + base64.b64encode(self.content).decode("ascii")
 
+    def as_html(self) -> str:
+        """Return it with its title and caption; without content it has only these."""
+        image = f'<img src="{self.embedded}" alt="{escape(self.alt)}">' if self.content else ""
+        return f"<h3>{escape(self.title)}</h3>\n<figure>{image}<figcaption>{escape(self.caption)}</figcaption></figure>"
+
 
 def write_page(
     runs: Sequence[Run],
@@ -61,16 +67,18 @@ def write_page(
     warnings: Sequence[str],
     folder: Path,
     fitted: Sequence[Fitted] = (),
+    written: Sequence[Picture] = (),
 ) -> Path:
     """Write report.html and its figures into ``folder`` and return the path of the page.
 
     ``table`` is the ``grid`` of the summaries, and ``fitted`` are the runs with a summary of their models.
+    ``written`` are further pictures, whose files exist.
     Raises ConfigError if matplotlib or jinja2 is not installed.
     """
     if not (find_spec("matplotlib") and find_spec("jinja2")):
         raise ConfigError("report figures need matplotlib and jinja2: pip install 'dmtl[report]'.")
     pictures = [*_pictures_of_models(fitted[:_MOST_DETAILED]), *_pictures(runs, summaries, table)]
-    html = _render(runs, summaries, table, warnings, pictures, fitted)
+    html = _render(runs, summaries, table, warnings, [*pictures, *written], fitted)
     with writing(folder):
         folder.mkdir(parents=True, exist_ok=True)
         for name, content in (*((one.file, one.content) for one in pictures), ("report.html", html.encode())):

@@ -49,8 +49,8 @@ def trust_map(run: Run, title: str) -> Figure:
     return figure
 
 
-def draw_trust(axes: Axes, run: Run, title: str) -> ScalarMappable:
-    """Draw the graph of ``trust_map`` into some axes, and return the scale of its colours."""
+def draw_trust(axes: Axes, run: Run, title: str, scale: float = 1.0) -> ScalarMappable:
+    """Draw the graph of ``trust_map`` into some axes, with ranks of that ``scale``, and return its colour scale."""
     from matplotlib.cm import ScalarMappable
     from matplotlib.colors import Normalize
 
@@ -59,12 +59,12 @@ def draw_trust(axes: Axes, run: Run, title: str) -> ScalarMappable:
     axes.margins(0.22 if run.size <= _FEW else 0.1)
     axes.set_title(literal(title), fontsize=11)
     positions = _layout(run)
-    size = float(np.clip(4400 / run.size, 25, 220))
+    size = scale**2 * float(np.clip(4400 / run.size, 25, 220))
     colours = ScalarMappable(Normalize(0, 1), trust_colours())
     for rank in run.ranks:
         _draw_arrows(axes, run, rank, positions, (size, colours))
     for number in range(run.size):
-        _draw_node(axes, run, number, positions[number], size)
+        _draw_node(axes, run, number, positions[number], size, scale)
     return colours
 
 
@@ -106,7 +106,7 @@ def _draw_arrows(axes: Axes, run: Run, rank: RankRun, positions: Positions, look
         axes.add_patch(arrow)
 
 
-def _draw_node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size: float) -> None:
+def _draw_node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size: float, scale: float) -> None:
     known = next((rank for rank in run.ranks if rank.rank == number), None)
     label, marker, colour = ("Byzantine", "s", RED) if number in run.byzantine else ("honest", "o", "#1d3557")
     if not known:
@@ -118,12 +118,13 @@ def _draw_node(axes: Axes, run: Run, number: int, at: NDArray[np.float64], size:
     if run.size > MOST_NAMES:
         return
     name = literal(known.label.removeprefix("rank "), number) if known else str(number)
-    if len(name) <= 3 and size > 120:
-        axes.text(x, y, name, color="white", ha="center", va="center_baseline", fontsize=9, fontweight="bold", zorder=4)
+    font = 9 * scale
+    if len(name) <= 3 and size > 120 * scale**2:
+        axes.text(x, y, name, color="white", ha="center", va="center_baseline", size=font, weight="bold", zorder=4)
     else:
         side = 1 if y > 0 else -1  # Names point away from the middle, where the links are.
         offset = (2.4 * len(name) * x, side * (size**0.5 / 2 + 6))
-        axes.annotate(name, (x, y), offset, textcoords="offset points", ha="center", va="center", fontsize=9, zorder=4)
+        axes.annotate(name, (x, y), offset, textcoords="offset points", ha="center", va="center", size=font, zorder=4)
 
 
 def _add_legend(figure: Figure, axes: Axes, run: Run, colours: ScalarMappable) -> None:

@@ -1,0 +1,101 @@
+"""The figures that ``dmtl report`` is asked for, and those of its pages."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import nullcontext
+from pathlib import Path
+from typing import NamedTuple
+
+from dmtl._inputs.text import list_some
+from dmtl.cli._console import say
+from dmtl.core.errors import ConfigError
+from dmtl.results.folder import replacing, writing
+from dmtl.results.report.hindsight import MOST_MEMORY
+from dmtl.results.report.limits import limit_resources
+from dmtl.results.report.page import Picture
+from dmtl.study._figures import check_suffix
+from dmtl.study._plots.drawing import Plot, draw_plot
+from dmtl.study._plots.sources import Source
+
+_TITLES = {
+    "convergence": "Convergence",
+    "gap": "Optimality gap",
+    "relations": "Task relations",
+    "features": "Selected features",
+    "trust": "Trust on each link",
+}
+_PAGE_SECONDS = 20
+"""The time that a page spends on repeating runs for a figure that nobody has asked for."""
+
+
+class Request(NamedTuple):
+    """The options of ``dmtl report`` that concern figures."""
+
+    plot: str = ""
+    figure: str = ""
+    metric: str = ""
+    along: str = ""
+    width: int = 0
+    labels: Sequence[str] = ()
+
+    def read_labels(self, names: Collection[str]) -> dict[str, str]:
+        """Return the label of each of the ``names``. Both a name and its label may contain an equals sign."""
+        labels = {name: name for name in names}
+        for text in self.labels:
+            name = max((name for name in names if text.startswith(f"{name}=")), key=len, default="")
+            if not name or text == f"{name}=":
+                raise ConfigError(f"--label is {text!r}. Write NAME=LABEL for one of {list_some([*labels], 12)}.")
+            labels[name] = text.removeprefix(f"{name}=")
+        if len({*labels.values()}) < len(labels):
+            raise ConfigError("--label gives two lines the same name. Give each its own.")
+        return labels
+
+    def write(self, sources: Sequence[Source], folder: Path) -> None:
+        """Write the figure into its file, or else as PNG and PDF into the ``folder``; raise ConfigError if it fails."""
+        kind = self.plot or "convergence"
+        if (self.metric and kind != "convergence") or (self.along and kind not in ("convergence", "gap")):
+            raise ConfigError(f"--plot {kind} takes no {'--metric' if self.metric else '--along'}. Leave it out.")
+        paths = [Path(self.figure)] if self.figure else [folder / f"{kind}.png", folder / f"{kind}.pdf"]
+        plot = self._write_plot(kind, sources, paths)
+        for sentence in plot.omissions:
+            say(sentence, warning=True)
+        say(f"the figure is in {' and '.join(map(str, paths))}, and its numbers in {paths[0].with_suffix('.csv')}")
+
+    def write_all(self, sources: Sequence[Source], folder: Path, with_trust: bool = True) -> list[Picture]:
+        """Write every figure for a page; one that cannot be drawn has no content, and the reason as its caption."""
+        pictures = []
+        for kind, title in _TITLES.items():
+            if kind == "trust" and not with_trust:
+                continue
+            content = b""
+            repeats = kind != self.plot and (kind == "gap" or any(one.losses and not one.course for one in sources))
+            try:
+                plot = self._write_plot(kind, sources, [folder / f"{kind}.png", folder / f"{kind}.pdf"], repeats)
+                content = plot.files[".png"]
+                caption = f"See also {kind}.pdf, and the numbers in {kind}.csv."
+            except ConfigError as error:
+                caption = f"Not drawn: {error}"
+            except (TimeoutError, MemoryError):
+                caption = f"Not drawn, because repeating the runs takes long. Ask for it with --plot {kind}."
+            pictures.append(Picture("paper", f"{kind}.png", content, title, plot.caption if content else "", caption))
+        return pictures
+
+    def _write_plot(
+        self, kind: str, sources: Sequence[Source], paths: Sequence[Path], is_limited: bool = False
+    ) -> Plot:
+        check_suffix(paths[0])
+        numbers = paths[0].with_suffix(".csv")
+        if numbers.is_file():
+            with writing(numbers.parent), numbers.open("rb") as stored:
+                if not stored.read(16).startswith(b"plot,panel,line,"):
+                    raise ConfigError(f"the figure's numbers would replace {numbers}. Give another --figure or --out.")
+        suffixes = [path.suffix for path in paths]
+        with limit_resources(MOST_MEMORY, _PAGE_SECONDS) if is_limited else nullcontext():
+            plot = draw_plot(kind, sources, suffixes, self.metric, self.along or "rounds", self.width)
+        with writing(numbers.parent):
+            numbers.parent.mkdir(parents=True, exist_ok=True)
+            for path in (*paths, numbers):
+                with replacing(path) as file:
+                    file.write(plot.files[path.suffix])
+        return plot

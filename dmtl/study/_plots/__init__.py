@@ -1,0 +1,1 @@
+"""The figures of a paper for runs and studies: convergence, the optimality gap, and what was learned."""

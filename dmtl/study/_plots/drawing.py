@@ -1,0 +1,331 @@
+"""Draws each kind of figure, and lists the numbers in it."""
+
+from __future__ import annotations
+
+import csv
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from io import BytesIO, StringIO
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import numpy as np
+
+from dmtl._inputs.text import csv_cell, list_some
+from dmtl.core.errors import ConfigError
+from dmtl.data.optional import optional_module
+from dmtl.results.folder import json_value
+from dmtl.results.report.figures import CEILING, COLOURS, STYLES, choose_scale, metric_text, style_axes
+from dmtl.results.report.formatting import shorten
+from dmtl.results.report.lettering import add_fallback_fonts, literal
+from dmtl.results.report.metrics import METRICS
+from dmtl.results.report.reader import RankRun, Run
+from dmtl.results.report.trust_map import TRUST, draw_trust
+from dmtl.study._figures import STYLE, WIDTHS, add_legend, add_notes, draw_rings, make_panels
+from dmtl.study._plots.course import MOST_FEATURES, MOST_RANKS, Course, Member, align
+from dmtl.study._plots.sources import Source
+from dmtl.study.tables import BEYOND
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
+
+Records = list[dict[str, Any]]
+_MOST_PANELS = 24
+_MOST_NAMES = 30
+_AXES = {"loss": "training loss", "gap": "optimality gap", "rounds": "round", "bytes": "bytes sent by a rank"}
+
+
+class Plot(NamedTuple):
+    """A finished figure."""
+
+    files: Mapping[str, bytes]
+    """Its content by suffix, with its numbers under ".csv"."""
+    caption: str
+    omissions: Sequence[str]
+    """Sentences on the lines that it lacks."""
+
+
+def draw_plot(
+    kind: str, sources: Sequence[Source], suffixes: Sequence[str], metric: str, along: str, width: int
+) -> Plot:
+    """Return a figure that is ``width`` columns wide, or as its panels need for 0; raise ConfigError if it is empty."""
+    optional_module("report", "matplotlib", "matplotlib", "report")
+    from matplotlib import rc_context
+
+    metric = "gap" if kind == "gap" else metric
+    lines = defaultdict[tuple[str, str], list[Source]](list)
+    for source in sorted(sources, key=lambda source: source.seed):
+        lines[source.panel, source.line].append(source)
+    if (count := len(lines if kind in _LEARNED else {panel for panel, _ in lines})) > _MOST_PANELS:
+        raise ConfigError(
+            f"the figure {kind!r} would have {count} panels. Choose at most {_MOST_PANELS}, in a study by --where."
+        )
+    courses = {}
+    lacking = defaultdict[str, list[str]](list)
+    for key, seeds in lines.items():
+        try:
+            courses[key] = [_get_course(one, kind, metric) for one in (seeds[:1] if kind in _LEARNED else seeds)]
+        except ConfigError as error:  # A line of the remaining seeds would flatter its method.
+            lacking[str(error)].append(_name_line(key))
+    omissions = [f"Left out {list_some([*map(repr, names)], 3)}: {why}." for why, names in lacking.items()]
+    if not courses:
+        raise ConfigError(f"the figure {kind!r} would be empty. {' '.join(omissions) or 'No run has results.'}")
+    beyond = {key for key in courses if any(source.beyond for source in lines[key])}
+    inches = WIDTHS[width or min(count, 2)]
+    with rc_context(STYLE):
+        if kind in _LEARNED:
+            figure, records, notes = _draw_learned(kind, courses, beyond, inches)
+            notes += ["Of several seeds the first is shown."] * any(len(seeds) > 1 for seeds in lines.values())
+        else:
+            figure, records, notes = _draw_convergence(courses, beyond, metric, along, inches)
+        notes += [f"{'(!)' if kind in _LEARNED else 'Ringed'}: {BEYOND}."] * bool(beyond)
+        for remark in sorted({source.remark for source in sources} - {""}):
+            if names := [_name_line(key) for key in courses if any(source.remark == remark for source in lines[key])]:
+                notes.append(f"{list_some([*map(repr, names)], 3)}: {remark}.")
+        notes += omissions
+        add_notes(figure, notes)
+        files = {suffix: _render(figure, suffix) for suffix in suffixes}
+    table = StringIO()
+    writer = csv.writer(table, lineterminator="\n")
+    writer.writerow(["plot", *records[0]])
+    writer.writerows([kind, *map(csv_cell, record.values())] for record in json_value(records))
+    return Plot({**files, ".csv": table.getvalue().encode()}, " ".join(notes), omissions)
+
+
+def _name_line(key: tuple[str, str]) -> str:
+    return ", ".join(filter(None, key))
+
+
+def _render(figure: Figure, suffix: str) -> bytes:
+    stream = BytesIO()
+    add_fallback_fonts(figure).savefig(stream, format=suffix[1:], dpi=200)
+    return stream.getvalue()
+
+
+def _get_course(source: Source, kind: str, metric: str) -> Course:
+    """Return the course of a run if it has what the figure shows."""
+    course = source.get_course("" if kind in _LEARNED else metric or "loss")
+    if kind not in _LEARNED:
+        names = [name for name, values in course.curves.items() if np.isfinite(np.array(values, float)).any()]
+        if metric != "gap" and (metric or "loss") not in names:
+            raise ConfigError(f"it has no {metric or 'loss'!r}, only {', '.join(names) or 'its start'}")
+    elif not any(getattr(member, _LEARNED[kind].field) for member in course.members):
+        raise ConfigError(f"the figure needs {_LEARNED[kind].need} of 2 to {MOST_RANKS} ranks")
+    return course
+
+
+def _draw_convergence(
+    courses: Mapping[tuple[str, str], Sequence[Course]],
+    beyond: set[tuple[str, str]],
+    metric: str,
+    along: str,
+    width: float,
+) -> tuple[Figure, Records, list[str]]:
+    from matplotlib.ticker import EngFormatter
+
+    panels = [*dict.fromkeys(panel for panel, _ in courses)]
+    labels = [*dict.fromkeys(line for _, line in courses)]
+    figure, grid = make_panels(panels, width, 2.2, 2.2, shares_scale=metric == "gap")
+    records: Records = []
+    for axes, panel in zip(grid, panels, strict=True):
+        lines = {line: [one.curves for one in seeds] for (name, line), seeds in courses.items() if name == panel}
+        common = set.intersection(*(set(curves) for seeds in lines.values() for curves in seeds))
+        shown = metric or next((name for name in METRICS if name in common), "loss")
+        for line, seeds in lines.items():
+            name = "bound" if shown == "gap" and any("gap" not in curves for curves in seeds) else shown
+            points = _average_seeds(seeds, name)
+            is_beyond = (panel, line) in beyond
+            _draw_line(axes, points, along, line + " (certificate)" * (name != shown), labels.index(line), is_beyond)
+            facts = {
+                "panel": panel,
+                "line": line,
+                "metric": name,
+                "seeds": len(seeds),
+                "beyond_guarantee": int(is_beyond),
+            }
+            records += [facts | dict(zip(points, row, strict=True)) for row in zip(*points.values(), strict=True)]
+        style_axes(axes)
+        axes.set(xlabel=_AXES[along], ylabel=_AXES.get(shown, literal(metric_text(shown))))
+        axes.locator_params(axis="x", nbins=5, integer=True)
+        if shown == "gap":
+            axes.set_yscale("log")
+        else:
+            choose_scale(axes)
+        ends = [max(value or 0 for curves in seeds for value in curves[along]) for seeds in lines.values()]
+        if max(ends) > 30 * min(filter(None, ends), default=np.inf):  # The shortest line would vanish at the left edge.
+            axes.set_xscale("log", nonpositive="mask")
+        if along == "bytes":
+            axes.xaxis.set_major_formatter(EngFormatter(sep=""))
+    add_legend(figure, "")
+    return figure, records, _describe_curves(records, along)
+
+
+def _average_seeds(seeds: Sequence[Mapping[str, Any]], metric: str) -> dict[str, Any]:
+    """Return rounds, bytes, and the mean and the range over seeds; the geometric mean for a gap."""
+    is_gap = metric in ("gap", "bound")
+    if is_gap:  # A certificate is infinite until the first is known, and may be rounded to zero.
+        seeds = [{**one, metric: np.log(np.maximum(np.array(one[metric], float), 1e-16))} for one in seeds]
+    rounds, values = align(seeds, metric)
+    with np.errstate(all="ignore"):
+        band = np.array([values.mean(axis=0), values.min(axis=0), values.max(axis=0)])
+        mean, low, high = np.exp(band) if is_gap else band
+    sent = align(seeds, "bytes")[1].mean(axis=0)
+    return {"rounds": rounds.astype(int), "bytes": sent, "mean": mean, "low": low, "high": high}
+
+
+def _draw_line(axes: Axes, points: Mapping[str, Any], along: str, label: str, index: int, is_beyond: bool) -> None:
+    colour = COLOURS[index % len(COLOURS)]
+    style = STYLES[(index + index // len(COLOURS)) % len(STYLES)]
+    look: dict[str, Any] = {"color": colour, "linestyle": style, "linewidth": 1.3, "label": literal(label)}
+    across = points[along]
+    mean, low, high = (np.where(abs(points[name]) < CEILING, points[name], np.nan) for name in ("mean", "low", "high"))
+    if not np.nan_to_num(across).any():
+        axes.axhline(mean[-1], **look)
+        return
+    axes.plot(across, mean, **look)
+    last = np.flatnonzero(np.isfinite(mean))[-1:]
+    axes.plot(across[last], mean[last], ".", color=colour, markersize=4)
+    if is_beyond:
+        draw_rings(axes, across[last], mean[last], colour)
+    axes.fill_between(across, low, high, color=colour, alpha=0.15, linewidth=0)
+
+
+def _describe_curves(records: Records, along: str) -> list[str]:
+    metrics = {record["metric"] for record in records}
+    seeds = sorted({record["seeds"] for record in records} - {1})
+    means = "Geometric means" if metrics & {"gap", "bound"} else "Means"
+    ends = {(record["panel"], record["line"]): record[along] for record in records}
+    notes = {
+        "Each value is a mean over honest ranks.": not metrics & {"gap", "bound", "objective"},
+        "The objective is each line's own, over the honest ranks.": metrics & {"gap", "objective"},
+        "Gaps are to a central solution, down to its precision.": "gap" in metrics,
+        "A certificate is an upper bound, known some rounds late.": "bound" in metrics,
+        f"{means} of {' or '.join(map(str, seeds))} seeds, with their range as a band.": seeds,
+        "A level line is the result of a method that sends nothing.": not all(ends.values()),
+        f"Values above {CEILING:g} are not drawn.": any(CEILING <= record["mean"] < np.inf for record in records),
+    }
+    return [note for note, applies in notes.items() if applies]
+
+
+def _draw_learned(
+    kind: str, courses: Mapping[tuple[str, str], Sequence[Course]], beyond: set[tuple[str, str]], width: float
+) -> tuple[Figure, Records, list[str]]:
+    titles = [_name_line(key) + " (!)" * (key in beyond) for key in courses]
+    features = max(len(seeds[0].features) for seeds in courses.values())
+    figure, grid = make_panels(titles, width, 3.2, 1.5 + 0.09 * features if kind == "features" else 2.8)
+    records = []
+    for axes, (key, (course,)) in zip(grid, courses.items(), strict=True):
+        facts = {"panel": key[0], "line": key[1], "beyond_guarantee": int(key in beyond)}
+        records += [facts | record for record in _LEARNED[kind].draw(axes, course)]
+    return figure, records, [_LEARNED[kind].note]
+
+
+def _draw_relations(axes: Axes, course: Course) -> Records:
+    from scipy.cluster.hierarchy import leaves_list, linkage
+
+    members = [member for member in course.members if member.relations]
+    matrix = np.array([member.relations for member in members], float)
+    distances = np.maximum(1 - np.nan_to_num(matrix[np.triu_indices(len(members), 1)]), 0)
+    order = sorted(leaves_list(linkage(distances, "average")), key=lambda index: members[index].cluster or 0)
+    members = [members[index] for index in order]
+    matrix = matrix[np.ix_(order, order)]
+    lowest = np.nanmin(matrix, initial=0.9)
+    colours = {"cmap": "RdBu", "vmin": -1} if lowest < 0 else {"cmap": "Blues", "vmin": lowest}
+    _draw_matrix(axes, matrix, members, [_name_task(one) for one in members], course.relation, vmax=1, **colours)
+    for border in np.flatnonzero(np.diff([member.cluster or 0 for member in members])):
+        axes.axhline(border + 0.5, color="black", linewidth=1)
+        axes.axvline(border + 0.5, color="black", linewidth=1)
+    return [
+        {"rank": one.rank, "task": one.label, "cluster": one.cluster, "other_rank": other.rank, "relation": value}
+        for one, row in zip(members, matrix, strict=True)
+        for other, value in zip(members, row, strict=True)
+    ]
+
+
+def _draw_features(axes: Axes, course: Course) -> Records:
+    members = [member for member in course.members if member.weights]
+    sizes = np.ma.masked_equal([member.weights for member in members], 0).T
+    names = [literal(shorten(name, 16)) for name in course.features]
+    _draw_matrix(axes, sizes, members, names, "size of the coefficient", cmap="viridis_r", vmin=0, aspect="auto")
+    axes.set_title(f"{axes.get_title()}\n{literal(course.selection)}", fontsize=8)
+    return [
+        {"rank": member.rank, "task": member.label, "feature": name, "size": size}
+        for member in members
+        for name, size in zip(course.features, member.weights, strict=True)
+    ]
+
+
+def _draw_matrix(
+    axes: Axes, matrix: Any, tasks: Sequence[Member], rows: Sequence[str], label: str, **look: Any
+) -> None:
+    image = axes.imshow(matrix, interpolation="nearest", **look)
+    axes.figure.colorbar(image, cax=axes.inset_axes((1.04, 0, 0.05, 1)), label=literal(label))
+    columns = [_name_task(task) for task in tasks]
+    for axis, names in ((axes.xaxis, columns), (axes.yaxis, rows)):
+        shown = names if len(names) <= _MOST_NAMES else []
+        axis.set_ticks(range(len(shown)), shown, fontsize=6 if len(shown) <= 20 else 5)
+    axes.tick_params(length=0)
+    axes.tick_params(axis="x", rotation=90 * (len("".join(columns)) > 24))
+    axes.set_xlabel("task")
+
+
+def _name_task(member: Member) -> str:
+    return literal(shorten(member.label.removeprefix("rank "), 14), member.rank)
+
+
+def _draw_graph(axes: Axes, course: Course) -> Records:
+    byzantine = tuple(member.rank for member in course.members if member.byzantine)
+    ranks = []
+    for one in course.members:  # Numbers fit into the nodes of a small figure, and names would not.
+        table = {"round": np.ones(1), "trust": np.array([one.trust], float)}
+        ranks.append(
+            RankRun(one.rank, str(one.rank), one.byzantine, (*one.sources,), (), True, {}, table, (), True, "", 0, None)
+        )
+    size = 1 + max(rank for member in course.members for rank in (member.rank, *member.sources))
+    run = Run(Path(), {"topology": {"name": "unknown", **course.topology}}, size, tuple(ranks), byzantine, ())
+    title = axes.get_title()
+    axes.figure.colorbar(draw_trust(axes, run, "", scale=0.7), ax=axes, shrink=0.8, label=TRUST)
+    axes.set_title(title, fontsize=8)
+    axes.margins(0.08)
+    return [
+        {
+            "rank": one.rank,
+            "task": one.label,
+            "sender": source,
+            "sender_is_byzantine": int(source in byzantine),
+            "trust": trust,
+        }
+        for one in course.members
+        for source, trust in zip(one.sources, one.trust, strict=True)
+    ]
+
+
+class _Learned(NamedTuple):
+    draw: Callable[[Axes, Course], Records]
+    field: str
+    """What a ``Member`` must have for it."""
+    need: str
+    note: str
+
+
+_LEARNED = {
+    "relations": _Learned(
+        _draw_relations,
+        "relations",
+        "equally long final models",
+        "Honest tasks, with similar ones side by side. Lines divide the clusters of a method that assigns them.",
+    ),
+    "features": _Learned(
+        _draw_features,
+        "weights",
+        "the final linear models",
+        f"Up to {MOST_FEATURES} features with the largest coefficients, on the scale of training. White is zero.",
+    ),
+    "trust": _Learned(
+        _draw_graph,
+        "sources",
+        "a graph",
+        "Trust in the last messages. Red squares are Byzantine ranks, and grey links were not judged.",
+    ),
+}

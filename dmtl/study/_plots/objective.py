@@ -1,0 +1,150 @@
+"""The convex problem that the honest ranks of a run solve, and its central solution."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, fields
+from typing import Any
+
+import numpy as np
+
+from dmtl.algorithms import penalties
+from dmtl.algorithms.penalties.intercepts import Free, free
+from dmtl.algorithms.penalties.network import OnEdges
+from dmtl.algorithms.penalties.penalty import Linked, Penalty, columns
+from dmtl.algorithms.penalties.quadratic import OnGraph
+from dmtl.algorithms.regularised.central import CentralFISTA, Problem
+from dmtl.core.errors import ConfigError
+from dmtl.core.task import Smooth
+from dmtl.core.types import Mat
+from dmtl.experiment.plan import Plan
+from dmtl.network.spectrum import Laplacian
+from dmtl.tasks.linear import LinearTask
+
+_PENALTIES: dict[str, Any] = {
+    "amtl": penalties.Laplacian,
+    "clustered": penalties.Clustered,
+    "dirty": penalties.Dirty,
+    "hierarchical": penalties.Tree,
+    "joint-sparse": penalties.Rows,
+    "laplacian": penalties.Laplacian,
+    "mean-regularised": penalties.Mean,
+    "network-lasso": penalties.Fused,
+    "relationship": penalties.Relationship,
+    "rmtfl": penalties.RobustFeatures,
+    "robust-mtl": penalties.Robust,
+    "trace-norm": penalties.LowRank,
+}
+"""The penalty of each method that has the penalty's settings as its own."""
+_WITH_PRECISION = ("dmtrl", "mocha", "pmtl")
+_SOLVERS = (
+    *("central-fista", "central-ista", "central-pnopt", "central-sparsa", "smtl", "dadmm", "extra", "nids", "pg-extra"),
+    *("diffusion", "exact-diffusion", "gradient-tracking", "pairwise-gossip", "pdmm", "gt-adam", "local-gossip"),
+    *("local-tracking", "fedavg-gossip", "fednova-gossip", "fedprox-gossip", "scaffold-gossip"),
+)
+"""The methods that seek one common model, unless they have a setting ``penalty``."""
+CONVEX = (*_PENALTIES, *_WITH_PRECISION, *_SOLVERS, "local")
+_MOST_STEPS = 2**16
+_MOST_SPLITS = 5000
+_NO_PENALTY = penalties.Mean(0.0)
+
+
+@dataclass(frozen=True)
+class _Consensus(Penalty):
+    """The constraint that all tasks have the same model, with a penalty on that model."""
+
+    penalty: Penalty
+
+    def value(self, w: Mat) -> float:
+        return self.penalty.value(w[:, :1])
+
+    def prox(self, v: Mat, step: float) -> Mat:
+        return self.penalty.prox(v.mean(axis=1, keepdims=True), step / v.shape[1]).repeat(v.shape[1], axis=1)
+
+
+class Objective:
+    """The sum of the honest ranks' losses and of the method's penalty on their models."""
+
+    def __init__(self, plan: Plan) -> None:
+        """Raise ConfigError, with a clause that says why, if the run of a CONVEX method has no fixed smooth problem."""
+        if changing := [name for name in ("stream", "tune", "private") if getattr(plan.config, name)]:
+            raise ConfigError(f"--{changing[0]} changes its objective")
+        honest = [rank for rank in range(plan.topology.size) if rank not in plan.byzantine]
+        tasks = [node.task for node in plan.nodes(honest)]
+        if not all(isinstance(task, LinearTask) and isinstance(task, Smooth) for task in tasks):
+            raise ConfigError(
+                "a central solution needs a linear model with a smooth loss; try a run with --stop gap=1e-6"
+            )
+        self._problem = Problem(tasks, _find_penalty(plan, honest, tasks[0].intercepts))
+        self._split: Mat | None = None
+        self.precision = max(1e-12, 10 * float(np.finfo(plan.config.dtype).eps))
+        """The share of the objective below which differences may be rounding errors."""
+
+    def __call__(self, models: Mat) -> float:
+        """Return the objective of the models (d, T); for a common model, that of their mean."""
+        return self._problem.objective(self._find_variables(models))
+
+    def minimise(self, models: Mat) -> float:
+        """Return the minimum, by FISTA from these models or from 0, until doubling the steps gains nothing."""
+        solver = CentralFISTA()
+        last = self._find_variables(models)
+        start = min(np.zeros_like(last), last, key=self._problem.objective)
+        state = solver.begin(self._problem, start)
+        before = np.inf
+        for step in range(1, _MOST_STEPS + 1):
+            state = solver.move(self._problem, state)
+            if step >= 32 and step.bit_count() == 1:
+                value = self._problem.objective(state.w)
+                if abs(before - value) <= self.precision / 10 * max(abs(value), 1):
+                    return value
+                before = value
+        raise ConfigError(f"its central solution has not converged in {_MOST_STEPS:,} steps; give the loss a larger l2")
+
+    def _find_variables(self, models: Mat) -> Mat:
+        """Return the point at which the objective is taken. Models of two parts are split by Douglas-Rachford steps."""
+        penalty = self._problem.penalty
+        if isinstance(penalty, _Consensus):
+            return _Consensus(_NO_PENALTY).prox(models, 1.0)
+        if penalty.copies == 1:
+            return models
+        split = np.vstack([models, 0 * models]) if self._split is None else self._split
+        step = 0.1 * float(np.sum(models**2)) / (penalty.value(np.vstack([models, models]) / 2) or 1) or 1
+        for _ in range(_MOST_SPLITS):
+            parts: Mat = split + np.tile(models - columns(split, 2), (2, 1)) / 2
+            change = penalty.prox(2 * parts - split, step) - parts
+            split = split + change
+            if np.abs(change).max() <= self.precision:
+                break
+        self._split = split
+        return parts
+
+
+def _find_penalty(plan: Plan, honest: list[int], intercepts: int) -> Penalty:
+    name = plan.config.algorithm["name"]
+    method: Any = plan.absolute_method
+    penalty = getattr(method, "penalty", None) if name in _SOLVERS else _NO_PENALTY
+    if name in _SOLVERS and (penalty is None or getattr(method, "common", False)):
+        return _Consensus(free(penalty or _NO_PENALTY, intercepts))
+    if name == "dmtrl" and method.relations != "graph":
+        return free(penalties.Relationship(method.strength, method.strength * method.delta), intercepts)
+    if name in _PENALTIES:
+        penalty = _PENALTIES[name](**{field.name: getattr(method, field.name) for field in fields(_PENALTIES[name])})
+    if name not in _WITH_PRECISION and isinstance(penalty, Penalty):
+        return free(penalty, intercepts)
+    if plan.changing:
+        raise ConfigError("--time-varying changes its objective")
+    info = plan.info
+    is_honest = np.isin(info.edges, honest).all(axis=1)
+    edges = np.searchsorted(honest, info.edges[is_honest])
+    weights = info.couplings[is_honest]
+    if isinstance(penalty, penalties.Fused):
+        return OnEdges(penalty.strength * weights, edges)
+    if isinstance(penalty, penalties.Laplacian):
+        matrix = Laplacian(len(honest), edges, weights * info.mixing[is_honest]).dense()
+        return OnGraph(penalty.strength, *np.linalg.eigh(matrix))
+    if isinstance(penalty, Linked):
+        if plan.byzantine:
+            raise ConfigError("its penalty is not defined without the Byzantine ranks")
+        return free(penalty.linked(info), intercepts)
+    values, vectors = np.linalg.eigh(Laplacian(len(honest), edges, weights).dense())
+    precision = OnGraph(method.strength, values + method.delta, vectors)
+    return Free(precision, intercepts) if intercepts else precision

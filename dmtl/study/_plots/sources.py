@@ -1,0 +1,172 @@
+"""The runs behind a figure, arranged in lines and panels.
+
+Theory of operation
+-------------------
+No rank knows the objective, and no folder has the models of past rounds. But a run gives the same models whenever it is
+repeated, so a figure that needs more than was stored repeats the run in this process. The repetition counts only if it
+has the stored losses. It runs no code that the settings name.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+
+from dmtl.core.errors import ConfigError, DmtlError, ResultsError
+from dmtl.experiment.config import load
+from dmtl.experiment.plan import plan_for_runner
+from dmtl.experiment.user_code import checked
+from dmtl.results.report.hindsight import refuse_code
+from dmtl.results.report.reader import Run
+from dmtl.runtime.runner import Runner
+from dmtl.study._plots.course import Course, CourseLog, load_course, read_course
+from dmtl.study._plots.objective import CONVEX, Objective
+from dmtl.study._results import Grid, Result
+from dmtl.study.statistics import METHOD, Layout
+
+_WITHOUT_FILES = {"checkpoint_every": 0, "timeline": False, "trace": False, "force": True}
+
+
+@dataclass
+class Source:
+    """One run in a figure. The runs of a line differ only in their seed."""
+
+    panel: str
+    line: str
+    seed: int
+    settings: Mapping[str, Any]
+    losses: Sequence[float | None]
+    """The last training loss of each honest rank; there are none if the run has diverged."""
+    beyond: bool
+    powerless: bool
+    course: Course | None
+    home: tuple[Path, str] | None = None
+    """The folder of its study and its key, under which a repetition is stored."""
+
+    @property
+    def remark(self) -> str:
+        """What a figure has to say about the run."""
+        if not self.losses:
+            return "the line ends where a run diverged or failed"
+        return "the attack had no way to act" if self.powerless else ""
+
+    def get_course(self, metric: str = "") -> Course:
+        """Return the course, and repeat the run if the metric needs that; a ConfigError has a clause on why not."""
+        curves = self.course.curves if self.course else {}
+        if not self.losses and metric not in curves:
+            raise ConfigError("it diverged or failed")
+        if not self.losses:  # Its last values must not hold on while other seeds continue.
+            rounds = [*curves["rounds"], (curves["rounds"][-1] or 0) + 1]
+            return Course({name: [*values, None] for name, values in curves.items()} | {"rounds": rounds})
+        is_certified = metric == "gap" and np.isfinite(np.array(curves.get("bound", ()), float)).any()
+        needs_objective = metric in ("gap", "objective") and metric not in curves and not is_certified
+        if self.course is None or needs_objective:
+            if not self.settings:
+                advice = "; give the command of the study once more, which computes nothing again" if self.home else ""
+                raise ConfigError(f"its folder lacks its settings{advice}")
+            try:
+                with checked(refuse_code), np.errstate(all="ignore"):
+                    repeated = self._repeat(metric if needs_objective else "")
+            except (DmtlError, NotImplementedError, np.linalg.LinAlgError) as error:
+                raise ConfigError(str(error).rstrip(".")) from error
+            if self.home:
+                with suppress(ResultsError):  # The folder may be somebody else's.
+                    repeated.write(*self.home)
+            return repeated
+        return self.course
+
+    def _repeat(self, metric: str) -> Course:
+        config = load(self.settings)
+        if metric and config.algorithm["name"] not in CONVEX:
+            raise ConfigError("no convex objective is known for its method")
+        if config.transport == "async":
+            raise ConfigError("asynchronous ranks cannot be repeated; take --transport simulated-async")
+        timing = {} if config.asynchronous else {"transport": "simulated", "on_failure": "abort"}
+        plan = plan_for_runner(load({**self.settings, **_WITHOUT_FILES, **timing}))
+        objective = Objective(plan) if metric else None
+        log = CourseLog(plan, objective)
+        runner = Runner(plan, observers=[log], progress=False)
+        runner.run(judge=False)
+        models = [log.models[rank] for rank in sorted(log.models)]
+        losses = [runner.nodes[rank].task.loss(log.models[rank]) for rank in sorted(log.models)]
+        tolerance = np.finfo(config.dtype).eps ** 0.5
+        if len(losses) != len(self.losses) or not np.allclose(losses, np.array(self.losses, float), tolerance, 1e-14):
+            raise ConfigError(
+                "repeating it gives other models, as with changed data, a lost rank or a corrected method"
+            )
+        course = log.finish()
+        if objective:
+            values = np.array([log.objectives.get(int(round or 0), np.nan) for round in course.curves["rounds"]])
+            course.curves["objective"] = values.tolist()
+            if metric == "gap":
+                minimum = objective.minimise(np.column_stack(models).astype(float))
+                course.curves["gap"] = np.maximum(values - minimum, objective.precision * max(abs(minimum), 1)).tolist()
+        return course
+
+
+def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
+    """Return a line for each run, or one for all runs that differ only in their seed."""
+    groups = defaultdict[str, list[int]](list)
+    for index, run in enumerate(runs):
+        # The seed decides which ranks are Byzantine, and with them the default number of rounds.
+        faults = [{**group, "ranks": len(group.get("ranks", ()))} for group in run.config.get("byzantine", ())]
+        ignored = {"seed": 0, "name": "", "out": ""} | ({"byzantine": faults, "rounds": 0} if faults else {})
+        groups[repr({**run.config, **ignored})].append(index)
+    lines = list(names)
+    for group in groups.values():
+        if len({runs[index].config.get("seed") for index in group}) == len(group) > 1:
+            stem = re.sub(r"[-_/ ]*(seed)?[-_=]?\d+$", "", names[group[0]])
+            line = stem if stem and stem not in lines else names[group[0]]
+            lines = [line if index in group else other for index, other in enumerate(lines)]
+    sources = []
+    for run, line in zip(runs, lines, strict=True):
+        losses = [] if any(rank.failed for rank in run.honest) else [rank.last("loss") for rank in run.honest]
+        beyond = any(rank.start.get("weakness") and not rank.start.get("powerless") for rank in run.ranks)
+        powerless = any(rank.start.get("powerless") for rank in run.ranks)
+        seed = run.config.get("seed", 0)
+        sources.append(Source("", line, seed, run.config, losses, beyond, powerless, read_course(run)))
+    return sources
+
+
+def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: Layout) -> list[Source]:
+    """Return a line for each row, by default each method, and a panel for each combination of the other settings."""
+    varied = [name for name, values in grid.over.items() if len(layout.where.get(name, values)) > 1]
+    free = [name for name in varied if name != layout.columns]
+    methods = [name for name in free if name in METHOD] or free[:1]
+    rows = layout.rows or (free if layout.columns else methods) or [*grid.over][:1]
+
+    def describe(result: Result, names: Sequence[str]) -> str:
+        values = {name: result.settings[name] for name in names}
+        return ", ".join(
+            value if value[:1].isalpha() and value != "none" else f"{name} {value}" for name, value in values.items()
+        )
+
+    sources = []
+    for result in results:
+        if all(result.settings[name] in values for name, values in layout.where.items()):
+            panel = describe(result, [name for name in grid.over if name not in rows and len(grid.over[name]) > 1])
+            losses = [metrics.get("loss") for _, metrics in sorted(result.ranks.items())]
+            settings = grid.settings.get(result.key, {})
+            home = (folder, result.key)
+            line = describe(result, rows)
+            sources.append(
+                Source(
+                    panel,
+                    line,
+                    result.seed,
+                    settings,
+                    losses,
+                    result.beyond,
+                    result.powerless,
+                    load_course(*home),
+                    home,
+                )
+            )
+    return sources

@@ -1,0 +1,188 @@
+"""The figures of ``dmtl report`` hold the right numbers, and are written or refused."""
+
+import json
+import shlex
+import shutil
+import tarfile
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import dmtl as package
+from dmtl.cli.study import _split_pair
+from dmtl.experiment.config import load
+from dmtl.results.files import list_ranks, read_events
+from dmtl.results.report.reader import read_run
+from dmtl.study._plots.sources import arrange_runs
+from tests.releases.store import STORED, STUDY
+from tests.support.commands import dmtl
+
+DATA = "--data synthetic:features=3 --ranks 4"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def call(command: str, code: int = 0) -> str:
+    done = dmtl(*shlex.split(command))
+    assert done.code == code, done.stderr
+    return " ".join((done.stdout + done.stderr).split())
+
+
+def plot(options: str) -> pd.DataFrame:
+    call(f"report {options} --figure figure.svg")
+    return pd.read_csv("figure.csv")
+
+
+def compute_gaps(options: str) -> list[float]:
+    call(f"run {DATA} {options} --out run")
+    return arrange_runs([read_run("run")], ["run"])[0].get_course("gap").curves["gap"]
+
+
+@pytest.mark.parametrize(
+    "method",
+    [
+        *("laplacian", "network-lasso", "trace-norm", "joint-sparse", "relationship", "clustered", "hierarchical"),
+        *("mean-regularised", "robust-mtl", "rmtfl", "dirty", "mocha", "dmtrl:relations=learned", "nids", "local"),
+        "nids:penalty=(l1:strength=0.1),common=true",
+    ],
+)
+def test_an_exact_method_closes_the_gap_of_its_objective(method):
+    gaps = compute_gaps(f"--algorithm {method} --rounds {2000 if method == 'dirty' else 400} --eval-every 200")
+    assert gaps[-1] < 1e-7 * gaps[0]
+
+
+def test_the_gap_under_attack_is_that_of_the_honest_ranks_linear_system():
+    gaps = compute_gaps("--algorithm laplacian --rounds 5 --byzantine 1, --attack sign-flip")
+    run = read_run("run")
+    plan = package.plan(load(run.config))
+    tasks = [plan.node(rank).task for rank in (2, 3, 0)]
+    path = np.array([[1, -1, 0], [-1, 2, -1], [0, -1, 1]]) / 3
+
+    def compute_gradient(flat):
+        models = flat.reshape(3, -1)
+        return (np.array([task.grad(model) for task, model in zip(tasks, models, strict=True)]) + path @ models).ravel()
+
+    last = np.concatenate([run.ranks[rank].model for rank in (2, 3, 0)])
+    gradient = compute_gradient(last)
+    hessian = np.array([compute_gradient(last + unit) - gradient for unit in np.eye(len(last))])
+    assert gaps[-1] == pytest.approx(gradient @ np.linalg.solve(hessian, gradient) / 2, rel=1e-8)
+
+
+def test_a_certificate_is_drawn_where_a_run_has_one():
+    call(f"run {DATA} --algorithm mocha --stop gap=1e-6 --out run")
+    last = plot("run --plot gap").iloc[-1]
+    assert last["metric"] == "bound"
+    assert last["mean"] == pytest.approx(read_run("run").ranks[0].last("bound"))
+
+
+def test_a_study_and_its_single_runs_give_the_same_figures():
+    options = f"{DATA} --algorithm laplacian --screen median --byzantine 1 --attack sign-flip --rounds 8"
+    call(f"study {options} --over topology=complete --seeds 2 --jobs 1 --out study")
+    for seed in (0, 1):
+        call(f"run {options} --topology complete --seed {seed} --out complete-{seed}")
+    for kind in ("gap", "relations", "features", "trust", "convergence"):
+        numbers = plot(f"study --plot {kind}")
+        pd.testing.assert_frame_equal(numbers, plot(f"complete-0 complete-1 --plot {kind}"))
+    errors = [run["error"] for run in json.loads(dmtl("report", "complete-0", "complete-1", "--json").stdout)["runs"]]
+    assert [*numbers.iloc[-1][["low", "mean", "high"]]] == pytest.approx([min(errors), np.mean(errors), max(errors)])
+
+
+def test_topologies_get_panels_and_bytes_are_a_metric():
+    over = "--over topology=ring,complete --over algorithm=diffusion,laplacian:strength=2"
+    call(f"study {DATA} {over} --rounds 10 --seeds 1 --jobs 1 --out study")
+    ends = plot("study --along bytes --label 'laplacian:strength=2=s = 2'").query("rounds == 10")
+    assert [*ends["panel"]] == ["ring", "ring", "complete", "complete"]
+    assert [*ends["line"]] == ["diffusion", "s = 2"] * 2
+    assert [*ends["bytes"]] == [10 * neighbours * 4 * 8 for neighbours in (2, 2, 3, 3)]
+    assert "ring 640 640 complete 960 960" in call("report study --metric bytes")
+    call("report study --html --where topology=ring --where algorithm=diffusion")
+    assert Path("study/study.html").read_text().count("data:image/png") == len([*Path("study").glob("*.pdf")]) == 5
+
+
+def test_a_line_ends_where_its_run_diverges():
+    call(f"study {DATA} --over algorithm=nids,diffusion:step_size=9 --rounds 300 --seeds 2 --jobs 1 --out study")
+    ends = plot("study --plot convergence").dropna(subset="mean").groupby("line")["rounds"].max()
+    assert ends["diffusion:step_size=9"] < ends["nids"] == 300
+    assert "diverged" in Path("figure.svg").read_text()
+
+
+def test_the_relations_are_those_that_the_method_has_learned():
+    call(f"run {DATA} --algorithm relationship --topology complete --rounds 200 --out run")
+    rows = [read_events(log)[0][-2]["relations"] for log in list_ranks(Path("run")).values()]
+    drawn = plot("run --plot relations").query("rank == 0").sort_values("other_rank")["relation"]
+    assert [*drawn] == pytest.approx(rows[0] / np.sqrt([rows[0][0] * row[0] for row in rows]), abs=1e-6)
+
+
+def test_selected_features_have_their_names_and_changed_data_give_no_gap():
+    table = pd.DataFrame(np.random.default_rng(0).normal(size=(200, 3)), columns=["age", "dose", "weight"])
+    table = table.assign(task=np.arange(200) % 4, y=table["dose"] + 5)
+    table.to_csv("rows.csv", index=False)
+    call("run --data rows.csv,target=y --algorithm joint-sparse:strength=30% --rounds 60 --out run")
+    assert {*plot("run --plot features").query("size > 0")["feature"]} == {"dose"}
+    assert "would replace rows.csv" in call("report run --figure rows.png", 2)
+    table[:100].to_csv("rows.csv", index=False)
+    assert "other models" in call("report run --plot gap", 2)
+
+
+@pytest.mark.parametrize(
+    ("settings", "options", "reason"),
+    [
+        ("--loss mlp --algorithm diffusion:step_size=0.1", "--plot gap", "linear model"),
+        ("--loss mlp --algorithm diffusion:step_size=0.1", "--plot features", "linear models"),
+        ("--algorithm ifca", "--plot gap", "no convex objective"),
+        (f"--byzantine 1 --attack {Path(__file__).parents[2]}/examples/attacks.py:Amplify", "--plot gap", "no code"),
+        ("", "--metric accuracy", "no 'accuracy'"),
+        ("", "--label other=A", "NAME=LABEL"),
+    ],
+    ids=["network", "layers", "method", "code", "metric", "label"],
+)
+def test_a_figure_that_cannot_be_drawn_is_refused(settings, options, reason):
+    call(f"run {DATA} {settings} --rounds 2 --out run")
+    assert reason in call(f"report run {options} --figure figure.png", 2)
+    assert not [*Path().glob("figure.*")]
+
+
+@pytest.mark.parametrize("release", ["71b63e5", "0.6.0"])
+def test_the_folders_of_earlier_releases_give_figures(release):
+    with tarfile.open(STORED / f"{release}.tar.xz") as archive:
+        archive.extractall(filter="data")
+    assert plot("finished --plot gap")["mean"].iloc[[0, -1]].is_monotonic_decreasing
+    assert "once more" in call("report study --plot convergence", 2)
+    stored = Path("study/runs.jsonl").read_text()
+    call(f"{STUDY} --seeds 2")
+    ends = plot("study --plot convergence").groupby("line")["mean"].last()
+    assert [*ends] == pytest.approx([*pd.read_csv("study/results.csv").groupby("algorithm")["test_rmse"].mean()])
+    assert Path("study/runs.jsonl").read_text() == stored
+
+
+def test_auto_is_marked_beyond_its_guarantee_also_in_a_study_that_did_not_record_that():
+    command = (
+        f"study {DATA} --topology complete --algorithm auto --attack forge --over byzantine=1,2 --seeds 1 --jobs 1"
+    )
+    for _ in range(2):
+        call(f"{command} --out study")
+        assert [*pd.read_csv("study/results.csv").groupby("byzantine")["beyond_guarantee"].all()] == [False, True]
+        runs = [json.loads(line) | {"weakness": None} for line in Path("study/runs.jsonl").read_text().splitlines()]
+        Path("study/runs.jsonl").write_text("".join(f"{json.dumps(run)}\n" for run in runs))
+    shutil.rmtree("study/curves")
+    assert [*plot("study --plot convergence").groupby("line")["beyond_guarantee"].all()] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("method", "screen"),
+    [
+        ("laplacian", "own.py:Half"),
+        ("diffusion:step_size=3/t", "median"),
+        ("diffusion:step_size=3/t", "own.py:Half"),
+        ("mine/own.py:Descent", "mine/own.py:Half:share=0.5"),
+        ("mine/own.py:Descent", ""),
+        ("diffusion:step_size=3/t", ""),
+    ],
+)
+def test_a_method_is_told_from_its_screen(method, screen):
+    assert _split_pair(f"{method}/{screen}".rstrip("/")) == (method, screen)
