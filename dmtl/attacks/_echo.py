@@ -34,7 +34,7 @@ def victims(outbox: Block, inbox: Inbox, view: View) -> Iterator[Victim]:
     """Yield the honest targets whose message was received; none where a message has no vector."""
     honest = honest_messages(inbox, view)
     for row, index in honest_targets(inbox, view) if outbox.size else ():
-        yield Victim(row, honest[index], np.concatenate([np.delete(honest, index, axis=0), outbox[row : row + 1]]))
+        yield Victim(row, honest[index], np.concatenate([honest[:index], honest[index + 1 :], outbox[row][None]]))
 
 
 def resized(vector: Vec, onto: Vec) -> Vec:

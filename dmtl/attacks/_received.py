@@ -2,14 +2,27 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from collections.abc import Callable
+from typing import Any, ClassVar, cast
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.types import Attack, Inbox, Mask, View
+from dmtl.core._batched.functions import rows_of
+from dmtl.core._batched.ragged import Layout, apply_by_length, find_layout, make_array
+from dmtl.core._batched.values import RankSet, count_nodes
+from dmtl.core.types import Attack, Block, Inbox, Mask, Mat, View
 
-__all__ = ["Rushing", "count_colluders", "honest_messages", "honest_ranks", "honest_rows", "honest_targets"]
+__all__ = [
+    "Rushing",
+    "count_colluders",
+    "honest_messages",
+    "honest_ranks",
+    "honest_rows",
+    "honest_targets",
+    "mark_colluders",
+    "summarise_honest",
+]
 
 
 class Rushing(Attack):
@@ -23,13 +36,38 @@ class Rushing(Attack):
 
 def honest_rows(inbox: Inbox, view: View) -> Mask:
     """Return (k_in,) which sources do not collude and sent a valid message."""
-    honest = np.array([source not in view.colluders for source in view.sources], dtype=np.bool_)
-    return honest & inbox.valid
+    return ~mark_colluders(view.sources, view) & inbox.valid
+
+
+def mark_colluders(ranks: tuple[int, ...], view: View) -> Mask:
+    """Return which of a rank's sources or targets are Byzantine."""
+    if not count_nodes(view.rank):
+        return np.array([rank in view.colluders for rank in ranks], dtype=np.bool_)
+    layout = find_layout(ranks, count_nodes(view.rank))
+    are_byzantine: Mask = layout.unflatten(cast(RankSet, view.colluders).mark(layout.flatten(ranks)))
+    return are_byzantine
 
 
 def honest_messages(inbox: Inbox, view: View) -> NDArray[np.float64]:
     """Return (h, f, d) a copy of the valid messages of honest sources, in double precision."""
     return inbox.messages[honest_rows(inbox, view)].astype(np.float64)
+
+
+def summarise_honest(summarise: Callable[[Block], Any], own: Mat, inbox: Inbox, is_honest: Mask) -> Any:
+    """Apply a function to a block (1 + h, f, d) of the message ``own`` and the h honest ones.
+
+    Attackers of a batch do that together if they have equally many honest messages, whatever their degrees.
+    """
+    nodes = count_nodes(is_honest)
+    if not nodes:
+        return summarise(np.concatenate([own[None], inbox.messages[is_honest]]))
+    links = find_layout(is_honest, nodes)
+    honest_links = links.flatten(is_honest)
+    layout = Layout(1 + np.bincount(links.owners[honest_links], minlength=nodes))
+    block = np.empty((layout.total, *own.shape), np.result_type(own.dtype, inbox.messages.dtype))
+    block[layout.starts] = rows_of(own, nodes)
+    block[layout.tail_entries] = links.flatten(inbox.messages)[honest_links]
+    return apply_by_length(summarise, layout.unflatten(block))
 
 
 def honest_ranks(inbox: Inbox, view: View) -> tuple[int, ...]:
@@ -39,10 +77,15 @@ def honest_ranks(inbox: Inbox, view: View) -> tuple[int, ...]:
 
 def honest_targets(inbox: Inbox, view: View) -> list[tuple[int, int]]:
     """Return the honest targets whose message was received, as (row of the outbox, row of ``honest_messages``)."""
-    index_of = {rank: index for index, rank in enumerate(honest_ranks(inbox, view))}
+    if count_nodes(view.rank) and len(view.sources) == len(view.targets):
+        is_undirected = (make_array(view.sources, view.rank) == make_array(view.targets, view.rank)).all()
+        if is_undirected:
+            return [(row, index) for index, row in enumerate(np.flatnonzero(honest_rows(inbox, view)).tolist())]
+    index_of = {int(rank): index for index, rank in enumerate(honest_ranks(inbox, view))}
     return [(row, index_of[target]) for row, target in enumerate(view.targets) if target in index_of]
 
 
 def count_colluders(view: View) -> int:
     """Return the number of Byzantine ranks in the attacker's neighbourhood, itself included."""
-    return 1 + sum(source in view.colluders for source in view.sources)
+    count: int = mark_colluders(view.sources, view).sum().tolist()
+    return 1 + count

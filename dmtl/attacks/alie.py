@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cache
 from statistics import NormalDist
 from typing import Any
 
 import numpy as np
 
-from dmtl.attacks._received import Rushing, count_colluders, honest_rows
+from dmtl.attacks._received import Rushing, count_colluders, honest_rows, summarise_honest
+from dmtl.core._batched.ragged import apply_by_length
+from dmtl.core._batched.values import each, on_any_node
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Task, View
 
@@ -38,14 +41,16 @@ class ALIE(Rushing):
             raise ConfigError(f"'alie' has z={self.z}. z is a finite number; leave it out to compute it.")
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest = outbox.copy(), honest_rows(inbox, view)
-        if honest.any() and len(outbox):
-            vectors = np.concatenate([outbox.mean(axis=0, keepdims=True), inbox.messages[honest]])
-            z = z_max(len(view.sources) + 1, count_colluders(view)) if self.z is None else self.z
-            malicious[:] = vectors.mean(axis=0) - z * vectors.std(axis=0)
-        return malicious, ()
+        is_honest = honest_rows(inbox, view)
+        if not (on_any_node(is_honest.any()) and outbox.shape[0]):
+            return outbox.copy(), ()
+        own = apply_by_length(lambda messages: messages.mean(axis=0), outbox)
+        mean, deviation = summarise_honest(lambda block: (block.mean(axis=0), block.std(axis=0)), own, inbox, is_honest)
+        z = each(z_max, is_honest.shape[0] + 1, count_colluders(view)) if self.z is None else self.z
+        return np.where(is_honest.any(), mean - z * deviation, outbox).astype(outbox.dtype), ()
 
 
+@cache
 def z_max(n: int, b: int) -> float:
     """Return how many standard deviations ``b`` of ``n`` vectors can be off while enough honest ones are farther."""
     normal = NormalDist()

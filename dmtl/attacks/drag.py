@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from dmtl.attacks._checks import check_factor, check_finite
-from dmtl.attacks._received import Rushing, honest_messages, honest_targets
+from dmtl.attacks._received import Rushing, honest_messages, honest_targets, mark_colluders
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Block, Inbox, Task, View
 
@@ -47,6 +47,5 @@ class Drag(Rushing):
         for row, index in honest_targets(inbox, view):
             start[row] = honest[index]
         malicious: Block = start + self.r * (self.target - start)
-        colluders = np.isin(view.targets, view.colluders)
-        malicious[colluders] = outbox[colluders]
+        malicious = np.where(mark_colluders(view.targets, view)[:, None, None], outbox, malicious)
         return malicious.astype(outbox.dtype, copy=False), ()

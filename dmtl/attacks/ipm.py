@@ -5,8 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
+import numpy as np
+
 from dmtl.attacks._checks import check_factor
-from dmtl.attacks._received import Rushing, honest_messages
+from dmtl.attacks._received import Rushing, honest_rows, summarise_honest
 from dmtl.core.types import Block, Inbox, Task, View
 
 __all__ = ["IPM"]
@@ -34,7 +36,11 @@ class IPM(Rushing):
         check_factor("ipm", "eps", self.eps)
 
     def __call__(self, outbox: Block, inbox: Inbox, memory: Any, task: Task, view: View) -> tuple[Block, Any]:
-        malicious, honest = outbox.copy(), honest_messages(inbox, view)
-        if len(honest):
-            malicious[:] = -self.eps * honest.mean(axis=0)
-        return malicious, ()
+        is_honest = honest_rows(inbox, view)
+        mean = summarise_honest(_average_received, np.zeros(outbox.shape[1:]), inbox, is_honest)
+        return np.where(is_honest.any(), -self.eps * mean, outbox).astype(outbox.dtype), ()
+
+
+def _average_received(block: Block) -> Any:
+    """Return the mean of all messages but the first, which stands in where there is no other."""
+    return block[1:].mean(axis=0) if len(block) > 1 else block[0]

@@ -73,7 +73,8 @@ class Informed(Rushing):
 def informed(attack: Attack, known: Knowledge) -> Attack:
     """Return the attack in which every omniscient part has its knowledge."""
     inner = {name: informed(part, known) for name, part in _inner(attack)}
-    whole: Attack = replace(cast(Any, attack), **inner) if inner else attack
+    has_changed = any(part is not getattr(attack, name) for name, part in inner.items())
+    whole: Attack = replace(cast(Any, attack), **inner) if has_changed else attack
     return whole.informed(known) if isinstance(whole, Omniscient) else whole
 
 

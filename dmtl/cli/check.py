@@ -16,6 +16,7 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.text import list_some
+from dmtl.cli._batches import describe_batches
 from dmtl.cli._conditions import condition_lines
 from dmtl.cli._console import Line, json_of, print_json, print_sections
 from dmtl.cli._costs import Share, host_lines, measure, memory_lines, share_lines, start_lines, traffic_lines
@@ -96,6 +97,7 @@ def examine(plan: Plan, b: int | None = None, hosts: int = 1) -> dict[str, list[
         "traffic": [*traffic_lines(plan, shares), *(host_lines(plan, shares, hosts) if hosts > 1 else ())],
         "memory per rank (estimate, without Python and its libraries)": memory_lines(plan.pool, shares),
         "links and ranks": condition_lines(plan),
+        "batches of tasks in one process": describe_batches(plan),
         "transport": _transport_lines(plan.topology.size),
     }
 

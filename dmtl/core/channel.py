@@ -30,6 +30,9 @@ other compressors.
 
 *Time-varying graphs.* A schedule gives the active links and the mixing weights of each round. An inactive link has the
 weight 0, and nothing is received over it.
+
+*Batches.* The channel of a batch of nodes runs the same code, on arrays in which the links of all nodes follow each
+other; see ``Layout``.
 """
 
 from __future__ import annotations
@@ -42,7 +45,10 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
-from dmtl.core.mailbox import delayed, inbox_of, silence, silent_rows
+from dmtl.core._batched.functions import rows_of
+from dmtl.core._batched.ragged import Layout, find_layout
+from dmtl.core._batched.values import Batched, count_nodes
+from dmtl.core.mailbox import delayed, find_silent, inbox_of, silence
 from dmtl.core.mixing import Damped, Mixer
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Block, Compressor, Inbox, Mask, Mix, Outbox, Vec, View
@@ -51,6 +57,8 @@ __all__ = ["Age", "Channel", "ChannelState", "Copies", "LinkSchedule", "Links"]
 
 Age = Callable[[int, int, int], int]
 """A function of round, source and target that returns the age of the arriving message in rounds, or -1 if lost."""
+
+Integers = NDArray[np.int64]
 
 _WORD = np.dtype(np.uint32)
 
@@ -132,10 +140,12 @@ class Channel:
         Whether the method is a consensus method, whose averages may be damped by the compressor's step size.
     rushing : container of int, optional
         The ranks that receive before they send.
+    find_ages : callable, optional
+        Returns `age` for arrays of sources and targets. A batch of nodes needs it.
     """
 
     __slots__ = (
-        *("age", "compressor", "dtype", "gamma", "joins", "reach", "rushes"),
+        *("age", "compressor", "dtype", "find_ages", "gamma", "joins", "reach", "rushes"),
         *("rushing", "schedule", "shape", "size", "view"),
     )
 
@@ -152,11 +162,13 @@ class Channel:
         compressor: Compressor | None = None,
         consensus: bool = False,
         rushing: Container[int] = (),
+        find_ages: Callable[[int, Integers, Integers], Integers] | None = None,
     ) -> None:
         self.view = view
         self.shape = shape
         self.dtype = np.dtype(dtype)
         self.age = age
+        self.find_ages = find_ages
         self.reach = reach
         self.schedule = schedule
         self.joins = joins
@@ -225,13 +237,7 @@ class Channel:
             state = state._replace(copies=copies)
         arrived = inbox
         if self.age is not None or self.schedule is not None:
-            ages = np.zeros(len(view.sources), np.int64)
-            if self.age is not None:
-                for row, source in enumerate(view.sources):
-                    # The age is a pure function of round and link, so no rank has to tell another what was lost.
-                    ages[row] = self.age(view.round, source, view.rank)
-            if self.schedule is not None:
-                ages[view.weights[1:] == 0] = -1
+            ages = self._find_ages(view)
             if ages.any():
                 inbox = delayed(inbox, ages, state.past)
         if self.reach:
@@ -251,11 +257,28 @@ class Channel:
             return state
         return state._replace(copies=state.copies._replace(sent=state.copies.sent[:0]))
 
+    def _find_layout(self, value: Any) -> Layout:
+        return find_layout(value, count_nodes(self.view.rank))
+
+    def _find_ages(self, view: View) -> Integers:
+        """Return the age on each link. It follows from round and link, so no rank has to tell another what was lost."""
+        links = self._find_layout(view.sources)
+        if self.age is None or not links.total:
+            ages = np.zeros(links.total, np.int64)
+        elif links.is_single:
+            ages = np.array([self.age(view.round, source, view.rank) for source in view.sources], np.int64)
+        else:
+            assert self.find_ages is not None
+            ages = self.find_ages(view.round, links.flatten(view.sources), links.repeat(view.rank))
+        if self.schedule is not None:
+            ages[links.flatten(view.weights[1:]) == 0] = -1
+        return ages
+
     def _compress_outbox(self, outbox: Outbox, copies: Copies | tuple[()], round: int) -> tuple[Outbox, Copies]:
         """Compress an outbox, and return it with the updated copies."""
         assert isinstance(copies, Copies)
         # A Byzantine rank compresses its honest vectors too, because they are part of its own average.
-        sent = np.array(outbox.common, self.dtype).reshape(-1, *self.shape)
+        sent = np.array(outbox.common, self.dtype, like=self.view.weights).reshape(-1, *self.shape)
         packed, own = self._compress(sent, copies.own, round)
         copies = copies._replace(own=own, sent=sent)
         common = tuple(packed[0]) if len(packed) else ()
@@ -264,82 +287,91 @@ class Channel:
         packed_edges, edges = self._compress(outbox.edges, copies.edges, round)
         return Outbox(common, packed_edges), copies._replace(edges=edges)
 
-    def _compress(self, vectors: Block, copies: Block, round: int) -> tuple[NDArray[Any], Block]:
+    def _compress(self, messages: Block, copies: Block, round: int) -> tuple[NDArray[Any], Block]:
         """Compress m messages (m, f, d) into words (m, 1, q), and return these with the updated copies (m, f, d)."""
         assert self.compressor is not None
+        layout = self._find_layout(messages)
+        vectors = layout.flatten(messages)
         packed: NDArray[Any] = np.zeros((len(vectors), *self.format[0]), _WORD)
         if not len(vectors):
-            return packed, copies
-        feedback = self.compressor.feedback
+            return layout.unflatten(packed), copies
         f, d = self.shape
-        if feedback:
+        residual = vectors
+        if self.compressor.feedback:
+            known = layout.flatten(copies)
             # The state before this round must not be modified.
-            copies = copies.copy() if len(copies) else np.zeros_like(vectors)
-        residual = vectors - copies if feedback else vectors
+            known = known.copy() if len(known) else np.zeros_like(vectors)
+            residual = vectors - known
         # The random stream depends on the sender and the round, so the receiver can recreate it.
-        encoded = self.compressor.pack(np.ascontiguousarray(residual).reshape(-1, d), self._rng(self.view.rank, round))
+        senders = layout.repeat(self.view.rank)
+        rounds = np.full(len(senders), round)
+        encoded = self.compressor.pack(np.ascontiguousarray(residual).reshape(-1, d), self._rng(senders, rounds))
         # The bytes are aligned to the end of the words, so that the last word can never look like silence.
         packed.view(np.uint8).reshape(len(vectors), -1)[:, -f * self.size :] = encoded.reshape(len(vectors), -1)
         # Silence must be restored, because compression would turn it into an ordinary vector.
-        for row in silent_rows(vectors):
-            packed[row] = 0
-            packed[row, 0, -1] = silence(_WORD)
-        if feedback:  # The receiver adds the decoded difference to its copy, and so does the sender.
-            silent = set(silent_rows(packed))
-            rows = [row for row in range(len(vectors)) if row not in silent]
-            self._decompress(packed, copies, dict.fromkeys(rows, self.view.rank), {}, round)
-        return packed, copies
+        is_silent = find_silent(vectors)
+        packed[is_silent] = 0
+        packed[is_silent, 0, -1] = silence(_WORD)
+        if self.compressor.feedback:  # The receiver adds the decoded difference to its copy, and so does the sender.
+            self._decompress(packed, known, np.flatnonzero(~find_silent(packed)), senders, rounds)
+            copies = layout.unflatten(known)
+        return layout.unflatten(packed), copies
 
     def _decompress_inbox(self, inbox: Inbox, copies: Copies | tuple[()], round: int) -> tuple[Inbox, Copies]:
         """Decompress an inbox, and return it with the updated copies."""
         assert isinstance(copies, Copies)
-        block = np.zeros((1 + len(inbox.messages), *self.shape), self.dtype)
-        theirs = copies.theirs.copy()
-        ages = inbox.age.tolist()
-        silent = set(silent_rows(inbox.messages))
+        layout = self._find_layout(inbox.flat)
+        links = layout.tail
+        block = np.zeros((layout.total, *self.shape), self.dtype)
         local = copies.sent if self.gamma is None or not len(copies.own) else copies.own
         if len(local):
-            block[0] = local[-1]
+            block[layout.starts] = rows_of(local[-1], len(layout.starts))
+        packed = links.flatten(inbox.messages)
+        ages = links.flatten(inbox.age).copy()
+        theirs = links.flatten(copies.theirs).copy()
+        is_missing = find_silent(packed) | (ages < 0)
         # The copies of links on which nothing arrived stay unchanged on both ends.
-        sources = {row: source for row, source in enumerate(self.view.sources) if row not in silent and ages[row] >= 0}
-        block[1:] = self._decompress(inbox.messages, theirs, sources, dict(enumerate(ages)), round)
-        for row in range(len(inbox.messages)):
-            if row not in sources:
-                block[1 + row].flat[-1] = silence(self.dtype)
-        return inbox_of(block, inbox.age.copy()), copies._replace(theirs=theirs)
+        rows = np.flatnonzero(~is_missing)
+        # A late message was encoded with the stream of an earlier round.
+        decoded = self._decompress(packed, theirs, rows, links.flatten(self.view.sources), round - ages)
+        block[layout.tail_entries[rows]] = decoded
+        block[layout.tail_entries[is_missing], -1, -1] = silence(self.dtype)
+        if len(theirs):
+            copies = copies._replace(theirs=links.unflatten(theirs))
+        return inbox_of(layout.unflatten(block), links.unflatten(ages)), copies
 
     def _decompress(
-        self, packed: NDArray[Any], copies: Block, sources: dict[int, int], ages: dict[int, int], round: int
+        self, packed: NDArray[Any], copies: Block, rows: Integers, senders: Integers, rounds: Integers
     ) -> Block:
-        """Decompress the messages ``packed`` (m, 1, q) into vectors (m, f, d).
+        """Decompress some ``rows`` of the messages ``packed`` (m, 1, q), which ``senders`` sent in ``rounds``.
 
-        ``sources`` maps each row to decode to its sender, and ``ages`` to its age. Other rows of the result are 0. With
-        error feedback, ``copies`` (m, f, d) is updated in place.
+        With error feedback, ``copies`` (m, f, d) is updated in place.
         """
         assert self.compressor is not None
         f, d = self.shape
-        rows = list(sources)
-        decoded = np.zeros((len(packed), f, d), self.dtype)
-        if not rows:
+        decoded = np.empty((len(rows), f, d), self.dtype)
+        if not len(rows):
             return decoded
-        raw = packed.reshape(len(packed), -1).view(np.uint8)[:, -f * self.size :].reshape(-1, f, self.size)
-        # Each sender has its own random stream, so these are decoded one by one.
-        if self.compressor.draws:
-            for row, source in sources.items():
-                # A late message was encoded with the stream of an earlier round.
-                rng = self._rng(source, round - ages.get(row, 0))
-                decoded[row] = self.compressor.unpack(raw[row], d, self.dtype, rng)
-        else:
-            vectors = self.compressor.unpack(raw[rows].reshape(-1, self.size), d, self.dtype)
-            decoded[rows] = vectors.reshape(len(rows), f, d)
+        raw = packed.reshape(len(packed), -1).view(np.uint8)[:, -f * self.size :]
+        # A plain generator is the stream of one sender, so a single node then decodes message by message.
+        step = 1 if self.compressor.draws and not count_nodes(self.view.rank) else len(rows)
+        for start in range(0, len(rows), step):
+            part = rows[start : start + step]
+            rng = (self._rng(senders[part], rounds[part]),) if self.compressor.draws else ()
+            vectors = self.compressor.unpack(raw[part].reshape(-1, self.size), d, self.dtype, *rng)
+            decoded[start : start + step] = vectors.reshape(step, f, d)
         if len(copies):
-            total = copies[rows] + decoded[rows]
-            decoded[rows] = total
+            decoded = copies[rows] + decoded
+            copies[rows] = decoded
             # Both ends reset a copy that is not finite, so they agree without a further message.
-            copies[rows] = np.where(np.isfinite(total).all(axis=(1, 2), keepdims=True), total, 0)
-        return decoded
+            copies[rows[~np.isfinite(decoded).all(axis=(1, 2))]] = 0
+        return decoded.astype(self.dtype, copy=False)
 
-    def _rng(self, source: int, round: int) -> np.random.Generator | None:
+    def _rng(self, senders: Integers, rounds: Integers) -> np.random.Generator | None:
+        """Return the stream of one sender's messages or, in a batch, a stream for each vector of the messages."""
         if self.compressor is None or not self.compressor.draws:
             return None
-        return stream(self.view.seed, Purpose.COMPRESSION, source, round)
+        if not count_nodes(self.view.rank):
+            return stream(self.view.seed, Purpose.COMPRESSION, int(senders[0]), int(rounds[0]))
+        by_vector: list[Any] = [Batched(values.repeat(self.shape[0])) for values in (senders, rounds)]
+        return stream(self.view.seed, Purpose.COMPRESSION, *by_vector)

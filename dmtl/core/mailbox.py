@@ -19,19 +19,26 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 from itertools import compress
+from math import prod
 from typing import Any
 
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
+from dmtl.core._batched.functions import rows_of
+from dmtl.core._batched.ragged import Layout, Ragged, find_layout
+from dmtl.core._batched.values import Indices, PerNode, count_nodes, pick, taken
+from dmtl.core.arrays import distinct
 from dmtl.core.types import Block, Inbox, Mask, Mat, Outbox, Vec, View
 
 __all__ = [
     "CAP",
     "Mailbox",
     "delayed",
+    "find_silent",
     "inbox_of",
     "per_edge",
+    "rebalance",
     "restrict",
     "silence",
     "silent_inbox",
@@ -61,9 +68,16 @@ def silence(dtype: DTypeLike) -> Any:
 
 def silent_rows(block: Block) -> list[int]:
     """Return the indices of the rows of ``block`` (k, f, d) that hold no message."""
-    tails = block.reshape(len(block), block[:1].size)[:, -1:].copy().view(f"u{block.itemsize}")
-    rows: list[int] = np.flatnonzero(tails == _SILENCE[block.itemsize]).tolist()
+    rows: list[int] = np.flatnonzero(find_silent(block)).tolist()
     return rows
+
+
+def find_silent(block: Block) -> Mask:
+    """Return which rows of ``block`` (k, f, d) hold no message."""
+    if not block.size:
+        return np.zeros(len(block), bool)
+    is_silent: Mask = block.reshape(len(block), -1)[:, -1].view(f"u{block.itemsize}") == _SILENCE[block.itemsize]
+    return is_silent
 
 
 def weighted_sum(weights: Vec, rows: Mat, out: Vec | None = None) -> tuple[Vec, float]:
@@ -154,11 +168,69 @@ class Mailbox:
 
 def inbox_of(block: Block, age: NDArray[np.int64]) -> Inbox:
     """Wrap ``block`` (1 + k, f, d), whose first row is the local message, in a read-only inbox."""
+    if type(block) is not np.ndarray and count_nodes(block):
+        return _make_batched_inbox(block, age)
     read_only = block.view()
     read_only.flags.writeable = False
     age.flags.writeable = False
     rows = tuple(read_only.swapaxes(0, 1))
     return Inbox(read_only[1:], age, rows, read_only.reshape(len(block), -1), CAP[block.itemsize])
+
+
+def _make_batched_inbox(block: Any, age: Any) -> Inbox:
+    layout = find_layout(block, count_nodes(block))
+    entries = layout.flatten(block).view()
+    entries.flags.writeable = False
+    rows = tuple([layout.unflatten(vectors) for vectors in entries.swapaxes(0, 1)])
+    flat = layout.unflatten(entries.reshape(layout.total, -1))
+    return _BatchedInbox(layout.unflatten(entries)[1:], age, rows, flat, CAP[entries.itemsize])
+
+
+def _flatten_block(inbox: Inbox) -> tuple[Layout, Block]:
+    """Return the own and the received messages (m, f, d) of all nodes of an inbox, and their layout."""
+    layout = find_layout(inbox.flat, count_nodes(inbox.flat))
+    return layout, layout.flatten(inbox.flat).reshape(layout.total, *inbox.messages.shape[1:])
+
+
+class _BatchedInbox(Inbox, PerNode):
+    """The messages of a batch of nodes. It is divided as one block, of which its fields remain views."""
+
+    __slots__ = ()
+
+    @property
+    def valid(self) -> Mask:
+        if not self._is_one_block():
+            return super().valid
+        layout = find_layout(self.flat, self._count())
+        flat = layout.flatten(self.flat)
+        is_valid = layout.tail.flatten(self.age) >= 0
+        with np.errstate(all="ignore"):
+            # One inner product over the whole buffer usually proves that no message is too large.
+            if not (is_valid.all() and np.vdot(flat, flat) <= self.cap**2 / 4):
+                is_valid &= (np.vecdot(flat, flat) <= self.cap**2)[layout.tail_entries]
+        valid: Mask = layout.tail.unflatten(is_valid)
+        return valid
+
+    def _is_one_block(self) -> bool:
+        """Return whether ``messages`` is still the view of ``flat``. A wrapper may have replaced it."""
+        buffers: Any = (self.messages, self.flat)
+        messages, flat = (part.buffer if type(part) is Ragged else rows_of(part, 1)[0] for part in buffers)
+        return messages.base is flat.base and prod(messages.shape[1:]) == flat.shape[1]
+
+    def _count(self) -> int:
+        return count_nodes(self.flat)
+
+    def _subset(self, indices: Indices) -> Inbox:
+        if not self._is_one_block():
+            return Inbox(*taken(tuple(self), indices))
+        layout, block = _flatten_block(self)
+        return inbox_of(*taken((layout.unflatten(block), self.age), indices))
+
+    def _pick(self, indices: Indices) -> list[Inbox]:
+        if not self._is_one_block():
+            return pick(Inbox(*self), indices)
+        layout, block = _flatten_block(self)
+        return [inbox_of(*own) for own in pick((Ragged(block, layout), self.age), indices)]
 
 
 def silent_inbox(sources: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Inbox:
@@ -178,16 +250,20 @@ def _make_silent_inbox(sources: int, f: int, d: int, dtype: np.dtype[Any]) -> In
 def delayed(inbox: Inbox, ages: NDArray[np.int64], past: Sequence[Block]) -> Inbox:
     """Simulate late and lost messages: row p gets the message of ``ages[p]`` rounds ago, or silence if that is -1.
 
-    ``past`` holds the messages of the previous rounds, the newest last.
+    ``past`` holds the messages of the previous rounds, the newest last. For a batch, ``ages`` has all its links.
     """
-    block = inbox.flat.copy().reshape(len(inbox.flat), *inbox.messages.shape[1:])
-    # Row 0 is the local vector, which no link delays.
-    for row in np.flatnonzero(ages):
-        block[1 + row] = past[-ages[row]][row] if ages[row] > 0 else silence(block.dtype)
-    tails = _last_numbers(block, inbox.flat.shape[1])
+    layout, block = _flatten_block(inbox)
+    block = block.copy()
+    links = layout.tail
+    rows = layout.tail_entries  # No link delays a node's own vector.
+    block[rows[ages < 0]] = silence(block.dtype)
+    for age in distinct(ages[ages > 0]).tolist() if past else ():
+        late = np.flatnonzero(ages == age)
+        block[rows[late]] = links.flatten(past[-age])[late]
     # The delayed message may itself be silence, and has no age then.
-    present = tails != _SILENCE[block.itemsize] if len(tails) else ages >= 0
-    return inbox_of(block, np.where(present, ages + np.maximum(inbox.age, 0), -1))
+    is_missing = find_silent(block)[rows] | (ages < 0)
+    total_ages = np.where(is_missing, -1, ages + np.maximum(links.flatten(inbox.age), 0))
+    return inbox_of(layout.unflatten(block), links.unflatten(total_ages))
 
 
 def per_edge(outbox: Outbox, targets: int, shape: tuple[int, int], dtype: np.dtype[Any]) -> Block:
@@ -207,16 +283,22 @@ def restrict(view: View, valid: Mask, renormalises: bool = False) -> View:
     The weight of the others goes to the local vector, or with ``renormalises`` to all remaining rows in proportion.
     """
     kept = np.concatenate(([True], valid))
-    weights = view.weights[kept]
-    if renormalises and weights.any():
-        weights /= weights.sum()
-    weights[0] = 1 - weights[1:].sum()  # With no neighbour left this is exactly 1, so the local vector is unchanged.
     return view._replace(
         sources=tuple(compress(view.sources, valid)),
-        weights=weights,
+        weights=rebalance(view.weights[kept], renormalises),
         couplings=view.couplings[valid],
         trust=view.trust[valid],
     )
+
+
+def rebalance(weights: Vec, renormalises: bool) -> Vec:
+    """Make the weights (..., 1 + k) of the remaining rows sum to one, in place; see ``restrict``."""
+    if renormalises:
+        total = weights.sum(axis=-1, keepdims=True)
+        weights /= total + (total == 0)
+    # With no neighbour left this is exactly 1, so the local vector is unchanged.
+    weights[..., 0] = 1 - weights[..., 1:].sum(axis=-1)
+    return weights
 
 
 def _last_numbers(block: Block, size: int) -> NDArray[np.unsignedinteger[Any]]:

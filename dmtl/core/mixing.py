@@ -169,19 +169,26 @@ class Mixer(Mix):
         if own is not None:
             # This makes a copy, because the rows are the transport's buffers.
             rows = np.concatenate((own[None], rows[1:]))
-        # Creating the tasks may be costly, and a plain average does not need them.
-        if self.tasks is None:
-            self.tasks = rule.tasks(self.model, self.view)
-        mixed = rule.screen(rows, view.weights, self.memory[row], self.tasks[row], view)
+        mixed = rule.screen(rows, view.weights, self.memory[row], self._get_task(row), view)
         # The screen has seen the accepted rows only; the others get no trust.
         trust = np.zeros(len(valid), rule.dtype, like=valid)
         trust[valid] = mixed.trust
+        return self._keep(row, mixed._replace(trust=trust))
+
+    def _get_task(self, row: int) -> Task:
+        # Creating the tasks may be costly, and a plain average does not need them.
+        if self.tasks is None:
+            self.tasks = self.rule.tasks(self.model, self.view)
+        return self.tasks[row]
+
+    def _keep(self, row: int, mixed: Mixed) -> Mixed:
+        """Note the screen's state and judgement of one vector, and return its result."""
         self.memory = (*self.memory[:row], mixed.memory, *self.memory[row + 1 :])
         # The vectors of a message have one sender, whose reported trust is that of the first vector.
         if row == 0:
-            self.trusted = trust
+            self.trusted = mixed.trust
             self.status = mixed.status
-        return mixed._replace(trust=trust)
+        return mixed
 
 
 class Damped(Mix):

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 from itertools import compress
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
@@ -26,7 +26,7 @@ from dmtl.core.mailbox import Mailbox, per_edge, silent_inbox
 from dmtl.core.mixing import Mixer, Rule
 from dmtl.core.random import Purpose, stream
 from dmtl.core.task import Task, as_task
-from dmtl.core.types import Algorithm, Attack, Inbox, Outbox, Screen, Vec, View
+from dmtl.core.types import Algorithm, Attack, Block, Inbox, Outbox, Screen, Vec, View
 
 __all__ = ["Node", "NodeState"]
 
@@ -130,6 +130,7 @@ class Node:
     """
 
     __slots__ = ("algorithm", "attack", "channel", "dtype", "first", "message_shape", "rule", "screen", "task", "view")
+    _mixer_class: ClassVar[type[Mixer]] = Mixer
 
     def __init__(
         self,
@@ -343,7 +344,7 @@ class Node:
                 waiting_view = self.at_round(view._replace(round=view.round + 1))
                 return state._replace(view=waiting_view, inbox=messages, channel=channel_state)
 
-        mixer = Mixer(self.rule, view, state.model, state.memory, messages)
+        mixer = self._mixer_class(self.rule, view, state.model, state.memory, messages)
         mix = mixer if channel is None else channel.mix(mixer, channel_state)
         try:
             model = self.algorithm.step(state.model, messages, mix, self.task, view)
@@ -390,9 +391,16 @@ class Node:
         if messages is not None and self.attack.rushing:
             # ``step`` will receive the same messages again, so the channel's new state is not kept here.
             inbox = messages if self.channel is None else self.channel.receive(messages, state.channel, state.view)[0]
-        honest = per_edge(outbox, len(state.view.targets), self.message_shape, self.dtype)
-        task = self.algorithm.message_task(state.model, self.task)
-        attack = self.attack.against(self.algorithm, state.model)
-        malicious, attack_state = attack(honest, inbox, state.attack, task, state.view)
+        malicious, attack_state = self._forge(outbox, inbox, state.model, state.attack, state.view)
         # The honest vectors stay in the outbox, because they are this rank's own part of its average.
         return Outbox(outbox.common, malicious), state._replace(attack=attack_state)
+
+    def _forge(self, outbox: Outbox, inbox: Inbox, model: Any, memory: Any, view: View) -> tuple[Block, Any]:
+        """Return the attack's messages and its next state."""
+        assert self.attack is not None
+        task = self.algorithm.message_task(model, self.task)
+        return self.attack.against(self.algorithm, model)(self._expand(outbox), inbox, memory, task, view)
+
+    def _expand(self, outbox: Outbox) -> Block:
+        """Return the honest message to each target."""
+        return per_edge(outbox, len(self.view.targets), self.message_shape, self.dtype)

@@ -10,16 +10,20 @@ from __future__ import annotations
 
 import logging
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 
 from dmtl.core._batched.task import FALLBACK_LISTENERS
 from dmtl.core._batched.values import BatchError
 from dmtl.core.errors import unknown
 
-__all__ = ["batching_enabled", "log_fallback"]
+__all__ = ["batching_enabled", "collect_fallbacks", "log_fallback"]
 
 _VARIABLE = "DMTL_BATCHING"
 _MODES = ("on", "off", "verbose")
 _logger = logging.getLogger("dmtl.batching")
+_collected: ContextVar[list[str] | None] = ContextVar("collected", default=None)
 
 
 def _read_mode() -> str:
@@ -34,11 +38,24 @@ def batching_enabled() -> bool:
     return _read_mode() != "off"
 
 
+@contextmanager
+def collect_fallbacks() -> Iterator[list[str]]:
+    """Yield a list that receives a line for each fallback that is logged meanwhile."""
+    lines: list[str] = []
+    token = _collected.set(lines)
+    try:
+        yield lines
+    finally:
+        _collected.reset(token)
+
+
 def log_fallback(work: str, reason: Exception | str) -> None:
     """Log that some work is not batched. An exception other than BatchError is unexpected, so its traceback follows."""
     level = logging.WARNING if _read_mode() == "verbose" else logging.INFO
     unexpected = reason if isinstance(reason, Exception) and not isinstance(reason, BatchError) else None
     _logger.log(level, "dmtl: not batching %s: %s", work, repr(reason) if unexpected else reason, exc_info=unexpected)
+    if (lines := _collected.get()) is not None:
+        lines.append(f"{work}: {f'its code cannot run on batched arrays ({reason!r})' if unexpected else reason}")
 
 
 FALLBACK_LISTENERS.append(log_fallback)

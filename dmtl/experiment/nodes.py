@@ -14,6 +14,7 @@ from dmtl.algorithms.consensus.typical import largest_typical
 from dmtl.algorithms.wrappers.until import FIRST, SETTLED, Until
 from dmtl.attacks._teaching import Backdoor
 from dmtl.attacks.omniscient import Knowledge, informed, parts
+from dmtl.core._batched.values import RankSet
 from dmtl.core._classifier import Classifier
 from dmtl.core.channel import Channel
 from dmtl.core.node import Node
@@ -158,6 +159,7 @@ class NodeFactory:
             shape,
             self.config.dtype,
             age=age,
+            find_ages=conditions.find_ages if age else None,
             reach=conditions.reach,
             schedule=self.changing,
             joins=joins,
@@ -169,7 +171,7 @@ class NodeFactory:
     @cached_property
     def _colluders(self) -> tuple[int, ...]:
         """The Byzantine ranks, in ascending order."""
-        return tuple(sorted(self.byzantine))
+        return RankSet(sorted(self.byzantine))
 
     @cached_property
     def _backdoor(self) -> Backdoor | None:

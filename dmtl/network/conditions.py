@@ -9,11 +9,16 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.core.arrays import Mask
 from dmtl.core.errors import ConfigError
-from dmtl.core.random import Purpose, stream
+from dmtl.core.random import Purpose, draw_first_numbers, stream
 
 __all__ = ["ANY_TIME", "Conditions", "Link", "Split", "parse_joins", "parse_link", "parse_slow", "parse_split"]
 
+Ranks = NDArray[np.int64]
 
 TICK = 1e-3
 """virtual seconds of a round where no pace is given"""
@@ -108,6 +113,35 @@ class Conditions:
             if arrived and (not cut or self.connected(round - age, source, target)):
                 return age
         return -1
+
+    def find_ages(self, round: int, sources: Ranks, targets: Ranks) -> NDArray[np.int64]:
+        """Return the ``age`` of many links at once."""
+        ages = self._find_arrived(round, 0, sources, targets).astype(np.int64) - 1
+        for age in range(1, min(self.reach, round) + 1):
+            waiting = np.flatnonzero(ages < 0)
+            waiting = waiting[self._find_connected(round, sources[waiting], targets[waiting])]
+            if not len(waiting):
+                break
+            ages[waiting[self._find_arrived(round - age, age, sources[waiting], targets[waiting])]] = age
+        return ages
+
+    def _find_arrived(self, round: int, age: int, sources: Ranks, targets: Ranks) -> Mask:
+        """Return on which links the message of a round has arrived ``age`` rounds later."""
+        link = self.link
+        has_arrived = self._find_connected(round, sources, targets)
+        if link.drop or link.age:
+            draws = draw_first_numbers(self.seed, Purpose.LINK, sources, round * _EDGES + targets, 2 if link.age else 1)
+            has_arrived &= draws[0] >= link.drop
+        if link.age:
+            has_arrived &= draws[1] * (link.age + 1) < age + 1
+        return has_arrived
+
+    def _find_connected(self, round: int, sources: Ranks, targets: Ranks) -> Mask:
+        is_split = any(split.first <= round < split.end for split in self.splits)
+        if not is_split and round >= max(self.joins.values(), default=0):
+            return np.ones(len(sources), bool)
+        links = zip(sources.tolist(), targets.tolist(), strict=True)
+        return np.array([self.connected(round, source, target) for source, target in links], bool)
 
     def connected(self, round: int, source: int, target: int) -> bool:
         """Return whether a link works in a round: both ranks have joined, and no split cuts it."""

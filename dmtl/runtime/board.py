@@ -1,96 +1,125 @@
-"""The messages of all node batches of a process in one array, from which each gathers what its members receive."""
+"""All messages of a round in one array, from which nodes, batches and other processes gather what they receive."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from functools import cache
+from collections.abc import Iterable, Sequence
+from itertools import chain
+from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
+from dmtl.core._batched.ragged import make_layout
+from dmtl.core._batched.values import Batched, Indices
 from dmtl.core.mailbox import silence
+from dmtl.core.node import Node
 from dmtl.core.types import Block, Outbox
-from dmtl.runtime._node_batches import NodeBatch
 
-__all__ = ["Board"]
+__all__ = ["ALL", "Board", "Link", "Reader", "Writer"]
+
+ALL = -1
+"""In place of a target: the message that a rank sends to all its neighbours."""
+
+Link = tuple[int, int]
+"""A source, and a target or ``ALL``."""
 
 
 class Board:
-    """One row of silence, one for each member, and one for each of its links once a method tells targets apart."""
+    """The last messages of some nodes with one format of messages, and those on ``remote`` links from other processes.
 
-    def __init__(self, batches: Sequence[NodeBatch]) -> None:
-        self._batches = batches
-        self._views = {node.view.rank: node.view for batch in batches for node in batch.nodes}
-        self._common = {rank: 1 + at for at, rank in enumerate(self._views)}
-        """rank -> row of its message to all targets"""
-        self._edges: dict[int, int] = {}
-        """rank -> row of its message to the first target; empty as long as all targets get the same"""
-        block = batches[0].block
-        self._rows = np.zeros((1 + len(self._views), *block.shape[2:]), block.dtype)
-        self._rows[0] = silence(block.dtype)
-        self._sources = [self._sources_of(batch) for batch in batches]
+    Its rows are silence, the remote messages, the common message of each node, and one message for each link from a
+    node. The last are not touched, and so take no memory, until their node tells its targets apart.
+    """
 
-    def post(self, batch: NodeBatch, sent: Outbox | list[Outbox]) -> None:
-        """Copy in the messages of a batch: with a row for each member, or an outbox of each."""
-        if isinstance(sent, Outbox):
-            self._post(batch.nodes[0].view.rank, len(batch.nodes), sent)
-            return
-        for node, outbox in zip(batch.nodes, sent, strict=True):
-            self._post(node.view.rank, 1, outbox)
+    def __init__(self, nodes: Sequence[Node], remote: Sequence[Link] = ()) -> None:
+        common = ((node.view.rank, ALL) for node in nodes)
+        edges = ((node.view.rank, target) for node in nodes for target in node.view.targets)
+        self._row_of = {link: row for row, link in enumerate(chain(remote, common, edges), start=1)}
+        shape, dtype = nodes[0].message_format
+        self.rows: Block = np.zeros((1 + len(self._row_of), *shape), dtype)
+        self.rows[0] = silence(dtype)
+        self.remote: Block = self.rows[1 : 1 + len(remote)]
+        self.is_written = np.zeros(len(self.rows), bool)
+        """Which rows of links are in use. On any other link the common message of its source travels."""
+        self.is_written[1 : 1 + len(remote)] = True
+        self.version = 0
+        """Counts the changes of ``is_written``."""
 
-    def deliver(self) -> None:
-        """Fill the blocks of all batches; what comes from a node in no batch is silence so far."""
-        for batch, sources in zip(self._batches, self._sources, strict=True):
-            self._rows.take(sources, 0, batch.block, "clip")  # With "raise" numpy would copy twice.
+    def find_rows(self, links: Iterable[Link]) -> Indices:
+        """Return the row of each link, or that of silence if it has none."""
+        return np.array([self._row_of.get(link, 0) for link in links], np.intp)
 
-    def get_messages(self, rank: int) -> Block:
-        """Return (k_out, f, d) the last messages of a member, one for each target."""
-        targets = len(self._views[rank].targets)
-        if self._edges:
-            return self._rows[self._edges[rank] : self._edges[rank] + targets]
-        row = self._rows[self._common[rank]]
-        # This is faster than ``broadcast_to``.
-        return np.ndarray((targets, *row.shape), row.dtype, row, 0, (0, *row.strides))
 
-    def select(self, links: Sequence[tuple[int, int]]) -> Callable[[], Block]:
-        """Return a function that gathers the last messages (m, f, d) on some links.
+class Writer:
+    """Copies the outbox of a node or of a batch onto the board."""
 
-        A link is a member and the index of one of its targets.
-        """
+    def __init__(self, board: Board, nodes: Sequence[Node]) -> None:
+        views = [node.view for node in nodes]
+        self._board = board
+        self._common = _shorten(board.find_rows((view.rank, ALL) for view in views))
+        self._edges = _shorten(board.find_rows((view.rank, target) for view in views for target in view.targets))
+        self._layout = make_layout([len(view.targets) for view in views]) if len(views) > 1 else None
+        self._version = -1
+        self._has_edges = False
 
-        @cache
-        def find_rows(by_edge: bool) -> NDArray[np.intp]:
-            rows = [self._edges[rank] + index if by_edge else self._common[rank] for rank, index in links]
-            return np.array(rows, np.intp)
+    def post(self, outbox: Outbox) -> None:
+        """Replace the last messages."""
+        board = self._board
+        layout = self._layout
+        if self._version != board.version:  # The members of a batch may have had other writers.
+            self._version = board.version
+            self._has_edges = bool(board.is_written[self._edges].any())
+            if self._has_edges:
+                self._mark_edges()
+        vector: Any
+        for row, vector in enumerate(outbox.common):
+            board.rows[self._common, row] = vector.rows if type(vector) is Batched else vector
+        if outbox.edges is not None:
+            if not self._has_edges:
+                self._mark_edges()
+            board.rows[self._edges] = layout.flatten(outbox.edges) if layout else outbox.edges
+        elif self._has_edges:
+            common = self.get_common()
+            board.rows[self._edges] = common[layout.owners] if layout else common
 
-        return lambda: self._rows.take(find_rows(bool(self._edges)), 0)
+    def get_common(self) -> Block:
+        """Return the last common message of each node."""
+        return self._board.rows[self._common]
 
-    def _post(self, rank: int, nodes: int, outbox: Outbox) -> None:
-        """Copy in the messages of so many members, from a rank on."""
-        if outbox.edges is not None and not self._edges:
-            self._tell_targets_apart()
-        common = self._rows[self._common[rank] : self._common[rank] + nodes]
-        for row, vectors in enumerate(outbox.common):
-            common[:, row] = vectors
-        if self._edges:
-            first = self._edges[rank]
-            targets = len(self._views[rank].targets)
-            edges = self._rows[first : first + nodes * targets].reshape(nodes, targets, *common.shape[1:])
-            edges[...] = common[:, None] if outbox.edges is None else outbox.edges
+    def _mark_edges(self) -> None:
+        self._has_edges = True
+        if not self._board.is_written[self._edges].all():
+            self._board.is_written[self._edges] = True
+            self._board.version += 1
 
-    def _tell_targets_apart(self) -> None:
-        targets = np.array([len(view.targets) for view in self._views.values()])
-        self._edges = dict(zip(self._views, (len(self._rows) + targets.cumsum() - targets).tolist(), strict=True))
-        self._rows = np.concatenate((self._rows, self._rows[1:].repeat(targets, axis=0)))
-        self._sources = [self._sources_of(batch) for batch in self._batches]
 
-    def _sources_of(self, batch: NodeBatch) -> NDArray[np.intp]:
-        """Return (n, 1 + k) the row of each member's own vectors, and those of the messages to it."""
-        ranks = [node.view.rank for node in batch.nodes]
-        rows = [[self._row(source, rank) for source in self._views[rank].sources] for rank in ranks]
-        return np.array([[self._common[rank], *own] for rank, own in zip(ranks, rows, strict=True)], np.intp)
+def _shorten(rows: Indices) -> Indices | slice:
+    """Return consecutive rows as a slice, which is faster to write."""
+    return slice(rows[0], rows[-1] + 1) if len(rows) and (np.diff(rows) == 1).all() else rows
 
-    def _row(self, source: int, target: int) -> int:
-        if source in self._edges:
-            return self._edges[source] + self._views[source].targets.index(target)
-        return self._common.get(source, 0)
+
+class Reader:
+    """Gathers the last messages on some links."""
+
+    def __init__(self, board: Board, links: Sequence[Link]) -> None:
+        self._board = board
+        self._edges = board.find_rows(links)
+        self._common = board.find_rows((source, ALL) for source, _ in links)
+        self._rows = self._common
+        self._version = -1
+
+    @classmethod
+    def for_nodes(cls, board: Board, nodes: Sequence[Node]) -> Reader:
+        """Return the reader of what mailboxes hold: for each node its own message, and then those of its sources."""
+        links = []
+        for node in nodes:
+            rank = node.view.rank
+            links += [(rank, ALL), *[(source, rank) for source in node.view.sources]]
+        return cls(board, links)
+
+    def read(self, out: Block) -> None:
+        """Copy the messages into ``out`` (m, f, d)."""
+        board = self._board
+        if self._version != board.version:
+            self._version = board.version
+            self._rows = np.where(board.is_written[self._edges], self._edges, self._common)
+        board.rows.take(self._rows, 0, out, "clip")  # With "raise" numpy would copy twice.

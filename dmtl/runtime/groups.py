@@ -17,8 +17,7 @@ round: first those of honest ranks, then those of rushing ones.
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from math import prod
 from typing import Any, NamedTuple, cast
 
@@ -28,22 +27,20 @@ from numpy.typing import NDArray
 from dmtl.core.loop import Stop, run
 from dmtl.core.mailbox import Mailbox, silence
 from dmtl.core.node import Node, NodeState
-from dmtl.core.types import Block, Exchange, Mat, Outbox, View
+from dmtl.core.types import Block, Exchange, Outbox, View
 from dmtl.data.collective import Collective
 from dmtl.experiment.plan import Plan
 from dmtl.network.weights import Links
 from dmtl.runtime._frames import LENGTH_BYTES, measure_frame, reserve_content
 from dmtl.runtime._joint import JointNodes
-from dmtl.runtime._node_batches import NodeBatch, round_of
+from dmtl.runtime._node_batches import round_of
+from dmtl.runtime.board import ALL, Board, Reader
 from dmtl.runtime.simulated import LocalRound, have_terminated
 
 __all__ = ["Group", "GroupState", "Places", "TwinExchange", "places_of"]
 
 States = Sequence[NodeState]
 Record = Callable[[States], None]
-
-ALL = -1
-"""in a slot: for all neighbours of its source"""
 
 
 class Places(NamedTuple):
@@ -201,113 +198,38 @@ class Group:
         if self._network is None:
             border = _Border(self, exchange) if exchange and (self.into or self.out) else None
             self._network = LocalRound(self.nodes, dict(zip(self.nodes, states, strict=True)), border)
-            if border:
-                border.open(self._network)
         return self._network.play(states)
 
 
-class _Delivery(NamedTuple):
-    """The messages of all other processes to the members of one node batch."""
-
-    batch: NodeBatch
-    late: bool
-    """whether their sources are rushing"""
-    senders: NDArray[np.intp]
-    """the index of each message's process among the sources"""
-    slots: NDArray[np.intp]
-    members: NDArray[np.intp]
-    rows: NDArray[np.intp]
-    """of each member's mailbox"""
-
-
 class _Border:
-    """Carries the messages of a group; see ``simulated.Border``.
-
-    Those from and to node batches are copied by arrays of indices, for all processes at once. Only those of single
-    nodes are copied one by one.
-    """
+    """Carries the messages of a group; see ``simulated.Border``."""
 
     def __init__(self, group: Group, exchange: Exchange) -> None:
         self.rushing = group.rushing_ranks
+        self.incoming = [(source, target) for slots in group.into.values() for source, target in slots]
         self._group = group
         self._exchange = exchange
         self._silence = silence(group.dtype)
         self._room: Block = np.zeros((len(group.view.targets), *group.message_shape), group.dtype)
         for message, slots in zip(self._room, group.out.values(), strict=True) if group.slot_bytes else ():
             reserve_content(message, len(slots) * group.slot_bytes)
-        self._from_single: list[tuple[int, int, Mat]] = []
-        """(source, index of its message, slot)"""
-        self._from_batches: tuple[tuple[NDArray[np.intp], ...], Callable[[], Block]] | None = None
-        """the indices of the slots of batched sources, and their messages"""
-        self._to_single: list[tuple[int, int, bool, Mat]] = []
-        """(index of a process, slot, whether it is taken late, row of a mailbox)"""
-        self._to_batches: list[_Delivery] = []
-
-    def open(self, network: LocalRound) -> None:
-        """Find out where in the buffers of the ranks each message begins and ends."""
-        self._route_from(network)
-        self._route_to(network)
-
-    def _route_from(self, network: LocalRound) -> None:
-        """Note which message goes into each slot."""
-        slots = self._view_slots(self._room)
-        batched = {}
-        for receiver, slot, source, target in _list_slots(self._group.out):
-            index = 0 if target == ALL else self._group.nodes[source].view.targets.index(target)
-            if source in network.members:
-                batched[receiver, slot] = (source, index)
-            else:
-                self._from_single.append((source, index, slots[receiver, slot]))
-        if network.board and batched:
-            self._from_batches = tuple(np.array([*batched]).T.copy()), network.board.select([*batched.values()])
-
-    def _route_to(self, network: LocalRound) -> None:
-        """Note where each slot from another process goes."""
-        listeners = defaultdict[int, dict[int, int]](dict)
-        for rank, node in self._group.nodes.items():
-            for row, source in enumerate(node.view.sources):
-                listeners[source][rank] = row
-        batched = defaultdict[tuple[NodeBatch, bool], list[tuple[int, int, int, int]]](list)
-        for sender, slot, source, target in _list_slots(self._group.into):
-            for rank in listeners[source] if target == ALL else (target,):
-                row = listeners[source][rank]
-                # The new messages of a rushing rank are for honest ones, those of the last round for its own kind.
-                late = source in self.rushing and rank not in self.rushing
-                if rank in network.members:
-                    batch, member = network.members[rank]
-                    batched[batch, late].append((sender, slot, member, 1 + row))
-                else:
-                    self._to_single.append((sender, slot, late, network.mailboxes[rank].received[row]))
-        self._to_batches = [_Delivery(*key, *np.array(places).T.copy()) for key, places in batched.items()]
+        self._readers: list[Reader] = []
 
     def _view_slots(self, messages: Block) -> NDArray[Any]:
         """Return (k, slots, f, d) of the messages between processes; a method without messages has slots of size 0."""
         contents = messages[:, 0, LENGTH_BYTES // messages.itemsize : -1]
         return contents.reshape(len(messages), self._group.slot_count, *self._group.slot)
 
-    def swap(self, sent: Mapping[int, Block | None], late: bool) -> None:
+    def swap(self, board: Board) -> None:
         """Exchange one message with each neighbouring process."""
-        if self._from_batches:
-            chosen, gather = self._from_batches
-            self._view_slots(self._room)[chosen] = gather()
-        for source, index, slot in self._from_single:
-            messages = sent[source]
-            slot[...] = self._silence if messages is None else messages[index]
+        outgoing = self._group.out.values()
+        self._readers = self._readers or [Reader(board, [*map(tuple, slots)]) for slots in outgoing]
+        for reader, slots, content in zip(self._readers, outgoing, self._view_slots(self._room), strict=True):
+            reader.read(content[: len(slots)])
         self._exchange.send(Outbox((), self._room))
         inbox = self._exchange.receive()
+        start = 0
         contents = self._view_slots(inbox.messages)
-        is_alive = [age >= 0 for age in inbox.age.tolist()]
-        for batch, is_late, senders, slots, members, rows in self._to_batches:
-            if is_late == late:
-                arrived = slice(None) if all(is_alive) else inbox.age[senders] >= 0
-                batch.block[members[arrived], rows[arrived]] = contents[senders[arrived], slots[arrived]]
-        for sender, index, is_late, buffer in self._to_single:
-            if is_late == late and is_alive[sender]:
-                buffer[...] = contents[sender, index]
-
-
-def _list_slots(by_process: Mapping[int, Sequence[Sequence[int]]]) -> Iterator[tuple[int, int, int, int]]:
-    """Yield the index of a process, that of a slot in its message, and the source and the target of that slot."""
-    for index, links in enumerate(by_process.values()):
-        for slot, (source, target) in enumerate(links):
-            yield index, slot, source, target
+        for slots, content, age in zip(self._group.into.values(), contents, inbox.age.tolist(), strict=True):
+            board.remote[start : start + len(slots)] = content[: len(slots)] if age >= 0 else self._silence
+            start += len(slots)

@@ -5,26 +5,26 @@ Where other processes have the other ranks, a ``Border`` carries the messages be
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections import ChainMap
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
-from typing import Protocol, TypeVar
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property
+from math import prod
+from typing import Any, Protocol
 
 import numpy as np
-from numpy.typing import NDArray
 
-from dmtl.core.errors import DivergedError
+from dmtl.core._batched.ragged import Layout
+from dmtl.core._batched.values import from_batch
+from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.core.loop import Stop, due
-from dmtl.core.mailbox import Mailbox
+from dmtl.core.mailbox import inbox_of, silence
 from dmtl.core.node import Node, NodeState
-from dmtl.core.types import Block, Inbox, Mat
+from dmtl.core.types import Inbox, Outbox
 from dmtl.runtime._joint import JointNodes
-from dmtl.runtime._node_batches import BatchStates, NodeBatch, States, form_batches
-from dmtl.runtime.board import Board
+from dmtl.runtime._node_batches import BatchStates, NodeBatch, States, form_batches, round_of
+from dmtl.runtime._similar_nodes import group_by_degree
+from dmtl.runtime.board import Board, Link, Reader, Writer
 
 __all__ = ["Border", "LocalRound", "RecordRank", "connect_nodes", "have_terminated", "run_nodes"]
-
-T = TypeVar("T")
 
 RecordRank = Callable[[int, NodeState], None]
 """Called with a rank and its state after a round."""
@@ -95,76 +95,90 @@ class Border(Protocol):
 
     rushing: frozenset[int]
     """the rushing ranks of all processes; where there are some, ``swap`` is called twice in a round"""
+    incoming: list[Link]
+    """The links whose messages come from other processes."""
 
-    def swap(self, sent: Mapping[int, Block | None], late: bool) -> None:
-        """Send the last messages (k, f, d) of all ranks here, and put those of the others into the mailboxes.
-
-        The first time in a round honest ranks have sent; rushing ones still have their messages of the round before,
-        which are for each other. ``late``: the second time, for the new messages of rushing ranks to honest ones.
-        """
+    def swap(self, board: Board) -> None:
+        """Send the last messages on the board to the other processes, and put theirs into its remote rows."""
 
 
-class _LazyDict(dict[int, T]):
-    """A dictionary that computes missing entries. With ``keep`` it stores them."""
+class _Port:
+    """The connection of a single node or of a batch to the board, with the buffer of what it has received.
 
-    def __init__(self, make: Callable[[int], T], keep: bool) -> None:
-        self._make = make
-        self._keep = keep
+    ``rushing`` has the rushing ranks of all processes.
+    """
 
-    def __missing__(self, rank: int) -> T:
-        return self.setdefault(rank, self._make(rank)) if self._keep else self._make(rank)
+    def __init__(self, board: Board, sender: Node | NodeBatch, rushing: frozenset[int]) -> None:
+        nodes = sender.nodes if isinstance(sender, NodeBatch) else [sender]
+        self.sender: Any = sender
+        self.nodes = nodes
+        self.rushes = nodes[0].rushing
+        self._board = board
+        self._writer = Writer(board, nodes)
+        self._reader = Reader.for_nodes(board, nodes)
+        self._layout = Layout(np.array([1 + len(node.view.sources) for node in nodes]), sender is nodes[0])
+        self._block = np.zeros((self._layout.total, *board.rows.shape[1:]), board.rows.dtype)
+        bits = f"u{self._block.itemsize}"
+        self._last_numbers = self._block.reshape(self._layout.total, -1)[:, -1:].view(bits)
+        self._silence = silence(self._block.dtype).view(bits)
+        # Two rushing ranks would wait for each other for ever, so they exchange the messages of the last round.
+        is_late = [self.rushes and source in rushing for node in nodes for source in node.view.sources]
+        self._ages = np.array(is_late, np.int64)
+        self._ages.flags.writeable = False
+        self._complete = inbox_of(self._layout.unflatten(self._block), self._layout.tail.unflatten(self._ages))
+        self.inbox = self._complete
+
+    @cached_property
+    def _member_writers(self) -> list[Writer]:
+        return [Writer(self._board, [node]) for node in self.nodes]
+
+    def send(self, state: Any) -> Any:
+        """Post this round's messages, and return the state from which to step."""
+        sent, state = self.sender.send(state, self.inbox if self.rushes else None)
+        if type(sent) is list:
+            for writer, outbox in zip(self._member_writers, sent, strict=True):
+                writer.post(outbox)
+        else:
+            self._writer.post(sent)
+        if self.rushes:  # It has received already, and only its own vectors are missing.
+            self._block[self._layout.starts] = self._writer.get_common()
+        return state
+
+    def receive(self) -> None:
+        """Fill ``inbox`` from the board. That overwrites the last round's messages."""
+        self._reader.read(self._block)
+        self.inbox = self._complete
+        is_silent = self._last_numbers == self._silence
+        if np.count_nonzero(is_silent):
+            ages = np.where(is_silent[self._layout.tail_entries, 0], -1, self._ages)
+            ages.flags.writeable = False
+            self.inbox = self._complete._replace(age=self._layout.tail.unflatten(ages))
 
 
 class LocalRound:
-    """The mailboxes of the ranks of one process. Nodes of one kind step together; see ``_node_batches``."""
+    """Plays the rounds of the ranks of one process. Nodes of one kind step together; see ``_node_batches``."""
 
     def __init__(
         self, nodes: Mapping[int, Node], states: Mapping[int, NodeState], border: Border | None = None
     ) -> None:
         self.nodes = nodes
         self._border = border
-        self._indices = {rank: index for index, rank in enumerate(nodes)}
-        self.batches = form_batches(nodes.values())
-        self.board = Board(self.batches) if self.batches else None
-        members = {node.view.rank: (batch, index) for batch in self.batches for index, node in enumerate(batch.nodes)}
-        self.members = members
-        """The batch of each rank that is in one, and its index there."""
-        self._single = {rank: node.mailbox() for rank, node in nodes.items() if rank not in members}
-        """The mailboxes of the nodes that are in no batch."""
+        self._rushing = border.rushing if border else frozenset(rank for rank, node in nodes.items() if node.rushing)
+        self._boards = _make_boards(nodes, border.incoming if border else ())
+        for rank in self._rushing & nodes.keys():
+            board = self._boards[nodes[rank].message_format]
+            last_sent = states[rank].channel.sent if states[rank].view.round else None
+            Writer(board, [nodes[rank]]).post(Outbox((), silence(board.rows.dtype) if last_sent is None else last_sent))
+        self._connect(form_batches(nodes.values()))
 
-        def mailbox(rank: int) -> Mailbox:
-            batch, index = members[rank]
-            return Mailbox(nodes[rank].view, *nodes[rank].message_format, block=batch.block[index])
-
-        self.mailboxes: dict[int, Mailbox] = _LazyDict(mailbox, keep=True)
-        self.mailboxes.update(self._single)
-        self.rushing = [rank for rank in self._single if nodes[rank].rushing]
-        self.others = [rank for rank in self._single if not nodes[rank].rushing]
-        self._honest = frozenset(nodes) - frozenset(self.rushing)
-        self._late = bool(self.rushing) if border is None else bool(border.rushing)
-        self.sent: dict[int, Block | None] = _LazyDict(self.board.get_messages, keep=False) if self.board else {}
-        """The last messages of each rank, one for each target."""
-        self.sent.update({rank: states[rank].channel.sent for rank in self._single})
-        # Views, and made once, because that takes longer than to copy a short message.
-        self._common = {rank: np.broadcast_to(box.sent, box.edges.shape) for rank, box in self._single.items()}
-        self._ages = {rank: self._ages_of(rank) for rank in self.rushing}
-        batched_sources = {source for rank in self._single for source in nodes[rank].view.sources if source in members}
-        self._links = {rank: self._links_of(rank) for rank in (*self._single, *batched_sources)}
-        """For each source: the index of a message, its target and its buffer. Links within batches are left out."""
-        self._early = [*self.others, *batched_sources]
-
-    def _links_of(self, rank: int) -> list[tuple[int, int, Mat]]:
-        known = self.nodes if rank in self._single else self._single
-        return [
-            (index, target, self.mailboxes[target].received[bisect_left(self.nodes[target].view.sources, rank)])
-            for index, target in enumerate(self.nodes[rank].view.targets)
-            if target in known
-        ]
-
-    def _ages_of(self, rank: int) -> NDArray[np.int64]:
-        """Return the ages of what a rushing rank receives: 1 for messages of other rushing ranks."""
-        known = self._border.rushing if self._border else self.rushing
-        return np.array([source in known for source in self.nodes[rank].view.sources], np.int64)
+    def _connect(self, batches: list[NodeBatch]) -> None:
+        self.batches = batches
+        self._indices = {rank: index for index, rank in enumerate(self.nodes)}
+        members = {node.view.rank for batch in batches for node in batch.nodes}
+        single = {rank: node for rank, node in self.nodes.items() if rank not in members}
+        self._single_ranks = list(single)
+        self._ports = [_Port(self._boards[node.message_format], node, self._rushing) for node in single.values()]
+        self._ports += [_Port(self._boards[batch.nodes[0].message_format], batch, self._rushing) for batch in batches]
 
     def round(self, states: list[NodeState]) -> None:
         """Play one round and update ``states``, which are in the order of the nodes. ``play`` is faster."""
@@ -172,24 +186,26 @@ class LocalRound:
 
     def play(self, states: Sequence[NodeState]) -> States:
         """Return the states after one round, in the order of the nodes. It is fastest on its own last result."""
-        before = states if isinstance(states, States) and states.indices is self._indices else self._group(states)
-        single = dict(before.single)
-        batched = list(before.batched)
-        for index, batch in enumerate(self.batches):
-            batched[index], sent = batch.send(batched[index])
-            self.board.post(batch, sent)  # type: ignore[union-attr]
-        messages = self._exchange(before.round, single)
+        if any(batch.needs_one_degree for batch in self.batches):
+            self._divide_by_degree()
+        sent = self._exchange(self._divide_states(states))
         try:
-            after = {rank: self.nodes[rank].step(state, messages[rank]) for rank, state in single.items()}
-            return States(self._indices, after, [part.batch.step(part) for part in batched], before.round + 1)
+            after = [port.sender.step(state, port.inbox) for port, state in zip(self._ports, sent, strict=True)]
         except DivergedError:
-            # The first rank that diverges is named, whichever batch it is in.
-            for rank, state in zip(self.nodes, before, strict=True):
-                self.nodes[rank].step(single.get(rank, state), messages.get(rank) or self.mailboxes[rank].open())
+            self._raise_first_divergence(sent)
             raise
+        return self._join_states(after, round_of(states) + 1)
 
-    def _group(self, states: Sequence[NodeState]) -> States:
-        """Group the states of all nodes by their batches."""
+    def _divide_by_degree(self) -> None:
+        divided = [batch for batch in self.batches if batch.needs_one_degree]
+        reason = "the method can batch only ranks of equal degree, and theirs are rare"
+        smaller = [NodeBatch(members) for batch in divided for members in group_by_degree(batch.nodes, reason)]
+        self._connect([batch for batch in self.batches if batch not in divided] + smaller)
+
+    def _divide_states(self, states: Sequence[NodeState]) -> list[Any]:
+        """Return the state of each port."""
+        if isinstance(states, States) and states.indices is self._indices:
+            return [*states.single.values(), *states.batched]
         by_rank = dict(zip(self.nodes, states, strict=True))
         initial = states.batched if isinstance(states, States) and not states.round else ()
         if [part.batch.nodes for part in initial] == [batch.nodes for batch in self.batches]:
@@ -198,44 +214,51 @@ class LocalRound:
             batched = [
                 BatchStates(batch, None, [by_rank[node.view.rank] for node in batch.nodes]) for batch in self.batches
             ]
-        return States(self._indices, {rank: by_rank[rank] for rank in self._single}, batched, states[0].view.round)
+        return [by_rank[rank] for rank in self._single_ranks] + batched
 
-    def _exchange(self, round: int, states: dict[int, NodeState]) -> dict[int, Inbox]:
-        """Let the ranks in no batch send, rushing ones last; deliver all messages, and return those to these ranks."""
-        for rank in self.others:
-            self._send(rank, states, None)
-        # Only now: until they have sent, ranks may read the messages of the last round, which are views of these rows.
-        for mailbox in self._single.values():
-            mailbox.clear()
-        if self.board:
-            self.board.deliver()
-        self._deliver(self._early, self.nodes)
-        if round:
-            # Two rushing ranks would wait for each other for ever, so they exchange the messages of the last round.
-            self._deliver(self.rushing, self._ages)
+    def _join_states(self, states: list[Any], round: int) -> States:
+        single = dict(zip(self._single_ranks, states, strict=False))
+        return States(self._indices, single, states[len(single) :], round)
+
+    def _exchange(self, states: list[Any]) -> list[Any]:
+        """Let all ports send and receive, and return the states from which they step."""
+        ports = self._ports
+        states = [state if port.rushes else port.send(state) for port, state in zip(ports, states, strict=True)]
+        if self._rushing:
+            # The board now has the new messages of the others, and the last round's messages of the rushing ranks.
+            self._deliver(to_rushing=True)
+            states = [port.send(state) if port.rushes else state for port, state in zip(ports, states, strict=True)]
+        self._deliver(to_rushing=False)
+        return states
+
+    def _deliver(self, to_rushing: bool) -> None:
         if self._border:
-            self._border.swap(self.sent if round else ChainMap(dict.fromkeys(self.rushing), self.sent), late=False)
-        # Only now do rushing ranks see the messages of all honest ones, and then they send.
-        received = {rank: self.mailboxes[rank].open(self._ages[rank]) for rank in self.rushing}
-        for rank in self.rushing:
-            self._send(rank, states, received[rank])
-        self._deliver(self.rushing, self._honest)
-        if self._border and self._late:
-            self._border.swap(self.sent, late=True)
-        return {rank: received[rank] if rank in received else box.open() for rank, box in self._single.items()}
+            self._border.swap(next(iter(self._boards.values())))
+        for port in self._ports:
+            if port.rushes == to_rushing:
+                port.receive()
 
-    def _send(self, rank: int, states: dict[int, NodeState], messages: Inbox | None) -> None:
-        """Copy a rank's messages into its mailbox."""
-        outbox, states[rank] = self.nodes[rank].send(states[rank], messages)
-        mailbox = self.mailboxes[rank]
-        # Each mailbox keeps its messages until its rank sends again.
-        self.sent[rank] = mailbox.edges if mailbox.post(outbox) else self._common[rank]
+    def _raise_first_divergence(self, sent: list[Any]) -> None:
+        """Step all nodes alone, so that the error names the first rank that diverges, whichever batch it is in."""
+        inboxes: dict[int, Inbox] = {}
+        for port in self._ports:
+            ranks = [node.view.rank for node in port.nodes]
+            inboxes.update(zip(ranks, from_batch(port.inbox, len(ranks)), strict=True))
+        for (rank, node), state in zip(self.nodes.items(), self._join_states(sent, 0), strict=True):
+            node.step(state, inboxes[rank])
 
-    def _deliver(self, sources: Iterable[int], targets: Container[int]) -> None:
-        """Copy the last messages of ``sources`` to their neighbours among ``targets``."""
-        for source in sources:
-            messages = self.sent[source]
-            if messages is not None:
-                for index, target, row in self._links[source]:
-                    if target in targets:
-                        row[...] = messages[index]
+
+def _make_boards(nodes: Mapping[int, Node], incoming: Sequence[Link]) -> dict[Any, Board]:
+    """Return a board for each format of messages. Only ranks that exchange nothing may differ in it."""
+    by_format: dict[Any, list[Node]] = {}
+    for node in nodes.values():
+        by_format.setdefault(node.message_format, []).append(node)
+    for rank, node in nodes.items() if len(by_format) > 1 else ():
+        for target in nodes.keys() & node.view.targets if prod(node.message_shape) else ():
+            if nodes[target].message_format != node.message_format:
+                raise ConfigError(
+                    f"rank {rank} sends messages of the shape {node.message_shape} in {node.dtype}, and its neighbour "
+                    f"{target} expects {nodes[target].message_shape} in {nodes[target].dtype}. Give both the same "
+                    f"features and precision."
+                )
+    return {message_format: Board(members, incoming) for message_format, members in by_format.items()}

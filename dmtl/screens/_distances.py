@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.values import number
+from dmtl.core._batched.values import choose, number, on_any_node
 from dmtl.core._donation import output_buffer, take_row, writable
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.message_status import Status
@@ -62,9 +62,12 @@ def lengths(rows: Mat, centre: Vec) -> NDArray[np.float64]:
     squares = _squares(rows, centre, rows.dtype, 1.0)
     length = np.sqrt(squares)
     faint, huge = squares < _FAINT, ~(squares < np.inf)
-    for row in np.flatnonzero(faint | huge):  # once more in float64, scaled where the squares had underflowed
-        lift = _LIFT if faint[row] else 1.0
-        length[row] = np.sqrt(_squares(rows[row : row + 1], centre, np.dtype(np.float64), lift)[0]) / lift
+    # These are measured once more in float64, scaled where the squares had underflowed.
+    for is_wrong, lift in ((faint, _LIFT), (huge, 1.0)) if on_any_node(faint | huge).any() else ():
+        for row in np.flatnonzero(on_any_node(is_wrong)):
+            with np.errstate(over="ignore"):
+                again = np.sqrt(_squares(rows[row : row + 1], centre, np.dtype(np.float64), lift)[0]) / lift
+            length[row] = choose(is_wrong[row], again, length[row])
     return length
 
 
@@ -180,5 +183,9 @@ def combined(rows: Mat, factors: Vec, share: NDArray[np.float64]) -> Mixed:
 
     A neighbour with a share below 1 has the status FAR.
     """
-    value = weighted_sum(factors.astype(rows.dtype), rows, output_buffer(rows))[0] if share.any() else take_row(rows)
+    uses_any = share.any()
+    if on_any_node(uses_any):
+        value = choose(uses_any, weighted_sum(factors.astype(rows.dtype), rows, output_buffer(rows))[0], rows[0])
+    else:
+        value = take_row(rows)
     return Mixed(value, share, (), codes(share, Status.FAR))

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._batched.values import count_nodes, number
 from dmtl.core.types import Mat, Task, Vec, View
 from dmtl.screens._distances import clip_shares, distances
 
@@ -27,7 +28,7 @@ def losses(rows: Mat, task: Task, view: View, held_out: bool) -> NDArray[np.floa
             each = task.held_out_losses(rows)
             mean_losses = each.mean(axis=1, dtype=np.float64) if each.size else np.full(len(rows), np.inf)
         else:
-            mean_losses = np.array([task.loss(row, view.batch()) for row in rows], np.float64)
+            mean_losses = np.array([task.loss(row, view.batch()) for row in rows], np.float64, like=rows)
     mean_losses[np.isnan(mean_losses)] = np.inf
     return mean_losses
 
@@ -49,7 +50,7 @@ def gains(
         models[1:] = centre + half[:, None].astype(centre.dtype) * (models[1:] - centre)
         loss = judge(models)
         blocks.append(loss[0] - loss[1:])
-    return np.concatenate(blocks), float(loss[0].mean()) if loss.size else 0.0
+    return np.concatenate(blocks), number(loss[0].mean()) if loss.size else 0.0
 
 
 def lower_mean(gain: Mat, errors: float) -> NDArray[np.float64]:
@@ -64,4 +65,8 @@ def lower_mean(gain: Mat, errors: float) -> NDArray[np.float64]:
 
 def places(known: NDArray[np.int64], view: View) -> NDArray[np.int64]:
     """Return the places (k,) of this round's senders in a memory for the neighbours ``known``, ascending ranks."""
+    if count_nodes(view.weights):
+        sources = np.array(view.sources, np.int64, like=view.weights)
+        indices: NDArray[np.int64] = (known < sources[:, None]).sum(axis=1)
+        return indices
     return np.searchsorted(known, np.asarray(view.sources, np.int64))

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._batched.functions import sort_lines
+from dmtl.core._batched.values import Batched
 from dmtl.core._sorting_networks import program
 from dmtl.core.message_status import Status
 from dmtl.core.types import Mat, Mixed, Vec
@@ -89,6 +92,8 @@ def middle_mean(rows: Mat, low: int, high: int, trimmed: bool) -> Mixed:
         compiled_result = compiled.ordered(rows, program(len(rows), first, (low, high), summed), 1 + len(summed))
         if compiled_result is not None:
             return Mixed(*compiled_result, (), codes(compiled_result[1], Status.EXTREME))
+    if 1 < rows.shape[1] < min(_COLUMNS * len(rows), _SHORT):
+        return _average_short_rows(rows, low, high, trimmed)
     value, tally = np.empty(rows.shape[1], rows.dtype, like=rows), Tally(rows)
     for tile, (lowest, highest, *total) in ordered_tiles(rows, (low, high), summed, first):
         if trimmed:
@@ -97,6 +102,23 @@ def middle_mean(rows: Mat, low: int, high: int, trimmed: bool) -> Mixed:
             np.multiply(np.add(lowest, highest, out=value[tile]), 0.5, out=value[tile])
         tally.between(rows[1:, tile], lowest, lowest if low == high else highest)
     return tally.mixed(value, Status.EXTREME)
+
+
+def _average_short_rows(rows: Any, low: int, high: int, trimmed: bool) -> Mixed:
+    """Return ``middle_mean`` of rows that need no tiles. The columns of all nodes of a batch stand side by side."""
+    is_batched = type(rows) is Batched
+    lines = np.ascontiguousarray(rows.rows.swapaxes(0, 1)) if is_batched else rows
+    in_order = sort_lines(lines[1:] if trimmed else lines)
+    if trimmed:
+        value = np.add.reduce(in_order[low : high + 1], axis=0)
+        value += lines[0]
+        value /= high - low + 2
+    else:
+        value = (in_order[low] + in_order[high]) * 0.5
+    is_kept = (lines[1:] >= in_order[low]) & (lines[1:] <= in_order[high])
+    trust = np.einsum("...i->...", is_kept.view(np.uint8)).T.copy() / lines.shape[-1]  # Fewer than 256 fit in a byte.
+    wrap: Any = Batched if is_batched else np.asarray
+    return Mixed(wrap(value), wrap(trust), (), wrap(codes(trust, Status.EXTREME)))
 
 
 def ordered(rows: Mat, low: int, high: int) -> list[Vec]:

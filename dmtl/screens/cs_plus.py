@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.values import number
+from dmtl.core._batched.values import either, number
 from dmtl.core.types import Mat, Mixed, Task, Vec, View
 from dmtl.screens._budget import Budgeted
 from dmtl.screens._distances import budget_weight, clip_shares, clipped_average, distances, neighbour_weight
@@ -59,7 +59,8 @@ def _quantile(distance: NDArray[np.float64], weights: Vec, b: int) -> float:
     order = np.argsort(-distance, kind="stable")
     beyond = np.cumsum(weights[order], dtype=np.float64)
     twice = 2 * budget_weight(weights, b)
-    # sums that differ from 2B by rounding count as equal, or the output would depend on the last bit of a weight
-    if not len(beyond) or beyond[-1] <= twice * (1 + 1e-9):
+    if not len(beyond):
         return 0.0
-    return number(distance[order][np.argmax(beyond >= twice * (1 - 1e-9))])
+    # sums that differ from 2B by rounding count as equal, or the output would depend on the last bit of a weight
+    quantile = number(distance[order][np.argmax(beyond >= twice * (1 - 1e-9))])
+    return either(beyond[-1] <= twice * (1 + 1e-9), 0.0, quantile)

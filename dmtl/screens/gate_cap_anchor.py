@@ -9,6 +9,7 @@ from typing import NamedTuple, cast
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.core._batched.values import choose, either, number, on_any_node
 from dmtl.core.errors import ConfigError
 from dmtl.core.message_status import Status
 from dmtl.core.schedules import Schedule, check_schedule, step_size
@@ -176,8 +177,8 @@ class GateCapAnchor(Screen):
         value = rows[0].copy()
         value[block] = _into_ball(mixed.value, memory.anchor[block], radius)
         used = pull > 0
-        far = np.where(share < 1, Status.FAR, Status.KEPT)
-        status = np.where(used, far, np.where(near, Status.USELESS, Status.FAR))
+        far = np.where(share < 1, int(Status.FAR), int(Status.KEPT))
+        status = np.where(used, far, np.where(near, int(Status.USELESS), int(Status.FAR)))
         return Mixed(value, np.where(used, share, 0.0), memory, status.astype(np.int8))
 
     def _learn(self, x: Vec, memory: Memory, task: Task, view: View) -> Memory:
@@ -200,18 +201,20 @@ class GateCapAnchor(Screen):
     def _radius(self, memory: Memory, block: slice) -> float:
         if self.radius is not None:
             return self.radius
-        return memory.wide * float(distances(memory.halves[:, block])[0])
+        return memory.wide * number(distances(memory.halves[:, block])[0])
 
     def _gains(self, rows: Mat, near: Mask, radius: float, memory: Memory, task: Task, block: slice) -> Row | None:
         """Return the gains (k,) for the record, -1 for far vectors; None where the rows of this turn cannot judge."""
-        turn, relative = _turn(memory), np.full(len(near), -1.0)
+        turn = _turn(memory)
+        relative = np.full(len(near), -1.0, like=rows)
+        judged = np.flatnonzero(on_any_node(near))
         centre = memory.halves[turn - 1] if turn else memory.anchor
         judge = _on_half(task, 2 - turn) if turn else task.held_out_losses
-        gain, level = gains(centre, rows, 1 + np.flatnonzero(near), radius, block, judge)
+        gain, level = gains(centre, rows, 1 + judged, radius, block, judge)
         if not (0 < level < np.inf and radius > 0 and gain.shape[1] > 1):
             return None
-        relative[near] = np.clip(lower_mean(gain, self.margin) / level, -1.0, 1.0)
-        relative[np.isnan(relative)] = -1.0
+        relative[judged] = np.clip(lower_mean(gain, self.margin) / level, -1.0, 1.0)
+        relative[np.isnan(relative) | ~near] = -1.0
         return relative
 
     def _pulls(
@@ -219,13 +222,13 @@ class GateCapAnchor(Screen):
     ) -> Row:
         """Return the neighbours' weights a (k,)."""
         merit = np.where(near & (memory.judged[here] > self.warm_up), np.maximum(memory.record[here], 0.0), 0.0)
-        candidates = np.flatnonzero(merit)
+        candidates = np.flatnonzero(on_any_node(merit != 0))
         if not len(candidates):
             return merit
         gain, _ = gains(rows[0], rows, 1 + candidates, radius, block, task.held_out_losses)
-        merit[candidates[~(lower_mean(gain, -self.margin) >= 0)]] = 0.0  # false for NaN too
+        merit[candidates] = np.where(lower_mean(gain, -self.margin) >= 0, merit[candidates], 0.0)  # false for NaN too
         total = merit.sum()
-        return np.minimum(merit / total / 2, self.most) if total > 0 else merit
+        return choose(total > 0, np.minimum(merit / total / 2, self.most), merit)
 
 
 def _turn(memory: Memory) -> int:
@@ -258,12 +261,13 @@ def _width(memory: Memory, task: Task) -> float:
     models = np.concatenate((memory.anchor[None], memory.halves, middle))
     here, first, second, between = task.held_out_losses(models).mean(axis=1)
     bend, gap = first + second - 2 * between, here - task.loss(memory.anchor)
-    if not gap > 2 * bend:  # true for NaN too
-        return 1.0
-    return float(np.sqrt(gap / (2 * bend))) if gap < 2 * bend * _WIDEST**2 else _WIDEST
+    width = either(gap < 2 * bend * _WIDEST**2, number(np.sqrt(gap / (2 * bend))), _WIDEST)
+    return either(gap > 2 * bend, width, 1.0)  # The condition is false for NaN too.
 
 
 def _into_ball(value: Vec, centre: Vec, radius: float) -> Vec:
     """Return the point nearest to ``value`` (d,) within ``radius`` of ``centre``."""
     share = clip_shares(distances(np.stack((centre, value))), radius)[0]
-    return value if share == 1 else (centre + share * (value - centre)).astype(value.dtype)
+    if not on_any_node(share != 1):
+        return value
+    return choose(share == 1, value, (centre + share * (value - centre)).astype(value.dtype))

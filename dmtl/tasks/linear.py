@@ -76,7 +76,7 @@ class LinearTask(RidgeTask, Reweighting, Clipping, Solved):
 
     def grad(self, w: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return X's/m + l2 w, (d,)."""
-        part = draw(self.parts.train, self.settings.batch, rng)  # as ``_gradient``, without a further call
+        part = self.parts.train if rng is None else draw(self._sampled_rows, self.settings.batch, rng)
         # ``dot`` has the bits of ``@``, and is called in less than half the time.
         l2 = self.settings.l2 if self.ridges is None else self.ridges
         gradient: Vec = part.x.T.dot(self._slopes(part, w)).ravel() / len(part.y) + l2 * w

@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from dmtl.core._batched.values import choose, either, number, on_any_node
 from dmtl.core.task import Smooth
 from dmtl.core.types import Vec
 
@@ -35,24 +36,31 @@ def newton(function: Function, start: Vec, enough: float = 0.0) -> Vec:
 
     A step is halved until the value falls by a tenth of its predicted decrease. Rounding hides differences of the value
     long before those of the gradient: from there on full steps are taken as long as they shrink the gradient.
+    In a batch, a task that has finished keeps its point while the others go on.
 
     Reference: S. Boyd and L. Vandenberghe, Convex Optimization, section 9.5, 2004.
     """
-    p, value, g = start.copy(), function.value(start), function.gradient(start)
+    p = start.copy()
+    value = function.value(start)
+    g = function.gradient(start)
+    g_norm = _norm(g)
     rounding = ROUNDING * float(np.finfo(p.dtype).eps)
-    scale = _norm(g) + function.smoothness * _norm(start)
+    scale = g_norm + function.smoothness * _norm(start)
+    is_active: Any = np.True_
     for _ in range(STEPS):
-        if not _norm(g) > rounding * (scale + function.smoothness * _norm(p)):
+        is_active = is_active & (g_norm > rounding * (scale + function.smoothness * _norm(p)))
+        if not on_any_node(is_active):
             break
         step = function.solve(p, g)
-        decrease, noise = float(g @ step), rounding * abs(value)
-        q, value = _shorten(function.value, p, step, value + noise, decrease / 10)
-        g_q = function.gradient(q)
-        if q is p or (decrease <= noise and _norm(g_q) >= _norm(g)):
-            break
-        p, g = q, g_q
-        if 0 < decrease < enough:
-            break
+        decrease = number(g @ step)
+        noise = rounding * abs(value)
+        q, value, is_active = _shorten(function.value, p, step, value + noise, decrease / 10, is_active)
+        g = function.gradient(q)
+        last_norm = g_norm
+        g_norm = _norm(g)
+        is_active = is_active & np.logical_not((decrease <= noise) & (g_norm >= last_norm))
+        p = choose(is_active, q, p)
+        is_active = is_active & np.logical_not((decrease > 0) & (decrease < enough))
     return p
 
 
@@ -63,7 +71,7 @@ def proximal_point(task: Smooth, solve: Callable[[Vec, Vec], Vec], v: Vec, rho: 
     """
 
     def value(p: Vec) -> float:
-        return task.loss(p) + rho / 2 * float((p - v) @ (p - v))
+        return task.loss(p) + rho / 2 * number((p - v) @ (p - v))
 
     def gradient(p: Vec) -> Vec:
         return task.grad(p) + rho * (p - v)
@@ -72,18 +80,30 @@ def proximal_point(task: Smooth, solve: Callable[[Vec, Vec], Vec], v: Vec, rho: 
 
 
 def _norm(w: Vec) -> float:
-    return float(np.linalg.norm(w))
+    return number(np.linalg.norm(w))
 
 
-def _shorten(value: Callable[[Vec], float], p: Vec, step: Vec, ceiling: float, slope: float) -> tuple[Vec, float]:
-    """Take the longest of the steps 1, 1/2, 1/4 .. after which the value is below ``ceiling - length * slope``."""
+def _shorten(
+    value: Callable[[Vec], float], p: Vec, step: Vec, ceiling: float, slope: float, is_active: Any
+) -> tuple[Vec, float, Any]:
+    """Take the longest of the steps 1, 1/2, 1/4 .. after which the value is below ``ceiling - length * slope``.
+
+    Returns the new point, its value, and whether there is such a step.
+    """
+    point = p
+    point_value = ceiling
+    is_searching = is_active
     for halving in range(HALVINGS):
         length = 0.5**halving
         q = p - length * step
         reached = value(q)
-        if reached <= ceiling - length * slope:
-            return q, reached
-    return p, ceiling
+        is_accepted = is_searching & (reached <= ceiling - length * slope)
+        point = choose(is_accepted, q, point)
+        point_value = either(is_accepted, reached, point_value)
+        is_searching = is_searching & ~is_accepted
+        if not on_any_node(is_searching):
+            break
+    return point, point_value, is_active & ~is_searching
 
 
 def conjugate_gradients(product: Callable[[Vec], Vec], b: Vec, tolerance: float) -> Vec:
@@ -91,18 +111,26 @@ def conjugate_gradients(product: Callable[[Vec], Vec], b: Vec, tolerance: float)
 
     Reference: M. Hestenes and E. Stiefel, Methods of conjugate gradients, J. Research NBS, 1952.
     """
-    s, r, direction = np.zeros_like(b), b, b
+    s = np.zeros_like(b)
+    r = b
+    direction = b
     square: Any = r @ r
     goal = tolerance**2 * square
+    is_active: Any = np.True_
     for _ in range(2 * b.size + 10):
-        if square <= goal:
+        is_active = is_active & ~(square <= goal)
+        if not on_any_node(is_active):
             break
         image = product(direction)
-        curvature = direction @ image
-        if not curvature > 0:  # rounding has made A indefinite: return the solution so far
+        curvature: Any = direction @ image
+        is_active = is_active & (curvature > 0)  # Otherwise rounding has made A indefinite, and s stays as it is.
+        if not on_any_node(is_active):
             break
-        length = square / curvature
-        s, r = s + length * direction, r - length * image
-        square, before = r @ r, square
+        # The tasks of a batch that have finished take steps of length 0.
+        length = square / choose(is_active, curvature, np.inf)
+        s = choose(is_active, s + length * direction, s)
+        r = r - length * image
+        before = choose(is_active, square, np.inf)
+        square = r @ r
         direction = r + (square / before) * direction
     return s

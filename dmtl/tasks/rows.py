@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Self, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core._batched.values import number
+from dmtl.core._batched.values import Batched, number
 from dmtl.core._classifier import Classifier
 from dmtl.core._component import default
 from dmtl.core.errors import ConfigError
@@ -170,6 +170,11 @@ class RowTask(Windowed):
         """Number of local rows for judging models."""
         return len(self.parts.held_out.y)
 
+    @property
+    def _sampled_rows(self) -> Part:
+        """The rows from which mini-batches are drawn. Tasks can batch these even if their numbers differ."""
+        return self.parts.train
+
     def held_out_losses(self, models: Mat) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on each held-out row, without the ridge."""
         return self._losses(self.parts.held_out, models)
@@ -219,8 +224,9 @@ class RowTask(Windowed):
 
     def _losses(self, part: Part, models: Mat) -> Mat:
         """Return the losses (m, rows) of ``models`` (m, d) on some rows; infinite in place of NaN."""
+        like: Any = models if type(cast(Any, models)) is Batched else None
         with np.errstate(all="ignore"):  # a malicious model may overflow
-            losses = np.array([self._row_losses(part, w) for w in models], np.float64)
+            losses = np.array([self._row_losses(part, w) for w in models], np.float64, like=like)
         losses = losses.reshape(len(models), len(part.y))
         losses[np.isnan(losses)] = np.inf
         return losses
@@ -432,7 +438,7 @@ def draw(part: Part, size: int, rng: np.random.Generator | None) -> Part:
     """Draw ``size`` distinct rows, in ascending order; return all of them, uncopied, without ``rng`` or with size 0."""
     if rng is None:
         return part
-    rows = batch_rows(len(part.y), size, rng)
+    rows = batch_rows(part.y.shape[0], size, rng)  # Unlike ``len``, a shape may differ between batched tasks.
     return part if isinstance(rows, slice) else select_rows(part, rows)
 
 

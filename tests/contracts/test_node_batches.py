@@ -7,6 +7,7 @@ import pytest
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.core.node import Node
+from dmtl.experiment._batching import collect_fallbacks
 from dmtl.experiment.registry import find, names
 from dmtl.experiment.specs import make
 from dmtl.tasks import Hinge, LeastSquares, Logistic, Softmax
@@ -30,7 +31,7 @@ BATCHED = (
 """methods that take no round on single nodes"""
 BATCHED_SCREENS = (
     *("average", "centred-clipping", "cge", "cs-he", "cs-plus", "geometric-median", "gts", "huber", "krum", "median"),
-    *("multi-krum", "nna", "rtc", "self-centred-clipping", "trimmed-mean"),
+    *("multi-krum", "nna", "rtc", "self-centred-clipping", "trimmed-mean", "gate-cap-anchor"),
 )
 N = 8
 TASKS = linear_tasks(N, p=3)
@@ -57,8 +58,10 @@ def test_a_method_has_the_bits_of_single_nodes(spec):
 
 @pytest.mark.parametrize("name", names("screen"))
 def test_a_screen_has_the_bits_of_single_nodes(name):
-    (batch,) = compare(network(lattice(N), made("diffusion"), TASKS, screen_of(name)), 3)
-    assert batch.rounds == 3 or name not in BATCHED_SCREENS, batch.failure
+    with collect_fallbacks() as fallbacks:
+        (batch,) = compare(network(lattice(N), made("diffusion"), TASKS, screen_of(name)), 3)
+    assert batch.rounds == 3, batch.failure
+    assert not fallbacks or name not in BATCHED_SCREENS
 
 
 @pytest.mark.parametrize(

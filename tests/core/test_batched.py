@@ -102,7 +102,7 @@ def test_each_node_gets_what_it_would_alone(name, dtype):
 def test_nodes_that_take_other_branches_are_told_apart():
     with pytest.raises(SplitError) as error:
         bool(to_batch([1.0, -1.0, 2.0]) > 0)
-    assert [group.tolist() for group in error.value.groups()] == [[0, 2], [1]]
+    assert sorted(group.tolist() for group in error.value.groups()) == [[0, 2], [1]]
     with pytest.raises(SplitError):
         float(to_batch([0.0, -0.0]))
     with pytest.raises(SplitError):

@@ -22,6 +22,7 @@ from dmtl.experiment.plan import plan
 from dmtl.experiment.specs import make, parse
 from dmtl.results.files import list_ranks, read_events
 from dmtl.runtime import _node_batches as node_batches
+from dmtl.runtime import _similar_nodes as similar_nodes
 from dmtl.runtime import simulated
 from dmtl.screens import Median
 from tests.support.commands import dmtl as command
@@ -44,17 +45,18 @@ def test_a_batch_goes_on_with_byzantine_ranks(attack, method, screen):
     assert (len(batch.nodes), batch.rounds) == (27, 5), batch.failure
 
 
-@pytest.mark.parametrize("method", [Laplacian(step_size=0.1), PDMM()])
-def test_batches_of_other_degrees_and_single_nodes_hear_each_other(method):
+@pytest.mark.parametrize(("method", "sizes"), [(Laplacian(step_size=0.1), [30]), (PDMM(), [10, 19])])
+def test_batches_of_other_degrees_and_single_nodes_hear_each_other(method, sizes):
     graph = nx.cycle_graph(30)
     graph.add_edges_from([(rank, rank + 10) for rank in range(0, 10, 2)] + [(0, 25)])
-    batches = compare(network(graph, method, TASKS), 5)
-    assert sorted((len(batch.nodes), batch.rounds) for batch in batches) == [(10, 5), (19, 5)]
+    batches = compare(network(graph, method, TASKS), 8)
+    assert sorted(len(batch.nodes) for batch in batches) == sizes
+    assert all(batch.rounds >= 5 and not batch.failure for batch in batches)
 
 
 def test_a_long_batch_is_cut(monkeypatch):
-    monkeypatch.setattr(node_batches, "_MAX_BATCH_BYTES", 0)
-    monkeypatch.setattr(node_batches, "_MIN_CUT_LENGTH", 10)
+    monkeypatch.setattr(similar_nodes, "_MAX_BATCH_BYTES", 1)
+    monkeypatch.setattr(similar_nodes, "_MIN_CUT_LENGTH", 10)
     assert [batch.rounds for batch in compare(network(lattice(30), Diffusion(0.1), TASKS), 3)] == [3, 3, 3]
 
 
@@ -208,8 +210,8 @@ def test_the_log_says_why_nodes_are_in_no_batch_and_why_tasks_compute_alone(capl
         simulated.run_nodes(
             network(lattice(12), Diffusion(0.1), tasks, None, {3: make("attack", {"name": "sign-flip"})}), 2
         )
-    assert "the rounds of 1 of 12 nodes: the rank is Byzantine" in caplog.text
-    assert ".grad of 11 tasks at once: the nodes take different branches" in caplog.text
+    assert "the rounds of 1 of 12 nodes: fewer than 8 nodes have the same method, task and attack" in caplog.text
+    assert ".grad of 1 of 11 tasks: the nodes take different branches" in caplog.text
 
 
 def test_batched_values_have_a_repr_but_never_become_part_of_a_string():

@@ -49,10 +49,11 @@ def compare(nodes, rounds: int) -> list:
     batched = simulated.LocalRound(by_rank, dict(enumerate(together)))
     with patch.object(simulated, "form_batches", lambda nodes: []):
         single = simulated.LocalRound(by_rank, dict(enumerate(alone)))
+    first_batches = batched.batches
     for round in range(rounds):
         together, alone = batched.play(together), single.play(alone)
         if round < 2 or round % 5 == 4 or round == rounds - 1:
             assert list(map(bits, together)) == list(map(bits, alone)), f"round {round}"
-    for batch in batched.batches:
+    for batch in {*batched.batches, *first_batches}:
         assert "other bits" not in str(batch.failure)
     return batched.batches

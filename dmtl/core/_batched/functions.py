@@ -14,12 +14,13 @@ import numpy as np
 
 from dmtl.core._batched.values import FUNCTIONS, Batched, aligned, compared
 
-__all__ = ["rows_of"]
+__all__ = ["rows_of", "sort_lines"]
 
 _EXACT = (np.maximum, np.minimum, np.logical_and, np.logical_or)
 """The reductions whose result does not depend on the order."""
-_LINES = 12
-"""Up to this many rows, a sorting network is faster than numpy."""
+_LINES = 16
+_COLUMNS_PER_LINE = 100
+"""Up to this many rows, and from this many columns for each, a sorting network is faster than numpy."""
 
 
 def _register(*functions: Any) -> Callable[[Any], Any]:
@@ -60,12 +61,14 @@ def _pad_axes(rows: Any, ndim: int) -> Any:
 
 @_register(np.matmul, np.dot)
 def _product(function: Any, nodes: int, left: Any, right: Any) -> Any:
-    if not _are_arrays(left, right) or (function is np.dot and max(left.ndim, right.ndim) > 2):
+    is_batched = (type(left) is Batched, type(right) is Batched)
+    if not (all(is_batched) or _are_arrays(left, right)):
         return NotImplemented
     first = left.ndim
     second = right.ndim
     ndim = max(first, second, 2)
-    is_batched = (type(left) is Batched, type(right) is Batched)
+    if not (first and second) or (function is np.dot and ndim > 2):
+        return NotImplemented
     if first == second == 2 and all(is_batched) and left.rows.mT.__array_interface__ == right.rows.__array_interface__:
         # BLAS has a routine of its own for a matrix times its transpose, which two random matrices would not test.
         return compared(lambda a: function(a, a.T), lambda a: a @ a.mT, (function, "symmetric"), left)
@@ -122,7 +125,7 @@ for _function, _ufunc in {**_REDUCTIONS, np.all: np.logical_and, np.any: np.logi
     FUNCTIONS[_function] = partial(_reduction, _ufunc)
 
 
-@_register(np.mean, np.var, np.ptp)
+@_register(np.mean, np.var, np.std, np.ptp, np.median)
 def _summary(function: Any, nodes: int, array: Any, axis: Any = None, **settings: Any) -> Any:
     together = partial(function, axis=_axes(axis, array.ndim), **settings)
     return compared(partial(function, axis=axis, **settings), together, (function, axis, *settings.items()), array)
@@ -139,24 +142,27 @@ def _norm(nodes: int, array: Any, ord: Any = None, axis: Any = None, keepdims: b
 
 @_register(np.sort)
 def _sort(nodes: int, array: Any, axis: int = -1, **settings: Any) -> Any:
-    """Sort a few long rows by a sorting network, which is faster than numpy sorting column after column."""
-    if array.ndim == 2 and axis == 0 and 2 <= len(array) <= _LINES and array.shape[1] > 1 and array.dtype.kind == "f":
-        steps, free = _sorting_network(len(array))
-        count = len(array)
-        lines = np.empty((count + 1, nodes, array.shape[1]), array.dtype)
-        given = array.rows.swapaxes(0, 1)
-        lines[:free] = given[:free]
-        lines[free] = 0
-        lines[free + 1 :] = given[free:]
-        bits = lines.view(f"i{lines.itemsize}")
-        # A comparator loses one of 0.0 and -0.0 (whose bits are the least integer), and a number compared with NaN.
-        if bits.min() > np.iinfo(bits.dtype).min:
-            for low, high, smaller in steps:
-                np.minimum(lines[low], lines[high], out=lines[smaller])
-                np.maximum(lines[low], lines[high], out=lines[high])
-            if not np.isnan(lines[0].max()):
-                return Batched(lines[:count].swapaxes(0, 1))
+    if array.ndim == 2 and axis == 0 and array.shape[1] > 1 and array.dtype.kind == "f" and not settings:
+        return Batched(sort_lines(array.rows.swapaxes(0, 1)).swapaxes(0, 1))
     return _along(np.sort, nodes, array, axis, **settings)
+
+
+def sort_lines(given: Any) -> Any:
+    """Return ``np.sort(given, axis=0)``. A sorting network does that faster for a few long rows."""
+    count = len(given)
+    if not (2 <= count <= _LINES and given.size >= _COLUMNS_PER_LINE * count**2):
+        return np.sort(given, axis=0)
+    # A comparator loses one of 0.0 and -0.0 (whose bits are the least integer), and a number compared with NaN.
+    if given.view(f"i{given.itemsize}").min() > -(2 ** (8 * given.itemsize - 1)):
+        steps, free = _sorting_network(count)
+        buffer = np.empty((count + 1, *given.shape[1:]), given.dtype)
+        lines: list[Any] = [*given[:free], None, *given[free:]]
+        for low, high, smaller in steps:
+            lines[smaller] = np.minimum(lines[low], lines[high], out=buffer[smaller])
+            lines[high] = np.maximum(lines[low], lines[high], out=buffer[high])
+        if not np.isnan(buffer[0].max()):
+            return buffer[:count]
+    return np.sort(given, axis=0)
 
 
 @cache
@@ -260,8 +266,12 @@ def _append(nodes: int, array: Any, values: Any) -> Any:
 
 
 @_register(np.repeat)
-def _repeat(nodes: int, array: Any, times: Any) -> Any:
-    return Batched(np.repeat(array.ravel().rows, times, axis=1)) if type(times) is int else NotImplemented
+def _repeat(nodes: int, array: Any, times: Any, axis: int | None = None) -> Any:
+    if type(times) is not int:
+        return NotImplemented
+    if axis is None:
+        return Batched(np.repeat(array.ravel().rows, times, axis=1))
+    return Batched(np.repeat(array.rows, times, axis=_axes(axis, array.ndim)))
 
 
 @_register(np.zeros, np.ones, np.empty)

@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import Any
 
 import numpy as np
 
-from dmtl.core._batched import functions  # noqa: F401  (registers the to_batch forms of numpy's functions)
-from dmtl.core._batched.values import Alike, Indices, SplitError, from_batch, joined, taken, to_batch
+from dmtl.core._batched.groups import FEWEST, join_pieces, make_pieces, split_after
+from dmtl.core._batched.streams import Streams
+from dmtl.core._batched.values import Alike, BatchError, Indices, SplitError, joined, pick, taken, to_batch
 
-__all__ = ["FALLBACK_LISTENERS", "FEWEST", "BatchedTask", "split_after"]
+__all__ = ["FALLBACK_LISTENERS", "FEWEST", "BatchedTask"]
 
-FEWEST = 8
-"""The smallest number of nodes for which a batch is faster than single nodes."""
 _CACHED_SUBSETS = 8
 """The number of subsets of a batch that are cached. Each holds its own copy of its tasks' rows."""
 
@@ -22,13 +21,16 @@ FALLBACK_LISTENERS: list[Callable[[str, Exception], None]] = []
 """Functions that are told which work could not be batched, and why. ``core/`` itself writes no log."""
 
 
-def split_after(error: Exception, indices: Indices) -> tuple[list[Indices], Indices]:
-    """Divide the nodes of a failed computation into groups that are worth another try, and those that go alone."""
-    groups = []
-    if isinstance(error, SplitError) and len(error.keys) == len(indices):
-        groups = [indices[group] for group in error.groups() if FEWEST <= len(group) < len(indices)]
-    grouped = np.concatenate([indices[:0], *groups])
-    return groups, np.setdiff1d(indices, grouped, assume_unique=True)
+class _TaskGroup(Alike):
+    """Tasks that compute a method together."""
+
+    @cached_property
+    def _sampled_rows(self) -> Any:
+        """The training rows from which mini-batches are drawn. Their numbers may differ between the tasks."""
+        try:
+            return self.parts.train
+        except SplitError:
+            return join_pieces(make_pieces([task.parts.train for task in self._members]))
 
 
 class BatchedTask(Alike):
@@ -38,8 +40,9 @@ class BatchedTask(Alike):
     eigendecomposition does not. Tasks that fit into no group compute one by one.
     """
 
-    def __init__(self, members: Sequence[Any]) -> None:
-        super().__init__(members)
+    def __init__(self, members: Sequence[Any], origin: tuple[BatchedTask, Indices] | None = None) -> None:
+        super().__init__(members, origin)
+        self._whole: Alike = _TaskGroup(members, origin and (origin[0]._whole, origin[1]))
         self._divisions: dict[Any, tuple[list[Indices], Indices]] = {}
         """For each method, the groups of tasks that compute it together, and the tasks that compute it alone."""
         self._groups: dict[bytes, Alike] = {}
@@ -53,7 +56,7 @@ class BatchedTask(Alike):
         if key not in self._subsets:
             if len(self._subsets) >= _CACHED_SUBSETS:
                 del self._subsets[next(iter(self._subsets))]
-            self._subsets[key] = BatchedTask([self._members[index] for index in indices.tolist()])
+            self._subsets[key] = BatchedTask(self._pick(indices), (self, indices))
         return self._subsets[key]
 
     def _call(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
@@ -63,32 +66,38 @@ class BatchedTask(Alike):
         pending = list(known_groups)
         groups = []
         results = []
+        streams = [argument for argument in (*args, *kwargs.values()) if type(argument) is Streams]
+        has_lost_draws = False
         while pending:
             indices = pending.pop()
             group_args, group_kwargs = (args, kwargs) if len(indices) == count else taken((args, kwargs), indices)
+            progress = [stream.describe_progress() for stream in streams]
             try:
                 results.append(function(self._group(indices), *group_args, **group_kwargs))
                 groups.append(indices)
             except Exception as error:  # A real error is raised again when a task computes alone.
-                for listener in FALLBACK_LISTENERS:
-                    listener(f"{function.__qualname__} of {len(indices)} tasks at once", error)
+                has_lost_draws |= progress != [stream.describe_progress() for stream in streams]
                 smaller_groups, left_over = split_after(error, indices)
+                # Subsets change from round to round, and would repeat what the whole batch has reported.
+                for listener in FALLBACK_LISTENERS if len(left_over) and not self._origin else ():
+                    listener(f"{function.__qualname__} of {len(left_over)} of {count} tasks", error)
                 pending += smaller_groups
                 singles = np.sort(np.concatenate((singles, left_over)))
         self._divisions[function] = (groups, singles)
+        if has_lost_draws:
+            raise BatchError("an attempt that failed has used up random numbers")
         if not len(singles):
             return joined(results, groups)
         return joined([*results, self._call_singly(function, args, kwargs, singles)], [*groups, singles])
 
     def _call_singly(self, function: Callable[..., Any], args: Any, kwargs: Any, indices: Indices) -> Any:
-        tasks = [self._members[index] for index in indices.tolist()]
-        columns = [from_batch(argument, len(tasks)) for argument in taken(args, indices)]
-        keywords = from_batch(taken(kwargs, indices), len(tasks))
-        calls = zip(keywords, tasks, *columns, strict=True)
-        return to_batch([function(*positional, **named) for named, *positional in calls])
+        calls = zip(self._pick(indices), pick(args, indices), pick(kwargs, indices), strict=True)
+        return to_batch([function(task, *positional, **named) for task, positional, named in calls])
 
     def _group(self, indices: Indices) -> Alike:
+        if len(indices) == len(self._members):
+            return self._whole
         key = indices.tobytes()
         if key not in self._groups:
-            self._groups[key] = Alike([self._members[index] for index in indices.tolist()])
+            self._groups[key] = self._whole._subset(indices)
         return self._groups[key]

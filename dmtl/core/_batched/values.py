@@ -13,8 +13,8 @@ Products and sums equal those of a single node bit for bit only if numpy and BLA
 ``same_bits`` tests that once for each memory layout of the operands.
 
 To stay batched, code writes ``number(x)`` for ``float(x)``, ``each(math.exp, x)`` for ``math.exp(x)`` and ``either``
-for a choice between numbers, and passes ``like=`` when it creates an array that it will write into. On a single node
-these behave like what they replace.
+or ``choose`` for a choice between numbers or arrays. It branches on ``on_any_node(condition)``, and passes ``like=``
+when it creates an array that it will write into. On a single node these behave like what they replace.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from __future__ import annotations
 import operator
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import is_dataclass
-from functools import partial
-from itertools import repeat
+from functools import cached_property, partial
+from itertools import pairwise, repeat
 from math import prod
 from types import FunctionType, MethodType
 from typing import Any, TypeVar
@@ -39,14 +39,23 @@ __all__ = [
     "BatchError",
     "Batched",
     "Indices",
+    "PerNode",
+    "RankSet",
     "SplitError",
     "aligned",
+    "choose",
     "compared",
+    "count_nodes",
     "each",
     "either",
     "from_batch",
+    "group_indices",
     "joined",
+    "list_children",
     "number",
+    "on_any_node",
+    "pick",
+    "rebuild",
     "taken",
     "to_batch",
 ]
@@ -76,16 +85,73 @@ class BatchError(Exception):
 class SplitError(BatchError):
     """The nodes of a batch differ, but those with equal ``keys`` can do the operation together."""
 
-    def __init__(self, keys: Sequence[Any]) -> None:
-        super().__init__("the nodes take different branches, or their values differ in shape")
+    def __init__(self, keys: Sequence[Any] | NDArray[Any], reason: str = "") -> None:
+        super().__init__(reason or "the nodes take different branches, or their values differ in shape")
         self.keys = keys
 
     def groups(self) -> list[Indices]:
         """Return the indices of the nodes, grouped by their keys."""
-        by_key: dict[Any, list[int]] = {}
-        for index, key in enumerate(self.keys):
-            by_key.setdefault(key, []).append(index)
-        return [np.array(indices) for indices in by_key.values()]
+        if isinstance(self.keys, np.ndarray):
+            return group_indices(self.keys)
+        numbers: dict[Any, int] = {}
+        return group_indices(np.array([numbers.setdefault(key, len(numbers)) for key in self.keys]))
+
+
+def group_indices(keys: NDArray[Any]) -> list[Indices]:
+    """Return the indices of equal keys, each group in ascending order."""
+    order = keys.argsort(kind="stable")
+    ordered = keys[order]
+    ends = (np.flatnonzero(ordered[1:] != ordered[:-1]) + 1).tolist()
+    return [order[start:end] for start, end in pairwise([0, *ends, len(keys)])]
+
+
+class PerNode:
+    """The base class of batched values other than plain arrays. They tell ``taken`` and ``pick`` how to divide them."""
+
+    __slots__ = ()
+
+    def _count(self) -> int:
+        """Return the number of nodes."""
+        raise NotImplementedError
+
+    def _subset(self, indices: Indices) -> Any:
+        """Return the batched value of some nodes."""
+        raise NotImplementedError
+
+    def _pick(self, indices: Indices) -> list[Any]:
+        """Return the plain values of some nodes."""
+        raise NotImplementedError
+
+
+class RankSet(tuple[int, ...]):
+    """A long tuple of ranks that all nodes share. It is searched in constant time, and never taken apart."""
+
+    @cached_property
+    def _set(self) -> frozenset[int]:
+        return frozenset(self)
+
+    @cached_property
+    def _table(self) -> NDArray[np.bool_]:
+        return np.isin(np.arange(max(self, default=0) + 2), self)
+
+    def __contains__(self, rank: Any) -> bool:
+        return bool(Batched(self.mark(rank.rows))) if type(rank) is Batched else rank in self._set
+
+    def mark(self, ranks: NDArray[np.int64]) -> NDArray[np.bool_]:
+        """Return which of these ranks are among its own."""
+        return self._table.take(ranks, mode="clip")
+
+
+def on_any_node(condition: Any) -> Any:
+    """Return where a condition holds on at least one node, so that all nodes of a batch take the same branch."""
+    return condition.rows.any(axis=0) if type(condition) is Batched else condition
+
+
+def choose(condition: Any, first: T, second: T) -> T:
+    """Return the array ``first if condition else second`` for each node."""
+    if type(condition) is not Batched:
+        return first if condition else second
+    return np.where(condition, first, second)  # type: ignore[call-overload,no-any-return]
 
 
 def number(value: Any) -> float:
@@ -97,7 +163,7 @@ def number(value: Any) -> float:
 
 def each(function: Callable[..., T], *arguments: Any) -> T:
     """Return ``function(*arguments)``, node by node where an argument is batched; the function must be pure."""
-    nodes = _count_nodes(arguments)
+    nodes = count_nodes(arguments)
     if not nodes:
         return function(*arguments)
     result: T = to_batch([function(*node_arguments) for node_arguments in from_batch(arguments, nodes)])
@@ -125,6 +191,8 @@ def _binary(ufunc: np.ufunc, reflected: bool = False) -> Callable[[Batched, Any]
         if kind is Batched and not (self.weak or other.weak) and other.rows.ndim == mine.ndim:
             theirs = other.rows
         elif kind not in _PYTHON:
+            if issubclass(kind, PerNode):
+                return NotImplemented
             mine, theirs = aligned(self, other)
         return Batched(ufunc(theirs, mine) if reflected else ufunc(mine, theirs))
 
@@ -183,7 +251,7 @@ class Batched:
     __lt__, __le__, __eq__ = _binary(np.less), _binary(np.less_equal), _binary(np.equal)
     __gt__, __ge__, __ne__ = _binary(np.greater), _binary(np.greater_equal), _binary(np.not_equal)
 
-    sum, mean, var, max, min, prod = map(_method, (np.sum, np.mean, np.var, np.max, np.min, np.prod))
+    sum, mean, var, std, max, min, prod = map(_method, (np.sum, np.mean, np.var, np.std, np.max, np.min, np.prod))
     all, any, cumsum = map(_method, (np.all, np.any, np.cumsum))
     argmax, argmin, argsort = map(_method, (np.argmax, np.argmin, np.argsort))
     dot, clip, repeat, diagonal = map(_method, (np.dot, np.clip, np.repeat, np.diagonal))
@@ -215,7 +283,7 @@ class Batched:
     def __bool__(self) -> bool:
         true = np.count_nonzero(rows := self.rows.reshape(len(self.rows)))
         if 0 < true < len(rows):
-            raise SplitError(rows.astype(bool).tolist())
+            raise SplitError(rows.astype(bool))
         return bool(true)
 
     def __float__(self) -> float:
@@ -231,11 +299,11 @@ class Batched:
         """Return the number that all nodes share; raise SplitError if they differ."""
         rows = self.rows.reshape(len(self.rows))
         if rows.tobytes() != rows[:1].tobytes() * len(rows):
-            raise SplitError(rows.view(f"u{rows.itemsize}").tolist())
+            raise SplitError(rows.view(f"u{rows.itemsize}"))
         return rows[0]
 
     def __len__(self) -> int:
-        return len(self.rows[0])
+        return int(self.rows.shape[1]) if self.rows.ndim > 1 else len(self.rows[0])
 
     def __iter__(self) -> Iterator[Batched]:
         return map(Batched, self.rows.swapaxes(0, 1))
@@ -259,6 +327,8 @@ class Batched:
             return Batched(self.rows[(slice(None), *index)])
         if self._selects_all(index):
             return self.copy()
+        if (selected := self._take_rows(index)) is not None:
+            return selected
         full_index = _extend_index(index, len(self.rows))
         result = each(operator.getitem, self, index) if full_index is None else Batched(self.rows[full_index].copy())
         # On a single node an integer index gives a view. Here it gives a copy, so a write would be lost.
@@ -280,6 +350,16 @@ class Batched:
             for row, (node_index, part) in zip(self.rows, from_batch((index, value), len(self.rows)), strict=True):
                 row[node_index] = part
 
+    def _take_rows(self, index: tuple[Any, ...]) -> Batched | None:
+        """Select by one vector of indices for each node, as of a mini-batch. ``take`` is faster than indexing."""
+        chosen = index[0].rows if len(index) == 1 and type(index[0]) is Batched else None
+        if chosen is None or chosen.dtype.kind != "i" or chosen.ndim != 2 or not self.rows.flags.c_contiguous:
+            return None
+        nodes, length, *shape = self.rows.shape
+        if not (chosen.size and chosen.min() >= 0 and chosen.max() < length):
+            return None
+        return Batched(self.rows.reshape(nodes * length, *shape).take(chosen + length * np.arange(nodes)[:, None], 0))
+
     def _selects_all(self, index: tuple[Any, ...]) -> bool:
         """Return whether an index is a mask that is true everywhere, as that of valid messages usually is."""
         mask = index[0].rows if len(index) == 1 and type(index[0]) is Batched else None
@@ -287,6 +367,8 @@ class Batched:
 
     def __array_ufunc__(self, ufunc: np.ufunc, method: str, *inputs: Any, **settings: Any) -> Any:
         nodes = len(self.rows)
+        if issubclass(type(inputs[-1]), PerNode):
+            return NotImplemented
         out = settings.pop("out", None)
         if method == "reduce" and out is None:
             return FUNCTIONS[np.ufunc.reduce](nodes, ufunc, *inputs, **settings)
@@ -306,7 +388,9 @@ class Batched:
         ufunc(*aligned(*inputs, ndim=out[0].ndim), out=out[0].rows, **settings)
         return out[0]
 
-    def __array_function__(self, function: Any, _: Any, arguments: Any, settings: Any) -> Any:
+    def __array_function__(self, function: Any, types: Any, arguments: Any, settings: Any) -> Any:
+        if len(types) > 1 and any(issubclass(kind, PerNode) for kind in types):
+            return NotImplemented
         if settings.get("out") is not None:
             raise BatchError(f"{function.__name__} writes into its argument")
         batched_form = FUNCTIONS.get(function)
@@ -345,11 +429,14 @@ class Batched:
         return _batch_numbers(self.rows.astype(type(_KINDS[self.rows.dtype.kind])))
 
 
-class Alike:
+class Alike(PerNode):
     """Objects of one class, one for each node, presented as one object. Attributes are batched on first use."""
 
-    def __init__(self, members: Sequence[Any]) -> None:
+    def __init__(self, members: Sequence[Any], origin: tuple[Alike, Indices] | None = None) -> None:
         self._members = members
+        self._origin = origin
+        """The larger batch of which these are a subset. Selecting from its attributes is faster than batching anew."""
+        self._uneven_attributes: set[str] = set()
 
     @property  # type: ignore[misc]
     def __class__(self) -> type:
@@ -363,16 +450,30 @@ class Alike:
         first = getattr(self._members[0], name)
         if type(first) is MethodType and first.__self__ is self._members[0] and type(first.__func__) is FunctionType:
             return self._bind(first.__func__)
-        value = self.__dict__[name] = to_batch([getattr(member, name) for member in self._members])
+        value = self.__dict__[name] = self._batch_attribute(name)
         return value
+
+    def _batch_attribute(self, name: str) -> Any:
+        if self._origin and name not in self._origin[0]._uneven_attributes:
+            whole, indices = self._origin
+            try:
+                return taken(getattr(whole, name), indices)
+            except BatchError:
+                whole._uneven_attributes.add(name)
+        return to_batch([getattr(member, name) for member in self._members])
 
     def _bind(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Bind a function of the class to all objects."""
         return partial(function, self)
 
+    def _count(self) -> int:
+        return len(self._members)
+
     def _subset(self, indices: Indices) -> Alike:
-        """Return the objects at these indices."""
-        return type(self)([self._members[index] for index in indices.tolist()])
+        return type(self)(self._pick(indices), (self, indices))
+
+    def _pick(self, indices: Indices) -> list[Any]:
+        return [self._members[index] for index in indices.tolist()]
 
 
 def aligned(*operands: Any, ndim: int = 0) -> list[Any]:
@@ -385,7 +486,7 @@ def aligned(*operands: Any, ndim: int = 0) -> list[Any]:
     for position, value in enumerate(values):
         if type(value) in (list, tuple):
             value = values[position] = (
-                FUNCTIONS[np.array](nodes, value) if (nodes := _count_nodes(value)) else np.array(value)
+                FUNCTIONS[np.array](nodes, value) if (nodes := count_nodes(value)) else np.array(value)
             )
         if not (value is None or type(value) in _PYTHON or (type(value) is Batched and value.weak)):
             ndim = max(ndim, value.ndim)
@@ -404,16 +505,17 @@ def compared(single: Callable[..., Any], together: Callable[..., Any], key: Any,
 
     ``key`` identifies this pair of functions in the cache of such comparisons.
     """
-    is_batched = tuple(type(value) is Batched for value in operands)
-    arrays = [value.rows if has_rows else value for value, has_rows in zip(operands, is_batched, strict=True)]
+    is_batched = tuple([type(value) is Batched for value in operands])
+    arrays = [value.rows if type(value) is Batched else value for value in operands]
     if same_bits(single, together, key, arrays, is_batched):
         return Batched(together(*arrays))
-    return to_batch([single(*alone(arrays, is_batched, node)) for node in range(_count_nodes(operands))])
+    return to_batch([single(*alone(arrays, is_batched, node)) for node in range(count_nodes(operands))])
 
 
 def _as_python(ufunc: np.ufunc, left: Any, right: Any) -> Batched:
     """Apply an operator with the semantics of Python numbers."""
-    left, right = (value.rows if type(value) is Batched else np.array(value) for value in (left, right))
+    left = left.rows if type(left) is Batched else np.array(left)
+    right = right.rows if type(right) is Batched else np.array(right)
     if ufunc in _DIVIDING and not right.all():
         raise ZeroDivisionError
     if left.dtype == right.dtype == bool and ufunc not in _LOGICAL:
@@ -452,7 +554,7 @@ def _extend_index(index: tuple[Any, ...], nodes: int) -> tuple[Any, ...] | None:
         elif type(array) is Batched:
             counts = array.rows.sum(axis=1)
             if (counts != counts[0]).any():
-                raise SplitError(counts.tolist())
+                raise SplitError(counts)
             parts.append(Batched(array.rows.nonzero()[1].reshape(nodes, counts[0])))
         else:
             parts.append(array.nonzero()[0])
@@ -464,28 +566,31 @@ def _batch_numbers(rows: Any) -> Any:
     return rows[0].item() if rows.tobytes() == rows[:1].tobytes() * len(rows) else Batched(rows, True)
 
 
-def _count_nodes(tree: Any) -> int:
+def count_nodes(tree: Any) -> int:
     """Return the number of nodes of the batched values in nested tuples, lists and dicts; 0 if there are none."""
     if type(tree) is Batched:
         return len(tree.rows)
-    if issubclass(type(tree), Alike):
-        return len(tree._members)
-    for part in tree.values() if type(tree) is dict else tree if isinstance(tree, (tuple, list)) else ():
-        if nodes := _count_nodes(part):
+    if issubclass(type(tree), PerNode):
+        return int(tree._count())
+    for part in list_children(tree) or ():
+        if nodes := count_nodes(part):
             return nodes
     return 0
 
 
-def _rebuild(tree: Any, parts: Any) -> Any:
+def rebuild(tree: Any, parts: Any) -> Any:
     """Return a tuple, list or dict like ``tree`` with other ``parts``."""
     if type(tree) is dict:
         return dict(zip(tree, parts, strict=True))
     return list(parts) if type(tree) is list else tuple.__new__(type(tree), parts)
 
 
-def _children(tree: Any) -> Any:
+def list_children(tree: Any) -> Any:
     """Return the parts of a tuple, list or dict; None for anything else."""
-    return tree.values() if type(tree) is dict else tree if type(tree) is list or isinstance(tree, tuple) else None
+    kind = type(tree)
+    if kind is dict:
+        return tree.values()
+    return tree if kind is list or (issubclass(kind, tuple) and kind is not RankSet) else None
 
 
 def _require_equal(keys: list[Any]) -> None:
@@ -513,10 +618,10 @@ def to_batch(values: Sequence[Any]) -> Any:
         # BLAS adds in another order on a matrix that is stored by columns.
         _require_equal([(value.shape, value.dtype, value.flags.fnc) for value in values])
         return Batched(np.array([value.T for value in values])).T if first.flags.fnc else Batched(np.array(values))
-    if _children(first) is not None:
+    if list_children(first) is not None:
         _require_equal(list(map(tuple if type(first) is dict else len, values)))
         rows = map(dict.values, values) if type(first) is dict else values
-        return _rebuild(first, [to_batch(column) for column in zip(*rows, strict=True)])
+        return rebuild(first, [to_batch(column) for column in zip(*rows, strict=True)])
     if is_dataclass(first):
         return Alike(values)
     _require_equal(
@@ -527,17 +632,22 @@ def to_batch(values: Sequence[Any]) -> Any:
 
 def from_batch(tree: Any, nodes: int, listed: bool = False) -> list[Any]:
     """Return each node's value. Arrays may share memory with the batch; with ``listed`` they become lists."""
+    return pick(tree, np.arange(nodes), listed)
+
+
+def pick(tree: Any, indices: Indices, listed: bool = False) -> list[Any]:
+    """Return the values of the nodes at these ascending indices, as ``from_batch`` does for all."""
     if type(tree) is Batched:
-        rows = tree.rows
+        rows = tree.rows if len(indices) == len(tree.rows) else tree.rows[indices]
         if tree.weak or listed:
             return list(rows.tolist())
         # Some kernels of BLAS add in another order if a vector is not aligned as a fresh one is.
         return list(rows) if rows.ndim == 1 or not rows.strides[0] % 16 else [row.copy("K") for row in rows]
-    if issubclass(type(tree), Alike):
-        return list(tree._members)
-    if not _count_nodes(tree):
-        return [tree] * nodes
-    parts = zip(*[from_batch(part, nodes, listed) for part in _children(tree)], strict=True)
+    if issubclass(type(tree), PerNode):
+        return list(tree._pick(indices))
+    if not count_nodes(tree):
+        return [tree] * len(indices)
+    parts = zip(*[pick(part, indices, listed) for part in list_children(tree)], strict=True)
     if type(tree) is dict:
         return list(map(dict, map(zip, repeat(tuple(tree)), parts)))
     return list(map(list if type(tree) is list else partial(tuple.__new__, type(tree)), parts))
@@ -546,11 +656,11 @@ def from_batch(tree: Any, nodes: int, listed: bool = False) -> list[Any]:
 def taken(tree: Any, indices: Indices) -> Any:
     """Select the values of the nodes at these indices."""
     if type(tree) is Batched:
-        return Batched(tree.rows[indices], tree.weak)
-    if issubclass(type(tree), Alike):
+        return _batch_numbers(tree.rows[indices]) if tree.weak and len(indices) else Batched(tree.rows[indices])
+    if issubclass(type(tree), PerNode):
         return tree._subset(indices)
-    parts = _children(tree)
-    return tree if parts is None else _rebuild(tree, [taken(part, indices) for part in parts])
+    parts = list_children(tree)
+    return tree if parts is None else rebuild(tree, [taken(part, indices) for part in parts])
 
 
 def joined(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
@@ -560,10 +670,10 @@ def joined(trees: Sequence[Any], groups: Sequence[Indices]) -> Any:
         return first
     if any(tree.__class__ is not first.__class__ for tree in trees):
         raise BatchError("nodes have values of different types")
-    if _children(first) is not None:
+    if list_children(first) is not None:
         if len({tuple(tree) if type(tree) is dict else len(tree) for tree in trees}) > 1:
             raise BatchError("nodes have different numbers of values")
-        return _rebuild(first, [joined(column, groups) for column in zip(*map(_children, trees), strict=True)])
+        return rebuild(first, [joined(column, groups) for column in zip(*map(list_children, trees), strict=True)])
     if not isinstance(first, (np.ndarray, np.generic, *_PYTHON)):
         if isinstance(first, str) and len(set(trees)) == 1:
             return first

@@ -8,6 +8,7 @@ from typing import ClassVar
 import numpy as np
 from numpy.typing import DTypeLike, NDArray
 
+from dmtl.core._batched.functions import rows_of
 from dmtl.core.types import Compressor, Mat
 from dmtl.network.compressors._numbers import Format, Raw, check_gamma, check_share, decode, encode, number_kept, width
 
@@ -51,14 +52,16 @@ class RandomK(Compressor):
         return number_kept(self.share, d) * width(self.values, dtype)
 
     def pack(self, vectors: Mat, rng: np.random.Generator | None = None) -> Raw:
-        return encode(vectors[:, self._coordinates(vectors.shape[1], rng)], self.values)
+        return encode(np.take_along_axis(vectors, self._coordinates(vectors.shape[1], rng), axis=1), self.values)
 
     def unpack(self, raw: Raw, d: int, dtype: DTypeLike, rng: np.random.Generator | None = None) -> Mat:
         """Return (f, d) the coordinates sent, 0 elsewhere."""
         vectors = np.zeros((len(raw), d), dtype)
-        vectors[:, self._coordinates(d, rng)] = decode(raw, self.values, dtype)
+        np.put_along_axis(vectors, self._coordinates(d, rng), decode(raw, self.values, dtype), axis=1)
         return vectors
 
     def _coordinates(self, d: int, rng: np.random.Generator | None) -> NDArray[np.intp]:
+        """Return the coordinates (1, k) of all vectors, or (f, k) if each vector has its own stream."""
         assert rng is not None  # the channel passes one where ``draws`` is set
-        return np.sort(rng.choice(d, number_kept(self.share, d), replace=False, shuffle=False)).astype(np.intp)
+        chosen = rng.choice(d, number_kept(self.share, d), replace=False, shuffle=False)
+        return np.sort(rows_of(chosen, 1)).astype(np.intp)

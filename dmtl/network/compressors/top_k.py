@@ -73,9 +73,9 @@ class TopK(Compressor):
         """Return (f, d) the coordinates sent, 0 elsewhere."""
         k = number_kept(self.share, d)
         cut = _index_bytes(k, d)
-        vectors, values = np.zeros((len(raw), d), dtype), decode(raw[:, cut:], self.values, dtype)
-        for row, indices in enumerate(_decode_indices(raw[:, :cut], k, d)):
-            vectors[row, indices] = values[row, : len(indices)]
+        vectors = np.zeros((len(raw), d), dtype)
+        rows, columns, positions = _decode_indices(raw[:, :cut], k, d)
+        vectors[rows, columns] = decode(raw[:, cut:], self.values, dtype)[rows, positions]
         return vectors
 
 
@@ -99,10 +99,18 @@ def _encode_indices(indices: NDArray[np.intp], d: int) -> Raw:
     return np.packbits(mask, axis=1)
 
 
-def _decode_indices(raw: Raw, k: int, d: int) -> list[NDArray[np.intp]]:
-    """Return the indices for each vector, at most k; malicious ones beyond the end become the last."""
+def _decode_indices(raw: Raw, k: int, d: int) -> tuple[NDArray[np.intp], NDArray[np.intp], NDArray[np.intp]]:
+    """Return the vector and the coordinate of each number that was sent, and its position among the k of that vector.
+
+    Malicious indices beyond the end become the last, and those after the first k of a mask are ignored.
+    """
+    every_row = np.arange(len(raw))[:, None]
     if k == d:
-        return [np.arange(d)] * len(raw)
+        return every_row, np.arange(d), np.arange(d)
     if k * _index(d)().itemsize <= -(-d // 8):
-        return list(np.minimum(from_bytes(raw, _index(d)), d - 1).astype(np.intp))
-    return [np.flatnonzero(mask)[:k] for mask in np.unpackbits(raw, axis=1, count=d)]
+        return every_row, np.minimum(from_bytes(raw, _index(d)), d - 1).astype(np.intp), np.arange(k)
+    rows, columns = np.divmod(np.flatnonzero(np.unpackbits(raw, axis=1, count=d).view(bool)), d)
+    counts = np.bincount(rows)
+    positions = np.arange(len(rows)) - (counts.cumsum() - counts)[rows]
+    is_used = positions < k
+    return rows[is_used], columns[is_used], positions[is_used]

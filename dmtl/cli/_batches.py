@@ -1,0 +1,54 @@
+"""What ``dmtl check`` says about batches: which work runs task by task, and why."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+
+from dmtl.cli._console import Line
+from dmtl.core._batched.groups import FEWEST
+from dmtl.core.errors import DmtlError
+from dmtl.core.node import NodeState
+from dmtl.experiment._batching import batching_enabled, collect_fallbacks
+from dmtl.experiment.plan import Plan
+from dmtl.runtime._node_batches import form_batches
+from dmtl.runtime.simulated import connect_nodes
+
+__all__ = ["describe_batches"]
+
+_TRIAL_ROUNDS = 4
+"""Only running a component shows whether it can be batched. After so many rounds the batches have settled."""
+_MOST_LINES = 8
+
+
+def describe_batches(plan: Plan) -> list[Line]:
+    """Return what would fall back to single tasks if one process had all of them."""
+    fallbacks = _find_fallbacks(plan)
+    shown = fallbacks[:_MOST_LINES]
+    if len(fallbacks) > len(shown):
+        shown.append(f"and {len(fallbacks) - len(shown)} more, which DMTL_BATCHING=verbose prints")
+    return [Line("falls_back", fallbacks, "\n".join(shown) or "nothing: many tasks compute each round at once")]
+
+
+@np.errstate(all="ignore")  # Malicious messages may hold anything.
+def _find_fallbacks(plan: Plan) -> list[str]:
+    if plan.steps_jointly:
+        return []
+    if not batching_enabled():
+        return ["all rounds: DMTL_BATCHING is off"]
+    if plan.config.asynchronous:
+        return ["all rounds: asynchronous ranks step at different times"]
+    if plan.topology.size < FEWEST:
+        return [f"all rounds: a batch needs {FEWEST} tasks"]
+    nodes = plan.nodes(range(plan.topology.size))
+    with collect_fallbacks() as fallbacks:
+        try:
+            if form_batches(nodes):
+                states: Sequence[NodeState] = [node.start() for node in nodes]
+                network = connect_nodes(nodes, states)
+                for _ in range(min(_TRIAL_ROUNDS, plan.config.rounds)):
+                    states = network.play(states)
+        except DmtlError as error:
+            fallbacks.append(f"unknown, because the first rounds fail: {error}")
+    return list(dict.fromkeys(fallbacks))

@@ -1,0 +1,223 @@
+"""The function ``mix`` of a batch whose members have received different numbers of valid messages.
+
+A screen sees only the valid messages, so it cannot tell a rank with three neighbours from one that has lost one message
+of four. The members are therefore grouped by their number of valid messages, and the screen runs once for each group.
+The method goes on with the whole batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cached_property, partial
+from operator import attrgetter
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from dmtl.core._batched.functions import rows_of
+from dmtl.core._batched.groups import FEWEST, Piece, Unjoined, call_in_groups, join_pieces
+from dmtl.core._batched.ragged import Layout, Ragged, apply_by_length, find_layout
+from dmtl.core._batched.task import BatchedTask
+from dmtl.core._batched.values import Batched, BatchError, Indices, PerNode, group_indices, list_children, pick, taken
+from dmtl.core.mailbox import inbox_of, rebalance, weighted_sum
+from dmtl.core.mixing import Mixer, Rule
+from dmtl.core.types import Block, Mask, Mixed, Vec, View
+
+__all__ = ["BatchedMixer", "BatchedRule"]
+
+
+class _Group(NamedTuple):
+    """The members of a batch that have the same number k of valid messages."""
+
+    members: Indices
+    rows: Indices
+    """The positions (n, 1 + k) of their own vectors and their valid messages in the flattened inbox."""
+    links: Indices
+    """The positions (n, k) of the senders among the neighbours of all members."""
+    weights: Batched
+    task: Any
+
+
+class BatchedRule(Rule):
+    """The rule of a batch. It keeps the last groups, which stay the same while the same neighbours are silent."""
+
+    def __init__(self, first: Rule, nodes: int, report: Callable[[Exception], None], **batched: Any) -> None:
+        for name in Rule.__slots__:
+            setattr(self, name, batched.get(name, getattr(first, name)))
+        self.nodes = nodes
+        self.report = report
+        self.groups: list[_Group] = []
+        self.groups_key: tuple[Any, ...] = ()
+
+
+class BatchedMixer(Mixer):
+    """Gives each member of a batch what a ``Mixer`` would give it."""
+
+    __slots__ = ()
+    rule: BatchedRule
+
+    def __call__(self, row: int = 0, own: Vec | None = None) -> Vec:
+        """Return the robust weighted average of vector ``row``."""
+        if not self.linear or own is not None or self.sums is not None:
+            return super().__call__(row, own)
+        value, squared_norm = apply_by_length(weighted_sum, self.view.weights, self.inbox.flat)
+        sums = value.reshape(self.rule.vectors, -1)
+        average: Any = sums[row]
+        is_sound = (squared_norm <= self.rule.limit).rows
+        if is_sound.all():
+            self.sound = average
+            self.sums = sums if self.rule.vectors > 1 else None
+        else:
+            self._average_valid(row, average.rows, ~is_sound)
+        return average  # type: ignore[no-any-return]
+
+    def _average_valid(self, row: int, averages: Any, is_spoilt: Mask) -> None:
+        """Replace the averages (n, d) that an invalid message has spoilt by those of the valid messages."""
+        layout = find_layout(self.inbox.flat, self.rule.nodes)
+        valid = layout.tail.flatten(self.inbox.valid)
+        vectors = layout.flatten(self.inbox.rows[row])
+        for group in self._find_groups(layout, valid, is_spoilt, None, False):
+            averages[group.members] = group.weights.dot(Batched(vectors.take(group.rows, 0))).rows
+        if row == 0:
+            trust = np.where(is_spoilt[layout.tail.owners], valid, layout.tail.flatten(self.trusted))
+            self.trusted = layout.tail.unflatten(trust)
+
+    def reject(self, rows: Mask) -> None:
+        """Treat the messages selected by ``rows`` as missing."""
+        if self.linear:
+            super().reject(rows)
+        else:  # Without the shortcut it makes no difference whether a member rejects anything.
+            self.inbox = self.inbox._replace(age=np.where(rows, -1, self.inbox.age))
+
+    def use(self, messages: Block, there: Mask, weights: Vec) -> None:
+        """Average other messages in place of the received ones, with other weights."""
+        received = find_layout(self.inbox.flat, self.rule.nodes)
+        layout = find_layout(weights, self.rule.nodes)
+        own = received.flatten(self.inbox.flat)[received.starts]
+        others = layout.tail.flatten(messages)
+        block = np.empty((layout.total, *others.shape[1:]), np.result_type(own, others))
+        block[layout.starts] = own.reshape(len(own), *others.shape[1:])
+        block[layout.tail_entries] = others
+        self.linear = False
+        self.sums = None
+        self.inbox = inbox_of(layout.unflatten(block), np.where(there, 0, -1))
+        self.view = self.view._replace(weights=weights)
+
+    def _run_screen(self, row: int, own: Vec | None) -> Mixed:
+        # A task that a method has wrapped cannot be divided, so in that case the whole step is.
+        task: object = self._get_task(row)
+        if type(task) is not BatchedTask and not self.rule.linear:
+            return super()._run_screen(row, own)
+        pieces, trust = self._screen_groups(row, own)
+        if len(pieces) == 1:
+            return self._keep(row, pieces[0].value._replace(trust=trust))
+        first = pieces[0].value.value
+        value: Any = Batched(np.empty((self.rule.nodes, len(first)), first.dtype))
+        for members, mixed in pieces:
+            if mixed.value.dtype != first.dtype:
+                raise BatchError("the screen returns vectors of different types")
+            value.rows[members] = getattr(mixed.value, "rows", mixed.value)
+        memory = join_pieces(pieces, attrgetter("memory"))
+        status: Any = Unjoined(pieces, attrgetter("status"))
+        return self._keep(row, Mixed(value, trust, memory, status))
+
+    def _screen_groups(self, row: int, own: Vec | None) -> tuple[list[Piece], Any]:
+        """Run the screen for each group. Return its results, and the trust of all members."""
+        rule = self.rule
+        layout = find_layout(self.inbox.flat, rule.nodes)
+        valid = layout.tail.flatten(self.inbox.valid)
+        vectors = layout.flatten(self.inbox.rows[row])
+        if own is not None:
+            vectors = vectors.astype(np.result_type(vectors, own.dtype))
+            vectors[layout.starts] = rows_of(own, rule.nodes)
+        trust = np.zeros(len(valid), rule.dtype)
+        memory = self.memory[row]
+        # Screens that work by coordinate take so few operations that even a pair of nodes gains from a batch.
+        fewest = 2 if getattr(rule.screen, "by_coordinate", False) else FEWEST
+        pieces = []
+        for group in self._find_groups(
+            layout, valid, np.ones(rule.nodes, bool), self._get_task(row), _has_ragged(memory)
+        ):
+            count = len(group.members)
+            is_whole = group.rows.size == layout.total
+            rows = layout.unflatten(vectors) if is_whole else Batched(vectors.take(group.rows, 0))
+            view = _LazyViews(partial(_restrict_views, self.view, layout.tail, group), count)
+            arguments = (rows, group.weights, taken(memory, group.members), group.task, view)
+            for indices, mixed in call_in_groups(rule.screen, arguments, count, rule.report, fewest):
+                trust[group.links.take(indices, 0)] = getattr(mixed.trust, "rows", mixed.trust)
+                pieces.append(Piece(group.members[indices], mixed))
+        return pieces, layout.tail.unflatten(trust)
+
+    def _find_groups(self, layout: Layout, valid: Mask, is_screened: Mask, task: Any, by_degree: bool) -> list[_Group]:
+        """Group some members by their number of valid messages, and if asked also by their degree."""
+        rule = self.rule
+        weights = layout.flatten(self.view.weights)
+        task_key = task if task is None or task is rule.task else object()
+        key = (valid.tobytes(), is_screened.tobytes(), weights.tobytes(), by_degree, task_key)
+        if key == rule.groups_key:
+            return rule.groups
+        is_kept = np.ones(layout.total, bool)
+        is_kept[layout.tail_entries] = valid
+        kept_rows = np.flatnonzero(is_kept)
+        counts = layout.lengths - np.bincount(layout.tail.owners[~valid], minlength=rule.nodes)
+        starts = counts.cumsum() - counts
+        screened = np.flatnonzero(is_screened)
+        groups = []
+        for indices in group_indices((counts + by_degree * layout.total * layout.lengths)[screened]):
+            members = screened[indices]
+            rows = kept_rows[starts[members, None] + np.arange(counts[members[0]])]
+            group_weights = weights[rows]
+            is_incomplete = layout.lengths[members] > rows.shape[1]
+            if np.count_nonzero(is_incomplete):
+                group_weights[is_incomplete] = rebalance(group_weights[is_incomplete], rule.renormalises)
+            group_task = task if len(members) == rule.nodes else taken(task, members)
+            groups.append(_Group(members, rows, rows[:, 1:] - members[:, None] - 1, Batched(group_weights), group_task))
+        rule.groups = groups
+        rule.groups_key = key
+        return groups
+
+
+def _has_ragged(tree: Any) -> bool:
+    return type(tree) is Ragged or any(map(_has_ragged, list_children(tree) or ()))
+
+
+def _restrict_views(view: View, links: Layout, group: _Group) -> Any:
+    """Return the batched view of a group, restricted to the senders of valid messages."""
+    sources, couplings, trust = (
+        Batched(links.flatten(values)[group.links]) for values in (view.sources, view.couplings, view.trust)
+    )
+    rank, targets, out_weights = taken((view.rank, view.targets, view.out_weights), group.members)
+    neighbours = (tuple(sources.tolist()), targets, group.weights, out_weights, couplings)
+    return View._make((rank, *neighbours, view.seed, view.stochastic, view.colluders, trust, view.round))
+
+
+class _LazyView:
+    """A view that is created when it is first read. Most screens never read theirs."""
+
+    def __init__(self, create: Callable[[], Any]) -> None:
+        self._create = create
+
+    @cached_property
+    def _view(self) -> Any:
+        return self._create()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._view, name)
+
+
+class _LazyViews(_LazyView, PerNode):
+    """The same for the batched view of so many nodes."""
+
+    def __init__(self, create: Callable[[], Any], nodes: int) -> None:
+        super().__init__(create)
+        self._nodes = nodes
+
+    def _count(self) -> int:
+        return self._nodes
+
+    def _subset(self, indices: Indices) -> _LazyViews:
+        return _LazyViews(lambda: taken(self._view, indices), len(indices))
+
+    def _pick(self, indices: Indices) -> list[_LazyView]:
+        views = _LazyView(lambda: pick(self._view, indices))
+        return [_LazyView(partial(lambda index: views._view[index], index)) for index in range(len(indices))]

@@ -1,0 +1,135 @@
+"""The nodes of a batch, presented as one node that runs the ordinary ``send`` and ``step`` on batched values."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from copy import copy
+from functools import partial
+from itertools import chain
+from operator import attrgetter, itemgetter
+from typing import Any, cast
+
+import numpy as np
+
+from dmtl.core._batched.groups import Piece, Unjoined, call_in_groups, call_singly, join_pieces, make_pieces
+from dmtl.core._batched.mixer import BatchedMixer, BatchedRule
+from dmtl.core._batched.ragged import RaggedTuple, find_layout, make_layout
+from dmtl.core._batched.task import BatchedTask
+from dmtl.core._batched.values import BatchError, Indices, PerNode, RankSet, taken, to_batch
+from dmtl.core.mailbox import inbox_of
+from dmtl.core.node import Node, NodeState
+from dmtl.core.types import Algorithm, Block, Inbox, Outbox, View
+
+__all__ = ["BatchedNode", "merge_nodes"]
+
+Report = Callable[[str, Exception], None]
+"""Is told which work the members of a batch do one by one, and why."""
+MergeMethods = Callable[[Sequence[Node]], Algorithm[Any]]
+
+
+def merge_nodes(members: Sequence[Node], merge_methods: MergeMethods, report: Report) -> BatchedNode:
+    """Return one node that stands for all members."""
+    views = [member.view for member in members]
+    first = views[0]
+    without_tuples = [view._replace(sources=(), targets=(), colluders=()) for view in views]
+    view = join_pieces(make_pieces(without_tuples))._replace(
+        sources=_batch_ranks([view.sources for view in views]),
+        targets=_batch_ranks([view.targets for view in views]),
+        colluders=RankSet(first.colluders),
+    )
+    view.trust.flags.writeable = False
+    limit = to_batch([member.rule.limit for member in members])
+    return BatchedNode(members, (view, BatchedTask([member.task for member in members]), limit), merge_methods, report)
+
+
+def _batch_ranks(tuples: Sequence[tuple[int, ...]]) -> Any:
+    layout = make_layout([len(ranks) for ranks in tuples])
+    return to_batch(tuples) if layout.is_uniform else RaggedTuple(np.fromiter(chain(*tuples), np.int64), layout)
+
+
+class BatchedNode(Node, PerNode):
+    """Nodes with the same method, screen and kind of channel. ``batched`` has their views, tasks and limits."""
+
+    _mixer_class = BatchedMixer
+
+    def __init__(
+        self, members: Sequence[Node], batched: tuple[Any, Any, Any], merge_methods: MergeMethods, report: Report
+    ) -> None:
+        first = members[0]
+        for name in Node.__slots__:
+            setattr(self, name, getattr(first, name))
+        self.members = members
+        self.view, self.task, limit = batched
+        self.algorithm = merge_methods(members)
+        self.rule = BatchedRule(
+            first.rule,
+            len(members),
+            partial(report, "the screen"),
+            algorithm=self.algorithm,
+            task=self.task,
+            limit=limit,
+            ones=self.view.trust,
+        )
+        if first.channel:
+            self.channel = copy(first.channel)
+            self.channel.view = self.view
+        self._merge_methods = merge_methods
+        self._report = report
+        self._has_one_attack = not self.attack or all(member.attack is self.attack for member in members)
+
+    def _count(self) -> int:
+        return len(self.members)
+
+    def _subset(self, indices: Indices) -> BatchedNode:
+        batched = taken((self.view, self.task, self.rule.limit), indices)
+        return BatchedNode(self._pick(indices), batched, self._merge_methods, self._report)
+
+    def _pick(self, indices: Indices) -> list[Node]:
+        return [self.members[index] for index in indices.tolist()]
+
+    def join_states(self, pieces: Sequence[Piece]) -> NodeState:
+        """Join the states of groups and of single members. Raises BatchError if they do not match."""
+        first: NodeState = pieces[0].value
+        if len(pieces) == 1:
+            return first
+        fields = attrgetter("view.weights", "view.trust", "model", "memory", "channel", "inbox.flat", "inbox.age")
+        weights, trust, model, memory, channel, flat, age = join_pieces(pieces, fields)
+        layout = find_layout(flat, len(self.members))
+        inbox = inbox_of(layout.unflatten(layout.flatten(flat).reshape(layout.total, *self.message_shape)), age)
+        view = self.view._replace(weights=weights, trust=trust, round=first.view.round)
+        attack = Unjoined(pieces, attrgetter("attack")).try_to_join()
+        status: Any = Unjoined(pieces, attrgetter("status"))
+        return NodeState(view, model, memory, attack, inbox, status, channel)
+
+    def at_round(self, view: View) -> View:
+        """Give a view the mixing weights of its round."""
+        if self.channel is None or self.channel.schedule is None:
+            return view
+        schedule = self.channel.schedule
+        weights = [schedule.row(member.view.rank, view.round).weights for member in self.members]
+        layout = find_layout(self.view.weights, len(self.members))
+        return view._replace(weights=layout.unflatten(np.concatenate(weights).astype(self.dtype)))
+
+    def _expand(self, outbox: Outbox) -> Block:
+        layout = find_layout(self.view.targets, len(self.members))
+        if outbox.edges is None:
+            messages = layout.repeat(tuple(outbox.common)).astype(self.dtype, copy=False)
+        else:
+            messages = layout.flatten(outbox.edges).view()
+        messages.flags.writeable = False
+        honest: Block = layout.unflatten(messages)
+        return honest
+
+    def _forge(self, outbox: Outbox, inbox: Inbox, model: Any, memory: Any, view: View) -> tuple[Block, Any]:
+        """Run the attack in groups of its own, so that the method stays batched whatever the attack does."""
+        arguments = (self, outbox, inbox, model, memory, view)
+        report = partial(self._report, "the attack")
+        if type(memory) is Unjoined or not self._has_one_attack:
+            report(BatchError("each attacker has knowledge of its own"))
+            pieces = call_singly(Node._forge, arguments, np.arange(len(self.members)))
+        else:
+            pieces = call_in_groups(Node._forge, arguments, len(self.members), report)
+        if len(pieces) == 1:
+            return cast("tuple[Block, Any]", pieces[0].value)
+        messages = join_pieces(pieces, lambda forged: forged[0].copy())  # Copies are all stored by rows.
+        return messages, Unjoined(pieces, itemgetter(1)).try_to_join()

@@ -1,0 +1,263 @@
+"""Batched arrays whose first axis differs in length between nodes, as that of their neighbours does.
+
+The entries of all nodes are stored one after the other, like the rows of a compressed sparse matrix. Nothing is padded,
+because zeros would change the order of a sum and so its last bits. Element-wise operations run on all entries at once.
+Any other operation raises a ``SplitError``, after which nodes with equally many entries repeat the work together.
+"""
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable
+from functools import cached_property, lru_cache, partialmethod
+from typing import Any, NoReturn
+
+import numpy as np
+from numpy.lib.mixins import NDArrayOperatorsMixin
+from numpy.typing import NDArray
+
+from dmtl.core._batched.functions import rows_of
+from dmtl.core._batched.values import (
+    FUNCTIONS,
+    Batched,
+    Indices,
+    PerNode,
+    SplitError,
+    count_nodes,
+    group_indices,
+    joined,
+    taken,
+)
+
+__all__ = ["Layout", "Ragged", "RaggedTuple", "apply_by_length", "find_layout", "make_array", "make_layout"]
+
+
+class Layout:
+    """Where the entries of each node lie in one flat array.
+
+    Code that works link by link flattens its arrays, computes with plain numpy, and unflattens the result. On a single
+    node (``is_single``) both steps do nothing, so the same code serves single nodes and batches.
+    """
+
+    def __init__(self, lengths: Indices, is_single: bool = False) -> None:
+        self.lengths = lengths
+        self.is_single = is_single
+        self.is_uniform = bool((lengths == lengths[0]).all())
+        self.starts = lengths.cumsum() - lengths
+        self.total = int(lengths.sum())
+
+    @cached_property
+    def owners(self) -> Indices:
+        """The node of each entry."""
+        return np.repeat(np.arange(len(self.lengths)), self.lengths)
+
+    @cached_property
+    def tail(self) -> Layout:
+        """The layout without the first entry of each node, which is usually its own."""
+        return Layout(self.lengths - 1, self.is_single)
+
+    @cached_property
+    def tail_entries(self) -> Indices:
+        """The positions of the entries of ``tail`` in this layout."""
+        return np.arange(self.tail.total) + self.tail.owners + 1
+
+    @cached_property
+    def groups(self) -> list[tuple[Indices, Indices]]:
+        """For each length k, the nodes (n,) that have it and the positions (n, k) of their entries."""
+        groups = group_indices(self.lengths)
+        return [(nodes, self.starts[nodes, None] + np.arange(self.lengths[nodes[0]])) for nodes in groups]
+
+    def find_entries(self, nodes: Indices) -> Indices:
+        """Return the positions of all entries of some nodes."""
+        lengths = self.lengths[nodes]
+        offsets = self.starts[nodes] - lengths.cumsum() + lengths
+        positions: Indices = np.repeat(offsets, lengths) + np.arange(lengths.sum())
+        return positions
+
+    def flatten(self, value: Any) -> Any:
+        """Return the entries of all nodes as one plain array, which may share memory with the value."""
+        if self.is_single:
+            return np.asarray(value)
+        if issubclass(type(value), Ragged):
+            return value.entries
+        rows = rows_of(value, len(self.lengths))
+        return rows.reshape(rows.shape[0] * rows.shape[1], *rows.shape[2:])
+
+    def unflatten(self, entries: NDArray[Any]) -> Any:
+        """Undo ``flatten``, without copying."""
+        if self.is_single:
+            return entries
+        if self.is_uniform:
+            return Batched(entries.reshape(len(self.lengths), self.lengths[0], *entries.shape[1:]))
+        return Ragged(entries, self)
+
+    def repeat(self, value: Any) -> Any:
+        """Return a plain array that has a node's value at each of its entries."""
+        return rows_of(value, len(self.lengths)).take(self.owners, 0)
+
+
+def make_layout(lengths: Any) -> Layout:
+    """Return the layout of a batch whose nodes have so many entries."""
+    return Layout(np.asarray(lengths, np.intp))
+
+
+def find_layout(value: Any, nodes: int) -> Layout:
+    """Return the layout of a value's first axis in a batch of so many nodes. 0 stands for a single node."""
+    return value.layout if issubclass(type(value), Ragged) else _make_uniform_layout(nodes, len(value))
+
+
+@lru_cache(maxsize=256)
+def _make_uniform_layout(nodes: int, length: int) -> Layout:
+    return Layout(np.full(nodes or 1, length, np.intp), not nodes)
+
+
+class Ragged(PerNode, NDArrayOperatorsMixin):
+    """An array for each node. With ``positions`` it is a view of these rows of ``buffer``."""
+
+    def __init__(self, buffer: NDArray[Any], layout: Layout, positions: Indices | None = None) -> None:
+        self.layout = layout
+        self.dtype = buffer.dtype
+        self.ndim = buffer.ndim
+        self.itemsize = buffer.itemsize
+        self.flags = buffer.flags
+        self.buffer = buffer
+        self._positions = positions
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        """The type of one node's value, for ``isinstance``."""
+        return np.ndarray
+
+    @property
+    def shape(self) -> tuple[Any, ...]:
+        """The shape of each node's array."""
+        return Batched(self.layout.lengths, weak=True), *self.buffer.shape[1:]
+
+    @property
+    def entries(self) -> NDArray[Any]:
+        """The entries of all nodes."""
+        return self.buffer if self._positions is None else self.buffer.take(self._positions, 0)
+
+    def _count(self) -> int:
+        return len(self.layout.lengths)
+
+    def _take(self, positions: Indices) -> NDArray[Any]:
+        return self.buffer.take(positions if self._positions is None else self._positions[positions], 0)
+
+    def _subset(self, indices: Indices) -> Any:
+        return make_layout(self.layout.lengths[indices]).unflatten(self._take(self.layout.find_entries(indices)))
+
+    def _pick(self, indices: Indices) -> list[Any]:
+        entries = self.entries
+        spans = zip(self.layout.starts[indices].tolist(), self.layout.lengths[indices].tolist(), strict=True)
+        return [entries[start : start + length].copy() for start, length in spans]
+
+    def _split(self, *_: Any, **__: Any) -> NoReturn:
+        raise SplitError(self.layout.lengths, "the nodes differ in their numbers of neighbours or rows")
+
+    __len__ = __iter__ = __bool__ = __array__ = __str__ = _split
+
+    def __getattr__(self, name: str) -> NoReturn:
+        if name.startswith("_"):
+            raise AttributeError(name)
+        self._split()
+
+    def __getitem__(self, index: Any) -> Any:
+        first, *rest = index if type(index) is tuple else (index,)
+        if type(first) is Batched and first.dtype.kind == "i" and first.ndim == 1 and not rest:
+            if ((first.rows >= 0) & (first.rows < self.layout.lengths[:, None])).all():
+                return Batched(self._take(self.layout.starts[:, None] + first.rows))
+        elif type(first) is slice and all(part is None or type(part) in (slice, int) for part in rest):
+            buffer = self.buffer[(slice(None), *rest)]
+            if first == slice(None):
+                return Ragged(buffer, self.layout, self._positions)
+            if first == slice(1, None) and self._positions is None and self.layout.lengths.all():
+                return Ragged(buffer, self.layout.tail, self.layout.tail_entries)
+        return self._split()
+
+    def __setitem__(self, index: Any, value: Any) -> None:
+        if type(index) is not slice or index != slice(None) or self._positions is not None:
+            self._split()
+        Batched(self.buffer)[...] = self._spread(value)
+
+    def __array_ufunc__(self, ufunc: np.ufunc, method: str, *operands: Any, **settings: Any) -> Any:
+        if method != "__call__" or settings or ufunc.nout > 1 or ufunc is np.power:
+            self._split()
+        if ufunc is np.matmul and operands[0].ndim == 1:
+            return apply_by_length(operator.matmul, *operands)
+        return self._split() if ufunc.signature else self._apply(ufunc, operands)
+
+    def __array_function__(self, function: Any, _: Any, arguments: Any, settings: Any) -> Any:
+        if function in (np.array, np.zeros, np.ones, np.empty, np.full):  # This array is their argument ``like``.
+            return FUNCTIONS[function](self._count(), *arguments, **settings)
+        is_choice = function is np.where and len(arguments) == 3
+        if settings or not (is_choice or function in (np.full_like, np.zeros_like, np.ones_like, np.empty_like)):
+            self._split()
+        return self._apply(function, arguments)
+
+    def _apply(self, function: Any, operands: Any) -> Ragged:
+        """Apply an element-wise function, by treating each entry as a node of a larger batch."""
+        return Ragged(function(*map(self._spread, operands)).rows, self.layout)
+
+    def _spread(self, operand: Any) -> Any:
+        """Return an operand as a batched value that has a row for each entry."""
+        if type(operand) is Ragged and operand.ndim == self.ndim:
+            return Batched(operand.entries)
+        if isinstance(operand, Ragged | list | tuple) or getattr(operand, "ndim", 0) >= self.ndim:
+            self._split()
+        return taken(operand, self.layout.owners)
+
+    def _reduce(self, ufunc: np.ufunc, *arguments: Any, **settings: Any) -> Batched:
+        """Reduce a vector by an operation whose order does not matter."""
+        if arguments or settings or self.ndim > 1 or not self.layout.lengths.all():
+            self._split()
+        return Batched(ufunc.reduceat(self.entries, self.layout.starts))
+
+    any = partialmethod(_reduce, np.logical_or)
+    all = partialmethod(_reduce, np.logical_and)
+    max = partialmethod(_reduce, np.maximum)
+    min = partialmethod(_reduce, np.minimum)
+
+    def sum(self, axis: int | None = None) -> Any:
+        """Return the sum of each node's entries."""
+        if self.dtype == bool and self.ndim == 1:
+            return Batched(np.bincount(self.layout.owners[self.entries], minlength=self._count()))
+        return self._split() if axis else apply_by_length(lambda array: array.sum(axis), self)
+
+    def astype(self, dtype: Any, copy: bool = True) -> Ragged:
+        """Return the values in another type."""
+        return Ragged(self.entries.astype(dtype, copy=copy), self.layout)
+
+    def copy(self) -> Ragged:
+        """Return a copy."""
+        return self.astype(self.dtype)
+
+
+class RaggedTuple(Ragged):
+    """A tuple of integers for each node, such as the ranks of its neighbours."""
+
+    __getitem__ = Ragged._split
+
+    def _subset(self, indices: Indices) -> Any:
+        subset = Ragged._subset(self, indices)
+        return tuple(subset.tolist()) if type(subset) is Batched else RaggedTuple(subset.entries, subset.layout)
+
+    def _pick(self, indices: Indices) -> list[Any]:
+        return [tuple(array.tolist()) for array in Ragged._pick(self, indices)]
+
+
+def make_array(ranks: tuple[int, ...], rank: int) -> NDArray[np.int64]:
+    """Return the sources or the targets of a ``rank`` as an array, on a single node or in a batch."""
+    layout = find_layout(ranks, count_nodes(rank))
+    array: NDArray[np.int64] = layout.unflatten(layout.flatten(ranks).astype(np.int64, copy=False))
+    return array
+
+
+def apply_by_length(function: Callable[..., Any], *arrays: Any) -> Any:
+    """Apply a function to arrays of one layout, once for each length. Its results must not differ in shape."""
+    if type(arrays[0]) is not Ragged:
+        return function(*arrays)
+    groups = arrays[0].layout.groups
+    flat_arrays = [array.entries for array in arrays]
+    results = [function(*[Batched(array.take(entries, 0)) for array in flat_arrays]) for _, entries in groups]
+    return joined(results, [nodes for nodes, _ in groups])

@@ -1,0 +1,140 @@
+"""Find the nodes of a process that are similar enough to step as a batch, and say why the others are not."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import fields, is_dataclass
+from itertools import groupby
+from math import prod
+from typing import Any
+
+from dmtl.core._batched.groups import FEWEST
+from dmtl.core._batched.values import RankSet
+from dmtl.core._component import Component
+from dmtl.core.channel import Channel
+from dmtl.core.node import Node
+from dmtl.experiment._batching import log_fallback
+
+__all__ = ["group_by_degree", "group_similar"]
+
+_MAX_MESSAGE_BYTES = 2**17
+"""With more bytes of messages, a node spends its time in arithmetic and not in Python, so a batch gains nothing."""
+_MAX_BATCH_BYTES = 2**24
+"""The bytes of messages and rows in one batch. Its intermediate results should stay in the processor's cache."""
+_MIN_CUT_LENGTH = 64
+"""That limit never cuts batches to fewer nodes than this."""
+_MAX_KINDS = 32
+"""The number of different pairs of a method and a screen among which equal ones are sought."""
+_NODES_PER_DEGREE = 3
+"""Each degree adds to the fixed cost of a batch, so a batch needs at least this many nodes for each."""
+_UNDECLARED = "does not declare stackable = True"
+_PURE_PACKAGES = ("dmtl.algorithms.", "dmtl.attacks.", "dmtl.network.compressors.", "dmtl.screens.", "dmtl.tasks.")
+
+
+def group_similar(nodes: Sequence[Node]) -> list[list[Node]]:
+    """Return the members of each batch. A node that is in none of them steps alone."""
+    known_kinds: list[tuple[Any, bool]] = []
+    similar: dict[Any, list[Node]] = {}
+    obstacles: Counter[str] = Counter()
+    for node in nodes:
+        view = node.view
+        if obstacle := _find_obstacle(node):
+            obstacles[obstacle] += 1
+        elif kind := _number_kind((node.algorithm, node.screen), known_kinds):
+            learning = (kind, type(node.task), node.task.dim, node.dtype, view.seed, view.stochastic)
+            links = (node.message_shape, _describe_channel(node.channel), not (view.sources and view.targets))
+            similar.setdefault((learning, links, type(node.attack), node.rushing, view.colluders), []).append(node)
+        else:
+            obstacles[f"the method or the screen {_UNDECLARED}, or differs between ranks"] += 1
+    groups = []
+    for members in similar.values():
+        if len(members) < FEWEST:
+            obstacles[f"fewer than {FEWEST} nodes have the same method, task and attack"] += len(members)
+        elif len(members) < _NODES_PER_DEGREE * len(set(map(_count_neighbours, members))):
+            groups += group_by_degree(members, "too few nodes have the same degree")
+        else:
+            groups += _cut_to_cache(members)
+    for obstacle, count in obstacles.items():
+        log_fallback(f"the rounds of {count} of {len(nodes)} nodes", obstacle)
+    return groups
+
+
+def group_by_degree(nodes: Sequence[Node], reason: str) -> list[list[Node]]:
+    """Return batches of equal degree. The nodes of rare degrees are in none, and the log says for what ``reason``."""
+    by_degree = (list(members) for _, members in groupby(sorted(nodes, key=_count_neighbours), _count_neighbours))
+    groups = [members for members in by_degree if len(members) >= FEWEST]
+    if alone := len(nodes) - sum(map(len, groups)):
+        log_fallback(f"the rounds of {alone} of {len(nodes)} nodes", reason)
+    return groups
+
+
+def _count_neighbours(node: Node) -> tuple[int, int]:
+    return len(node.view.sources), len(node.view.targets)
+
+
+def _describe_channel(channel: Channel | None) -> tuple[Any, ...]:
+    """Return what the channels of a batch must have in common."""
+    if channel is None:
+        return ()
+    return channel.age, channel.reach, id(channel.schedule), channel.joins, id(channel.compressor), channel.gamma
+
+
+def _find_obstacle(node: Node) -> str:
+    """Return why a node cannot be in any batch, or an empty string."""
+    channel = node.channel
+    if type(node) is not Node:
+        return f"the node is a {type(node).__name__}"
+    if node.attack and not _is_pure(node.attack):
+        return f"the attack {type(node.attack).__name__} {_UNDECLARED}"
+    if channel and (type(channel) is not Channel or (channel.age and not channel.find_ages)):
+        return "the channel is not a built-in one"
+    if channel and channel.compressor and not type(channel.compressor).__module__.startswith(_PURE_PACKAGES):
+        return f"the compressor {type(channel.compressor).__name__} is not a built-in one"
+    if (1 + len(node.view.sources)) * prod(node.message_shape) * node.dtype.itemsize > _MAX_MESSAGE_BYTES:
+        return "the messages are too long to gain from it"
+    return "" if _is_stackable(node.task) else f"the task {type(node.task).__name__} {_UNDECLARED}"
+
+
+def _is_stackable(task: Any) -> bool:
+    """Return whether a task declares itself stackable. A class outside dmtl cannot inherit the declaration."""
+    cls = type(task)
+    return bool(task.stackable if cls.__module__.startswith(_PURE_PACKAGES) else vars(cls).get("stackable"))
+
+
+def _is_pure(component: Any) -> bool:
+    """Return whether a component, and every component among its settings, is known to be pure."""
+    if isinstance(component, tuple) and type(component) is not RankSet:
+        return all(map(_is_pure, component))
+    cls = type(component)
+    built_in = cls.__module__.startswith(_PURE_PACKAGES)
+    if not (built_in or isinstance(component, Component)):
+        return True  # It is a plain value.
+    if not vars(cls).get("stackable", built_in):
+        return False
+    return not is_dataclass(component) or all(_is_pure(getattr(component, field.name)) for field in fields(component))
+
+
+def _number_kind(pair: tuple[Any, Any], known: list[tuple[Any, bool]]) -> int:
+    """Return a positive number that equal pairs of a method and a screen share, or 0 if the pair is not stackable."""
+    for number, (other, pure) in enumerate(known, start=1):
+        try:
+            if pair == other:
+                return number if pure else 0
+        except ValueError:  # Settings that are arrays cannot be compared this way.
+            continue
+    if len(known) == _MAX_KINDS:
+        return 0
+    pure = _is_pure(pair)
+    known.append((pair, pure))
+    return len(known) if pure else 0
+
+
+def _cut_to_cache(nodes: list[Node]) -> list[list[Node]]:
+    """Cut similar nodes into batches that fit the cache, keeping equal degrees and numbers of rows together."""
+    nodes = sorted(nodes, key=lambda node: (_count_neighbours(node), node.task.training_rows))
+    first = nodes[0]
+    messages = sum(1 + len(node.view.sources) for node in nodes) * prod(first.message_shape)
+    rows = sum(node.task.training_rows for node in nodes) * first.task.dim
+    count = min(1 + (messages + rows) * first.dtype.itemsize // _MAX_BATCH_BYTES, -(-len(nodes) // _MIN_CUT_LENGTH))
+    return [nodes[part * len(nodes) // count : (part + 1) * len(nodes) // count] for part in range(count)]
