@@ -86,7 +86,8 @@ def _print_methods(with_options: bool) -> None:
         click.echo()
     if with_options:
         letters = ", ".join(f"{letter}: {option}" for option, letter in LETTERS.items())
-        legend = f"With its default settings a method accepts, without a warning, {letters}."
+        legend = f"With its default settings a method accepts, without a warning, {letters}. "
+        legend += "With S, --screen auto defends it against Byzantine ranks."
     else:
         legend = "'dmtl list algorithms' shows which options each method accepts."
     for line in fold(f"*: recommended. {legend}", width()):

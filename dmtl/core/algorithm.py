@@ -61,6 +61,10 @@ class Method(Component, ABC):
     """Whether it is the baseline without cooperation."""
     _uses_halves: ClassVar[bool] = True
     """Whether it, or a screen with it, may ask for the two halves of the training rows. Drawing them takes time."""
+    _preferred_screen: ClassVar[str] = ""
+    """What ``--screen auto`` tries first where tasks differ; 'average' if its own defence needs no screen."""
+    _screens_only_models: ClassVar[bool] = False
+    """Whether a screen gets only models of the task, although a message has several vectors."""
     _planner: ClassVar[str] = ""
     """``module:function`` of what plans this method; see ``experiment.plan.Draft``. Most methods need none."""
 
@@ -105,6 +109,11 @@ class Method(Component, ABC):
     def divides_rows(self) -> bool:
         """Whether each vector of a message is a model for a subset of the rows; see ``judging_tasks``."""
         return False
+
+    @default
+    def _offers_halves(self) -> bool:
+        """Whether the tasks on which a screen judges have two halves of their rows, if the rank's task has."""
+        return not self.divides_rows
 
     @default
     def renormalises(self) -> bool:
@@ -153,9 +162,9 @@ class Method(Component, ABC):
         """
         # A method that relies on the spectrum of the graph takes exact averages, so one wrong message reaches all.
         if Needs.STATIC in self.needs:
-            return "has no defence: a malicious message is in every average. Use 'diffusion' and a screen."
+            return "has no defence: a malicious or missing message spoils every average."
         if Needs.UNSCREENED in self.needs:
-            return "asks no screen and states no defence of its own. Use 'diffusion' and a screen."
+            return "asks no screen and states no defence of its own."
         return ""
 
     def broken_sum(self) -> str:
@@ -168,10 +177,7 @@ class Method(Component, ABC):
         """
         # Columns that sum to one preserve the sum over all ranks, and a screen changes these column sums.
         if Needs.DOUBLY_STOCHASTIC in self.needs:
-            return (
-                "keeps a sum over all ranks that a malicious message or a screen breaks, and the error stays. "
-                "Use 'diffusion', 'laplacian' or 'network-lasso'."
-            )
+            return "keeps a sum over all ranks that a malicious message or a screen breaks, and the error stays."
         return ""
 
 

@@ -1,7 +1,8 @@
 """Find out which options a method supports with its defaults: a screen, compression, lossy links, a user's own loop.
 
 A table of these facts could disagree with the checks of a run. So a small run is planned with and without each option,
-and the method supports the option if the checks neither refuse it nor add a warning.
+and the method supports the option if the checks neither refuse it nor add a warning. The screen is ``auto``, which
+warns of every method that it cannot defend; ``tests/contracts/test_defence.py`` attacks all others.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from dmtl.experiment.registry import find
 __all__ = ["OPTIONS", "OWN_LOOP", "accepted", "recovery_of"]
 
 OPTIONS: Mapping[str, Mapping[str, str]] = MappingProxyType(
-    {"screen": {"screen": "median"}, "compression": {"compressor": "bfloat16"}, "lossy links": {"link": "drop=0.1"}}
+    {"screen": {"screen": "auto"}, "compression": {"compressor": "bfloat16"}, "lossy links": {"link": "drop=0.1"}}
 )
 """For each option, the settings with which it is tried."""
 OWN_LOOP = "own loop"

@@ -7,7 +7,7 @@ gives a warning, and an *objection* is an error that ``--force`` turns into a wa
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Any
 
@@ -18,7 +18,6 @@ from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.algorithms.coupled._median_pull import MedianPull
 from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.wrappers.certified import Certified, CertifiedStop
-from dmtl.algorithms.wrappers.personal import Shared
 from dmtl.algorithms.wrappers.streamed import Serving
 from dmtl.algorithms.wrappers.until import SETTLED
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown
@@ -28,8 +27,6 @@ from dmtl.core.task import (
     Clipping,
     Curved,
     Dual,
-    Halving,
-    PlainTask,
     Proximable,
     Reweighting,
     Smooth,
@@ -39,9 +36,17 @@ from dmtl.core.task import (
     as_task,
 )
 from dmtl.core.types import Algorithm, Compressor, Method, Needs, Screen
+from dmtl.experiment._screen_checks import (
+    check_changing,
+    check_screen,
+    name_task,
+    object_to_data,
+    object_to_graph,
+    sends_models,
+    warn_of_exposure,
+)
 from dmtl.experiment.config import Config
 from dmtl.experiment.registry import methods_without, tasks_that_are
-from dmtl.experiment.specs import describe_screen
 from dmtl.experiment.termination import GAP, parse_stop, unreliable
 from dmtl.experiment.user_code import is_place
 from dmtl.experiment.wrappers import bare, private_layers
@@ -85,7 +90,7 @@ def check_run(
     """Check everything that is the same on all ranks, and return the warnings."""
     warnings = _check_common(method, screen, topology, conditions, byzantine, config)
     if changing:
-        warnings += _check_changing(screen, changing, byzantine, config)
+        warnings += check_changing(screen, changing, byzantine, config)
     warnings += _check_wrappers(method, conditions, byzantine, config)
     if method.self_contained:
         warnings += _check_unused(method, config)
@@ -126,11 +131,11 @@ def _check_common(
         )
     forced = []
     if Needs.UNSCREENED not in method.needs:
-        forced = _raise_unless_forced(_screen_objections(method, screen, topology, byzantine, config), config)
+        forced = _raise_unless_forced(object_to_graph(method, screen, topology, byzantine, config), config)
     return [
         *forced,
         *_check_stability(method, topology, config),
-        *_byzantine_warnings(method, screen, byzantine, config),
+        *warn_of_exposure(method, screen, byzantine, config),
         *_check_links(method, conditions, config),
     ]
 
@@ -187,27 +192,6 @@ def _check_links(method: Method, conditions: Conditions, config: Config) -> list
     if fresh and conditions.link.drop and not method.tolerates_loss:
         return [f"{name!r} needs every message; lost ones change its limit, and the error stays."]
     return []
-
-
-def _check_changing(screen: Screen, changing: ChangingGraph, byzantine: Collection[int], config: Config) -> list[str]:
-    """Check a screen against the degrees of a changing graph, and return the warnings."""
-    least = screen.least_neighbours()
-    rounds = min(config.rounds, 200)
-    if not (least and rounds):
-        return []
-    most = dict.fromkeys(sorted(set(range(changing.size)) - set(byzantine)), 0)
-    for round in range(rounds):  # the outer loop, because the graph caches a single round
-        for rank in most:
-            most[rank] = max(most[rank], int(changing.row(rank, round).receives.sum()))
-    short = [rank for rank, degree in most.items() if degree < least]
-    if not short:
-        return []
-    schedule = (config.time_varying or {})["name"]
-    return [
-        f"{config.screen[-1]['name']!r} needs {least} neighbours, and {schedule!r} gives rank {short[0]} at most "
-        f"{most[short[0]]} in any of the first {rounds} rounds: it may offer no protection there. Lower b, or have "
-        f"more links active."
-    ]
 
 
 def _check_wrappers(method: Method, conditions: Conditions, byzantine: Collection[int], config: Config) -> list[str]:
@@ -385,12 +369,12 @@ def on_rank(
         _check_layers(task, rank, config)
     _check_abilities(algorithm, task, rank, config)
     if honest:
-        _raise_unless_forced(_data_objections(algorithm, screen, task, rank, config), config)
+        _raise_unless_forced(object_to_data(algorithm, screen, task, rank, config), config)
     if Needs.UNSCREENED not in algorithm.needs:
-        _check_screen(algorithm, screen, task, rank, config)
+        check_screen(algorithm, screen, task, rank, config)
     if config.stream and not isinstance(task, Windowed):
         raise CompatibilityError(
-            f"--stream shows a task a few rows at a time, which rank {rank}'s {_kind(task)} does not support. "
+            f"--stream shows a task a few rows at a time, which rank {rank}'s {name_task(task)} does not support. "
             f"Use the task {tasks_that_are(Windowed)}."
         )
     if compressor and isinstance(algorithm, Algorithm):  # a central method sends nothing
@@ -403,7 +387,7 @@ def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: C
     for need, (ability, reason) in ABILITIES.items():
         if need in algorithm.needs and not isinstance(task, ability):
             raise CompatibilityError(
-                f"{name!r} {reason}, which rank {rank}'s {_kind(task)} does not support. "
+                f"{name!r} {reason}, which rank {rank}'s {name_task(task)} does not support. "
                 f"Use the task {tasks_that_are(ability)}, or the algorithm {methods_without(need)}."
             )
     if Needs.DUAL in algorithm.needs and isinstance(task, LinearTask) and task.ridges is not None:
@@ -420,22 +404,9 @@ def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: C
         raise CompatibilityError(f"rank {rank} has no certificate for --stop, which needs {lack}. Or leave out --stop.")
     if algorithm.step_size is None and not (method.steps_anywhere or isinstance(task, Smooth)):
         raise CompatibilityError(
-            f"{name!r} takes its step size from the task, and rank {rank}'s {_kind(task)} has no smooth gradient. "
+            f"{name!r} takes its step size from the task, and rank {rank}'s {name_task(task)} has no smooth gradient. "
             f"Give one: {name}:step_size=0.1/sqrt(t)."
         )
-
-
-def _check_screen(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: int, config: Config) -> None:
-    """Check a screen that trains a model on the local data, or computes the losses of what a method sends."""
-    if screen.judges and not _sends_models(algorithm, task, config):
-        raise CompatibilityError(
-            f"{config.screen[-1]['name']!r} judges models, and {config.algorithm['name']!r} sends other vectors. "
-            f"Use 'diffusion', 'laplacian' or 'network-lasso', or another screen."
-        )
-    # A method that divides its rows among several models has no fixed set of rows per model that could be halved.
-    halves = isinstance(task, Halving) and not algorithm.divides_rows
-    if lack := screen.lacks(task, halves):
-        raise CompatibilityError(f"{config.screen[-1]['name']!r} with rank {rank}'s {_kind(task)}: {lack}")
 
 
 def _check_layers(task: Task, rank: int, config: Config) -> None:
@@ -453,35 +424,12 @@ def _check_layers(task: Task, rank: int, config: Config) -> None:
         raise ConfigError("--private names all layers, and nothing is left to share. Use the algorithm 'local'.")
 
 
-def _sends_models(algorithm: Algorithm[Any], task: Task, config: Config) -> bool:
-    """Return whether the vectors of a message are as long as the shared part of a model."""
-    f, d = algorithm.message_shape(task)
-    return not f or d == (Shared(task, private_layers(config), np.zeros(0)).dim if config.private else task.dim)
-
-
 def _check_vectors(algorithm: Algorithm[Any], task: Task, config: Config) -> None:
     """Check that a method sends models of its task, and no other numbers that must arrive exactly."""
-    if not _sends_models(algorithm, task, config) and not algorithm.alternates:  # Such a method sends parts of models.
+    if not sends_models(algorithm, task, config) and not algorithm.alternates:  # Such a method sends parts of models.
         raise CompatibilityError(
             f"{config.algorithm['name']!r} sends values that must arrive exactly, so its messages cannot be "
             f"compressed. Leave out --compress, or use 'diffusion', 'laplacian' or 'network-lasso'."
-        )
-
-
-def _data_objections(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: int, config: Config) -> Iterator[str]:
-    """Yield the reasons why a screen cannot judge models on the local data of a rank."""
-    if Needs.UNSCREENED in algorithm.needs or not screen.needs_held_out:
-        return
-    if not task.held_out_rows:
-        yield (
-            f"{config.screen[-1]['name']!r} judges neighbours on held-out rows, and rank {rank} has none. "
-            f"Hold some out: --held-out 0.3, or give each rank more rows."
-        )
-    vectors = algorithm.message_shape(task)[0]
-    if vectors != 1 and not algorithm.divides_rows:
-        yield (
-            f"{config.screen[-1]['name']!r} judges models, and a message of {config.algorithm['name']!r} has {vectors} "
-            f"vectors, not all of which are models. Use 'diffusion', 'laplacian' or 'network-lasso'."
         )
 
 
@@ -523,63 +471,9 @@ def _check_coarse(method: Method, config: Config) -> list[str]:
     return [risk] if method.stable_between == (-1, 1) else _raise_unless_forced([risk], config)
 
 
-def _screen_objections(
-    method: Method, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config
-) -> Iterator[str]:
-    """Yield the reasons why a screen has no guarantee on some honest rank, each for the first such rank."""
-    spec = describe_screen(screen)[-1]
-    least = screen.least_neighbours()
-    graph = config.topology["name"]
-    count = next((key for key in ("b", "f") if key in spec), "")
-    rule = f"{spec['name']!r} with {count}={spec[count]}" if count else repr(spec["name"])
-    honest = {rank: topology.sources(rank) for rank in range(topology.size) if rank not in byzantine}
-    short = next((rank for rank, sources in honest.items() if len(sources) < least), None)
-    if short is not None:
-        yield (
-            f"{rule} needs {least} neighbours; rank {short} has {len(honest[short])} in {graph}. "
-            f"{f'Lower {count} or add' if count else 'Add'} edges."
-        )
-    most = screen.most_neighbours()
-    crowded = next((rank for rank, sources in honest.items() if len(sources) > most), None)
-    if crowded is not None:
-        yield (
-            f"{rule} is too slow with more than {most} neighbours; rank {crowded} has {len(honest[crowded])} in "
-            f"{graph}. Lower f, use 'mda' or 'multi-krum', or remove edges."
-        )
-    if screen.linear or Needs.EDGEWISE in method.needs:
-        return
-    for rank, sources in honest.items():
-        attackers = sum(source in byzantine for source in sources)
-        tolerated = screen.capacity(len(sources))
-        if attackers > tolerated:
-            more = f"Raise {count}, add" if count and spec[count] == tolerated else "Add"  # else b is not the obstacle
-            yield (
-                f"{rule} withstands {tolerated} Byzantine of {len(sources)} neighbours, and rank {rank} has "
-                f"{attackers}. {more} edges, or place fewer; 'dmtl check' shows all ranks."
-            )
-            return
-
-
 def _raise_unless_forced(objections: Iterable[str], config: Config) -> list[str]:
     """Raise the first objection, or with --force return all of them as warnings."""
     reasons = list(objections)
     if reasons and not config.force:
         raise CompatibilityError(mark(Kind.NEEDS_FORCE, f"{reasons[0]} To run it anyway, add --force."))
     return [mark(Kind.FORCED, f"forced: {reason}") for reason in reasons]
-
-
-def _byzantine_warnings(method: Method, screen: Screen, byzantine: Collection[int], config: Config) -> Iterator[str]:
-    """Yield what a Byzantine rank or the screen does to a method, in the method's words."""
-    name = config.algorithm["name"]
-    plain = screen.linear
-    if byzantine and (exposure := method.exposure()):
-        yield f"{name!r} {exposure}"
-    if Needs.UNSCREENED in method.needs and not plain:
-        yield f"{name!r} asks no screen, so {config.screen[-1]['name']!r} has no effect."
-    if (byzantine or not plain) and (broken := method.broken_sum()):
-        yield f"{name!r} {broken}"
-
-
-def _kind(task: Task) -> str:
-    """Return the name of a task for messages."""
-    return type(task.task if isinstance(task, PlainTask) else task).__name__.removesuffix("Task")

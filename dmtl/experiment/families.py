@@ -11,7 +11,16 @@ from typing import Any, NamedTuple
 
 from dmtl.experiment.registry import names
 
-__all__ = ["FAMILIES", "RECOMMENDED", "Family", "families", "family_of", "is_recommended", "name_screen"]
+__all__ = [
+    "DEFENDED_RELATIVES",
+    "FAMILIES",
+    "RECOMMENDED",
+    "Family",
+    "families",
+    "family_of",
+    "is_recommended",
+    "name_screen",
+]
 
 
 class Family(NamedTuple):
@@ -103,6 +112,25 @@ RECOMMENDED = (
     *("laplacian", "network-lasso", "local", "diffusion", "nids", "local-gossip", "gt-adam", "resilient-mtl", "fedem"),
 )
 """The methods to try first. They are listed in this order within their families."""
+_WITHOUT_DEFENCE = {
+    "trace-norm": "central-fista central-ista central-pnopt central-sparsa dgsp dnsp frank-wolfe",
+    "joint-sparse": "dirty",
+    "mean-regularised": "dinuzzo",
+    "mocha": "pmtl",
+    "private-coordinate-descent": "collaborative dada",
+    "bounded-pull": "cross-stitch relationship-network",
+    "laplacian": "many-task-hierarchy",
+    "diffusion": "exact-diffusion gradient-tracking pairwise-gossip",
+    "dadmm": "extra nids pg-extra",
+    "local-gossip": "gt-adam local-tracking",
+    "mgda": "aligned-mtl cagrad mgda-ub nash-mtl upgrad",
+    "uncertainty-weighted": "famo",
+    "ifca": "clustered-fl",
+}
+DEFENDED_RELATIVES: Mapping[str, str] = MappingProxyType(
+    {name: relative for relative, members in _WITHOUT_DEFENCE.items() for name in members.split()}
+)
+"""For each method that no screen fully defends, the nearest of its family that ``--screen auto`` does."""
 _SELF_SCREENING = ("auto", "mixed-model", "empirical-bayes")
 
 

@@ -24,6 +24,7 @@ from dmtl.data._auto_features import AutoFeatures
 from dmtl.data._shared_rows import has_shared_rows
 from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
+from dmtl.experiment._auto_screen import can_all_judge, follows_method, is_auto
 from dmtl.experiment._checked_run import Plan, choose_rounds, tasks_of, vary
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment.bounds import void_bounds
@@ -180,7 +181,8 @@ def _run_stages(
     """Read the data, build the network and choose the method."""
     given_generator = make("topology", config.topology)
     method = make("algorithm", config.algorithm)
-    if config.screen[-1] == {"name": "auto"}:
+    chooses_screen = is_auto(config) and follows_method(config)
+    if chooses_screen:
         method = method._screened_form() or method
     ranks = ranks or fixed_size(given_generator, config.seed)
 
@@ -214,12 +216,12 @@ def _run_stages(
     shared_rows, division_warnings = _choose_division(config, data) if not tasks else (None, [])
     staged_config = msgspec.structs.replace(network.config, **changes, shared_rows=shared_rows)
 
-    def assemble(chosen: Method) -> Plan:
+    def assemble(chosen: Method, can_judge: bool = True) -> Plan:
         chosen_config = staged_config
         if chosen is not method:
             chosen_config = msgspec.structs.replace(staged_config, algorithm=describe("algorithm", chosen))
-        learner = learning(chosen_config, chosen, network, several_tasks, data.longest, tasks)
-        return Plan(
+        learner = learning(chosen_config, chosen, network, several_tasks, data.longest, tasks, can_judge)
+        run = Plan(
             config=with_scales(learner.config, data.pool, data.task, learner.method._learns_alone),
             topology=network.topology,
             info=learner.info,
@@ -240,6 +242,11 @@ def _run_stages(
             apart=data.local_rows_only,
             own=data.own,
         )
+        # Whether a screen can judge models is known only once the tasks have been built.
+        is_tentative = chooses_screen and can_judge and run.screen.judges
+        if is_tentative and not can_all_judge(run.algorithm, run.screen, tasks_of(run), run.byzantine):
+            return assemble(chosen, can_judge=False)
+        return run
 
     if not method._planner:
         return assemble(method)

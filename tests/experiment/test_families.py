@@ -14,7 +14,7 @@ from dmtl.experiment.registry import BUILTIN
 from dmtl.peer.join import resolve_method
 from tests.support.commands import dmtl
 
-FLAGS = {"screen": "--screen=trimmed-mean:b=1", "compression": "--compress=float32", "lossy links": "--link=drop=0.3"}
+FLAGS = {"screen": "--screen=auto", "compression": "--compress=float32", "lossy links": "--link=drop=0.3"}
 
 
 @pytest.fixture(scope="module")

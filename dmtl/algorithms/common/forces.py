@@ -25,6 +25,8 @@ class BoundedForce(Method):
 
     limit: ClassVar[str]
     """the setting to which the force is proportional"""
+    _preferred_screen: ClassVar[str] = "median"
+    """Its trust sums to at most 2 over all neighbours, so the total force does not grow with their number."""
 
     @abstractmethod
     def defended(self, screened: bool, byzantine: int) -> Self:

@@ -116,10 +116,7 @@ class CentralMethod(Method):
 
     def exposure(self) -> str:
         """Return what false data do."""
-        return (
-            "sees the data of all ranks: malicious messages change nothing, and false data affect every model. "
-            "Use 'diffusion' and a screen."
-        )
+        return "sees the data of all ranks: malicious messages change nothing, and false data affect every model."
 
 
 def graph_info(graph: Graph, mixing: NDArray[np.float64] | None = None, changes: bool = False) -> GraphInfo:

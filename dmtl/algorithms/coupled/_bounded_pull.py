@@ -79,6 +79,7 @@ class BoundedPull(Algorithm[State]):
     """step size of local training; default: 1 / L_k, L_k the Lipschitz constant of the task's gradient"""
 
     needs: ClassVar[Needs] = Needs.EDGEWISE
+    _preferred_screen: ClassVar[str] = "average"
 
     def __post_init__(self) -> None:
         if not 0 <= self.strength <= 1:

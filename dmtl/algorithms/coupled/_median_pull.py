@@ -225,6 +225,7 @@ class MedianPull(Algorithm[State]):
     steps_anywhere: ClassVar[bool] = True
     restless: ClassVar[bool] = True
     _default_rounds: ClassVar[int] = 100
+    _preferred_screen: ClassVar[str] = "average"
 
     def __post_init__(self) -> None:
         if not 0 <= self.strength <= 1:

@@ -82,7 +82,7 @@ class Collaborative(Algorithm[State]):
 
     def exposure(self) -> str:
         """Models and copies are used as received."""
-        return "has no bound on the effect of a malicious message. Use 'model-propagation' and a screen."
+        return "has no bound on the effect of a malicious message."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """(2, d): the reflections of both models of an edge, the sender's first; with gossip one number more."""

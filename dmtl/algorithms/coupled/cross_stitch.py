@@ -70,7 +70,7 @@ class CrossStitch(Algorithm[State]):
 
     def exposure(self) -> str:
         """Return that a weight does not limit the size of a message."""
-        return "has no bound on the effect of a message that has any weight. Use 'network-lasso' or 'bounded-pull'."
+        return "has no bound on the effect of a message that has any weight."
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` and take one gradient step."""

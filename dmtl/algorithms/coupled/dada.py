@@ -99,7 +99,7 @@ class Dada(Algorithm[State]):
 
     def exposure(self) -> str:
         """Models, losses and degrees are used as received."""
-        return "has no bound on the effect of a malicious message. Use 'model-propagation' and a screen."
+        return "has no bound on the effect of a malicious message."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """(1, d + 3): model, weighted loss, degree, number of neighbours."""

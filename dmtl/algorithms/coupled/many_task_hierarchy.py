@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 from functools import cache
-from typing import NamedTuple
+from typing import ClassVar, NamedTuple
 
 import numpy as np
 
@@ -59,6 +59,8 @@ class ManyTaskHierarchy(Algorithm[State]):
     step_size: Schedule | None = None
     """step by rounds; default: 1 / (L + strength), L the Lipschitz constant of the task's gradient"""
 
+    _preferred_screen: ClassVar[str] = "gts"
+
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'many-task-hierarchy' step_size")
         check_training("many-task-hierarchy", 1, self.steps)
@@ -72,7 +74,7 @@ class ManyTaskHierarchy(Algorithm[State]):
         """Return the weakness of ranks with a single earlier neighbour."""
         return (
             "screens earlier neighbours only, and a rank with a single one has no other model to compare with. Add "
-            "links so that each rank has several, or use 'laplacian' and a screen."
+            "links so that each rank has several."
         )
 
     @property

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
@@ -60,6 +60,8 @@ class FedALA(Algorithm[State]):
     """local steps in a round, at least 1; default: those of ``epochs``"""
     step_size: Schedule | None = None
     """mu by rounds; default: 1 / L_k, L_k the Lipschitz constant of the task's gradient"""
+
+    _preferred_screen: ClassVar[str] = "cs-plus"
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'fedala' step_size")

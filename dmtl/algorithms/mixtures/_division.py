@@ -8,7 +8,7 @@ from typing import cast
 
 import numpy as np
 
-from dmtl.core.task import Smooth, Weighted
+from dmtl.core.task import Halving, Smooth, Weighted
 from dmtl.core.types import Mat, Task, Vec
 
 __all__ = ["Division", "Part"]
@@ -31,9 +31,11 @@ class Division:
         """(k, m) shares in the held-out rows."""
         return self.divide(self.task.held_out_losses(self.models))
 
-    def parts(self, which: Iterable[int]) -> tuple[Task, ...]:
-        """Return the task of each of the models ``which``."""
-        kind = SmoothPart if isinstance(self.task, Smooth) else Part
+    def parts(self, which: Iterable[int], halves: bool = False) -> tuple[Task, ...]:
+        """Return the task of each of the models ``which``; with ``halves``, one whose rows can be halved."""
+        kind: type[Part] = HalvedPart if halves else Part
+        if isinstance(self.task, Smooth):
+            kind = SmoothHalvedPart if halves else SmoothPart
         return tuple(kind(self, model) for model in which)
 
 
@@ -84,3 +86,23 @@ class SmoothPart(Part, Smooth):
     def smoothness(self) -> float:
         """That of the whole task, which is an upper bound."""
         return cast(Smooth, self.division.task).smoothness
+
+
+class HalvedPart(Part, Halving):
+    """A part whose halves are its even and its odd training rows, whatever their groups."""
+
+    def half_grads(self, pair: Mat, rng: np.random.Generator | None = None) -> Mat:
+        """Return the gradients (2, d) on half 0 at ``pair[0]`` and on half 1 at ``pair[1]``."""
+        task = cast(Weighted, self.division.task)
+        shares = 2 * self.division.training[self.model].astype(pair.dtype)
+        parity = np.arange(len(shares)) % 2
+        return np.array([task.weighted_grad(w, shares * (parity == half), rng) for half, w in enumerate(pair)])
+
+    def half_losses(self, models: Mat, which: int) -> Mat:
+        """Return the losses (m, rows) of ``models`` (m, d) on one half, times this model's share in each row."""
+        losses: Mat = self.division.training[self.model] * cast(Weighted, self.division.task).row_losses(models)
+        return losses[:, which::2]
+
+
+class SmoothHalvedPart(SmoothPart, HalvedPart):
+    """The halved part of a smooth task."""

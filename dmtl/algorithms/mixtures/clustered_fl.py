@@ -79,6 +79,7 @@ class ClusteredFL(GraphMethod):
 
     needs: ClassVar[Needs] = Needs.UNDIRECTED
     example: ClassVar[Mapping[str, Any]] = {"tol1": 9.0, "tol2": 0.1}
+    _screens_only_models: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_schedule(self.step_size, "'clustered-fl' step_size")
@@ -119,7 +120,7 @@ class Clusters(Algorithm[State]):
         """False updates."""
         return (
             "uses the updates of neighbours without a screen: a Byzantine rank can separate honest ranks, all of them "
-            "in the worst case. Use 'fedavg-gossip' and a screen."
+            "in the worst case."
         )
 
     def message_shape(self, task: Task) -> tuple[int, int]:

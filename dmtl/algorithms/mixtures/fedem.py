@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
@@ -86,6 +86,8 @@ class FedEM(Algorithm[State]):
     """responsibilities below this are left out of gradients, at least 0 and below 1"""
     spread: float = 0.3
     """distance between the components' starts if the task starts at zero: standard deviation times sqrt(d), above 0"""
+    halves: bool = False
+    """whether a screen may learn each component on two halves of its rows, as --screen auto does"""
 
     divides_rows: ClassVar[bool] = True
     tolerates_loss: ClassVar[bool] = True
@@ -112,6 +114,13 @@ class FedEM(Algorithm[State]):
     def alternates(self) -> bool:
         """Whether the components take turns."""
         return self.one and self.components > 1
+
+    @property
+    def _offers_halves(self) -> bool:
+        return self.halves
+
+    def _screened_form(self) -> FedEM:
+        return replace(self, halves=True)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """(M, d): the components; with ``one`` (1, d)."""
@@ -146,7 +155,7 @@ class FedEM(Algorithm[State]):
     def judging_tasks(self, state: State, task: Task, view: View) -> tuple[Task, ...]:
         """Return for each component in a message the task with rows weighted by its responsibilities."""
         division = Division(task, state.thetas, lambda losses: self._sparse(responsibilities(losses, state.pi)))
-        return division.parts(self._current(view, 0))
+        return division.parts(self._current(view, 0), self.halves)
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """The shares."""

@@ -62,6 +62,7 @@ class IFCA(Algorithm[State]):
     needs: ClassVar[Needs] = Needs.WEIGHTED
     restless: ClassVar[bool] = True
     common_step: ClassVar[bool] = True
+    _screens_only_models: ClassVar[bool] = True
 
     def __post_init__(self) -> None:
         check_mixture("ifca", self.components, self.step_size, self.epochs, self.spread)

@@ -125,7 +125,7 @@ class GradientTracking(Algorithm[State], GraphMethod):
             return ""
         return (
             "keeps a sum over all ranks that a malicious message or a screen breaks, and the error stays. Give it a "
-            "leak and a cap, gradient-tracking:leak=0.1,cap=1, or use 'diffusion', 'laplacian' or 'network-lasso'."
+            "leak and a cap, gradient-tracking:leak=0.1,cap=1."
         )
 
     def message_shape(self, task: Task) -> tuple[int, int]:

@@ -64,7 +64,7 @@ class PairwiseGossip(Algorithm[State]):
 
     def exposure(self) -> str:
         """Return that there is no defence."""
-        return "has no defence: it averages with a Byzantine rank as with any other. Use 'diffusion' and a screen."
+        return "has no defence: it averages with a Byzantine rank as with any other."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, d + 1), for the adapted model and the proposal."""

@@ -41,7 +41,7 @@ class WithSums(Serving[Any]):
 
     def exposure(self) -> str:
         """Sums are not screened."""
-        return "has no defence: a malicious message is in every sum. Use sums=local with a clip, or 'diffusion'."
+        return "has no defence: a malicious message is in every sum."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """(1, d + 2): a sum of vectors, and two of numbers; one without the test against noise."""

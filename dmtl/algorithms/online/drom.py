@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import ClassVar, Literal, get_args
 
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
@@ -59,7 +59,7 @@ class DROM(GraphMethod):
     graph where sums take long, steps are few and g may be larger.
     Byzantine ranks: there is no defence, except for sums=local with a clip. That cuts a neighbour's a_j to the length
     clip |a_i|, and as |Om_ji| is at most 1/2, its term in w_i to eta_t (1 + k) clip |a_i| / 2, k the number of
-    neighbours.
+    neighbours. --screen auto takes this form, with clip=1.
 
     Message: exact and gossip: a sum or its estimate, d + 2 numbers, f = 1; local: a_i, d numbers, f = 1.
     Yang and Li, AAAI 2020, arXiv 2004.01305.
@@ -116,6 +116,9 @@ class DROM(GraphMethod):
             raise ConfigError(
                 f"'drom' has history={self.history}, and sums=local stores its whole relation. Leave it out."
             )
+
+    def _screened_form(self) -> DROM:
+        return replace(self, sums="local", clip=1.0 if self.clip is None else self.clip, rounds=None, history=0)
 
     def on_graph(self, info: GraphInfo) -> Exact | Gossip | Near:
         """Return the algorithm for the chosen sums."""

@@ -8,6 +8,7 @@ from typing import Any, ClassVar, NamedTuple
 
 import numpy as np
 
+from dmtl.algorithms.common.ball import into_ball
 from dmtl.algorithms.task_weights._min_norm import closest
 from dmtl.core.schedules import Schedule, step_size
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
@@ -33,16 +34,20 @@ class NeighbourhoodMGDA(Algorithm[State]):
     """'mgda' with form=neighbourhood."""
 
     step_size: Schedule | None
+    clip: float | None = None
 
     needs: ClassVar[Needs] = Needs.FRESH | Needs.UNDIRECTED
     restless: ClassVar[bool] = True
     common_step: ClassVar[bool] = True
+    _screens_only_models: ClassVar[bool] = True
 
     def exposure(self) -> str:
-        """Return what false gradients do: they bound the direction and can stop it."""
+        """Return what false gradients do: they bound the direction and can stop it, unless there is a clip."""
+        if self.clip is not None:
+            return ""
         return (
             "never moves along a direction that is longer than the local gradient or raises the local loss. But a "
-            "Byzantine rank that sends the opposite of a gradient stops its neighbours. Use 'diffusion' and a screen."
+            "Byzantine rank that sends the opposite of a gradient stops its neighbours."
         )
 
     def message_shape(self, task: Task) -> tuple[int, int]:
@@ -64,6 +69,8 @@ class NeighbourhoodMGDA(Algorithm[State]):
         there = np.append(True, inbox.valid)
         alpha = np.zeros(len(there))
         alpha[there], direction = closest(np.concatenate((state.g[None], inbox.messages[:, 1]))[there])
+        if self.clip is not None:
+            direction = state.g + into_ball(direction - state.g, self.clip * float(np.linalg.norm(state.g)))
         x = mix() - state.x.dtype.type(step_size(self.step_size, view.round, task)) * direction
         return State(x, task.grad(x, view.batch(1)), alpha, float(np.linalg.norm(direction)))
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import ClassVar, Literal, get_args
 
 from dmtl.algorithms.common.power import check_count
@@ -57,7 +57,9 @@ class MGDA(GraphMethod):
     while distributed Frank-Wolfe steps converge slowly. Sketches are parts of one rotation, so they give the exact Gram
     matrix, and they are rounded so that all its sums are exact. On mini-batches alpha is that of the batches'
     gradients, and the guarantees do not hold for the full losses. The forms exact and sketch have no defence against
-    Byzantine ranks.
+    Byzantine ranks, and in any form one opposed gradient makes u = 0. With ``clip`` c (ours), u is projected on the
+    ball of radius c |g_t| around the local gradient, so <g_t, u> >= (1 - c) |g_t|^2 for all messages. Where gradients
+    conflict, u then need not lower the neighbours' losses. --screen auto takes form=neighbourhood with clip=0.5.
 
     Message: exact: (<g, u>, rank, g, c, L), d + 4 numbers; sketch: the sketches or u, max(d, T (m + 2)) + 1 numbers;
     both f = 1. neighbourhood: (x, g) in one, f = 2.
@@ -79,6 +81,9 @@ class MGDA(GraphMethod):
     tolerance: float = TOLERANCE
     """share of the longest gradient below which a task counts as solved, in [0, 1); 0: none does, as in the paper; not
     for form=neighbourhood"""
+    clip: float | None = None
+    """form=neighbourhood: largest distance of u from the local gradient, as a share of its length, in [0, 1); default:
+    no limit"""
 
     needs: ClassVar[Needs] = ExactMGDA.needs & NeighbourhoodMGDA.needs
 
@@ -91,16 +96,25 @@ class MGDA(GraphMethod):
         check_normalise("mgda", self.normalise)
         if not 0 <= self.tolerance < 1:
             raise ConfigError(f"'mgda' has tolerance={self.tolerance}. It is a share, at least 0 and below 1.")
-        if self.form == "neighbourhood":
+        if self.clip is not None and not 0 <= self.clip < 1:
+            raise ConfigError(f"'mgda' has clip={self.clip}. It is a share, at least 0 and below 1.")
+        if self.form != "neighbourhood":
+            refuse_unused("mgda", "clip", self.clip, "neighbourhood")
+        else:
             refuse_unused(
                 "mgda", "tolerance", None if self.tolerance == TOLERANCE else self.tolerance, "exact or sketch"
             )
             refuse_unused("mgda", "normalise", None if self.normalise == "none" else self.normalise, "exact or sketch")
 
+    def _screened_form(self) -> MGDA | None:
+        if self.normalise != "none" or self.tolerance != TOLERANCE:  # These need the gradients of all tasks.
+            return None
+        return replace(self, form="neighbourhood", clip=0.5 if self.clip is None else self.clip)
+
     def on_graph(self, info: GraphInfo) -> ExactMGDA | GramWeighted | NeighbourhoodMGDA:
         """Return the algorithm for that graph."""
         if self.form == "neighbourhood":
-            return NeighbourhoodMGDA(self.step_size)
+            return NeighbourhoodMGDA(self.step_size, self.clip)
         if self.form == "sketch":
             return GramWeighted(
                 self.step_size,

@@ -10,8 +10,10 @@ from msgspec.structs import replace
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.core.task import Task
 from dmtl.core.types import Algorithm, Method, Screen
+from dmtl.experiment._auto_screen import asks_screen, choose_screen, follows_method, is_auto
 from dmtl.experiment._powerless import warn_of_powerless
-from dmtl.experiment.bounds import defended, exposed
+from dmtl.experiment._screen_checks import advise_defence
+from dmtl.experiment.bounds import defended
 from dmtl.experiment.checks import check_run
 from dmtl.experiment.config import Config
 from dmtl.experiment.solvers import with_solver
@@ -40,35 +42,41 @@ class Learning(NamedTuple):
 
 
 def learning(
-    config: Config, method: Method, network: Network, several: bool, longest: int, tasks: Sequence[Task]
+    config: Config,
+    method: Method,
+    network: Network,
+    several: bool,
+    longest: int,
+    tasks: Sequence[Task],
+    can_judge: bool = True,
 ) -> Learning:
     """Adapt the method and the screen to a network. Raises CompatibilityError if they do not work together.
 
     ``several`` says whether the ranks have different tasks, ``longest`` is the largest number of rows of a rank, and
-    ``tasks`` are those that the user has passed in, if any.
+    ``tasks`` are those that the user has passed in, if any. Without ``can_judge``, ``--screen auto`` takes no screen
+    that validates models.
     """
     _, topology, changing, compressor, conditions, byzantine, _ = network
     method = method.for_links(network.plain_links)
     can_validate = all(task.held_out_rows for task in tasks)
+    info = GraphInfo(topology, changing is not None or conditions.incomplete, config.dtype)
     *pre_screens, screen_spec = config.screen
-    if screen_spec == {"name": "auto"} and (method.self_contained or method._screened_form()):
-        screen_spec = {"name": "average"}
-    elif screen_spec == {"name": "auto"}:
-        most_attackers = max(exposed(topology, byzantine).values(), default=1)
-        screen_spec = (
-            {"name": "gate-cap-anchor"} if several and can_validate else {"name": "cs-plus", "b": most_attackers}
-        )
-    validates = can_validate if tasks else make("screen", screen_spec).needs_held_out or method.holds_out
+    wants_defence = is_auto(config)
+    if wants_defence:
+        screen_spec = choose_screen(config, method, network, info, several, can_judge and can_validate)
+    judges = make("screen", screen_spec).needs_held_out and (not follows_method(config) or asks_screen(method, info))
+    validates = can_validate if tasks else judges or method.holds_out
     held_out = config.held_out or (HELD_OUT if validates else TUNED_ON if config.tune else 0.0)
     config = replace(config, screen=[*pre_screens, screen_spec], held_out=held_out)
     screen = make_screen(config.screen)
     method = defended(method, screen, topology, byzantine, config)
     method = with_solver(method, screen, topology, byzantine, config, tasks)
-    info = GraphInfo(topology, changing is not None or conditions.incomplete, config.dtype)
     # A graph method cannot be bound to a directed graph. check_run refuses that combination below.
     bound = method.on_graph(info) if isinstance(method, GraphMethod) and not topology.directed else method
     config = with_rounds(config, method, topology, conditions, byzantine, longest)
     warnings = check_run(bound, screen, topology, conditions, changing, compressor, byzantine, config)
+    if wants_defence and not byzantine and (exposure := bound.exposure()):
+        warnings.append(f"despite --screen auto, {config.algorithm['name']!r} {exposure}{advise_defence(config)}")
     warnings += warn_of_powerless(method, byzantine)
     if unfinished := describe_unfinished(method, config):
         warnings.append(unfinished)

@@ -134,7 +134,7 @@ def test_a_screen_that_judges_models_protects_a_mixture():
     ("more", "named"),
     [
         ({"screen": "gate-cap-anchor"}, "'gate-cap-anchor'.*two halves"),
-        ({"screen": "ubar", "algorithm": "ifca"}, "'ifca' has 3 vectors"),
+        ({"screen": "ubar", "algorithm": "scaffold-gossip"}, "'scaffold-gossip' has 2 vectors"),
     ],
 )
 def test_a_screen_that_cannot_judge_the_models_is_an_error(more, named):

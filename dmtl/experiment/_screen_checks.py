@@ -1,0 +1,165 @@
+"""Checks of a screen against the graph, the tasks and the method, and the warnings of a method without a defence."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from typing import Any
+
+import numpy as np
+
+from dmtl.algorithms.wrappers.personal import Shared
+from dmtl.core.errors import CompatibilityError
+from dmtl.core.task import (
+    Halving,
+    PlainTask,
+    Task,
+)
+from dmtl.core.types import Algorithm, Method, Needs, Screen
+from dmtl.experiment.config import Config
+from dmtl.experiment.families import DEFENDED_RELATIVES
+from dmtl.experiment.specs import describe_screen, make
+from dmtl.experiment.wrappers import bare, private_layers
+from dmtl.network.time_varying.changing_graph import ChangingGraph
+from dmtl.network.topology import Topology
+from dmtl.screens.piped import Piped
+
+__all__ = [
+    "advise_defence",
+    "check_changing",
+    "check_screen",
+    "name_task",
+    "object_to_data",
+    "object_to_graph",
+    "sends_models",
+    "warn_of_exposure",
+]
+
+
+def object_to_graph(
+    method: Method, screen: Screen, topology: Topology, byzantine: Collection[int], config: Config
+) -> Iterator[str]:
+    """Yield the reasons why a screen has no guarantee on some honest rank, each for the first such rank."""
+    spec = describe_screen(screen)[-1]
+    least = screen.least_neighbours()
+    graph = config.topology["name"]
+    count = next((key for key in ("b", "f") if key in spec), "")
+    rule = f"{spec['name']!r} with {count}={spec[count]}" if count else repr(spec["name"])
+    honest = {rank: topology.sources(rank) for rank in range(topology.size) if rank not in byzantine}
+    short = next((rank for rank, sources in honest.items() if len(sources) < least), None)
+    if short is not None:
+        yield (
+            f"{rule} needs {least} neighbours; rank {short} has {len(honest[short])} in {graph}. "
+            f"{f'Lower {count} or add' if count else 'Add'} edges."
+        )
+    most = screen.most_neighbours()
+    crowded = next((rank for rank, sources in honest.items() if len(sources) > most), None)
+    if crowded is not None:
+        yield (
+            f"{rule} is too slow with more than {most} neighbours; rank {crowded} has {len(honest[crowded])} in "
+            f"{graph}. Lower f, use 'mda' or 'multi-krum', or remove edges."
+        )
+    if screen.linear or Needs.EDGEWISE in method.needs:
+        return
+    for rank, sources in honest.items():
+        attackers = sum(source in byzantine for source in sources)
+        tolerated = screen.capacity(len(sources))
+        if attackers > tolerated and not _declares_capacity(screen):
+            yield (
+                f"{rule} does not say how many Byzantine neighbours it withstands, and rank {rank} has {attackers}. "
+                f"Give its class a method capacity(self, neighbours) that returns this number."
+            )
+            return
+        if attackers > tolerated:
+            more = f"Raise {count}, add" if count and spec[count] == tolerated else "Add"  # else b is not the obstacle
+            yield (
+                f"{rule} withstands {tolerated} Byzantine of {len(sources)} neighbours, and rank {rank} has "
+                f"{attackers}. {more} edges, or place fewer; 'dmtl check' shows all ranks."
+            )
+            return
+
+
+def _declares_capacity(screen: Screen) -> bool:
+    """Return whether a capacity of 0 is meant: a class of the user's may only have omitted the method."""
+    rule = type(screen.screen if isinstance(screen, Piped) else screen)
+    return rule.__module__.startswith("dmtl.") or rule.capacity is not Screen.capacity
+
+
+def check_changing(screen: Screen, changing: ChangingGraph, byzantine: Collection[int], config: Config) -> list[str]:
+    """Check a screen against the degrees of a changing graph, and return the warnings."""
+    least = screen.least_neighbours()
+    rounds = min(config.rounds, 200)
+    if not (least and rounds):
+        return []
+    most = dict.fromkeys(sorted(set(range(changing.size)) - set(byzantine)), 0)
+    for round in range(rounds):  # the outer loop, because the graph caches a single round
+        for rank in most:
+            most[rank] = max(most[rank], int(changing.row(rank, round).receives.sum()))
+    short = [rank for rank, degree in most.items() if degree < least]
+    if not short:
+        return []
+    schedule = (config.time_varying or {})["name"]
+    return [
+        f"{config.screen[-1]['name']!r} needs {least} neighbours, and {schedule!r} gives rank {short[0]} at most "
+        f"{most[short[0]]} in any of the first {rounds} rounds: it may offer no protection there. Lower b, or have "
+        f"more links active."
+    ]
+
+
+def check_screen(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: int, config: Config) -> None:
+    """Check a screen that trains a model on the local data, or computes the losses of what a method sends."""
+    if screen.judges and not sends_models(algorithm, task, config):
+        raise CompatibilityError(
+            f"{config.screen[-1]['name']!r} judges models, and {config.algorithm['name']!r} sends other vectors. "
+            f"Use 'diffusion', 'laplacian' or 'network-lasso', or another screen."
+        )
+    halves = isinstance(task, Halving) and bare(algorithm)._offers_halves
+    if lack := screen.lacks(task, halves):
+        raise CompatibilityError(f"{config.screen[-1]['name']!r} with rank {rank}'s {name_task(task)}: {lack}")
+
+
+def object_to_data(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: int, config: Config) -> Iterator[str]:
+    """Yield the reasons why a screen cannot judge models on the local data of a rank."""
+    if Needs.UNSCREENED in algorithm.needs or not screen.needs_held_out:
+        return
+    if not task.held_out_rows:
+        yield (
+            f"{config.screen[-1]['name']!r} judges neighbours on held-out rows, and rank {rank} has none. "
+            f"Hold some out: --held-out 0.3, or give each rank more rows."
+        )
+    vectors = algorithm.message_shape(task)[0]
+    if vectors != 1 and not (algorithm.divides_rows or bare(algorithm)._screens_only_models):
+        yield (
+            f"{config.screen[-1]['name']!r} judges models, and a message of {config.algorithm['name']!r} has {vectors} "
+            f"vectors, not all of which are models. Use 'diffusion', 'laplacian' or 'network-lasso'."
+        )
+
+
+def sends_models(algorithm: Algorithm[Any], task: Task, config: Config) -> bool:
+    """Return whether the vectors of a message are as long as the shared part of a model."""
+    f, d = algorithm.message_shape(task)
+    return not f or d == (Shared(task, private_layers(config), np.zeros(0)).dim if config.private else task.dim)
+
+
+def name_task(task: Task) -> str:
+    """Return the name of a task for messages."""
+    return type(task.task if isinstance(task, PlainTask) else task).__name__.removesuffix("Task")
+
+
+def warn_of_exposure(method: Method, screen: Screen, byzantine: Collection[int], config: Config) -> Iterator[str]:
+    """Yield what a Byzantine rank or the screen does to a method, and which method to take in its place."""
+    name = config.algorithm["name"]
+    if byzantine and (exposure := method.exposure()):
+        yield f"{name!r} {exposure}{advise_defence(config)}"
+    if Needs.UNSCREENED in method.needs and not screen.linear:
+        yield f"{name!r} asks no screen, so {config.screen[-1]['name']!r} has no effect.{advise_defence(config)}"
+    if (byzantine or not screen.linear) and (broken := method.broken_sum()):
+        yield f"{name!r} {broken}{advise_defence(config)}"
+
+
+def advise_defence(config: Config) -> str:
+    """Return a sentence, after a space, that leads to the screened form of a run's method or to a defended relative."""
+    method = make("algorithm", config.algorithm)
+    if screened := method._screened_form():
+        return "" if screened == method else " --screen auto turns its defence on."
+    relative = DEFENDED_RELATIVES.get(config.algorithm["name"])
+    return f" The nearest method with a defence is {relative!r} with --screen auto." if relative else ""
