@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dmtl.algorithms.coupled._median_pull import MedianPull
+from dmtl.algorithms._auto.networks._median_pull import MedianPull
 from dmtl.algorithms.coupled.local import Local
 from dmtl.experiment.plan import Draft, Plan
 

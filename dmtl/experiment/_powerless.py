@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from dmtl._inputs.kinds import Kind, mark
-from dmtl.algorithms._mixed.method import MixedModel
+from dmtl.algorithms._auto.mixed.method import MixedModel
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.algorithms.coupled.local import Local
 from dmtl.attacks.silent import Silent

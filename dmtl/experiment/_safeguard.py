@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dmtl.algorithms._mixed.method import MixedModel
+from dmtl.algorithms._auto.mixed.method import MixedModel
 from dmtl.algorithms.consensus.graph_info import GraphMethod
 from dmtl.algorithms.coupled.local import Local
 from dmtl.core.types import Method, Needs

@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.text import list_some
-from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
+from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Method, Vec
 from dmtl.data.collective import OwnRanks

@@ -7,7 +7,7 @@ from pkgutil import resolve_name
 
 import msgspec
 
-from dmtl.algorithms._mixed.method import MixedModel
+from dmtl.algorithms._auto.mixed.method import MixedModel
 from dmtl.attacks.silent import Silent
 from dmtl.data.collective import Collective, OwnRanks
 from dmtl.experiment._checked_run import vary

@@ -14,8 +14,8 @@ from typing import Any
 import numpy as np
 
 from dmtl._inputs.kinds import Kind, mark
+from dmtl.algorithms._auto.networks._median_pull import MedianPull
 from dmtl.algorithms.consensus.graph_info import CentralMethod
-from dmtl.algorithms.coupled._median_pull import MedianPull
 from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.wrappers.certified import Certified, CertifiedStop
 from dmtl.algorithms.wrappers.streamed import Serving

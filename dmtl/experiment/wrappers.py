@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from dmtl.algorithms._auto.networks._median_pull import MedianPull
+from dmtl.algorithms._auto.networks._validated_pull import ValidatedPull
 from dmtl.algorithms.consensus.graph_info import GraphInfo
-from dmtl.algorithms.coupled._median_pull import MedianPull
-from dmtl.algorithms.coupled._validated_pull import ValidatedPull
 from dmtl.algorithms.wrappers.certified import CertifiedStop
 from dmtl.algorithms.wrappers.personal import Personal, starting
 from dmtl.algorithms.wrappers.streamed import Streamed

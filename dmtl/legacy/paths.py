@@ -36,6 +36,9 @@ def _public(package: str, successor: str, names: str) -> dict[str, str]:
 
 MOVED = {
     "agreement": "network.guarantees",
+    "algorithms._mixed": "algorithms._auto.mixed",
+    "algorithms.bayes": "algorithms._auto.wide",
+    **_gather("algorithms.coupled", "algorithms._auto.networks", "_median_pull _pull_checks _validated_pull"),
     "algorithms.steepness": "algorithms._smoothness",
     "attacks.case": "attacks._omniscient",
     "attacks.hearsay": "attacks._received",
@@ -220,7 +223,14 @@ NAMES = {
 }
 """former path -> names that its successor lacks -> ``module:name``"""
 
-_NAMED_BY_PICKLES = ("runtime.estimators", "results.model_file", "results.new_rows", "results.trained")
+_NAMED_BY_PICKLES = (
+    "algorithms.bayes",
+    "algorithms.bayes.empirical_bayes",
+    "runtime.estimators",
+    "results.model_file",
+    "results.new_rows",
+    "results.trained",
+)
 """former paths that give no warning, like the private ones, because no user can change what a pickle says"""
 
 

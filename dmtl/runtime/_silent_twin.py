@@ -20,7 +20,7 @@ from contextlib import contextmanager
 
 import numpy as np
 
-from dmtl.algorithms._mixed.method import MixedModel
+from dmtl.algorithms._auto.mixed.method import MixedModel
 from dmtl.core.errors import ResultsError, RevokedError, TransportError
 from dmtl.core.node import NodeState
 from dmtl.data.collective import Collective

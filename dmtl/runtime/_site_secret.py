@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from dmtl.core.types import Needs
-from dmtl.experiment._mixed_setup import SITE_SECRET
+from dmtl.experiment._auto.mixed_setup import SITE_SECRET
 from dmtl.experiment.plan import Plan
 
 __all__ = ["choose_noise_key"]

@@ -7,8 +7,8 @@ import pytest
 from sklearn.datasets import load_digits
 
 import dmtl
-from dmtl.algorithms.coupled import _median_pull
-from dmtl.algorithms.coupled._median_pull import Probe
+from dmtl.algorithms._auto.networks import _median_pull
+from dmtl.algorithms._auto.networks._median_pull import Probe
 from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
 from dmtl.tasks import MLP

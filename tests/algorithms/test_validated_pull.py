@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms.coupled._median_pull import MedianPull, Probe, weigh_gains
-from dmtl.algorithms.coupled._validated_pull import ValidatedPull
+from dmtl.algorithms._auto.networks._median_pull import MedianPull, Probe, weigh_gains
+from dmtl.algorithms._auto.networks._validated_pull import ValidatedPull
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.data.pool import Dataset
 from dmtl.runtime.simulated import run_nodes

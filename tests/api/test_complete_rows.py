@@ -9,7 +9,7 @@ from scipy.special import expit
 
 import dmtl
 from dmtl.data._disclosure import Gate
-from dmtl.experiment import _mixed_setup
+from dmtl.experiment._auto import mixed_setup
 from dmtl.experiment._row_subsets import choose_left_out
 from tests.support.commands import dmtl as command
 
@@ -50,7 +50,7 @@ def test_the_effects_are_those_of_a_table_of_the_complete_rows(loss, tmp_path):
 def test_predictions_and_their_errors_are_those_of_the_filled_rows(monkeypatch):
     table = confounded()
     model = fit(table, folds=2)
-    monkeypatch.setattr(_mixed_setup, "_ask_for_offers", lambda plan, design: [(True, False)] * 8)
+    monkeypatch.setattr(mixed_setup, "_ask_for_offers", lambda plan, design: [(True, False)] * 8)
     filled = fit(table, folds=2)
     assert np.array_equal(model.predict(table), filled.predict(table))
     assert model.summary().validation == filled.summary().validation

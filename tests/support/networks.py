@@ -10,12 +10,12 @@ import networkx as nx
 import numpy as np
 
 from dmtl._mixed.summary import Design
-from dmtl.algorithms._mixed.gossip import Gossip
-from dmtl.algorithms._mixed.method import MixedModel
-from dmtl.algorithms._mixed.records import Codec
-from dmtl.algorithms._mixed.schedule import plan_schedule
-from dmtl.algorithms._mixed.selection import Selection
-from dmtl.algorithms._mixed.session import Session
+from dmtl.algorithms._auto.mixed.gossip import Gossip
+from dmtl.algorithms._auto.mixed.method import MixedModel
+from dmtl.algorithms._auto.mixed.records import Codec
+from dmtl.algorithms._auto.mixed.schedule import plan_schedule
+from dmtl.algorithms._auto.mixed.selection import Selection
+from dmtl.algorithms._auto.mixed.session import Session
 from dmtl.algorithms.common.slopes import in_numbers
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphMethod, graph_info
 from dmtl.core._observations import Observations

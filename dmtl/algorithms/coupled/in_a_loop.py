@@ -23,10 +23,10 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed.method import Auto
-from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
+from dmtl.algorithms._auto.mixed.method import Auto
+from dmtl.algorithms._auto.networks._median_pull import MedianPull
+from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
 from dmtl.algorithms.coupled._bounded_pull import BoundedPull
-from dmtl.algorithms.coupled._median_pull import MedianPull
 from dmtl.algorithms.coupled.laplacian import Laplacian
 from dmtl.algorithms.coupled.network_lasso import NetworkLasso
 from dmtl.algorithms.local_steps.apfl import APFL

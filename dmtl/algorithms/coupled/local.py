@@ -7,7 +7,7 @@ from typing import ClassVar, Literal, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.coupled._median_pull import ADAM_STEP, MedianPull
+from dmtl.algorithms._auto.networks._median_pull import ADAM_STEP, MedianPull
 from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training, steps_of
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size

@@ -7,7 +7,7 @@ from typing import Any, cast
 
 import numpy as np
 
-from dmtl.algorithms.coupled._median_pull import MedianPull, Probe
+from dmtl.algorithms._auto.networks._median_pull import MedianPull, Probe
 from dmtl.algorithms.coupled.in_a_loop import Coupling
 from dmtl.core.types import Inbox, Vec, View
 from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, split_into_chunks

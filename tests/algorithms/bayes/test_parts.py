@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 from scipy.special import logsumexp, softmax
 
-from dmtl.algorithms.bayes import _common_part, _posterior
-from dmtl.algorithms.bayes._common_part import Frame, dual_step, primal_step
-from dmtl.algorithms.bayes._posterior import Spectrum, average_posteriors
-from dmtl.algorithms.bayes._votes import ABSTAIN, LEAP, WIDTHS, Hyperparameters, aggregate_votes
+from dmtl.algorithms._auto.wide import _common_part, _posterior
+from dmtl.algorithms._auto.wide._common_part import Frame, dual_step, primal_step
+from dmtl.algorithms._auto.wide._posterior import Spectrum, average_posteriors
+from dmtl.algorithms._auto.wide._votes import ABSTAIN, LEAP, WIDTHS, Hyperparameters, aggregate_votes
 from dmtl.data import Dataset
 from dmtl.tasks import LeastSquares, Logistic, Softmax
 

@@ -12,12 +12,12 @@ from scipy import sparse
 from scipy.linalg import helmert
 
 import dmtl
+from dmtl.algorithms._auto.wide import _averaging
+from dmtl.algorithms._auto.wide._candidates import propose_alone, propose_directions
+from dmtl.algorithms._auto.wide._judging import Judge
+from dmtl.algorithms._auto.wide._records import HEADER, Store, count_numbers, write_payload, write_record
+from dmtl.algorithms._auto.wide._rows import read_rows
 from dmtl.algorithms._relay.seal import Author, Seals
-from dmtl.algorithms.bayes import _averaging
-from dmtl.algorithms.bayes._candidates import propose_alone, propose_directions
-from dmtl.algorithms.bayes._judging import Judge
-from dmtl.algorithms.bayes._records import HEADER, Store, count_numbers, write_payload, write_record
-from dmtl.algorithms.bayes._rows import read_rows
 from dmtl.data import Dataset
 from dmtl.experiment.config import load
 from dmtl.study.kept import built, error_of

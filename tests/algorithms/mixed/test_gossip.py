@@ -10,10 +10,10 @@ import pytest
 
 import dmtl
 from dmtl._mixed.summary import Design, factorise
-from dmtl.algorithms._mixed import conclusions
-from dmtl.algorithms._mixed.gossip import Gossip
-from dmtl.algorithms._mixed.records import Codec, write_summaries
-from dmtl.algorithms._mixed.selection import find_nearest, make_tie_breaker
+from dmtl.algorithms._auto.mixed import conclusions
+from dmtl.algorithms._auto.mixed.gossip import Gossip
+from dmtl.algorithms._auto.mixed.records import Codec, write_summaries
+from dmtl.algorithms._auto.mixed.selection import find_nearest, make_tie_breaker
 from dmtl.algorithms._relay.seal import Author
 from dmtl.core._inference import Flag
 from dmtl.core._summary import Summary

@@ -7,8 +7,8 @@ import pytest
 
 from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
 from dmtl._mixed.summary import Design
-from dmtl.algorithms._mixed.conclusions import Conclusions
-from dmtl.algorithms._mixed.records import Record
+from dmtl.algorithms._auto.mixed.conclusions import Conclusions
+from dmtl.algorithms._auto.mixed.records import Record
 from dmtl.core._summary import Summary
 from tests.support.mixed import build, draw_rows, measure_error, measure_error_alone
 

@@ -17,8 +17,8 @@ from dmtl._mixed.fit import Fit
 from dmtl._mixed.likelihoods import negative_log_likelihood
 from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
 from dmtl._mixed.summary import Design, factorise_all
-from dmtl.algorithms._mixed.conclusions import Conclusions
-from dmtl.algorithms._mixed.records import Record
+from dmtl.algorithms._auto.mixed.conclusions import Conclusions
+from dmtl.algorithms._auto.mixed.records import Record
 from dmtl.core._inference import Flag
 from dmtl.core._observations import Observations
 from dmtl.data import Dataset

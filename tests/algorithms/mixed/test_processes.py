@@ -11,9 +11,9 @@ import numpy as np
 import pytest
 
 import dmtl
-from dmtl.algorithms._mixed._shared_folds import SharedFolds
-from dmtl.algorithms._mixed.flooding import ProcessFlooding
-from dmtl.algorithms._mixed.session import Session
+from dmtl.algorithms._auto.mixed._shared_folds import SharedFolds
+from dmtl.algorithms._auto.mixed.flooding import ProcessFlooding
+from dmtl.algorithms._auto.mixed.session import Session
 from dmtl.core._inference import Flag
 from dmtl.core._joint import Member
 from dmtl.runtime.simulated import run_nodes

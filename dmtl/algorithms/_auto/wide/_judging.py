@@ -17,8 +17,8 @@ from typing import NamedTuple
 import numpy as np
 from scipy.special import expit
 
-from dmtl.algorithms.bayes._averaging import Average, average_priors, merge_families
-from dmtl.algorithms.bayes._candidates import (
+from dmtl.algorithms._auto.wide._averaging import Average, average_priors, merge_families
+from dmtl.algorithms._auto.wide._candidates import (
     Family,
     add_directions,
     estimate_relevance,
@@ -27,8 +27,8 @@ from dmtl.algorithms.bayes._candidates import (
     propose_directions,
     propose_supports,
 )
-from dmtl.algorithms.bayes._records import HEADER
-from dmtl.algorithms.bayes._rows import Rows, fit_classes, read_rows
+from dmtl.algorithms._auto.wide._records import HEADER
+from dmtl.algorithms._auto.wide._rows import Rows, fit_classes, read_rows
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Block, Mat, Vec, View

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._mixed.records import Record
+from dmtl.algorithms._auto.mixed.records import Record
 from dmtl.algorithms._relay.store import Store
 from dmtl.core._inference import Inference
 from dmtl.core.arrays import Mat, Vec

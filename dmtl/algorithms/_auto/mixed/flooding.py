@@ -18,10 +18,10 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms._mixed._relay import Relay
-from dmtl.algorithms._mixed._shared_folds import SharedFolds
-from dmtl.algorithms._mixed.session import Session
-from dmtl.algorithms._mixed.state import State
+from dmtl.algorithms._auto.mixed._relay import Relay
+from dmtl.algorithms._auto.mixed._shared_folds import SharedFolds
+from dmtl.algorithms._auto.mixed.session import Session
+from dmtl.algorithms._auto.mixed.state import State
 from dmtl.core._joint import JointRounds, Member, Swap
 from dmtl.network.weights import linked
 

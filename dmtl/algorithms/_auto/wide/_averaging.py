@@ -16,8 +16,8 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms.bayes._candidates import Family
-from dmtl.algorithms.bayes._rows import Rows
+from dmtl.algorithms._auto.wide._candidates import Family
+from dmtl.algorithms._auto.wide._rows import Rows
 from dmtl.core.types import Block, Mat, Vec
 
 __all__ = ["Average", "average_priors", "merge_families"]

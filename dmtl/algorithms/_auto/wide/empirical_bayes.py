@@ -8,7 +8,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.bayes._common_part import (
+from dmtl.algorithms._auto.wide._common_part import (
     Frame,
     add_information,
     compute_squared_distances,
@@ -16,15 +16,15 @@ from dmtl.algorithms.bayes._common_part import (
     dual_step,
     primal_step,
 )
-from dmtl.algorithms.bayes._numbers import exp, log
-from dmtl.algorithms.bayes._posterior import (
+from dmtl.algorithms._auto.wide._numbers import exp, log
+from dmtl.algorithms._auto.wide._posterior import (
     Posterior,
     Spectrum,
     average_posteriors,
     backtrack,
     compute_local_log_evidence,
 )
-from dmtl.algorithms.bayes._votes import (
+from dmtl.algorithms._auto.wide._votes import (
     ABSTAIN,
     WIDTHS,
     Hyperparameters,
@@ -137,7 +137,7 @@ class EmpiricalBayes(Algorithm[State]):
     planned_rounds: ClassVar[int] = ROUNDS
     least_rounds: ClassVar[int] = ROUNDS
     self_contained: ClassVar[bool] = True
-    _planner: ClassVar[str] = "dmtl.experiment._sealed_setup:plan_empirical_bayes"
+    _planner: ClassVar[str] = "dmtl.experiment._auto.sealed_setup:plan_empirical_bayes"
 
     def __post_init__(self) -> None:
         if not (0 <= self.directions <= 100 and 2 <= self.folds <= 100):

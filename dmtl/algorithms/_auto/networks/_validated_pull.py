@@ -27,7 +27,7 @@ from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 import numpy as np
 
-from dmtl.algorithms.coupled._median_pull import (
+from dmtl.algorithms._auto.networks._median_pull import (
     ADAM_STEP,
     MedianPull,
     Probe,

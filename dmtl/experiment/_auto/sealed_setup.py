@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 
 from dmtl._inputs.advice import advise
+from dmtl.algorithms._auto.wide._records import FormerSeals, write_payload
+from dmtl.algorithms._auto.wide.empirical_bayes import MOST_FEATURES, EmpiricalBayes, count_features
 from dmtl.algorithms._relay.seal import SECRET_DECIMALS, Author, Seals
-from dmtl.algorithms.bayes._records import FormerSeals, write_payload
-from dmtl.algorithms.bayes.empirical_bayes import MOST_FEATURES, EmpiricalBayes, count_features
 from dmtl.attacks._records import forge_first_records
 from dmtl.attacks.forge import Forge
 from dmtl.core.errors import CompatibilityError
@@ -19,15 +19,15 @@ from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Algorithm, Vec
 from dmtl.data.sparse import entries
+from dmtl.experiment._auto.mixed_setup import SITE_SECRET, gather_facts
 from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
-from dmtl.experiment._mixed_setup import SITE_SECRET, gather_facts
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.termination import GAP, parse_stop
 
 if TYPE_CHECKING:  # They load much of scipy, which a run of the mixed model does not need.
-    from dmtl.algorithms.bayes._judging import Judge
-    from dmtl.algorithms.bayes._sealed import Sealed
+    from dmtl.algorithms._auto.wide._judging import Judge
+    from dmtl.algorithms._auto.wide._sealed import Sealed
 
 __all__ = ["find_obstacle_to_seals", "has_sparse_models", "plan_empirical_bayes"]
 
@@ -40,7 +40,7 @@ _FIRST_FORMAT_WITH_NONCES = 7
 
 def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
     """Return the plan of a run; raise CompatibilityError if it asks for sealed records and cannot have them."""
-    from dmtl.algorithms.bayes._sealed import Sealed
+    from dmtl.algorithms._auto.wide._sealed import Sealed
 
     plan = draft.assemble(method)
     if not method.sealed:
@@ -90,7 +90,7 @@ def has_sparse_models(plan: Plan) -> bool:
 
 def _make_judge(task: Likelihood) -> Judge:
     """Return the judge of a task. Only counts need the local model, which takes time."""
-    from dmtl.algorithms.bayes._judging import Judge
+    from dmtl.algorithms._auto.wide._judging import Judge
 
     rows = task._observations(keeps_sparse=True)
     return Judge(task, task.alone()[0] if rows and rows.family == "poisson" else np.zeros(task.dim))

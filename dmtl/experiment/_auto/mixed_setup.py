@@ -14,13 +14,13 @@ import numpy as np
 from dmtl._inputs.advice import advise
 from dmtl._mixed.coding import Coding
 from dmtl._mixed.summary import Design
-from dmtl.algorithms._mixed.byzantine import ByzantineGossip, FitRehearsal, falsify
-from dmtl.algorithms._mixed.gossip import Gossip
-from dmtl.algorithms._mixed.method import MixedModel
-from dmtl.algorithms._mixed.records import Codec
-from dmtl.algorithms._mixed.schedule import Schedule, count_passes, plan_schedule
-from dmtl.algorithms._mixed.selection import Selection, count_affordable, count_former_nearest, make_tie_breaker
-from dmtl.algorithms._mixed.session import Session
+from dmtl.algorithms._auto.mixed.byzantine import ByzantineGossip, FitRehearsal, falsify
+from dmtl.algorithms._auto.mixed.gossip import Gossip
+from dmtl.algorithms._auto.mixed.method import MixedModel
+from dmtl.algorithms._auto.mixed.records import Codec
+from dmtl.algorithms._auto.mixed.schedule import Schedule, count_passes, plan_schedule
+from dmtl.algorithms._auto.mixed.selection import Selection, count_affordable, count_former_nearest, make_tie_breaker
+from dmtl.algorithms._auto.mixed.session import Session
 from dmtl.attacks.silent import Silent
 from dmtl.core._summary import Conduct, Forgery, Summary
 from dmtl.core.errors import CompatibilityError, ConfigError, unknown

@@ -12,9 +12,8 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms._relay.seal import Author, Seals
-from dmtl.algorithms.bayes._judging import Judge, SealedModel
-from dmtl.algorithms.bayes._records import (
+from dmtl.algorithms._auto.wide._judging import Judge, SealedModel
+from dmtl.algorithms._auto.wide._records import (
     EDITIONS,
     HEADER,
     SLOTS,
@@ -25,8 +24,9 @@ from dmtl.algorithms.bayes._records import (
     write_payload,
     write_record,
 )
-from dmtl.algorithms.bayes.empirical_bayes import ROUNDS, EmpiricalBayes, compute_log_bayes_factor, count_features
-from dmtl.algorithms.bayes.empirical_bayes import State as PrimalDualState
+from dmtl.algorithms._auto.wide.empirical_bayes import ROUNDS, EmpiricalBayes, compute_log_bayes_factor, count_features
+from dmtl.algorithms._auto.wide.empirical_bayes import State as PrimalDualState
+from dmtl.algorithms._relay.seal import Author, Seals
 from dmtl.core._joint import GatherHashes
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Algorithm, Block, Inbox, Mat, Mix, Needs, Task, Vec, View

@@ -20,9 +20,9 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.bayes._numbers import exp, log, maximum
-from dmtl.algorithms.bayes._posterior import Spectrum
-from dmtl.algorithms.bayes._votes import Hyperparameters
+from dmtl.algorithms._auto.wide._numbers import exp, log, maximum
+from dmtl.algorithms._auto.wide._posterior import Spectrum
+from dmtl.algorithms._auto.wide._votes import Hyperparameters
 from dmtl.core._batched.values import number
 from dmtl.core.types import Block, Mat, Vec
 

@@ -15,7 +15,7 @@ from numpy.typing import NDArray
 from scipy.cluster.hierarchy import linkage
 from scipy.special import expit
 
-from dmtl.algorithms.bayes._rows import Rows
+from dmtl.algorithms._auto.wide._rows import Rows
 from dmtl.core.types import Block, Mat, Vec
 
 __all__ = [

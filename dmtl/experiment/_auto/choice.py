@@ -7,14 +7,14 @@ from dataclasses import replace
 import msgspec
 
 from dmtl._inputs.advice import advise
-from dmtl.algorithms._mixed.method import Auto, MixedModel
-from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
-from dmtl.algorithms.coupled._median_pull import MedianPull
+from dmtl.algorithms._auto.mixed.method import Auto, MixedModel
+from dmtl.algorithms._auto.networks._median_pull import MedianPull
+from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
 from dmtl.core.errors import ConfigError
 from dmtl.core.likelihood import Likelihood
+from dmtl.experiment._auto.mixed_setup import try_mixed_model
+from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, has_sparse_models, plan_empirical_bayes
 from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
-from dmtl.experiment._mixed_setup import try_mixed_model
-from dmtl.experiment._sealed_setup import find_obstacle_to_seals, has_sparse_models, plan_empirical_bayes
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.registry import find

@@ -20,8 +20,8 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.algorithms._auto.networks._pull_checks import Checks
 from dmtl.algorithms.coupled._bounded_pull import choose_share, drop_harmful
-from dmtl.algorithms.coupled._pull_checks import Checks
 from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training
 from dmtl.core._sorting_networks import program
 from dmtl.core.errors import ConfigError

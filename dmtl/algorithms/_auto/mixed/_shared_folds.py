@@ -22,10 +22,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._mixed.fit import MOST_CAMPS, Prior
-from dmtl.algorithms._mixed._relay import hash_records
-from dmtl.algorithms._mixed.conclusions import Conclusions
-from dmtl.algorithms._mixed.records import Record
-from dmtl.algorithms._mixed.session import Session
+from dmtl.algorithms._auto.mixed._relay import hash_records
+from dmtl.algorithms._auto.mixed.conclusions import Conclusions
+from dmtl.algorithms._auto.mixed.records import Record
+from dmtl.algorithms._auto.mixed.session import Session
 from dmtl.core._joint import Swap
 from dmtl.core.arrays import Vec
 from dmtl.network.weights import Links

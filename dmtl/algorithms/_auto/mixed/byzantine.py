@@ -13,8 +13,8 @@ from dmtl._mixed.groups import pack_sums, unpack_sums
 from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.own_task import fit_own_tasks, make_tasks_from_sums
 from dmtl._mixed.summary import Design, PseudoRows, factorise
-from dmtl.algorithms._mixed.gossip import Gossip
-from dmtl.algorithms._mixed.state import State
+from dmtl.algorithms._auto.mixed.gossip import Gossip
+from dmtl.algorithms._auto.mixed.state import State
 from dmtl.algorithms._relay.store import Store
 from dmtl.core._summary import Conduct, Forgery, Rehearsal, Summary
 from dmtl.core.types import Block, Mat, Task, Vec, View

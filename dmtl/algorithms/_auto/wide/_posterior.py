@@ -9,8 +9,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms.bayes._numbers import exp, log
-from dmtl.algorithms.bayes._votes import Hyperparameters
+from dmtl.algorithms._auto.wide._numbers import exp, log
+from dmtl.algorithms._auto.wide._votes import Hyperparameters
 from dmtl.core._batched.values import number
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Mat, Vec

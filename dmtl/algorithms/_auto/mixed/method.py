@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar, Literal
 
-from dmtl.algorithms._mixed.gossip import NEEDS
-from dmtl.algorithms.bayes.empirical_bayes import EmpiricalBayes
+from dmtl.algorithms._auto.mixed.gossip import NEEDS
+from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method, Needs
 
@@ -56,7 +56,7 @@ class MixedModel(Method):
     planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
     self_contained: ClassVar[bool] = True
     _uses_halves: ClassVar[bool] = False
-    _planner: ClassVar[str] = "dmtl.experiment._mixed_setup:plan_mixed_model"
+    _planner: ClassVar[str] = "dmtl.experiment._auto.mixed_setup:plan_mixed_model"
 
     def __post_init__(self) -> None:
         if self.nearest < 0 or self.nearest == 1:
@@ -108,4 +108,4 @@ class Auto(EmpiricalBayes):
     """as for 'mixed-model', if that is chosen"""
 
     sealed: ClassVar[bool] = False  # type: ignore[misc]  # No setting: the planner chooses it.
-    _planner: ClassVar[str] = "dmtl.experiment._auto:plan_auto"
+    _planner: ClassVar[str] = "dmtl.experiment._auto.choice:plan_auto"

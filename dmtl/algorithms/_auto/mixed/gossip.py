@@ -11,11 +11,11 @@ import numpy as np
 
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.own_model import OwnModel
-from dmtl.algorithms._mixed.conclusions import Conclusions
-from dmtl.algorithms._mixed.flooding import ProcessFlooding
-from dmtl.algorithms._mixed.records import Record
-from dmtl.algorithms._mixed.session import Session
-from dmtl.algorithms._mixed.state import NO_INFERENCE, State, keep_own_part
+from dmtl.algorithms._auto.mixed.conclusions import Conclusions
+from dmtl.algorithms._auto.mixed.flooding import ProcessFlooding
+from dmtl.algorithms._auto.mixed.records import Record
+from dmtl.algorithms._auto.mixed.session import Session
+from dmtl.algorithms._auto.mixed.state import NO_INFERENCE, State, keep_own_part
 from dmtl.algorithms._relay.store import Store
 from dmtl.core._inference import EffectRow, Inference
 from dmtl.core._joint import GatherHashes, JointRounds, Member

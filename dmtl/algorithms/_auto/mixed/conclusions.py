@@ -16,7 +16,7 @@ from dmtl._mixed.fit import Fit, Prior
 from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.own_task import ENOUGH_ARRIVED, to_classes
 from dmtl._mixed.summary import Design
-from dmtl.algorithms._mixed.records import Record
+from dmtl.algorithms._auto.mixed.records import Record
 from dmtl.core._inference import Flag, Inference
 from dmtl.core.arrays import Mat
 from dmtl.network.weights import Links

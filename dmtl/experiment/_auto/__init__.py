@@ -1,0 +1,1 @@
+"""The choice of ``auto``, and what its methods set up before round 0."""
