@@ -77,6 +77,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "data file": {"counted_rows": False},
     },
     7: {
+        **{f"algorithm {name}": {"trust_majority": False} for name in ("auto", "mixed-model", "empirical-bayes")},
         "config": {"twin": True},
     },
 }

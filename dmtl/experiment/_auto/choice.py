@@ -40,7 +40,7 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
         return _plan_median_pull(auto, draft, has_rows=True)
     obstacle = _find_obstacle_in_settings(auto, draft.config)
     if not obstacle:
-        settings = {name: getattr(auto, name) for name in (*_MIXED_SETTINGS, "validation_folds")}
+        settings = {name: getattr(auto, name) for name in (*_MIXED_SETTINGS, "validation_folds", "trust_majority")}
         plan, obstacle = try_mixed_model(MixedModel(**settings, complete_rows=True), draft)
         if not (obstacle or _asks_for_effects(auto, plan)) and has_sparse_models(plan):
             obstacle = "most tasks have fewer rows than features, and rely on a few of these" + advise(
@@ -68,7 +68,7 @@ def _asks_for_effects(auto: Auto, plan: Plan) -> bool:
 
 def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
     """Return the plan for networks; raise ConfigError if ``auto`` has settings of the methods for linear models."""
-    if replace(auto, summaries=True, validation_folds=0) != Auto():
+    if replace(auto, summaries=True, validation_folds=0, trust_majority=True) != Auto():
         raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
     note = "'auto' chose 'median-pull', its method for neural networks."
     method = MedianPull(strength=1.0, checks=True, hold_out=0.2) if has_rows else MedianPull(checks=True)
@@ -93,7 +93,7 @@ def _make_fallback(auto: Auto, obstacle: str) -> EmpiricalBayes:
                 f"'auto' has {name}={getattr(auto, name)}, which needs 'mixed-model', but {obstacle}. "
                 f"Leave out one of the two, or name 'mixed-model' yourself."
             )
-    return EmpiricalBayes(auto.directions, auto.folds)
+    return EmpiricalBayes(auto.directions, auto.folds, trust_majority=auto.trust_majority)
 
 
 def _find_obstacle_in_settings(auto: Auto, config: Config) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
 from dmtl.algorithms._auto.mixed.gossip import NEEDS
@@ -51,6 +51,8 @@ class MixedModel(Method):
     """whether the effects come from the rows without gaps, whose summaries are then sent too; 'auto' gives true"""
     validation_folds: int = 0
     """folds of a cross-validation, whose summaries are then sent too; 0: none"""
+    trust_majority: bool = True
+    """whether a rank believes a majority that nothing contradicts; false: only as far as its own rows confirm it"""
 
     needs: ClassVar[Needs] = NEEDS
     planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
@@ -106,6 +108,8 @@ class Auto(EmpiricalBayes):
     """as for 'mixed-model'"""
     validation_folds: int = 0
     """as for 'mixed-model', if that is chosen"""
+    trust_majority: bool = field(default=True, kw_only=True)
+    """whether a rank believes a majority that nothing contradicts; false: only as far as its own rows confirm it"""
 
     sealed: ClassVar[bool] = False  # type: ignore[misc]  # No setting: the planner chooses it.
     _planner: ClassVar[str] = "dmtl.experiment._auto.choice:plan_auto"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
@@ -132,6 +132,8 @@ class EmpiricalBayes(Algorithm[State]):
     """F, copies of the common part, at least 2; a prime, so that few lattices put neighbours into one fold"""
     sealed: bool = False
     """whether ranks also relay sealed records, which their own rows judge"""
+    trust_majority: bool = field(default=True, kw_only=True)
+    """whether a rank believes a majority that nothing contradicts; false: only as far as its own rows confirm it"""
 
     needs: ClassVar[Needs] = Needs.EDGEWISE | Needs.UNDIRECTED | Needs.LIKELIHOOD
     planned_rounds: ClassVar[int] = ROUNDS
