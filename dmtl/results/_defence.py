@@ -6,10 +6,12 @@ rank, which ``runtime._silent_twin`` measures, and on the weakness that the plan
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import lru_cache
+from itertools import repeat
 from math import isfinite
 from pathlib import Path
 from statistics import fmean
@@ -69,7 +71,7 @@ class Event(msgspec.Struct):
 
 class _Tally(NamedTuple):
     weights: list[float]
-    reasons: Counter[str]
+    reasons: list[str]
 
 
 class _Logs(NamedTuple):
@@ -189,7 +191,7 @@ def _assess(
 def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str) -> _Logs:
     weighs_summaries = method == _SUMMARY_METHOD
     starts = {}
-    tallies: dict[int, _Tally] = defaultdict(lambda: _Tally([], Counter()))
+    tallies: dict[int, _Tally] = defaultdict(lambda: _Tally([], []))
     ends = {}
     is_evaluated = False
     for rank, events in logs:
@@ -202,30 +204,38 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str) -> _
         if start.byzantine:
             continue
         evaluations = list({event.round: event for event in events if event.event == "round" and event.round}.values())
+        is_evaluated |= bool(evaluations)
+        own_tallies = [tallies[source] for source in start.sources]
         for event in evaluations[-1:] if weighs_summaries else evaluations:
-            is_evaluated = True
-            statuses = event.status if event.status and not weighs_summaries else ("",) * len(start.sources)
-            for source, trust, status in zip(start.sources, event.trust or (), statuses, strict=False):
-                reason = status.partition(": ")[2]
+            given = _list_reasons(event.status) if event.status and not weighs_summaries else repeat("")
+            for (weights, reasons), trust, reason in zip(own_tallies, event.trust or (), given, strict=False):
                 if trust is not None and reason != "absent":
-                    tallies[source].weights.append(0.0 if reason == "invalid" else trust)
-                    tallies[source].reasons[reason] += 1
+                    weights.append(0.0 if reason == "invalid" else trust)
+                    reasons.append(reason)
     return _Logs(starts, tallies, ends, is_evaluated)
 
 
+@lru_cache(maxsize=1024)
+def _list_reasons(statuses: tuple[str, ...]) -> Iterable[str]:
+    return tuple(status.partition(": ")[2] for status in statuses)
+
+
 def _decode(lines: Sequence[bytes]) -> Iterator[Event]:
+    decode = msgspec.json.Decoder(Event).decode
     for line in lines:
-        with suppress(ValueError, RecursionError):  # The reader of the run warns of damaged lines.
-            yield msgspec.json.decode(line, type=Event)
+        try:
+            yield decode(line)
+        except (ValueError, RecursionError):  # The reader of the run warns of damaged lines.
+            continue
 
 
-def _explain(weight: float | None, reasons: Counter[str], weighs_summaries: bool) -> str:
+def _explain(weight: float | None, reasons: list[str], weighs_summaries: bool) -> str:
     if weight is None:
         return "no message of it reached an honest rank"
     if weight > 1 - _ZERO:
         return "used in full"
-    if reasons.keys() & _REASONS:
-        return _REASONS[max(_REASONS, key=reasons.__getitem__)]
+    if _REASONS.keys() & reasons:
+        return _REASONS[max(_REASONS, key=reasons.count)]
     if weighs_summaries:
         return "its summary is heavy, or far from the others"
     return "the receivers rejected its messages" if weight < _ZERO else "the receivers used only part of its messages"

@@ -14,6 +14,7 @@ import re
 import tomllib
 import zipfile
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from io import BytesIO
 from itertools import pairwise
 from pathlib import Path
@@ -58,6 +59,9 @@ _ZIP_END = 22
 
 _OWNER = re.compile(rb'{"rank": (\d{1,9}), "event": ')
 """how each line of a host's file begins"""
+_KINDS_OF_BYTES = re.sub(rb"\d", b"0", re.sub(rb"[^\d.]", b" ", bytes(range(256))))
+"""Turns digits into 0, keeps the point, and blanks all else."""
+_HUGE_INTEGER = b" " + b"0" * 19
 
 Count = Annotated[int, msgspec.Meta(ge=0, lt=2**53)]
 Numbers = list[float | None]
@@ -167,7 +171,9 @@ def list_ranks(folder: Path) -> dict[int, Log]:
             logs[whose] = Log(path, [])
         for line in _lines(path):
             rank = owner(line) if whose < 0 else whose
-            logs.setdefault(rank, Log(path, [])).lines.append(line)
+            if rank not in logs:
+                logs[rank] = Log(path, [])
+            logs[rank].lines.append(line)
     return {rank: log for rank, log in sorted(logs.items()) if 0 <= rank < len(logs) + MISSING}
 
 
@@ -243,7 +249,7 @@ def _lines(path: Path) -> Iterator[bytes]:
 def parse_event(line: bytes) -> dict[str, Any] | None:
     """Return the event in a line, with the keys of this version; None if there is none."""
     try:
-        parsed: Any = json.loads(line.decode("utf-8", "replace"), parse_int=_parse_integer)
+        parsed = _parse_json(line)
         if not isinstance(parsed, dict):
             return None
         event = upgraded_event(parsed)
@@ -251,6 +257,14 @@ def parse_event(line: bytes) -> dict[str, Any] | None:
     except (ValueError, RecursionError, msgspec.ValidationError):
         return None
     return event if known.event != "round" or known.round is not None else None
+
+
+def _parse_json(line: bytes) -> Any:
+    """Parse a line. The slower parser takes those with huge whole numbers, NaN or invalid characters."""
+    if _HUGE_INTEGER not in line.translate(_KINDS_OF_BYTES):
+        with suppress(ValueError, msgspec.DecodeError):
+            return msgspec.json.decode(line)
+    return json.loads(line.decode("utf-8", "replace"), parse_int=_parse_integer)
 
 
 def _parse_integer(digits: str) -> int | float:
