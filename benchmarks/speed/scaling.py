@@ -1,4 +1,4 @@
-"""Strong and weak scaling of whole commands: measures them, and writes scaling.md and scaling.png.
+"""Strong and weak scaling of dmtl fit: measures it, and writes scaling.md and scaling.png.
 
     python benchmarks/speed/scaling.py --again               all jobs, for at most 28 minutes
     python benchmarks/speed/scaling.py --again --jobs many   repeats one job, and keeps the others
@@ -54,7 +54,7 @@ def estimate_clock(runs: Sequence[Run], name: str, processes: int, size: float) 
 
 def parse_options() -> argparse.Namespace:
     flags = parser(__doc__)
-    flags.add_argument("--jobs", nargs="+", choices=JOBS, default=["csv", "files", "many", "laplacian", "parquet"])
+    flags.add_argument("--jobs", nargs="+", choices=JOBS, default=["csv", "files", "many", "parquet"])
     flags.add_argument("--processes", type=int, nargs="+", default=[2, 8, 32, 4, 16], help="the most important first")
     flags.add_argument("--weak", type=int, default=8, help="processes at which weak scaling reaches the whole job")
     flags.add_argument("--scale", type=float, default=1.0, help="times the size of the jobs")
@@ -78,8 +78,8 @@ def main() -> None:
     if any(run.size == 1 and run.description != wholes[run.job] for run in runs):
         sys.exit(f"{kept} has runs of another size. Give their --scale, --again for all jobs, or another --out.")
     with TemporaryDirectory(dir=options.scratch) as scratch:
-        for name in ("parquet", "laplacian") if options.minutes else ():  # The first import of a module is slower.
-            measure(name, JOBS[name].resize(0.005), 2, Path(scratch), inf)
+        if options.minutes:  # The first import of a module is slower.
+            measure("parquet", JOBS["parquet"].resize(0.005), 2, Path(scratch), inf)
         for name, job, processes, size in list_runs(options):
             if any((run.job, run.processes, run.size) == (name, processes, size) for run in runs):
                 continue

@@ -41,24 +41,15 @@ class Job(NamedTuple):
     """Of the table; empty for a folder with a file for each task."""
     tasks: int
     task_rows: int
-    rounds: int = 0
-    """Of gossip; 0 for the default fit."""
 
     def resize(self, scale: float) -> Job:
         """Return the job with ``scale`` times the work: more tasks, or else fewer of what it has most of."""
         if scale < 1 and self.task_rows > self.tasks:
             return self._replace(task_rows=round(scale * self.task_rows))
-        return self._replace(tasks=round(scale * self.tasks), rounds=round(min(scale, 1) * self.rounds))
+        return self._replace(tasks=round(scale * self.tasks))
 
     def describe(self) -> str:
-        return f"{self.tasks:,} x {self.task_rows:,} rows" + (f", {self.rounds:,} rounds" if self.rounds else "")
-
-    def list_arguments(self, table: Path) -> list[str]:
-        if not self.rounds:
-            return ["fit", str(table), "--target", "y"]
-        method = ["--algorithm", "laplacian", "--screen", "median", "--rounds", str(self.rounds)]
-        method += ["--eval-every", str(max(self.rounds // 20, 1))]  # The default depends on the number of tasks.
-        return ["run", "--data", str(table), "--topology", "random-regular:d=6", *method]
+        return f"{self.tasks:,} x {self.task_rows:,} rows"
 
 
 JOBS = {
@@ -66,7 +57,6 @@ JOBS = {
     "parquet": Job("one Parquet file", ".parquet", 32, 230_000),
     "files": Job("a file for each site", "", 32, 250_000),
     "many": Job("small tasks", ".csv", 3000, 50),
-    "laplacian": Job("laplacian with median", ".csv", 2000, 50, 5000),
 }
 
 
@@ -126,12 +116,18 @@ def write_table(job: Job, folder: Path) -> Path:
 
 
 def measure(name: str, job: Job, processes: int, folder: Path, deadline: float) -> Run | None:
-    """Run a job as a user does, on one process without mpirun; return None if it has not ended by the deadline."""
+    """Run a fit; return None if it has not ended by the deadline."""
     table = write_table(job, folder)
-    with TemporaryDirectory(dir=folder) as temporary:
+    with TemporaryDirectory(dir=folder) as out:
+        run = measure_command(name, ["fit", str(table), "--target", "y", "--out", out], processes, Path(out), deadline)
+    return run and run._replace(description=job.describe(), tasks=job.tasks, table_bytes=count_stored_bytes(table))
+
+
+def measure_command(name: str, given: list[str], processes: int, out: Path, deadline: float) -> Run | None:
+    """Run a command of dmtl or a script as a user does, on one process without mpirun; ``out`` is where it writes."""
+    with TemporaryDirectory(dir=out.parent) as temporary:
         scratch = Path(temporary)
-        arguments = ["-P", PROCESS, temporary, str(processes), *job.list_arguments(table)]
-        arguments += ["--out", str(scratch / "run")]
+        arguments = ["-P", PROCESS, temporary, str(processes), *given]
         launch = mpi_job(processes, sys.executable, arguments)
         limit = min(max(deadline - monotonic(), 1), LONGEST)
         # A second signal, to its group, would end mpirun before it has ended its processes.
@@ -153,8 +149,8 @@ def measure(name: str, job: Job, processes: int, folder: Path, deadline: float) 
         persistent_bytes = sum(usage[-1] for usage in usages)
         return Run(
             job=name,
-            description=job.describe(),
-            tasks=job.tasks,
+            description="",
+            tasks=0,
             processes=processes,
             has_own_cores=processes <= CORES,
             clock_seconds=round(clock_seconds, 2),
@@ -162,8 +158,8 @@ def measure(name: str, job: Job, processes: int, folder: Path, deadline: float) 
             memory_bytes=memory_bytes,
             read_bytes=read_bytes,
             sent_bytes=(monitored_bytes + persistent_bytes) // processes if monitored_bytes else None,
-            stored_bytes=count_stored_bytes(scratch / "run"),
-            table_bytes=count_stored_bytes(table),
+            stored_bytes=count_stored_bytes(out),
+            table_bytes=0,
         )
 
 

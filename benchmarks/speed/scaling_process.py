@@ -1,6 +1,7 @@
 """One measured process of scaling.py: scaling_process.py FOLDER PROCESSES ARGUMENT...
 
-It runs dmtl in a child, whose peak memory begins at that of this small parent, and writes its costs into the folder.
+It runs dmtl or a script in a child, whose peak memory begins at that of this small parent, and writes its costs into
+the folder.
 """
 
 from __future__ import annotations
@@ -44,12 +45,14 @@ def main() -> None:
     is_alone = sys.argv.pop(1) == "1"
     sent_bytes = memoryview(mmap.mmap(-1, 8)).cast("q")
     if not (child := os.fork()):
-        from dmtl.__main__ import main as run_dmtl
-
         if is_alone:  # 'dmtl run' would use all cores.
             os.sched_setaffinity(0, {max(os.sched_getaffinity(0))})
         else:
             sys.meta_path.insert(0, SimpleNamespace(find_spec=partial(count_persistent_sends, sent_bytes)))
+        if sys.argv[1].endswith(".py"):
+            os.execv(sys.executable, [sys.executable, "-P", *sys.argv[1:]])
+        from dmtl.__main__ import main as run_dmtl
+
         run_dmtl()
     _, status, usage = os.wait4(child, 0)
     read_bytes = int(Path("/proc/self/io").read_text("ascii").split()[1])
