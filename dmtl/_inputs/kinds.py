@@ -17,6 +17,8 @@ class Kind(enum.StrEnum):
     FORCED = "forced"
     VOID_BOUND = "void-bound"
     POWERLESS = "powerless"
+    UNASKED = "unasked"
+    """The method has never called its screen."""
     DIED = "died"
     LEFT = "left"
     SILENCE = "silence"
@@ -28,6 +30,7 @@ _RELEASED_WORDS = {
     Kind.FORCED: "forced: ",
     Kind.VOID_BOUND: "the bound of ",
     Kind.POWERLESS: "the attack has no way to act",
+    Kind.UNASKED: "the screen had no effect",
     Kind.NEEDS_FORCE: r".* To run it anyway, add --force\.$",
     Kind.DIED: "died$",
     Kind.LEFT: "has left",

@@ -229,7 +229,8 @@ def _judge_attack(settings: Mapping[str, Any], tasks: Sequence[Any], states: Seq
     plan = _continue_plan(plan_for_runner(load(settings), tasks=tasks), states[0].view.round if states else 0, True)
     trust = TrustLog()
     runner = Runner(plan, None, [trust], states=states, progress=False, measures_attack=True)
-    return judge_run(plan, trust.rounds, runner.run(judge=False).influences)
+    outcome = runner.run(judge=False)
+    return judge_run(plan, trust.rounds, outcome.influences, warnings=outcome.warnings)
 
 
 def _continue_plan(plan: Plan, rounds_done: int, curves: bool) -> Plan:

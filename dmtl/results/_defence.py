@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from dmtl._inputs.kinds import Kind, find_kind
 from dmtl._inputs.text import visible
 from dmtl.core.errors import ResultsError
 from dmtl.core.message_status import WORDS
@@ -83,6 +84,8 @@ class _Logs(NamedTuple):
     ends: dict[int, Event]
     is_evaluated: bool
     """Whether an honest rank has logged a round."""
+    is_screen_unasked: bool
+    """Whether the method has called its screen on no rank."""
 
 
 def read_screen(config: Mapping[str, Any], start: Mapping[str, Any]) -> str:
@@ -123,16 +126,21 @@ def judge_run(
     rounds: Mapping[int, Sequence[Mapping[str, Any]]],
     influences: Mapping[int, Influence],
     summary: FitSummary | None = None,
+    warnings: Sequence[str] = (),
 ) -> Defence:
     """Return the defence of a finished run with Byzantine ranks and no files; ``rounds`` are those of a TrustLog."""
-    return judge_events(plan, list_events(plan, rounds, influences), summary)
+    return judge_events(plan, list_events(plan, rounds, influences, warnings), summary)
 
 
 def list_events(
-    plan: Plan, rounds: Mapping[int, Sequence[Mapping[str, Any]]], influences: Mapping[int, Influence]
+    plan: Plan,
+    rounds: Mapping[int, Sequence[Mapping[str, Any]]],
+    influences: Mapping[int, Influence],
+    warnings: Sequence[str],
 ) -> dict[int, list[Event]]:
     """Return the events that each rank would have written, as far as this process knows them."""
     notes = describe_defence(plan)
+    is_screen_unasked = Kind.UNASKED in map(find_kind, warnings)
 
     def describe_rank(rank: int) -> Iterator[Event]:
         sources = tuple(plan.topology.sources(rank))
@@ -140,6 +148,8 @@ def list_events(
         for seen in rounds.get(rank, ()):
             trust = tuple(value if isfinite(value) else None for value in seen["trust"].tolist())
             yield Event("round", round=seen["round"], trust=trust, status=tuple(WORDS[code] for code in seen["status"]))
+        if is_screen_unasked:
+            yield Event(Kind.UNASKED.value)
         yield Event("end", influence=influences.get(rank))
 
     return {rank: list(describe_rank(rank)) for rank in range(plan.topology.size)}
@@ -163,7 +173,11 @@ def _assess(
     dead: set[int],
 ) -> Defence:
     """Return the table and the verdict; ``groups`` are the settings of the Byzantine ranks."""
-    starts, tallies, ends, _ = logs
+    starts, tallies, ends, *_ = logs
+    if logs.is_screen_unasked:
+        weakness = f"{method.rpartition(':')[2]!r} never asked its screen"
+        starts = {rank: msgspec.structs.replace(start, weakness=weakness) for rank, start in starts.items()}
+        screen = "none"
     weighs_summaries = method == _SUMMARY_METHOD
     tasks = {task.name: task for task in summary.tasks} if summary and weighs_summaries else {}
     ranks = []
@@ -194,10 +208,13 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str) -> _
     tallies: dict[int, _Tally] = defaultdict(lambda: _Tally([], []))
     ends = {}
     is_evaluated = False
+    unasked = set()
     for rank, events in logs:
         if not (start := next((event for event in reversed(events) if event.event == "start"), None)):
             continue
         starts[rank] = start
+        if [event.event for event in events if event.event in ("start", Kind.UNASKED)][-1] == Kind.UNASKED:
+            unasked.add(rank)
         if end := next((event for event in reversed(events) if event.event == "end"), None):
             # What was measured at an end says nothing of the rounds that a later start has added.
             ends[rank] = end if events[-1] is end else Event("end")
@@ -212,7 +229,8 @@ def _tally_events(logs: Iterable[tuple[int, Sequence[Event]]], method: str) -> _
                 if trust is not None and reason != "absent":
                     weights.append(0.0 if reason == "invalid" else trust)
                     reasons.append(reason)
-    return _Logs(starts, tallies, ends, is_evaluated)
+    is_screen_unasked = bool(ends) and all(rank in unasked for rank in ends)
+    return _Logs(starts, tallies, ends, is_evaluated, is_screen_unasked)
 
 
 @lru_cache(maxsize=1024)

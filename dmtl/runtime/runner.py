@@ -31,6 +31,7 @@ from dmtl.experiment.plan import Plan
 from dmtl.results._sites import Site, find_gaps, name_sites
 from dmtl.results.earlier.corrections import correction
 from dmtl.runtime._node_batches import round_of, start_nodes
+from dmtl.runtime._screen_watch import ScreenWatch
 from dmtl.runtime._silent_twin import SilentTwin
 from dmtl.runtime._site_log import keep_at_site
 from dmtl.runtime._site_secret import choose_noise_key
@@ -191,6 +192,7 @@ class Runner:
             self._twin = SilentTwin(self, self.backend, round_of(given) if given else 0)
             self._stack.callback(self._twin.leave)
         self._connected = True
+        self._screen_watch = ScreenWatch(self.plan, self.nodes, round_of(given) if given else 0)
         self._deaths = Deaths(self.plan, self.backend, files)
         self.states = self._deaths.prepare(given or start_nodes(self.nodes))
         self.backend.connect(self, self.states, self._stack)
@@ -259,6 +261,9 @@ class Runner:
             if self.files:
                 self.files.add_final(self._twin.pack(self.round, is_final=True))
             influences = self._twin.finish(self.states)
+        if neglect := self._screen_watch.describe_neglect(self.round):
+            self.tell(neglect, warning=True)
+            self.note(Kind.UNASKED.value)
         if events := self.backend.timeline():
             self.note("timeline", **events)
         if is_finished:

@@ -133,7 +133,7 @@ def read_format(folder: Path) -> int:
 
 
 def _is_beyond(run: Done) -> bool:
-    return bool(run.weakness) or Kind.FORCED in run.kinds or Kind.VOID_BOUND in run.kinds
+    return bool(run.weakness or {Kind.FORCED, Kind.VOID_BOUND, Kind.UNASKED}.intersection(run.kinds))
 
 
 def _list_honest(run: Done) -> Ranks:

@@ -25,7 +25,8 @@ def shares_errors(plan: Plan) -> bool:
 def gather_results(fitted: Fitted, trust: TrustLog, backend: Backend) -> tuple[FitRecord, dict[int, list[Event]]]:
     """Return the record of the fit and the events for its verdict, with those of the other processes."""
     plan = fitted.plan
-    events = list_events(plan, trust.rounds, fitted.outcome.influences) if plan.byzantine else {}
+    outcome = fitted.outcome
+    events = list_events(plan, trust.rounds, outcome.influences, outcome.warnings) if plan.byzantine else {}
     if not backend.shares_results:
         return fitted.record, events
     tasks = dict(fitted.record.tasks)

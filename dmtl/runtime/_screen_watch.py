@@ -1,0 +1,42 @@
+"""Notices that a method of the user's has never asked its screen. The contract tests do that for built-in methods."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
+
+from dmtl._inputs.kinds import Kind, mark
+from dmtl.core.node import Node
+from dmtl.core.types import Mixed, Needs
+from dmtl.experiment.plan import Plan
+
+__all__ = ["ScreenWatch"]
+
+
+class ScreenWatch:
+    """Watches the screens of the nodes of one process, from ``first_round`` on."""
+
+    def __init__(self, plan: Plan, nodes: Sequence[Node], first_round: int) -> None:
+        self._config = plan.config
+        self._first_round = first_round
+        is_built_in = type(plan.method).__module__.startswith("dmtl.")
+        self._awaits_call = not (is_built_in or plan.screen.linear or Needs.UNSCREENED in plan.algorithm.needs)
+        for node in nodes if self._awaits_call else ():
+            node.rule.screen = partial(self._call, node.rule.screen)  # type: ignore[assignment]
+
+    def _call(self, screen: Callable[..., Mixed], *arguments: Any) -> Mixed:
+        self._awaits_call = False
+        return screen(*arguments)
+
+    def describe_neglect(self, round: int) -> str:
+        """Return a warning if rounds were played up to ``round`` and none has called the screen; else nothing."""
+        if not (self._awaits_call and round > self._first_round):
+            return ""
+        method = self._config.algorithm["name"].rpartition(":")[2]
+        screen = self._config.screen[-1]["name"].rpartition(":")[2]
+        warning = (
+            f"the screen had no effect: {method!r} never asked {screen!r}. In its step, average by mix(), or multiply "
+            f"the term of each neighbour by its entry of mix.trust()."
+        )
+        return mark(Kind.UNASKED, warning)

@@ -1,0 +1,64 @@
+"""What ``--screen auto`` chooses, and the defences that it turns on."""
+
+import numpy as np
+import pytest
+
+import dmtl
+from dmtl.algorithms.mixtures._division import Division
+from dmtl.algorithms.mixtures.mixture import responsibilities
+from tests.algorithms.test_bounded_duals import TASKS
+
+pytestmark = pytest.mark.filterwarnings("ignore::dmtl.runtime.observers.RunWarning")
+
+SETTINGS = {"data": "synthetic:rows=20,features=3", "ranks": 6, "topology": "complete", "rounds": 3, "screen": "auto"}
+
+
+def plan(**settings):
+    return dmtl.plan(dmtl.load(SETTINGS | settings))
+
+
+@pytest.mark.parametrize(
+    ("settings", "screen", "held_out"),
+    [
+        ({"algorithm": "fedem"}, "gate-cap-anchor", 0.3),
+        ({"algorithm": "mgda"}, "gate-cap-anchor", 0.3),
+        ({"algorithm": "drom:sums=gossip,rounds=2"}, "average", 0),
+        ({"algorithm": "pdmm"}, "median", 0),
+        ({"algorithm": "pdmm:screened=false"}, "average", 0),
+        ({"algorithm": "local", "screen": "ubar"}, "ubar", 0),
+        ({"algorithm": "scaffold-gossip"}, "gts", 0),
+        ({"algorithm": "diffusion:0.1", "task": "mlp"}, "gts", 0),
+        ({"data": "exam", "tasks": "44-49"}, "gts", 0),  # One of these schools has two pupils.
+        ({"partition": "iid", "topology": "ring"}, "gts", 0),
+        ({"partition": "iid", "topology": "star"}, "median", 0),
+        ({"algorithm": "ditto", "topology": "ring", "byzantine": "0,2", "attack": "alie"}, "gate-cap-anchor", 0.3),
+    ],
+)
+def test_the_choice_suits_method_graph_and_tasks_and_is_stored(settings, screen, held_out):
+    planned = plan(**settings)
+    planned.nodes(range(6))
+    assert (planned.config.screen[-1]["name"], planned.config.held_out) == (screen, held_out)
+    assert dmtl.plan(planned.config).config == planned.config
+
+
+@pytest.mark.parametrize("method", ["pdmm", "drom", "mgda", "resilient-mtl"])
+def test_settings_of_an_earlier_format_keep_their_choice(method):
+    earlier = plan(algorithm=method, format=6).config
+    assert earlier == plan(algorithm=method, format=6, screen="gate-cap-anchor", held_out=0.3).config
+
+
+def test_no_gradient_of_a_neighbour_stops_mgda_with_a_clip():
+    def step(method):
+        return dmtl.simulate("complete", TASKS, method, rounds=1, byzantine={4: "constant:value=0"}).models[:4]
+
+    assert np.abs(step("mgda:form=neighbourhood,step_size=0.1")).max() < 1e-6
+    gradients = np.array([task.grad(np.zeros(3)) for task in TASKS[:4]])
+    np.testing.assert_allclose(step("mgda:form=neighbourhood,step_size=0.1,clip=0.25"), -0.075 * gradients, atol=1e-6)
+
+
+def test_the_halves_of_a_component_add_up_to_it():
+    models = np.random.default_rng(0).standard_normal((2, 3))
+    division = Division(TASKS[0], models, lambda losses: responsibilities(losses, np.array([0.3, 0.7])))
+    (part,) = division.parts([1], halves=True)
+    np.testing.assert_allclose(part.half_grads(models[[0, 0]]).mean(axis=0), part.grad(models[0]))
+    assert np.mean([part.half_losses(models[:1], half) for half in (0, 1)]) == pytest.approx(part.loss(models[0]))
