@@ -23,7 +23,8 @@ def plan(**settings):
         ({"algorithm": "fedem"}, "gate-cap-anchor", 0.3),
         ({"algorithm": "mgda"}, "gate-cap-anchor", 0.3),
         ({"algorithm": "drom:sums=gossip,rounds=2"}, "average", 0),
-        ({"algorithm": "pdmm"}, "median", 0),
+        ({"algorithm": "mocha"}, "median", 0),
+        ({"algorithm": "pdmm"}, "gate-cap-anchor", 0.3),
         ({"algorithm": "pdmm:screened=false"}, "average", 0),
         ({"algorithm": "local", "screen": "ubar"}, "ubar", 0),
         ({"algorithm": "scaffold-gossip"}, "gts", 0),
@@ -41,7 +42,7 @@ def test_the_choice_suits_method_graph_and_tasks_and_is_stored(settings, screen,
     assert dmtl.plan(planned.config).config == planned.config
 
 
-@pytest.mark.parametrize("method", ["pdmm", "drom", "mgda", "resilient-mtl"])
+@pytest.mark.parametrize("method", ["mocha", "drom", "mgda", "resilient-mtl"])
 def test_settings_of_an_earlier_format_keep_their_choice(method):
     earlier = plan(algorithm=method, format=6).config
     assert earlier == plan(algorithm=method, format=6, screen="gate-cap-anchor", held_out=0.3).config

@@ -25,8 +25,8 @@ class BoundedForce(Method):
 
     limit: ClassVar[str]
     """the setting to which the force is proportional"""
-    _preferred_screen: ClassVar[str] = "median"
-    """Its trust sums to at most 2 over all neighbours, so the total force does not grow with their number."""
+    _preferred_screen: ClassVar[str] = "gate-cap-anchor"
+    """Without a ridge of the method's, only held-out rows reveal a force along what the training rows leave open."""
 
     @abstractmethod
     def defended(self, screened: bool, byzantine: int) -> Self:
