@@ -45,7 +45,19 @@ def test_a_batch_goes_on_with_byzantine_ranks(attack, method, screen):
     assert (len(batch.nodes), batch.rounds) == (27, 5), batch.failure
 
 
-@pytest.mark.parametrize(("method", "sizes"), [(Laplacian(step_size=0.1), [30]), (PDMM(), [10, 19])])
+@dataclass(frozen=True)
+class ByDegree(Diffusion):
+    """A method that needs the number of neighbours as a plain integer."""
+
+    stackable = True
+
+    def step(self, state, inbox, mix, task, view):
+        return self.adapt(mix() / len(view.sources), state, task, view, 1)
+
+
+@pytest.mark.parametrize(
+    ("method", "sizes"), [(Laplacian(step_size=0.1), [30]), (PDMM(), [30]), (ByDegree(0.1), [10, 19])]
+)
 def test_batches_of_other_degrees_and_single_nodes_hear_each_other(method, sizes):
     graph = nx.cycle_graph(30)
     graph.add_edges_from([(rank, rank + 10) for rank in range(0, 10, 2)] + [(0, 25)])

@@ -84,5 +84,5 @@ class Capped(BoundedForce):
 def radii(cap: float, trust: Vec, view: View) -> Vec:
     """Return cap a_j trust_j for each edge (k,); without trust that is 0, also for an infinite cap."""
     shares = view.couplings * trust
-    edge_radii: Vec = np.multiply(cap, shares, out=np.zeros_like(shares), where=shares > 0)
+    edge_radii: Vec = np.where(shares > 0, cap, np.zeros_like(shares)) * shares
     return edge_radii

@@ -24,7 +24,7 @@ def local_constant(schedule: Schedule | None, task: Task, x0: Vec, unit: float =
 
 def largest(constant: float, received: Vec, valid: Mask) -> float:
     """Return the maximum of ``constant`` and the neighbours' (k,): that of all ranks after ``diameter`` rounds."""
-    maximum: float = each(max, constant, number(received[valid].max(initial=0.0)))
+    maximum: float = each(max, constant, number(np.where(valid, received, 0).max(initial=0.0)))
     return maximum
 
 

@@ -27,7 +27,8 @@ class Largest(NamedTuple):
 
     def updated(self, messages: Mat, valid: Mask) -> Largest:
         """Return the state after a round with the neighbours' numbers (k, q)."""
-        return Largest(np.maximum(self.x, messages[valid].max(axis=0, initial=-np.inf)), self.done + 1)
+        received = np.where(valid[:, None], messages, -np.inf).max(axis=0, initial=-np.inf)
+        return Largest(np.maximum(self.x, received), self.done + 1)
 
     def complete(self, diameter: int) -> bool:
         """Return whether ``x`` is the maximum; true at the start for a single rank."""

@@ -7,7 +7,7 @@ from typing import ClassVar, NamedTuple, cast
 
 import numpy as np
 
-from dmtl.algorithms.common.ball import into_ball
+from dmtl.algorithms.common.ball import into_ball, into_balls
 from dmtl.algorithms.common.forces import BoundedForce
 from dmtl.algorithms.coupled._couplings import largest
 from dmtl.core.errors import ConfigError
@@ -105,10 +105,9 @@ class NetworkLasso(Algorithm[State], BoundedForce):
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a dual step on every edge with a message, then a primal step."""
         radius = self.strength * view.couplings * mix.trust()
-        y = state.y.copy()
-        for row in np.flatnonzero(inbox.valid):
-            moved = y[row] + self.sigma * (state.ahead - inbox.messages[row, 0])
-            y[row] = into_ball(moved, radius[row])
+        is_valid = inbox.valid[:, None]
+        moved = state.y + self.sigma * (state.ahead - np.where(is_valid, inbox.messages[:, 0], 0))
+        y = np.where(is_valid, into_balls(moved, radius), state.y)
         return self._primal(state.x, y, task, view, 1)
 
     def _primal(self, x: Vec, y: Mat, task: Task, view: View, round_offset: int) -> State:
@@ -127,4 +126,4 @@ class NetworkLasso(Algorithm[State], BoundedForce):
     def _tau(self, task: Task, view: View, round: int) -> float:
         if self.step_size is not None:
             return rate(self.step_size, round)
-        return 1 / (cast(Smooth, task).smoothness + self._ridge(task) + 2 * self.sigma * len(view.sources))
+        return 1 / (cast(Smooth, task).smoothness + self._ridge(task) + 2 * self.sigma * view.couplings.shape[0])

@@ -10,7 +10,7 @@ import numpy as np
 from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
 from dmtl.algorithms.common.ball import into_balls
 from dmtl.algorithms.common.forces import Capped, radii
-from dmtl.core._batched.values import either
+from dmtl.core._batched.ragged import make_array
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Proximable
 from dmtl.core.types import Algorithm, Block, Inbox, Mask, Mat, Mix, Needs, Recovery, Task, Vec, View
@@ -107,12 +107,12 @@ class PDMM(Algorithm[State], Capped):
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Average the messages into z, then solve the local problem."""
-        z = state.z.copy()
         valid = inbox.valid
-        z[valid] += self.theta * (inbox.messages[valid, 0] - z[valid])
+        received = np.where(valid[:, None], inbox.messages[:, 0], state.z)
+        z = state.z + self.theta * (received - state.z)
         if self.cap is not None:
-            radius = radii(self.cap, self._trust(state, inbox, mix, view), view)
-            self._project(z, state, inbox.messages[:, 0], valid, radius, view)
+            radius = radii(self.cap, self._trust(state, received, valid, mix, view), view)
+            z = self._project(z, state, received, valid, radius, view)
         signs = orientation(view)
         silence = count_silence(state.silence, valid)
         z = np.where(find_absent(silence, view)[:, None], -self.rho * signs[:, None] * state.x, z)
@@ -121,38 +121,35 @@ class PDMM(Algorithm[State], Capped):
     def _messages(self, state: State, view: View) -> Mat:
         return state.z + 2 * self.rho * orientation(view)[:, None] * state.x
 
-    def _trust(self, state: State, inbox: Inbox, mix: Mix, view: View) -> Vec:
+    def _trust(self, state: State, messages: Mat, valid: Mask, mix: Mix, view: View) -> Vec:
         """Return the screen's trust (k,) in the models that the messages stand for; 1 where there is no message."""
-        trust, valid = np.ones_like(view.couplings), inbox.valid
-        if self.asks and len(valid):
-            models = np.zeros_like(state.z)
-            difference = self._messages(state, view)[valid] - inbox.messages[valid, 0]
-            models[valid] = orientation(view)[valid, None] * difference / self.rho - state.x
-            mix.use(models[:, None], valid, view.weights)
-            trust[valid] = mix.trust(own=state.x)[valid]
-        return trust
+        if not (self.asks and valid.shape[0]):
+            return np.ones_like(view.couplings)
+        models = orientation(view)[:, None] * (self._messages(state, view) - messages) / self.rho - state.x
+        mix.use(np.where(valid[:, None], models, 0)[:, None], valid, view.weights)
+        return np.where(valid, mix.trust(own=state.x), 1)
 
-    def _project(self, z: Mat, state: State, messages: Mat, valid: Mask, radius: Vec, view: View) -> None:
+    def _project(self, z: Mat, state: State, messages: Mat, valid: Mask, radius: Vec, view: View) -> Mat:
         """Correct the rows of the new ``z`` (k, d) whose dual would leave its ball.
 
         The other rows keep the plain update, which rounds differently.
         """
         local = self.rho * orientation(view)[:, None] * state.x
-        dual = state.z + local
-        dual[valid] = (self._messages(state, view)[valid] + messages[valid]) / 2
+        dual = np.where(valid[:, None], (self._messages(state, view) + messages) / 2, state.z + local)
         projected = into_balls(dual, radius)
         over = (projected != dual).any(axis=1)
         step = np.where(valid, 2 * self.theta, 1.0).astype(z.dtype)[:, None]
-        z[over] = (state.z + step * (projected - local - state.z))[over]
+        return np.where(over[:, None], state.z + step * (projected - local - state.z), z)
 
     def _solve(self, x: Vec, z: Mat, silence: Counts, task: Task, signs: Vec) -> State:
         prox = cast(Proximable, task).prox
-        if not len(z):
+        degree = z.shape[0]
+        if not degree:
             return State(prox(x, self.rho), z, silence)
-        weight = self.rho * len(z)
+        weight = self.rho * degree
         return State(prox(-(signs @ z) / weight, weight), z, silence)
 
 
 def orientation(view: View) -> Vec:
     """Return A_ij of this rank i for each neighbour j, (k,): 1 if i < j, else -1."""
-    return np.array([either(view.rank < j, 1.0, -1.0) for j in view.sources], view.weights.dtype, like=view.weights)
+    return np.where(make_array(view.sources, view.rank) > view.rank, 1, -1).astype(view.weights.dtype)

@@ -207,11 +207,15 @@ class Ragged(PerNode, NDArrayOperatorsMixin):
             self._split()
         return taken(operand, self.layout.owners)
 
-    def _reduce(self, ufunc: np.ufunc, *arguments: Any, **settings: Any) -> Batched:
-        """Reduce a vector by an operation whose order does not matter."""
-        if arguments or settings or self.ndim > 1 or not self.layout.lengths.all():
+    def _reduce(self, ufunc: np.ufunc, axis: int | None = None, initial: Any = None) -> Any:
+        """Reduce by an operation whose order does not matter."""
+        if axis is not None and axis % self.ndim:
+            reduced: Any = Ragged(ufunc.reduce(self.entries, axis), self.layout)
+        elif (axis is None and self.ndim > 1) or not self.layout.lengths.all():
             self._split()
-        return Batched(ufunc.reduceat(self.entries, self.layout.starts))
+        else:
+            reduced = Batched(ufunc.reduceat(self.entries, self.layout.starts))
+        return reduced if initial is None else ufunc(reduced, initial)
 
     any = partialmethod(_reduce, np.logical_or)
     all = partialmethod(_reduce, np.logical_and)
