@@ -1,4 +1,4 @@
-"""The aims of 'forge' against the records of 'empirical-bayes' with sealed=true."""
+"""The aims of 'forge' against the records of 'empirical-bayes' with sealed=true, and of screened penalties."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dmtl.attacks._received import Rushing
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Attack, Block, Inbox, Mat, Task, Vec, View
 
-__all__ = ["RecordForger", "RelaysRecords", "forge_first_records"]
+__all__ = ["RecordForger", "RelaysRecords", "forge_column", "forge_first_records"]
 
 _DECOYS = 20
 """features that false z-scores promote: each then has about the largest z-score that counts"""
@@ -56,6 +56,27 @@ def forge_first_records(
             z_scores += (aim in ("mislead", "pull")) * _normalise(records[rank][1])
             forged[rank] = _forge_slopes(aim, models, rank, seed), z_scores
     return forged
+
+
+def forge_column(aim: str, first: Block, latest: Block, view: View) -> Mat:
+    """Return a record of a screened penalty, from the ``first`` and ``latest`` true ones (k, vectors, p).
+
+    All its vectors have the median length, so that none is clipped, and point in one false direction.
+    """
+    models = first[:, 0]
+    key = (view.rank + 1) * (aim in ("flatten", "echo"))
+    direction = _normalise(stream(view.seed, Purpose.COLLUSION, key).choice([-1.0, 1.0], models.shape[1]))
+    if aim == "echo":
+        # The victim's rows span its model and its gradients. Noise outside that span is what they refute least.
+        victim = view.colluders.index(view.rank) * len(models) // len(view.colluders)
+        seen = np.linalg.qr(np.array([models[victim], first[victim, -1], latest[victim, -1]]).T).Q
+        direction = _normalise(latest[victim, :-1].sum(axis=0)) + direction - seen @ (direction @ seen)
+    elif aim == "erase":
+        direction = -models.mean(axis=0)
+    elif aim == "pull":
+        leading = np.linalg.svd(models, full_matrices=False).Vh[0]
+        direction += leading * np.sign(models.mean(axis=0) @ leading)
+    return np.outer(np.median(np.linalg.norm(latest, axis=2), axis=0), _normalise(direction))
 
 
 def _normalise(vectors: Mat) -> Mat:

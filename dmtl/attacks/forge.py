@@ -53,6 +53,10 @@ class Forge(Rushing):
     that the colluders share (mislead) or do not (flatten). With aim=echo it seals its true record, and then returns its
     neighbours' latest steps, with noise. With relay=equivocate each gets its own, which exposes the attacker.
 
+    Against a penalty with screened=true it signs models of the median length, which are not clipped. They oppose the
+    honest mean (erase), share one false direction (mislead), span a false subspace (flatten), tilt the leading true
+    direction (pull), or return one victim's latest model with noise (echo). Only aim=erase votes for learning alone.
+
     Against 'median-pull' and 'bounded-pull', whatever the aim, c = 1 and u holds the signs of the recent gradients of
     the attacker's own loss at x_i. Against the checks of 'median-pull', which 'auto' switches on, it takes short steps:
     c = 0.6, from a quarter of the way to the other honest models, and hardly faster than the target moves.

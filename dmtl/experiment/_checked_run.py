@@ -404,6 +404,8 @@ class Plan:
 
     @once
     def _resolve_strengths(self) -> Method:
+        if self.setup:  # Gradients that are shown before the seals could be echoed, so they travel in sealed records.
+            return self.method
         return self._tasks.resolve_strengths(self.method, self.info.members)
 
     @once

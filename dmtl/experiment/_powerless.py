@@ -8,6 +8,8 @@ from dmtl._inputs.kinds import Kind, mark
 from dmtl.algorithms._auto.mixed.method import MixedModel
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.algorithms.coupled.local import Local
+from dmtl.algorithms.regularised._screened.method import is_screened
+from dmtl.attacks.forge import Forge
 from dmtl.attacks.silent import Silent
 from dmtl.core.types import Method
 from dmtl.experiment.stages.network import Byzantine
@@ -27,6 +29,8 @@ def find_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> dict[i
             reasons[rank] = "summaries are sealed, so an attack on messages is only silence"
         elif attack and not (poison or isinstance(method, MixedModel) or attack._alters_messages):
             reasons[rank] = "the attack forges summaries, and this method sends none"
+        elif attack and attack._alters_messages and is_screened(method) and not isinstance(attack, Forge):
+            reasons[rank] = "models are signed, so an attack on messages is only silence"
     return reasons
 
 
@@ -35,6 +39,7 @@ def warn_of_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> lis
     if isinstance(method, Local | CentralMethod):
         return []
     remedy = "'forge' or a dmtl.SummaryAttack" if isinstance(method, MixedModel) else "an attack on messages"
+    remedy = "'forge'" if is_screened(method) else remedy
     unintended = {rank: faults for rank, faults in byzantine.items() if not isinstance(faults.attack, Silent)}
     reasons = dict.fromkeys(find_powerless(method, unintended).values())
     sentences = (f"the attack has no way to act: {reason}. To test the defence, use {remedy}." for reason in reasons)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dmtl.algorithms._auto.mixed.method import MixedModel
 from dmtl.algorithms.consensus.graph_info import GraphMethod
 from dmtl.algorithms.coupled.local import Local
+from dmtl.algorithms.regularised._screened.method import is_screened
 from dmtl.core.types import Method, Needs
 from dmtl.experiment.bounds import exposed
 from dmtl.experiment.plan import Plan
@@ -33,9 +34,10 @@ def find_weakness(plan: Plan) -> str:
     name = plan.config.algorithm["name"]
     if exposure := method.exposure() or method.broken_sum():
         return f"{name!r} {exposure.partition('. ')[0].rstrip('.')}"
-    if isinstance(method, MixedModel) and 4 * len(plan.byzantine) > plan.topology.size:
+    relays = isinstance(method, MixedModel) or is_screened(plan.method)
+    if relays and 4 * len(plan.byzantine) > plan.topology.size:
         return f"with over a quarter of the ranks Byzantine, {name!r} rejects only what a rank's own rows refute"
-    if isinstance(method, MixedModel) and len(find_parts(plan.topology.mixing.links, plan.byzantine)) > 1:
+    if relays and len(find_parts(plan.topology.mixing.links, plan.byzantine)) > 1:
         return f"in a part of the cut graph, {name!r} rejects only what a rank's own rows refute"
     if _screens_itself(plan):
         return ""

@@ -17,6 +17,11 @@ FORMAT = 7
 FIRST_FORMAT_WITH_SAMPLES = 5
 """before it, a rank of a large mixed model kept its nearest tasks and no common sample"""
 
+_PENALTIES = (
+    *("clustered", "dmtrl", "dsml", "hierarchical", "joint-sparse", "mean-regularised", "relationship", "rmtfl"),
+    *("robust-mtl", "smtl", "trace-norm"),
+)
+
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {
         "config": {"own_vector": "copy"},
@@ -79,6 +84,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     7: {
         **{f"algorithm {name}": {"trust_majority": False} for name in ("auto", "mixed-model", "empirical-bayes")},
         "config": {"twin": True},
+        **{f"algorithm {name}": {"screened": False} for name in _PENALTIES},
     },
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""

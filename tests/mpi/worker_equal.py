@@ -67,6 +67,8 @@ def experiments(n: int) -> Iterator[dict[str, Any]]:
         summaries = {"algorithm": "mixed-model", "data": data, "rounds": 0}
         yield {**summaries, "topology": "ring", "link": "drop=0.1", "dtype": "float32"}
         yield {**summaries, "byzantine": [{"count": 1, "attack": "forge:relay=equivocate"}]}
+        screened = {"algorithm": "trace-norm", "screen": "auto", "byzantine": [{"count": 1, "attack": "forge"}]}
+        yield summaries | screened
     for attack in ("two-faced", "silent"):  # a message per edge, and none
         for links in ({}, LONG, COMPRESSORS[0]):
             yield {**links, "byzantine": [{"count": 1, "attack": attack}]}

@@ -13,7 +13,7 @@ from dmtl._mixed.summary import Design
 from dmtl.algorithms._auto.mixed.gossip import Gossip
 from dmtl.algorithms._auto.mixed.method import MixedModel
 from dmtl.algorithms._auto.mixed.records import Codec
-from dmtl.algorithms._auto.mixed.schedule import plan_schedule
+from dmtl.algorithms._auto.mixed.schedule import count_passes, plan_schedule
 from dmtl.algorithms._auto.mixed.selection import Selection
 from dmtl.algorithms._auto.mixed.session import Session
 from dmtl.algorithms.common.slopes import in_numbers
@@ -147,7 +147,7 @@ def sealed_gossip(topology: Topology, tasks: Sequence, dtype=np.float64) -> Goss
     links = topology.mixing.links
     selection = Selection(links, links.size)
     session = Session(
-        codec, plan_schedule(selection, design, codec.record_bytes, Conditions(), False, False), selection
+        codec, plan_schedule(selection, count_passes(design), codec.record_bytes, Conditions(), False, False), selection
     )
     session.prepare(dict(enumerate(tasks)))
     session.accept([session.announce(rank) for rank in range(len(tasks))])

@@ -8,7 +8,7 @@ A letter is written as whole numbers of three or six bytes, which single and dou
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import DTypeLike
 
 from dmtl.algorithms._relay.seal import HASH_BYTES, SIGNATURE_BYTES, TRAILER, Letter, Seals
-from dmtl.core.arrays import Mat, Vec
+from dmtl.core.types import Inbox, Mat, Vec
 
 __all__ = ["Envelope", "LetterCodec", "R"]
 
@@ -81,6 +81,19 @@ class LetterCodec(ABC, Generic[R]):
             return None
         record = self.write(letter)
         return record if np.array_equal(record.words, words) else None
+
+    def pack(self, records: Sequence[R], slots: int, width: int) -> Mat:
+        """Return a message (f, ``width``) with room for so many ``slots``, which begins with these records."""
+        message = np.zeros(-(-slots * self.record_words // width) * width, self.dtype)
+        if records:
+            np.concatenate([record.words for record in records], out=message[: len(records) * self.record_words])
+        return message.reshape(-1, width)
+
+    def unpack(self, inbox: Inbox, slots: int) -> Mat:
+        """Return the slots (count, words) of all messages that have arrived."""
+        count, vectors, width = inbox.messages.shape
+        words = inbox.messages.reshape(count, vectors * width)[:, : slots * self.record_words]
+        return words[inbox.age >= 0].reshape(-1, self.record_words)
 
     def read_new(self, slots: Mat, kept: Collection[int], passes: range, known: Collection[bytes]) -> list[R]:
         """Return the new authentic records in ``slots`` (count, words) of the ``kept`` tasks and these ``passes``."""

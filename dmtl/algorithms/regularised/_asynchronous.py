@@ -25,7 +25,7 @@ from dmtl.algorithms.regularised._pulled import has_hessian, is_solvable, minimi
 from dmtl.core.task import Proximable, Smooth
 from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
-__all__ = ["Asynchronous", "State"]
+__all__ = ["Asynchronous", "State", "solve_locally"]
 
 _VERSION, _SMOOTHNESS, _VECTORS = range(3)
 """The places in a record: a number that grows with each step, the task's Lipschitz constant, and then z and y."""
@@ -63,7 +63,7 @@ class Asynchronous(Algorithm[State]):
 
     def exposure(self) -> str:
         """Records are not signed."""
-        return "has no defence: a malicious rank can replace the record of every task. Use 'diffusion' and a screen."
+        return "has no defence: a malicious rank can replace the record of every task."
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, T (2 + 2 d)), for the table."""
@@ -73,7 +73,7 @@ class Asynchronous(Algorithm[State]):
         """Start at ``x0``, with this task's record alone."""
         smoothness = cast(Smooth, task).smoothness
         table = np.zeros((self.ranks, _VECTORS + 2 * task.dim), x0.dtype)
-        z, y = _solve_locally(task, x0, x0, np.zeros_like(x0), max(_FIRST_RHO * smoothness, _TINY))
+        z, y = solve_locally(task, x0, x0, np.zeros_like(x0), max(_FIRST_RHO * smoothness, _TINY))
         table[view.rank] = np.concatenate(([view.round + 1, smoothness], z, y))
         return State(x0, table)
 
@@ -94,7 +94,7 @@ class Asynchronous(Algorithm[State]):
         rho = _choose_rho(task, solutions, slopes, float(table[:, _SMOOTHNESS].max()))
         shrunk = free(self.penalty, task.intercepts).prox((solutions + slopes / rho).T, 1 / rho)
         model = shrunk[:, rank].copy()
-        table[rank, _VECTORS:] = np.concatenate(_solve_locally(task, model, solutions[rank], slopes[rank], rho))
+        table[rank, _VECTORS:] = np.concatenate(solve_locally(task, model, solutions[rank], slopes[rank], rho))
         # The round, and not a count of steps, so that a rank which returns with an old state is heard at once.
         table[rank, _VERSION] = view.round + 2
         return State(model, table)
@@ -110,7 +110,7 @@ def _choose_rho(task: Task, solutions: Mat, slopes: Mat, smoothness: float) -> f
     return min(max(_BALANCE * ratio, _LEAST_RHO * smoothness), _MOST_RHO * smoothness)
 
 
-def _solve_locally(task: Task, model: Vec, z: Vec, y: Vec, rho: float) -> tuple[Vec, Vec]:
+def solve_locally(task: Task, model: Vec, z: Vec, y: Vec, rho: float) -> tuple[Vec, Vec]:
     """Return the next z and y (d,) of a task, given its column ``model`` of the proximal map."""
     centre = model - y / rho
     if has_hessian(task):

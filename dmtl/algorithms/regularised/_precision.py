@@ -103,7 +103,7 @@ class DualState(Protocol):
 
     @property
     def received(self) -> Mat:
-        """(k, d) the last model of each neighbour; before the first, the start of this rank"""
+        """(k, d) the last model of each neighbour; the local one for an absent neighbour"""
 
 
 D = TypeVar("D", bound=DualState)
@@ -121,7 +121,7 @@ class Coupled(Certified[D]):
 
     def exposure(self) -> str:
         """The pull of a neighbour grows with its message."""
-        return "has no defence: the pull of a malicious message is unbounded. Use 'laplacian' and a screen."
+        return "has no defence: the pull of a malicious message is unbounded."
 
     @property
     def precision(self) -> Precision:

@@ -6,12 +6,13 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from dmtl.algorithms.common.solvers import Solver, check_solver
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.spectral import Clustered
 from dmtl.algorithms.penalties.tree import Tree
 from dmtl.algorithms.regularised._replicated import NEEDS as REPLICATED
 from dmtl.algorithms.regularised._replicated import Replicated, make_replicated
+from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, make_form
 from dmtl.core.types import Needs
 
@@ -19,7 +20,7 @@ __all__ = ["ClusteredMTL", "Hierarchical"]
 
 
 @dataclass(frozen=True, slots=True)
-class ClusteredMTL(GraphMethod, Formed):
+class ClusteredMTL(Screenable, Formed):
     """Clustered multi-task learning (convex CMTL): tasks form k clusters, which are not known beforehand.
 
     Problem: min over W and M of sum_t f_t(w_t) + strength eta (1 + eta) tr(W (eta I + M)^-1 W'), tr M = k, 0 <= M <= I.
@@ -53,6 +54,8 @@ class ClusteredMTL(GraphMethod, Formed):
     """solver of the lifted form: nids, pg-extra or dadmm; default: nids"""
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
+    screened: bool = False
+    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = NEEDS
 
@@ -60,8 +63,7 @@ class ClusteredMTL(GraphMethod, Formed):
         check_solver("clustered", self.solver)
         check_form("clustered", self._penalty(), self.form, self.engine)
 
-    def on_graph(self, info: GraphInfo) -> Replicated | Lifted:
-        """Return the algorithm of the chosen form."""
+    def _bind_unscreened(self, info: GraphInfo) -> Replicated | Lifted:
         return make_form(self._penalty(), self.form, self.engine, info, self.solver)
 
     def _penalty(self) -> Clustered:
@@ -69,7 +71,7 @@ class ClusteredMTL(GraphMethod, Formed):
 
 
 @dataclass(frozen=True, slots=True)
-class Hierarchical(GraphMethod):
+class Hierarchical(Screenable):
     """Hierarchical multi-task learning: a known taxonomy of tasks, each group with a common part.
 
     Problem: min of sum_t f_t(w_t) + own/2 sum_t |u_t|^2 + group/2 sum_g |u_g|^2 + common/2 |u_0|^2, where
@@ -95,16 +97,17 @@ class Hierarchical(GraphMethod):
     """ridge on the common part of a group, above 0"""
     common: float = 0.01
     """ridge on the common part of all tasks, above 0"""
+    screened: bool = False
+    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = REPLICATED
     strengths: ClassVar[tuple[str, ...]] = ("own", "group", "common")
 
     def __post_init__(self) -> None:
-        self._tree()
+        self._penalty()
 
-    def on_graph(self, info: GraphInfo) -> Replicated:
-        """Return the algorithm; raise ConfigError for a group with a rank that does not exist."""
-        return make_replicated("hierarchical", self._tree(), info)
+    def _bind_unscreened(self, info: GraphInfo) -> Replicated:
+        return make_replicated("hierarchical", self._penalty(), info)
 
-    def _tree(self) -> Tree:
+    def _penalty(self) -> Tree:
         return Tree(self.groups, self.own, self.group, self.common)

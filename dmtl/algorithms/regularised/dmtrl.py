@@ -6,14 +6,20 @@ from dataclasses import dataclass
 from typing import ClassVar, Literal, NamedTuple, cast
 
 import numpy as np
+from numpy.typing import NDArray
 
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.common._absence import Counts, count_silence, find_absent, start_silence
+from dmtl.algorithms.consensus.graph_info import GraphInfo
+from dmtl.algorithms.penalties.penalty import Penalty
 from dmtl.algorithms.penalties.spectral import Relationship
+from dmtl.algorithms.penalties.tree import Rooted
 from dmtl.algorithms.regularised._precision import Coupled, check_precision, last_received
 from dmtl.algorithms.regularised._replicated import Replicated
+from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Dual
 from dmtl.core.types import Inbox, Mat, Mix, Recovery, Task, Vec, View
+from dmtl.network.spectrum import Laplacian
 
 __all__ = ["DMTRL", "State"]
 
@@ -21,6 +27,8 @@ _SHARE = 0.6
 """share of the coupling's Lipschitz constant in 1 / tau: convergence needs more than 1/2"""
 _MORE = 1.01
 """share of the rows' curvature in 1 / tau: convergence needs more than 1 for intercepts, which nothing else holds"""
+_INVERTIBLE = 1e-8
+"""a negligible ridge, with which the precision has an inverse"""
 _TINY = 1e-300
 """in place of 0, for features that are all 0"""
 
@@ -35,13 +43,15 @@ class State(NamedTuple):
     sent: Vec
     """(d,) the model in the last message"""
     received: Mat
-    """(k, d) the last model of each neighbour; before the first, the start of this rank"""
+    """(k, d) the last model of each neighbour; the local one for an absent neighbour"""
     curvature: Vec
     """(d,) a: X'X/m is at most diag(a)"""
+    silence: Counts
+    """(k,) the rounds since each neighbour's last message"""
 
 
 @dataclass(frozen=True, slots=True)
-class DMTRL(Coupled[State], GraphMethod):
+class DMTRL(Coupled[State], Screenable):
     r"""Distributed multi-task relationship learning without a server: ranks exchange models and keep their duals.
 
     Problem: P(W) = sum_t f_t(w_t) + strength/2 tr(W K W'), K = L_a + delta I, a the graph's edge weights (1 if none);
@@ -62,7 +72,7 @@ class DMTRL(Coupled[State], GraphMethod):
     The minimum over Omega is the squared trace norm of W, so the joint optimum, to which the paper's alternation
     converges, is that of sum f_t + strength/2 |W|_*^2 + strength delta/2 |W|_F^2. Every rank runs FISTA on it, with
     d (d + 1) / 2 numbers a message and exact averages. That needs a smooth loss. Row t of Omega, w_t'(W W')^(-1/2) w_s
-    over a trace, is not stored. There is no defence against Byzantine ranks.
+    over a trace, is not stored. Only screened=true withstands Byzantine ranks.
 
     Message: w_t, f = 1.
     Liu, Pan and Ho, "Distributed multi-task relationship learning", KDD 2017; Condat, "A primal-dual splitting method
@@ -78,6 +88,8 @@ class DMTRL(Coupled[State], GraphMethod):
     """dual step, above 0; any value converges"""
     relations: Literal["graph", "learned"] = "graph"
     """precision of the tasks: that of the graph, or learned with the models"""
+    screened: bool = False
+    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
 
     recovery: ClassVar[Recovery] = Recovery.RESTARTS
 
@@ -88,30 +100,41 @@ class DMTRL(Coupled[State], GraphMethod):
         if self.relations not in ("graph", "learned"):
             raise ConfigError(f"'dmtrl' has relations={self.relations!r}. It is 'graph' or 'learned'.")
 
-    def on_graph(self, info: GraphInfo) -> DMTRL | Replicated:
-        """Return this method, or the one that learns the relations."""
+    def _penalty(self) -> Relationship:
+        return Relationship(self.strength, self.strength * self.delta)
+
+    def _restrict_penalty(self, info: GraphInfo, ranks: NDArray[np.int64]) -> Penalty:
+        if self.relations == "learned":
+            return self._penalty()
+        is_inside = np.isin(info.edges, ranks).all(axis=1)
+        laplacian = Laplacian(len(ranks), ranks.searchsorted(info.edges[is_inside]), info.couplings[is_inside]).dense()
+        precision = self.strength * laplacian + (self.strength * self.delta + _INVERTIBLE) * np.eye(len(ranks))
+        return Rooted(np.linalg.inv(precision), np.arange(len(ranks)))
+
+    def _bind_unscreened(self, info: GraphInfo) -> DMTRL | Replicated:
         if self.relations == "graph":
             return self
-        return Replicated(Relationship(self.strength, self.strength * self.delta), info)
+        return Replicated(self._penalty(), info)
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0`` with duals of zero."""
         alpha = np.zeros(len(cast(Dual, task).rows), x0.dtype)
         curvature = _curvature(cast(Dual, task)).astype(x0.dtype)
-        return State(x0, alpha, x0, np.tile(x0, (len(view.sources), 1)), curvature)
+        return State(x0, alpha, x0, np.tile(x0, (len(view.sources), 1)), curvature, start_silence(view))
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Take a primal step on the coupling, and then a dual step of every row."""
         x = state.x
         dual = cast(Dual, task)
-        received = last_received(state.received, inbox)
+        silence = count_silence(state.silence, inbox.valid)
+        received = np.where(find_absent(silence, view)[:, None], x, last_received(state.received, inbox))
         pull = state.alpha @ dual.rows / len(dual.rows) - self.precision.force(task, x, received, view)
         width = np.full_like(x, _SHARE * self.precision.width(view))
         width[task.dim - task.intercepts :] = 0
         rate = width + self.sigma * state.curvature
         new = x + (pull - dual.ridge * x) / (rate + dual.ridge)
         alpha = dual.dual_steps(state.alpha, dual.rows @ (2 * new - x), 1 / self.sigma)
-        return State(new, alpha, x, received, state.curvature)
+        return State(new, alpha, x, received, state.curvature, silence)
 
 
 def _curvature(task: Dual) -> Vec:

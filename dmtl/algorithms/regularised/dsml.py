@@ -10,14 +10,17 @@ from typing import ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.common.recentred import recentred
+from dmtl.algorithms.common.slopes import slopes
 from dmtl.algorithms.consensus.exact import Averaging
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.penalties.duals import largest_entry
+from dmtl.algorithms.penalties.norms import Rows
 from dmtl.algorithms.regularised._lasso import inverse, lasso
+from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.core.errors import ConfigError
-from dmtl.core.strengths import Scaled, Strength, amount, check_strength
+from dmtl.core.strengths import Scaled, Strength, absolute, amount, check_strength
 from dmtl.core.task import Curved
-from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
+from dmtl.core.types import Algorithm, Inbox, Mat, Mix, Needs, Task, Vec, View
 
 __all__ = ["DSML", "OneShot", "State"]
 
@@ -46,7 +49,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class DSML(GraphMethod, Scaled):
+class DSML(Screenable, Scaled):
     """Debiased sparse multi-task lasso (DSML): all tasks find their common features in one shot.
 
     Model: y_t = X_t w_t + noise, most rows of W = [w_1 .. w_T] being 0.
@@ -54,8 +57,8 @@ class DSML(GraphMethod, Scaled):
     f_t(b_t), M_t near the inverse of H_t; S = {j : sqrt(sum_t u_jt^2) > threshold}, or by default {j : sum_t u_jt^2 /
     v_t > q}; w_t = u_t on S, 0 elsewhere. The sum is all that ranks exchange: one exact average in as many rounds as
     the Laplacian has distinct eigenvalues, after which the models are constant. The support is that of a server with
-    all u_t, unless a row is within rounding of the threshold. An intercept is the best one for the features in S. There
-    is no defence against Byzantine ranks, and a lost message makes the average inexact.
+    all u_t, unless a row is within rounding of the threshold. An intercept is the best one for the features in S. Only
+    screened=true withstands Byzantine ranks; without it a lost message makes the average inexact.
     Differences from the paper: where n <= d, w_t is b_t on S if that has the smaller loss, because u_t is made to test
     features, and its noise is huge in a task of a few rows. M_t is the inverse where n > d and the nodewise lasso
     elsewhere, in place of a linear program. The paper gives lam and threshold up to constants. Here lam = noise sqrt(2
@@ -78,8 +81,11 @@ class DSML(GraphMethod, Scaled):
     """smallest norm of a row of W that is kept, at least 0; default: a test relative to the noise of each task"""
     noise: float | None = None
     """standard deviation of the targets' noise, above 0, for these defaults; default: each task estimates its own"""
+    screened: bool = False
+    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = _NEEDS
+    _passes: ClassVar[int] = 2
     dual_norms = MappingProxyType({"lam": largest_entry})
 
     def __post_init__(self) -> None:
@@ -92,8 +98,18 @@ class DSML(GraphMethod, Scaled):
         if self.noise is not None and not (isfinite(self.noise) and self.noise > 0):
             raise ConfigError(f"'dsml' has noise={self.noise}. noise is a finite number above 0.")
 
-    def on_graph(self, info: GraphInfo) -> OneShot:
-        """Return the algorithm for that graph."""
+    def _penalty(self) -> Rows:
+        return Rows(0.0)
+
+    def _estimate_first(self, task: Task, alone: Vec) -> Vec:
+        state = _estimate(absolute(self, slopes([task])), np.zeros(task.dim), task)
+        statistics: Vec = np.sign(state.u) * np.sqrt(state.mean.x)
+        return statistics
+
+    def _list_supports(self, first: Mat) -> list[Vec]:
+        return [1.0 * (np.square(first).sum(axis=0) > _compute_threshold(self, *first.shape))]
+
+    def _bind_unscreened(self, info: GraphInfo) -> OneShot:
         return OneShot(self, info)
 
 
@@ -108,32 +124,7 @@ class OneShot(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Solve the local lasso from ``x0``, and remove its bias."""
-        curved = cast(Curved, task)
-        settings = self.settings
-        n = curved.training_rows
-        d = task.dim
-        first = curved.curvature(x0)
-        # Only the noise of squared losses is unknown, and these have the same Hessian everywhere.
-        estimated = settings.noise is None and np.allclose(first, curved.curvature(np.ones_like(x0)))
-        spread = sqrt(float(np.diag(first).mean()))
-        order = spread * sqrt(2 * log(d) / n)
-        noise = settings.noise or 1.0
-        b = x0
-        for _ in range(_REFITS if estimated and settings.lam is None else 1):
-            noise = _residual(task, b, int(np.count_nonzero(b)))[0] if estimated else noise
-            b = lasso(task, noise * order if settings.lam is None else amount(settings.lam), b)
-        h = curved.curvature(b)
-        m = inverse(h, spread * order, n)
-        u = b - m @ task.grad(b)
-        if settings.threshold is not None:
-            return self._select_features(_state(u, b, u**2, x0), task)
-        dof = np.inf
-        if estimated:
-            noise, dof = _residual(task, *((u, d) if n > d else (b, int(np.count_nonzero(b)))))
-        variance = noise**2 * np.einsum("ij,jk,ik->i", m, h, m, optimize=True) / n
-        # The variance is 0 where a feature is, and then u is 0.
-        squares = _normal(u**2 / np.where(variance > 0, variance, 1), dof)
-        return self._select_features(_state(u, b, squares, x0), task)
+        return self._select_features(_estimate(self.settings, x0, task), task)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the state of the average."""
@@ -154,7 +145,7 @@ class OneShot(Algorithm[State]):
         """Set rows below the threshold to 0, if the average is complete."""
         if not state.mean.complete(self.info.roots):
             return state
-        kept = self.info.ranks * state.mean.x > self._least(len(state.u))
+        kept = self.info.ranks * state.mean.x > _compute_threshold(self.settings, self.info.ranks, len(state.u))
         features = int(np.count_nonzero(kept[: task.dim - task.intercepts]))
         kept[task.dim - task.intercepts :] = True
         x = recentred(task, np.where(kept, state.u, state.u.dtype.type(0)))
@@ -163,13 +154,43 @@ class OneShot(Algorithm[State]):
             x = min(x, shrunk, key=task.loss)
         return state._replace(x=x, features=features)
 
-    def _least(self, d: int) -> float:
-        """Return the sum of squares above which a feature is kept."""
-        if self.settings.threshold is not None:
-            return self.settings.threshold**2
-        from scipy.special import chdtri  # Only this method needs it.
 
-        return float(chdtri(self.info.ranks, LEVEL / d))
+def _estimate(settings: DSML, x0: Vec, task: Task) -> State:
+    """Return the state of a task before the average."""
+    curved = cast(Curved, task)
+    n = curved.training_rows
+    d = task.dim
+    first = curved.curvature(x0)
+    # Only the noise of squared losses is unknown, and these have the same Hessian everywhere.
+    estimated = settings.noise is None and np.allclose(first, curved.curvature(np.ones_like(x0)))
+    spread = sqrt(float(np.diag(first).mean()))
+    order = spread * sqrt(2 * log(d) / n)
+    noise = settings.noise or 1.0
+    b = x0
+    for _ in range(_REFITS if estimated and settings.lam is None else 1):
+        noise = _residual(task, b, int(np.count_nonzero(b)))[0] if estimated else noise
+        b = lasso(task, noise * order if settings.lam is None else amount(settings.lam), b)
+    h = curved.curvature(b)
+    m = inverse(h, spread * order, n)
+    u = b - m @ task.grad(b)
+    if settings.threshold is not None:
+        return _state(u, b, u**2, x0)
+    dof = np.inf
+    if estimated:
+        noise, dof = _residual(task, *((u, d) if n > d else (b, int(np.count_nonzero(b)))))
+    variance = noise**2 * np.einsum("ij,jk,ik->i", m, h, m, optimize=True) / n
+    # The variance is 0 where a feature is, and then u is 0.
+    squares = _normal(u**2 / np.where(variance > 0, variance, 1), dof)
+    return _state(u, b, squares, x0)
+
+
+def _compute_threshold(settings: DSML, ranks: int, d: int) -> float:
+    """Return the sum of squares above which a feature is kept."""
+    if settings.threshold is not None:
+        return settings.threshold**2
+    from scipy.special import chdtri  # Only this method needs it.
+
+    return float(chdtri(ranks, LEVEL / d))
 
 
 def _state(u: Vec, b: Vec, squares: Vec, x0: Vec) -> State:

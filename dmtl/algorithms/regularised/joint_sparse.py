@@ -6,11 +6,12 @@ from dataclasses import dataclass
 from typing import ClassVar, Literal
 
 from dmtl.algorithms.common.solvers import Solver, check_solver
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.norms import Rows
 from dmtl.algorithms.regularised._asynchronous import Asynchronous
 from dmtl.algorithms.regularised._replicated import Replicated
+from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.algorithms.regularised.forms import NEEDS, Formed, check_form, make_form
 from dmtl.core.strengths import Scaled, Strength, check_strength
 from dmtl.core.types import Needs
@@ -19,7 +20,7 @@ __all__ = ["JointSparse"]
 
 
 @dataclass(frozen=True, slots=True)
-class JointSparse(GraphMethod, Formed, Scaled):
+class JointSparse(Screenable, Formed, Scaled):
     """Joint sparsity: all tasks choose the same features; the group lasso over tasks, on a graph.
 
     Problem: min over W = [w_1 .. w_T] of sum_t f_t(w_t) + strength sum_j |w^j|_2, w^j the j-th row of W.
@@ -28,7 +29,7 @@ class JointSparse(GraphMethod, Formed, Scaled):
     an exact average in as many rounds as the Laplacian has distinct nonzero eigenvalues (n / 2 on a ring, 1 on the
     complete graph). So every rank makes exactly the steps of the central method, up to rounding, on every graph.
     Features that no task needs are exactly 0 on all ranks. eta = 1 / max_t L_t, which the ranks find before the first
-    step. There is no defence against Byzantine ranks. On strongly convex tasks the run can end by itself, in one round
+    step. Only screened=true withstands an attacker. On strongly convex tasks the run can end by itself, in one round
     on all ranks, as soon as the optimality gap is proven to be small: --stop gap=1e-6.
     By default, tasks with a Hessian or a proximal map take ADMM in place of FISTA: v_t comes from a local solve
     and not from a gradient step, and eta adapts. It needs the same averages, far fewer of them, and one more number.
@@ -57,6 +58,8 @@ class JointSparse(GraphMethod, Formed, Scaled):
     """solver of the lifted form: nids, pg-extra or dadmm; default: nids"""
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
+    screened: bool = False
+    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
 
     forms: ClassVar[tuple[str, ...]] = ("replicated", "lifted", "asynchronous")
     needs: ClassVar[Needs] = NEEDS & Asynchronous.needs
@@ -65,10 +68,12 @@ class JointSparse(GraphMethod, Formed, Scaled):
     def __post_init__(self) -> None:
         check_strength("joint-sparse", self.strength)
         check_solver("joint-sparse", self.solver)
-        check_form("joint-sparse", Rows(self.strength), self.form, self.engine, self.forms)
+        check_form("joint-sparse", self._penalty(), self.form, self.engine, self.forms)
 
-    def on_graph(self, info: GraphInfo) -> Replicated | Lifted | Asynchronous:
-        """Return the algorithm for that graph."""
+    def _penalty(self) -> Rows:
+        return Rows(self.strength)
+
+    def _bind_unscreened(self, info: GraphInfo) -> Replicated | Lifted | Asynchronous:
         if self.form == "asynchronous":
-            return Asynchronous(Rows(self.strength), info.ranks)
-        return make_form(Rows(self.strength), self.form, self.engine, info, self.solver)
+            return Asynchronous(self._penalty(), info.ranks)
+        return make_form(self._penalty(), self.form, self.engine, info, self.solver)

@@ -6,19 +6,20 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from dmtl.algorithms.common.solvers import Accelerable, Solver, check_solver
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import NEEDS, Lifted
 from dmtl.algorithms.penalties.checks import check_weight
 from dmtl.algorithms.penalties.quadratic import Mean
 from dmtl.algorithms.regularised._eliminated import Eliminated
 from dmtl.algorithms.regularised._engines import check_engine, make_lifted
+from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.core.types import Needs
 
 __all__ = ["MeanRegularised"]
 
 
 @dataclass(frozen=True, slots=True)
-class MeanRegularised(GraphMethod, Accelerable):
+class MeanRegularised(Screenable, Accelerable):
     """Mean-regularised tasks: each rank its own model, close to the mean of all ranks' models; on a graph.
 
     Problem: min over W = [w_1 .. w_T] of sum_t f_t(w_t) + strength / 2 sum_t |w_t - mean|^2. The mean is that of all
@@ -43,20 +44,24 @@ class MeanRegularised(GraphMethod, Accelerable):
     """solver of the lifted form: nids, pg-extra, extra or dadmm"""
     solver: Solver = "auto"
     """fast: Newton steps, where tasks and run allow it and the engine is nids; gradient: the lifted form; auto: fast"""
+    screened: bool = False
+    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = NEEDS
 
     def __post_init__(self) -> None:
         check_weight("mean-regularised", self.strength)
         check_solver("mean-regularised", self.solver)
-        check_engine("mean-regularised", self.engine, Mean(self.strength))
+        check_engine("mean-regularised", self.engine, self._penalty())
 
     @property
     def accelerated(self) -> bool:
         """Whether it takes Newton steps where it can."""
         return self.solver == "fast" and self.engine == "nids"
 
-    def on_graph(self, info: GraphInfo) -> Eliminated | Lifted:
-        """Return the algorithm for that graph."""
-        method = make_lifted(Mean(self.strength), self.engine, info)
+    def _penalty(self) -> Mean:
+        return Mean(self.strength)
+
+    def _bind_unscreened(self, info: GraphInfo) -> Eliminated | Lifted:
+        method = make_lifted(self._penalty(), self.engine, info)
         return Eliminated(self.strength, method) if self.accelerated else method

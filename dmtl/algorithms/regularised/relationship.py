@@ -9,7 +9,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 import numpy as np
 
 from dmtl.algorithms.common.solvers import Accelerated, Solver, check_solver
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.gathered import Gathered, gathered
 from dmtl.algorithms.penalties.spectral import Relationship as Penalty
@@ -17,6 +17,7 @@ from dmtl.algorithms.penalties.symmetric import square
 from dmtl.algorithms.regularised._replicated import NEEDS as REPLICATED
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised._replicated import State as Inner
+from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, make_form
 from dmtl.algorithms.wrappers.certified import Certified
 from dmtl.core.types import Inbox, Mat, Mix, Needs, Recovery, Task, Vec, View
@@ -37,7 +38,7 @@ class State(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Relationship(GraphMethod, Formed):
+class Relationship(Screenable, Formed):
     """Multi-task relationship learning (MTRL): learns the covariance of the tasks together with the models.
 
     Problem: min over W and Omega of sum_t f_t(w_t) + ridge/2 |W|_F^2 + strength/2 tr(W Omega^-1 W'), Omega >= 0 with
@@ -75,16 +76,20 @@ class Relationship(GraphMethod, Formed):
     """solver of the lifted form: nids, pg-extra or dadmm; default: nids"""
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
+    screened: bool = False
+    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = NEEDS
 
     def __post_init__(self) -> None:
         check_solver("relationship", self.solver)
-        check_form("relationship", Penalty(self.strength, self.ridge), self.form, self.engine)
+        check_form("relationship", self._penalty(), self.form, self.engine)
 
-    def on_graph(self, info: GraphInfo) -> Related | Lifted:
-        """Return the algorithm for that graph."""
-        penalty = Penalty(self.strength, self.ridge)
+    def _penalty(self) -> Penalty:
+        return Penalty(self.strength, self.ridge)
+
+    def _bind_unscreened(self, info: GraphInfo) -> Related | Lifted:
+        penalty = self._penalty()
         method = make_form(penalty, self.form, self.engine, info, self.solver)
         return Related(penalty, method) if isinstance(method, Replicated) else method
 

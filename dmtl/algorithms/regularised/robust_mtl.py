@@ -6,10 +6,11 @@ from dataclasses import dataclass
 from typing import ClassVar
 
 from dmtl.algorithms.common.solvers import Solver, check_solver
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.sums import Robust, RobustFeatures
 from dmtl.algorithms.regularised._replicated import Replicated
+from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.algorithms.regularised.forms import NEEDS, Form, Formed, check_form, make_form
 from dmtl.core.strengths import Scaled, Strength, check_strength
 from dmtl.core.types import Needs
@@ -18,7 +19,7 @@ __all__ = ["RMTFL", "RobustMTL"]
 
 
 @dataclass(frozen=True, slots=True)
-class RobustMTL(GraphMethod, Formed, Scaled):
+class RobustMTL(Screenable, Formed, Scaled):
     """Robust multi-task learning (RMTL): models share a few directions, except those of outlier tasks.
 
     Problem: min over L, S of sum_t f_t(l_t + s_t) + low_rank |L|_* + outliers sum_t |s_t|_2.
@@ -49,6 +50,8 @@ class RobustMTL(GraphMethod, Formed, Scaled):
     """solver of the lifted form: nids, pg-extra or dadmm; default: nids"""
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
+    screened: bool = False
+    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("low_rank", "outliers")
@@ -58,15 +61,17 @@ class RobustMTL(GraphMethod, Formed, Scaled):
         check_strength("robust-mtl", self.low_rank, "low_rank")
         check_strength("robust-mtl", self.outliers, "outliers")
         check_solver("robust-mtl", self.solver)
-        check_form("robust-mtl", Robust(self.low_rank, self.outliers), self.form, self.engine)
+        check_form("robust-mtl", self._penalty(), self.form, self.engine)
 
-    def on_graph(self, info: GraphInfo) -> Replicated | Lifted:
-        """Return the algorithm for that graph."""
-        return make_form(Robust(self.low_rank, self.outliers), self.form, self.engine, info, self.solver)
+    def _penalty(self) -> Robust:
+        return Robust(self.low_rank, self.outliers)
+
+    def _bind_unscreened(self, info: GraphInfo) -> Replicated | Lifted:
+        return make_form(self._penalty(), self.form, self.engine, info, self.solver)
 
 
 @dataclass(frozen=True, slots=True)
-class RMTFL(GraphMethod, Formed, Scaled):
+class RMTFL(Screenable, Formed, Scaled):
     """Robust multi-task feature learning (rMTFL): tasks share their features, except outlier tasks.
 
     Problem: min over P, Q of sum_t f_t(p_t + q_t) + features sum_j |p^j|_2 + outliers sum_t |q_t|_2, p^j the j-th row.
@@ -96,6 +101,8 @@ class RMTFL(GraphMethod, Formed, Scaled):
     """solver of the lifted form: nids, pg-extra or dadmm; default: nids"""
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
+    screened: bool = False
+    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("features", "outliers")
@@ -105,8 +112,10 @@ class RMTFL(GraphMethod, Formed, Scaled):
         check_strength("rmtfl", self.features, "features")
         check_strength("rmtfl", self.outliers, "outliers")
         check_solver("rmtfl", self.solver)
-        check_form("rmtfl", RobustFeatures(self.features, self.outliers), self.form, self.engine)
+        check_form("rmtfl", self._penalty(), self.form, self.engine)
 
-    def on_graph(self, info: GraphInfo) -> Replicated | Lifted:
-        """Return the algorithm for that graph."""
-        return make_form(RobustFeatures(self.features, self.outliers), self.form, self.engine, info, self.solver)
+    def _penalty(self) -> RobustFeatures:
+        return RobustFeatures(self.features, self.outliers)
+
+    def _bind_unscreened(self, info: GraphInfo) -> Replicated | Lifted:
+        return make_form(self._penalty(), self.form, self.engine, info, self.solver)

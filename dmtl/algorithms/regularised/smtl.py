@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import ClassVar
 
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.penalties.penalty import Penalty
 from dmtl.algorithms.penalties.spectral import LowRank
 from dmtl.algorithms.regularised._replicated import NEEDS, Replicated, make_replicated
+from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.core.types import Needs
 
 __all__ = ["SMTL"]
@@ -17,7 +18,7 @@ _LOW_RANK = LowRank()
 
 
 @dataclass(frozen=True, slots=True)
-class SMTL(GraphMethod):
+class SMTL(Screenable):
     """Synchronous proximal multi-task learning: every rank computes its column of the server's proximal step.
 
     Problem: min over W = [w_1 .. w_T] of sum_t f_t(w_t) + g(W), g any penalty that needs one sum over tasks.
@@ -36,10 +37,14 @@ class SMTL(GraphMethod):
     """penalty that couples the tasks, with its settings in brackets: penalty=(l21:strength=0.2)"""
     accelerate: bool = True
     """whether to use Nesterov's momentum"""
+    screened: bool = False
+    """relay signed models, clip them and let own rows weigh them, as --screen auto does; see 'trace-norm'"""
 
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("penalty",)
 
-    def on_graph(self, info: GraphInfo) -> Replicated:
-        """Return the algorithm for that graph."""
+    def _penalty(self) -> Penalty:
+        return self.penalty
+
+    def _bind_unscreened(self, info: GraphInfo) -> Replicated:
         return make_replicated("smtl", self.penalty, info, self.accelerate)

@@ -7,12 +7,13 @@ from typing import ClassVar, Literal
 
 from dmtl.algorithms.common.power import check_count
 from dmtl.algorithms.common.solvers import Solver, check_solver
-from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import Lifted
 from dmtl.algorithms.penalties.spectral import LowRank
 from dmtl.algorithms.regularised._asynchronous import Asynchronous
 from dmtl.algorithms.regularised._factorised import Factorised
 from dmtl.algorithms.regularised._replicated import Replicated
+from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.algorithms.regularised.forms import Formed, check_form, make_form, refuse_unused
 from dmtl.core.strengths import Scaled, Strength, check_strength
 from dmtl.core.types import Needs
@@ -23,7 +24,7 @@ _RANK = 5
 
 
 @dataclass(frozen=True, slots=True)
-class TraceNorm(GraphMethod, Formed, Scaled):
+class TraceNorm(Screenable, Formed, Scaled):
     """Trace norm: all models share a few directions; singular value thresholding on a graph.
 
     Problem: min over W = [w_1 .. w_T] of sum_t f_t(w_t) + strength |W|_*, the sum of the singular values.
@@ -54,6 +55,10 @@ class TraceNorm(GraphMethod, Formed, Scaled):
     (``benchmarks/speed/asynchronous_penalties.md``). A rank that has ended or died stays in the tables with its last
     record. So the default number of rounds grows with --slow and --link. Ranks that differ in speed by
     themselves need many --rounds, and can end together by --seconds.
+    screened=true, which --screen auto chooses, replaces every form and withstands Byzantine ranks. Ranks relay signed
+    records (z, y) in four passes, and take such steps with the other tasks' columns clipped to the median length. The
+    resulting directions are a prior, which a rank's own rows weigh against learning alone. So the models do not
+    minimise the problem above, have no exact rank, and depend little on the strength. See "How it works".
 
     W is 0 from the strength |G|_2 on, G = [grad f_t(0)]_t, intercepts being free. A strength such as 5% is relative to
     that; the default was within 1 % of the best error on seven data sets
@@ -77,6 +82,8 @@ class TraceNorm(GraphMethod, Formed, Scaled):
     """solver of the lifted form: nids, pg-extra or dadmm; default: nids"""
     solver: Solver = "auto"
     """of the replicated form; fast: ADMM, where tasks and run allow it; gradient: FISTA; auto: fast"""
+    screened: bool = False
+    """relay signed models, clip them and let own rows weigh them, as --screen auto does"""
 
     forms: ClassVar[tuple[str, ...]] = ("replicated", "lifted", "factorised", "asynchronous")
     needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.SMOOTH
@@ -85,19 +92,21 @@ class TraceNorm(GraphMethod, Formed, Scaled):
     def __post_init__(self) -> None:
         check_strength("trace-norm", self.strength)
         check_solver("trace-norm", self.solver)
-        check_form("trace-norm", LowRank(self.strength), self.form, self.engine, self.forms)
+        check_form("trace-norm", self._penalty(), self.form, self.engine, self.forms)
         if self.form == "factorised":
             check_count("trace-norm", "rank", self._rank)
         else:
             refuse_unused("trace-norm", "rank", self.rank, "factorised")
 
-    def on_graph(self, info: GraphInfo) -> Replicated | Lifted | Factorised | Asynchronous:
-        """Return the algorithm for that graph."""
+    def _penalty(self) -> LowRank:
+        return LowRank(self.strength)
+
+    def _bind_unscreened(self, info: GraphInfo) -> Replicated | Lifted | Factorised | Asynchronous:
         if self.form == "factorised":
             return Factorised(info.ranks, self.strength, self._rank)
         if self.form == "asynchronous":
-            return Asynchronous(LowRank(self.strength), info.ranks)
-        return make_form(LowRank(self.strength), self.form, self.engine, info, self.solver)
+            return Asynchronous(self._penalty(), info.ranks)
+        return make_form(self._penalty(), self.form, self.engine, info, self.solver)
 
     @property
     def _rank(self) -> int:

@@ -170,7 +170,9 @@ def _add_gossip(plan: Plan, method: MixedModel, draft: Draft) -> tuple[Plan, int
         schedule = Schedule(slots=1, passes=count_passes(design), period=1, delay=0, is_joint=True)
     else:
         changing = plan.changing is not None
-        schedule = plan_schedule(selection, design, codec.record_bytes, plan.conditions, changing, is_former)
+        schedule = plan_schedule(
+            selection, count_passes(design), codec.record_bytes, plan.conditions, changing, is_former
+        )
     schedule = schedule.stretch(draft.given_rounds or (PACED_ROUNDS if config.pace else 0))
     spec = config.algorithm | {"flooding": "processes" if is_joint else "ranks", "complete_rows": has_complete}
     config = msgspec.structs.replace(config, rounds=draft.given_rounds or schedule.rounds, algorithm=spec)

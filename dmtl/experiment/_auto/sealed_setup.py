@@ -29,7 +29,7 @@ if TYPE_CHECKING:  # They load much of scipy, which a run of the mixed model doe
     from dmtl.algorithms._auto.wide._judging import Judge
     from dmtl.algorithms._auto.wide._sealed import Sealed
 
-__all__ = ["find_obstacle_to_seals", "has_sparse_models", "plan_empirical_bayes"]
+__all__ = ["find_obstacle_to_seals", "has_sparse_models", "list_obstacles", "make_author", "plan_empirical_bayes"]
 
 MOST_PARAMETERS = 500_000
 """A rank holds up to 82 records, each with twice as many numbers."""
@@ -67,7 +67,7 @@ def find_obstacle_to_seals(plan: Plan) -> str:
     task = tasks_of(plan).get(datasets_of(plan).ranks[0])
     if not isinstance(task, Likelihood) or task._observations(keeps_sparse=True) is None:
         return "the loss is none of least-squares, logistic, softmax, poisson and negative-binomial"
-    return next((clause for clause, is_present in _list_obstacles(plan.config).items() if is_present), "")
+    return next((clause for clause, is_present in list_obstacles(plan.config).items() if is_present), "")
 
 
 def has_sparse_models(plan: Plan) -> bool:
@@ -96,7 +96,8 @@ def _make_judge(task: Likelihood) -> Judge:
     return Judge(task, task.alone()[0] if rows and rows.family == "poisson" else np.zeros(task.dim))
 
 
-def _list_obstacles(config: Config) -> dict[str, Any]:
+def list_obstacles(config: Config) -> dict[str, Any]:
+    """Return clauses that say why a run cannot have seals, each with a true value if it applies."""
     return {
         "sealed records cannot be compressed": config.compressor,
         "ranks that join at any time can announce no seal": "@any" in config.join,
@@ -106,18 +107,23 @@ def _list_obstacles(config: Config) -> dict[str, Any]:
     }
 
 
+def make_author(rank: int, task: Likelihood) -> Author:
+    """Return the secrets of a rank, which follow from its rows and from the secret of its site."""
+    rows = task._observations(keeps_sparse=True)
+    assert rows is not None
+    secret = (np.append(entries(rows.x), rows.y).round(SECRET_DECIMALS) + 0.0).tobytes()
+    return Author(rank, secret, os.environb.get(SITE_SECRET.encode(), b""))
+
+
 def _seal(plan: Plan) -> Mapping[int, Algorithm[Any]]:
     """Write the first records of the ranks of this process, and learn the seals of all."""
     algorithm = cast("Sealed", plan.algorithm)
     tasks = {rank: cast(Likelihood, tasks_of(plan).get(rank)) for rank in datasets_of(plan).ranks}
     contents: dict[int, tuple[Vec, Vec]] = {}
     for rank, task in tasks.items():
-        rows = task._observations(keeps_sparse=True)
-        assert rows is not None
         judge = _make_judge(task)
         if judge.rows.is_informative and datasets_of(plan).may_disclose(rank):
-            secret = (np.append(entries(rows.x), rows.y).round(SECRET_DECIMALS) + 0.0).tobytes()
-            algorithm.authors[rank] = Author(rank, secret, os.environb.get(SITE_SECRET.encode(), b""))
+            algorithm.authors[rank] = make_author(rank, task)
             contents[rank] = judge.compute_first_record()
     attacks = {rank: one.attack for rank, one in plan.byzantine.items() if isinstance(one.attack, Forge)}
     if attacks:

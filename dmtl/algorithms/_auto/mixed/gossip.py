@@ -67,11 +67,7 @@ class Gossip(Algorithm[State]):
 
     def pack(self, records: list[Record], width: int) -> Block:
         """Return a message (f, ``width``) that holds these records."""
-        codec = self.session.codec
-        message = np.zeros(ceil(self.session.schedule.slots * codec.record_words / width) * width, codec.dtype)
-        if records:
-            np.concatenate([record.words for record in records], out=message[: len(records) * codec.record_words])
-        return message.reshape(-1, width)
+        return self.session.codec.pack(records, self.session.schedule.slots, width)
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Keep the new authentic records; at the end of a pass, fit."""

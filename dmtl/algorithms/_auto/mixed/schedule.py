@@ -77,7 +77,7 @@ def count_hops(depth: int) -> int:
 
 
 def plan_schedule(
-    selection: Selection, design: Design, record_bytes: int, conditions: Conditions, changing: bool, is_former: bool
+    selection: Selection, passes: int, record_bytes: int, conditions: Conditions, changing: bool, is_former: bool
 ) -> Schedule:
     """Return the schedule of ranks with stores of their own, on links that may be unreliable or ``changing``.
 
@@ -97,7 +97,6 @@ def plan_schedule(
     elif depth <= 1 and not loss:  # every summary comes straight from its author, and is relayed only to expose lies
         turns = min(turns, 8)
     hops = count_hops(depth)
-    passes = count_passes(design)
     period = hops + turns
     if loss:
         loss = min(loss, MOST_LOSS)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
 from dmtl._mixed.summary import Design
 from dmtl.network.weights import Links
@@ -76,6 +76,18 @@ class Selection:
         """The ranks whose summaries anybody keeps."""
         self._kept: dict[int, frozenset[int]] = {}
         self._distinct: dict[frozenset[int], frozenset[int]] = {}
+
+    def find_linked(self, rank: int, relays: Iterable[int]) -> set[int]:
+        """Return a rank and the ``relays`` that a path of them joins to it."""
+        unreached = set(relays) - {rank}
+        linked = [rank]
+        for one in linked:
+            if not unreached:
+                break
+            reached = unreached.intersection(self.links.sources_of(one))
+            unreached -= reached
+            linked += reached
+        return set(linked)
 
     def find_kept(self, rank: int) -> frozenset[int]:
         """Return the ranks whose summaries a rank keeps."""

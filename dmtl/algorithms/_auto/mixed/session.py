@@ -106,10 +106,7 @@ class Session:
 
     def receive(self, rank: int, inbox: Inbox, known: Collection[bytes]) -> list[Record]:
         """Return the authentic records in a rank's messages that it keeps and whose headers are not ``known``."""
-        if not len(inbox.age):
-            return []
-        words = inbox.messages.reshape(len(inbox.age), -1)[:, : self.schedule.slots * self.codec.record_words]
-        slots = words[inbox.age >= 0].reshape(-1, self.codec.record_words)
+        slots = self.codec.unpack(inbox, self.schedule.slots)
         return self.codec.read_new(slots, self.selection.find_kept(rank), range(self.schedule.passes), known)
 
     def find_reachable(self, rank: int) -> frozenset[int]:
@@ -143,15 +140,7 @@ class Session:
         origins = {record.origin for record in records}
         if len(origins) / max(len(kept - self.withholding), 1) >= ENOUGH_ARRIVED or self.selection.is_sample:
             return records
-        links = self.selection.links
-        relays = origins | self.withholding
-        linked = {rank}
-        frontier = [rank]
-        while frontier:
-            one = frontier.pop()
-            new = relays.intersection(links.sources_of(one)) - linked
-            linked |= new
-            frontier += new
+        linked = self.selection.find_linked(rank, origins | self.withholding)
         return [record for record in records if record.origin in linked]
 
     def conclude(self, records: Sequence[Record], kept: Collection[int], index: int) -> Conclusions:

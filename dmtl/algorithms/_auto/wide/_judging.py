@@ -4,9 +4,7 @@ Theory of operation
 -------------------
 First records were sealed, so no prior that they propose depends on this rank's targets, and the posterior mean m over
 these priors and learning alone is not fooled by an echo. Later records and the primal-dual method give a better model
-where ranks are honest, but nothing protects their evidence. Under the posterior, any model w has the expected error of
-m plus |w - m|^2, and learning alone, a, is one such model. So whatever lies nearer to m than a does is no worse than
-learning alone, and the step from m towards the better model is cut at less than that distance.
+where ranks are honest, but nothing protects their evidence. So ``limit_move`` cuts the step from m towards it.
 """
 
 from __future__ import annotations
@@ -29,14 +27,13 @@ from dmtl.algorithms._auto.wide._candidates import (
 )
 from dmtl.algorithms._auto.wide._records import HEADER
 from dmtl.algorithms._auto.wide._rows import Rows, fit_classes, read_rows
+from dmtl.algorithms._relay.limit import STAKE, limit_move
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.random import Purpose, stream
 from dmtl.core.types import Block, Mat, Vec, View
 
 __all__ = ["Judge", "SealedModel"]
 
-STAKE = 0.7
-"""share of the gain of the sealed records that a rank risks on what is not sealed"""
 LEVEL_STAKE = 0.5
 """Records have no intercepts. To share these, a rank also risks this share of the variance of its mean target."""
 _PRIMAL_DUAL_ODDS = 30.0
@@ -129,11 +126,7 @@ class Judge:
             log_factor = average.log_bayes_factor
         if rival and not self._shares_rows:
             model = model + expit(rival[1] - log_factor + np.log(_PRIMAL_DUAL_ODDS)) * (rival[0] - model)
-        distance = self.rows.measure(model - sealed.model)
-        if distance <= sealed.allowance:
-            return model
-        shortened: Vec = sealed.model + np.sqrt(sealed.allowance / distance) * (model - sealed.model)
-        return shortened
+        return limit_move(sealed.model, model, sealed.allowance, self.rows.measure)
 
     def _read_slopes(self, records: Mat) -> Block:
         return records[:, HEADER : HEADER + np.prod(self._shape)].astype(np.float64).reshape(-1, *self._shape)

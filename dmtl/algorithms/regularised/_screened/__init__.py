@@ -1,0 +1,1 @@
+"""The screened form of the penalties: ranks relay signed models in place of exact sums."""

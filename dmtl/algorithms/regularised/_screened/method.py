@@ -1,0 +1,102 @@
+"""The base class of the methods that have a screened form."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from dataclasses import replace
+from functools import lru_cache
+from typing import Any, ClassVar, Self, cast
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
+from dmtl.algorithms.penalties.penalty import Linked, Penalty
+from dmtl.algorithms.penalties.tree import Rooted
+from dmtl.core._component import default
+from dmtl.core.types import Algorithm, Mat, Method, Needs, Task, Vec
+
+__all__ = ["Form", "Screenable", "Unplanned", "is_screened"]
+
+
+class Unplanned(Method):
+    """What the checks of a run see of the screened form. Only the planner can make its algorithm, which needs seals."""
+
+    needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED
+
+    def exposure(self) -> str:
+        """Return nothing, since the method screens the records itself."""
+        return ""
+
+
+class Screenable(GraphMethod):
+    """A method with a penalty on all models, and the setting ``screened``."""
+
+    __slots__ = ()
+
+    screened: bool
+    _passes: ClassVar[int] = 4
+    """How many records each rank publishes. With 2, the second only carries its vote."""
+
+    def on_graph(self, info: GraphInfo) -> Algorithm[Any]:
+        """Return the algorithm for that graph."""
+        unscreened = self._bind_unscreened(info)  # It also checks the settings against the graph.
+        return cast(Algorithm[Any], Unplanned()) if self.screened else unscreened
+
+    def _screened_form(self) -> Self | None:
+        return cast(Self, replace(cast(Any, self), screened=True))
+
+    @default
+    def _planner(self) -> str:  # type: ignore[override]
+        return "dmtl.experiment._screened_setup:plan_screened" if self.screened else ""
+
+    @default
+    def planned_rounds(self) -> int:  # type: ignore[override]
+        """The screened form is finished after a number of rounds that the planner finds from the graph."""
+        return int(self.screened)
+
+    @abstractmethod
+    def _bind_unscreened(self, info: GraphInfo) -> Algorithm[Any]:
+        """Return the algorithm that trusts all messages."""
+
+    @abstractmethod
+    def _penalty(self) -> Penalty | Linked:
+        """Return the penalty, whose strengths may be relative."""
+
+    def _restrict_penalty(self, info: GraphInfo, ranks: NDArray[np.int64]) -> Penalty:
+        """Return the penalty on the tasks of these ranks alone."""
+        penalty = self._penalty()
+        penalty = _link(penalty, info) if isinstance(penalty, Linked) else penalty
+        if isinstance(penalty, Rooted):
+            return Rooted(penalty.relation[np.ix_(ranks, ranks)], penalty.finest[ranks])
+        return penalty
+
+    def _estimate_first(self, task: Task, alone: Vec) -> Vec:
+        """Return the vector (d,) that a rank seals, given the model of learning ``alone``."""
+        return alone
+
+    def _list_supports(self, first: Mat) -> list[Vec]:
+        """Return further sets of features (p,) that the sealed vectors (k, p) of other tasks propose."""
+        return []
+
+
+class Form:
+    """What the screened form takes from a method; ``Screenable`` explains the members."""
+
+    def __init__(self, method: Screenable) -> None:
+        penalty = method._penalty()
+        self.copies = penalty.copies if isinstance(penalty, Penalty) else 1
+        self.passes = method._passes
+        self.restrict_penalty = method._restrict_penalty
+        self.estimate_first = method._estimate_first
+        self.list_supports = method._list_supports
+
+
+def is_screened(method: Method) -> bool:
+    """Return whether a method is a penalty in its screened form."""
+    return isinstance(method, Screenable) and method.screened
+
+
+@lru_cache(maxsize=1)  # Every rank of a process needs it, and it grows with the square of their number.
+def _link(penalty: Any, info: GraphInfo) -> Penalty:
+    return cast(Linked, penalty).linked(info)

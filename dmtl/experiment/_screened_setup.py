@@ -1,0 +1,107 @@
+"""Set up the screened form of a penalty: its schedule, and the seals that ranks announce before round 0."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any, cast
+
+import msgspec
+import numpy as np
+
+from dmtl.algorithms._auto.mixed.schedule import plan_schedule
+from dmtl.algorithms._auto.mixed.selection import Selection, make_tie_breaker
+from dmtl.algorithms._relay.seal import Seals
+from dmtl.algorithms.regularised._screened.learning import make_first_record
+from dmtl.algorithms.regularised._screened.method import Form, Screenable
+from dmtl.algorithms.regularised._screened.rounds import Codec, Forging, Screened, Session, write_payload
+from dmtl.attacks._records import forge_column
+from dmtl.attacks.forge import Forge
+from dmtl.core.errors import CompatibilityError
+from dmtl.core.likelihood import Likelihood
+from dmtl.experiment._auto.mixed_setup import gather_facts
+from dmtl.experiment._auto.sealed_setup import find_obstacle_to_seals, list_obstacles, make_author
+from dmtl.experiment._auto_screen import is_auto
+from dmtl.experiment._checked_run import datasets_of, tasks_of, vary
+from dmtl.experiment.plan import Draft, Plan
+from dmtl.experiment.stages.method import describe_unfinished
+
+__all__ = ["plan_screened"]
+
+NEAREST = 128
+"""A rank keeps the records of so many tasks."""
+MOST_PARAMETERS = 2000
+"""Weighing the priors decomposes a matrix of all pairs of features."""
+
+
+def plan_screened(method: Screenable, draft: Draft) -> Plan:
+    """Return the plan of a run; raise CompatibilityError if it has screened=true and cannot have that form."""
+    config = draft.config
+    obstacles = list_obstacles(config) | {
+        "its passes need synchronous rounds": config.asynchronous,
+        "--stop would end it between two passes": config.stop,
+    }
+    if obstacle := next((clause for clause, is_present in obstacles.items() if is_present), ""):
+        return _plan_unscreened(method, draft, obstacle)
+    plan = draft.assemble(method)
+    task = tasks_of(plan).get(datasets_of(plan).ranks[0])
+    if obstacle := find_obstacle_to_seals(plan):
+        return _plan_unscreened(method, draft, obstacle)
+    if not task.intercepts < task.dim <= MOST_PARAMETERS:
+        return _plan_unscreened(method, draft, f"it takes 2 to {MOST_PARAMETERS:,} parameters, and not {task.dim:,}")
+
+    links = plan.topology.mixing.links
+    selection = Selection(links, min(NEAREST, links.size), tie_breaker=make_tie_breaker(config.seed, links.size))
+    form = Form(method)
+    codec = Codec(Seals("screened penalty"), 4 * (form.copies + 1) * (task.dim - task.intercepts) + 4, config.dtype)
+    schedule = plan_schedule(selection, 1, codec.record_bytes, plan.conditions, plan.changing is not None, False)
+    schedule = schedule._replace(passes=form.passes)  # A store holds one pass, so each is as short as a single one.
+    config = msgspec.structs.replace(plan.config, rounds=draft.given_rounds or schedule.rounds)
+    warnings = (*plan.warnings, *filter(None, [describe_unfinished(method, config, schedule.rounds)]))
+    if config.shared_rows:
+        warnings += ("the tasks have the same rows, so the screened form may take their common noise for a signal.",)
+    algorithm = Screened(Session(form, plan.info, codec, schedule, selection))
+    return vary(plan, config=config, algorithm=algorithm, warnings=warnings, setup=_seal)
+
+
+def _plan_unscreened(method: Screenable, draft: Draft, obstacle: str) -> Plan:
+    """Return the plan without a defence and with a warning, if only ``--screen auto`` has asked for one."""
+    problem = f"{draft.config.algorithm['name']!r} cannot take its screened form, because {obstacle}"
+    if not is_auto(draft.config):
+        raise CompatibilityError(f"{problem}. Leave out screened=true, or use 'auto'.")
+    plan = draft.assemble(replace(cast(Any, method), screened=False))
+    return vary(plan, warnings=(f"{problem}. So --screen auto has no effect; 'auto' has a defence.", *plan.warnings))
+
+
+def _seal(plan: Plan) -> Mapping[int, Screened]:
+    """Write the first records of this process, learn the seals of all ranks, and return the forgers' algorithms."""
+    session = cast(Screened, plan.algorithm).session
+    records = session.first_records
+    for rank in datasets_of(plan).ranks:
+        task = cast(Likelihood, tasks_of(plan).get(rank))
+        session.alone[rank] = task.alone()[0]
+        records[rank] = make_first_record(session.form, task, session.alone[rank])
+        # Models of length 0, from rows that say nothing, would lower the median length to which all are clipped.
+        if records[rank][0].any() and datasets_of(plan).may_disclose(rank):
+            session.authors[rank] = make_author(rank, task)
+    attacks = {rank: one.attack for rank, one in plan.byzantine.items() if isinstance(one.attack, Forge)}
+    if attacks:
+        own = {rank: records[rank].tobytes() for rank in attacks.keys() & records.keys()}
+        shown = gather_facts(plan, "record of a simulated attacker", lambda rank: own.get(rank, b""), bytes)
+        for rank in own:
+            true = np.array([np.frombuffer(shown[one]).reshape(records[rank].shape) for one in sorted(attacks)])
+            aim = attacks[rank].aim.replace("echo", "flatten")  # Before the seals there is nothing to echo.
+            records[rank] = forge_column(aim, true, true, plan.topology.view(rank, plan.config.seed))
+
+    def announce(rank: int) -> bytes:
+        author = session.authors.get(rank)
+        return session.codec.seals.announce(author, write_payload(records[rank])) if author else b""
+
+    session.codec.seals.accept(gather_facts(plan, "seal of the record", announce, bytes))
+    return {
+        rank: Forging(
+            session, forge=partial(forge_column, attack.aim), relay=attack.relay, votes_for_alone=attack.aim == "erase"
+        )
+        for rank, attack in attacks.items()
+    }
