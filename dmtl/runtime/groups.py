@@ -220,10 +220,16 @@ class _Border:
         contents = messages[:, 0, LENGTH_BYTES // messages.itemsize : -1]
         return contents.reshape(len(messages), self._group.slot_count, *self._group.slot)
 
+    def _find_link(self, source: int, target: int) -> tuple[int, int]:
+        """Return a link that carries the message of a slot. A method may broadcast equal messages link by link."""
+        return source, self._group.nodes[source].view.targets[0] if target == ALL else target
+
     def swap(self, board: Board) -> None:
         """Exchange one message with each neighbouring process."""
         outgoing = self._group.out.values()
-        self._readers = self._readers or [Reader(board, [*map(tuple, slots)]) for slots in outgoing]
+        self._readers = self._readers or [
+            Reader(board, [self._find_link(*slot) for slot in slots]) for slots in outgoing
+        ]
         for reader, slots, content in zip(self._readers, outgoing, self._view_slots(self._room), strict=True):
             reader.read(content[: len(slots)])
         self._exchange.send(Outbox((), self._room))

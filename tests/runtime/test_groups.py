@@ -28,6 +28,7 @@ KINDS = {
     "no message": {"algorithm": "local"},
     "attackers that send first": {"byzantine": [{"ranks": [1, 4], "attack": "two-faced"}]},
     "rushing attackers": {"topology": "torus:3x3", "byzantine": [{"ranks": [0, 1, 4, 7], "attack": "alie"}]},
+    "equal messages for each neighbour": {"algorithm": "mixed-model", "topology": "complete"},
     "compressed": {"compressor": "top-k", "dtype": "float32"},
     "lost": {"link": "drop=0.2", "time_varying": "activation:p=0.5"},
     "directed": {"topology": "exponential:directed=true", "weights": "uniform"},
