@@ -1,19 +1,70 @@
-"""The defaults of ``local`` for networks, which have no step size of their own."""
+"""Learning alone in a run: the defaults of ``local`` for networks, and the baseline that linear tasks record."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+import numpy as np
+
 from dmtl.algorithms._auto.networks._median_pull import MedianPull
 from dmtl.algorithms.coupled.local import Local
+from dmtl.core.errors import CompatibilityError, ConfigError
+from dmtl.core.node import Node
+from dmtl.core.random import Purpose, stream
+from dmtl.data.sparse import stacked
 from dmtl.experiment.plan import Draft, Plan
+from dmtl.tasks.least_squares import LeastSquaresTask
+from dmtl.tasks.linear import LinearTask
 
-__all__ = ["NETWORK_LOSSES", "plan_local"]
+__all__ = ["NETWORK_LOSSES", "plan_local", "score_alone"]
 
 NETWORK_LOSSES = ("mlp", "torch")
+_SAMPLED_RANKS = 100
+_BATCHED_NUMBERS = 2_000_000
+"""Least squares is fitted in batches, for as many more ranks as have this many numbers in their Gram matrices."""
 
 
 def plan_local(local: Local, draft: Draft) -> Plan:
     """Return the plan of ``local``. Without settings it takes the steps of 'median-pull' on a network."""
-    is_network = (draft.config.task or {}).get("name") in NETWORK_LOSSES
+    loss = (draft.config.task or {}).get("name")
+    is_network = loss in NETWORK_LOSSES
+    if local.best and (draft.config.stream or is_network or loss == "hinge"):
+        raise CompatibilityError("'local' has best=true, which is not for streams, networks or hinge. Leave it out.")
     if is_network and local == Local() and not draft.config.stream:
         return draft.assemble(Local(steps=MedianPull().steps, optimizer="adam"))
     return draft.assemble(local)
+
+
+def score_alone(plan: Plan, nodes: Sequence[Node]) -> dict[int, Mapping[str, float]]:
+    """Return the test metrics of the baseline for these nodes, if they are linear. It makes no collective call.
+
+    Many ranks are represented by a random sample, which does not depend on how they are divided among processes.
+    """
+    config = plan.config
+    tasks = {node.view.rank: node.task for node in nodes if isinstance(node.task, LinearTask)}
+    if not (config.baseline and tasks) or config.stream or isinstance(plan.method, Local):
+        return {}
+    from dmtl.algorithms._auto.alone import learn_alone  # Other runs need not load it.
+
+    first = nodes[0].task
+    count = _SAMPLED_RANKS + isinstance(first, LeastSquaresTask) * _BATCHED_NUMBERS // first.dim**2
+    honest = np.setdiff1d(np.arange(plan.topology.size), [*plan.byzantine])
+    sample = stream(config.seed, Purpose.INIT, plan.topology.size).permutation(honest)[:count].tolist()
+    tested = {rank: _train_on_all(tasks[rank]) for rank in sample if rank in tasks and len(tasks[rank].parts.test.y)}
+    scores: dict[int, Mapping[str, float]] = {}
+    with suppress(ConfigError, np.linalg.LinAlgError), np.errstate(all="ignore"):  # The run can do without a baseline.
+        for rank, model in zip(tested, learn_alone([*tested.values()]) if tested else (), strict=True):
+            metrics = tested[rank].evaluate(model)
+            scores[rank] = {name: value for name, value in metrics.items() if name.startswith("test_")}
+    return scores
+
+
+def _train_on_all(task: LinearTask) -> LinearTask:
+    """Return the task with its held-out rows among the training rows, since a rank alone has no message to judge."""
+    train, held_out, *_ = task.parts
+    if not len(held_out.y):
+        return task
+    columns = (None if pair[0] is None else stacked(pair) for pair in zip(train, held_out, strict=True))
+    return replace(task, parts=task.parts._replace(train=train._make(columns), half=None), solution=None)

@@ -35,7 +35,7 @@ S = TypeVar("S", bound=msgspec.Struct)
 _SPELLED = (*SPEC_KEYS, "screen", "byzantine")
 """The settings that may be given in several forms."""
 _HOUSEKEEPING = (
-    *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline", "twin"),
+    *("name", "out", "overwrite", "transport", "ranks", "trace", "force", "place", "timeline", "twin", "baseline"),
     *("checkpoint_every", "on_failure", "patience", "stall_warn", "slow", "pace", "format", "interface", "returns"),
 )
 """The settings that change no result, and so are not part of a run's identity."""
@@ -202,6 +202,8 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     twin : bool, default=True
         Whether a run with an attack is also played with silent Byzantine ranks, which doubles the work. Without that,
         the harm of the attack is unknown.
+    baseline : bool, default=True
+        Whether a run of linear tasks records in its folder the test errors of learning alone.
 
     Raises
     ------
@@ -271,6 +273,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     preprocessing: Literal["robust", "plain"] = "robust"
     shared_rows: Literal["together", "apart"] | None = None
     twin: bool = True
+    baseline: bool = True
 
     def __post_init__(self) -> None:
         for key in _SPELLED:

@@ -131,6 +131,7 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "Default: the plain average, unless the method has a screen of its own.",
         ),
         click.option("--force/--no-force", default=None, help="Run a screen beyond its guarantees, with a warning."),
+        click.option("--baseline/--no-baseline", default=None, help="Compare with learning alone. Default: yes."),
         click.option(
             "--twin/--no-twin",
             default=None,

@@ -83,7 +83,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     },
     7: {
         **{f"algorithm {name}": {"trust_majority": False} for name in ("auto", "mixed-model", "empirical-bayes")},
-        "config": {"twin": True},
+        "config": {"twin": True, "baseline": True},
         **{f"algorithm {name}": {"screened": False} for name in _PENALTIES},
     },
 }

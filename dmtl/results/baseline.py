@@ -1,8 +1,8 @@
 """The run against which gains count: each rank alone, and trained as well as in the run that it is compared with.
 
-A linear loss has a best model of its own, with the ridge that its evidence chooses. Every other model is only as good
-as its training, so its baseline takes the steps of the method and leaves out the messages. All functions take the
-settings of a planned run, as its folder stores them.
+A linear loss has a best model of its own, that of ``local:best=true``, whose test errors every run records. Every other
+model is only as good as its training, so its baseline takes the steps of the method and leaves out the messages. All
+functions take the settings of a planned run, as its folder stores them.
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ from dmtl.experiment._alone import NETWORK_LOSSES
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.results.report.reader import spec_text
 
-__all__ = ["advise_baseline", "better_baseline", "choose_baseline", "learns_alone"]
+__all__ = ["BEST_ALONE", "advise_baseline", "better_baseline", "choose_baseline", "learns_alone"]
 
 LINEAR_LOSSES = ("least-squares", "logistic", "softmax", "poisson", "negative-binomial")
+BEST_ALONE = {"algorithm": {"name": "local", "best": True}}
 _PULLS = ("median-pull", "bounded-pull")
 """The methods that learn alone with strength=0."""
 _FALLING_STEP = "0.1/sqrt(t)"
@@ -39,7 +40,7 @@ def choose_baseline(config: Settings) -> dict[str, Any]:
     """Return the settings that turn a run into its baseline; its rounds are among them if they are part of a recipe."""
     task = config.get("task") or {}
     if task.get("name") in LINEAR_LOSSES and not config.get("stream"):
-        return {"algorithm": {"name": "local"}, "task": {**task, "l2": "auto"}}
+        return dict(BEST_ALONE)
     method = _choose_method(config.get("algorithm") or {}, task.get("name"), bool(config.get("stream")))
     if method == {"name": "local"}:  # Gradient descent with the step 1 / L runs until it has converged.
         return {"algorithm": method}
@@ -67,10 +68,7 @@ def better_baseline(baseline: Settings, config: Settings | None = None) -> str:
     """Return the options of a fairer baseline for the run ``config`` than the run ``baseline``; empty if it is fair."""
     config = config or baseline
     wanted = choose_baseline(config)
-    if "task" in wanted:
-        is_fair = (baseline.get("task") or {}).get("l2") == "auto"
-    else:
-        is_fair = choose_baseline(baseline) == wanted
+    is_fair = baseline["algorithm"].get("best") if wanted == BEST_ALONE else choose_baseline(baseline) == wanted
     return "" if is_fair else advise_baseline(config)
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from math import inf, isfinite
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -18,6 +18,7 @@ from dmtl.results.checkpoints import loss_marker
 from dmtl.results.files import LARGEST_EVENTS, list_events, owner, parse_event, read_settings
 from dmtl.results.report.formatting import number
 from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_rise
+from dmtl.results.report.reader import read_alone
 
 __all__ = ["Ending", "describe_folder", "judge_losses", "read_ending"]
 
@@ -30,6 +31,11 @@ WORDS = {
     "test_rmse": "test RMSE",
     "test_loss": "test loss",
     "test_deviance": "test deviance",
+}
+_LOST = 1.02
+"""times the error of learning alone above which a run has lost to it"""
+_REMEDIES = dict.fromkeys(("dmtrl", "pmtl"), "a lower strength, which --tune chooses") | {
+    "dsml": "dsml:threshold=0, which keeps all features"
 }
 
 Losses = Mapping[int, Any]
@@ -55,11 +61,13 @@ class Ending(NamedTuple):
     """a warning if it has still changed in the last third"""
     sites: tuple[str, ...] = ()
     """warnings on sites that were cut off, or could not write their models"""
+    alone: str = ""
+    """the error of their recorded baseline"""
 
     def lines(self) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each with whether it is a warning."""
         warnings = [(text, True) for text in (self.risen or self.unconverged, *self.sites)]
-        return [(text, warning) for text, warning in [(self.error, False), *warnings] if text]
+        return [(text, warning) for text, warning in [(self.error, False), (self.alone, False), *warnings] if text]
 
 
 def describe_folder(folder: Path) -> str:
@@ -81,12 +89,14 @@ def read_ending(
     whole = bool(last_third) and any(line.get("round") == config.get("rounds") for line in last.values())
     before = _read_honest(folder, ranks, byzantine, True, last_third) if whole else {}
     losses = [{rank: line.get("loss") for rank, line in each.items()} for each in (first, before, last)]
-    error = _describe_error(_collect_errors(last), folder, config, ranks, byzantine, dead)
+    alone = _compare_with_alone(first, last, config, bool(byzantine))
+    others = [] if alone else _find_baselines(folder, config)
+    error = _describe_error(_collect_errors(last), others, config, ranks, byzantine, dead)
     if successes := [line["backdoor_success"] for line in last.values() if "backdoor_success" in line]:
         error += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
     ending = judge_losses(config, losses[0], losses[1], losses[2], whole) if judged else Ending()
     sites = site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
-    return ending._replace(error=error, sites=tuple(sites))
+    return ending._replace(error=error, sites=tuple(sites), alone=alone)
 
 
 def judge_losses(
@@ -120,12 +130,40 @@ def _align_losses(*evaluations: Losses) -> list[Any]:
     return [losses for losses in by_rank if all(isinstance(loss, float) and isfinite(loss) for loss in losses)]
 
 
+def _compare_with_alone(
+    first: Mapping[int, Any], last: Mapping[int, Any], config: Mapping[str, Any], is_attacked: bool
+) -> str:
+    """Return the error of the baseline that the ranks have recorded, and what may help if the run has lost to it."""
+    recorded = {rank: alone for rank in last if (alone := read_alone(first.get(rank, {})))}
+    theirs = _collect_errors(recorded)
+    ours = _collect_errors({rank: last[rank] for rank in recorded})
+    if not theirs.values or (ours.metric, len(ours.values)) != (theirs.metric, len(theirs.values)):
+        return ""
+    text = f"learning alone: {theirs}"
+    if len(recorded) < len(_collect_errors(last).values):
+        text += f", on {len(recorded)} of these ranks, where this run has {ours}"
+    if sum(ours.values) <= _LOST * sum(theirs.values):
+        return text
+    method = config.get("algorithm", {}).get("name")
+    text += "; this run is worse than that"
+    if method in ("mixed-model", "empirical-bayes"):
+        return text
+    is_tried = config.get("algorithm", {}).get("threshold") == 0 if method == "dsml" else config.get("tune")
+    remedy = f"{_REMEDIES[method]}, or " if method in _REMEDIES and not (is_tried or is_attacked) else ""
+    return f"{text}. Try {remedy}--algorithm auto."
+
+
 def _describe_error(
-    ours: _Errors, folder: Path, config: Mapping[str, Any], ranks: int, byzantine: Collection[int], dead: set[int]
+    ours: _Errors,
+    others: Iterable[Path],
+    config: Mapping[str, Any],
+    ranks: int,
+    byzantine: Collection[int],
+    dead: set[int],
 ) -> str:
     """Return the mean test error of the honest ranks; empty if it is not known.
 
-    With it comes what they reach alone, if a folder beside this one has such a run on the same data.
+    With it comes what they reach alone, if there are ``others``: folders of such runs on the same data.
     """
     if not ours.values:
         return ""
@@ -138,7 +176,7 @@ def _describe_error(
     if learns_alone(config):
         return f"{text}, each alone: {ours}"
     text += f": {ours}"
-    for other in sorted(_find_baselines(folder, config), key=lambda path: better_baseline(read_settings(path), config)):
+    for other in sorted(others, key=lambda path: better_baseline(read_settings(path), config)):
         last = _read_honest(other, ranks, {*byzantine, *dead}, final=True)
         theirs = _collect_errors(last)
         if (theirs.metric, len(theirs.values)) == (ours.metric, len(ours.values)) and has_ended(other, last):
@@ -184,17 +222,23 @@ def _read_honest(
 
 
 def _read_evaluations(path: Path, rank: int, ranks: int, final: bool, until: float) -> dict[int, dict[str, Any]]:
-    """Return the ``final`` or else the first evaluation of each rank in the file of one ``rank``, or of a host: -1."""
+    """Return the ``final`` or else the first evaluation of each rank in the file of one ``rank``, or of a host: -1.
+
+    The first comes with the baseline of the rank's start.
+    """
     with open_regular(path, LARGEST_EVENTS) as file:
         file.seek(max(0, file.seek(0, 2) - MOST) if final else 0)
         lines = file.read(MOST).split(b"\n")
     evaluations: dict[int, dict[str, Any]] = {}
+    baselines = {}
     for line in reversed(lines) if final else lines:
         if len(evaluations) == (ranks if rank < 0 else 1):
             break
         whose = owner(line) if rank < 0 else rank
+        if not final and b'"alone": ' in line and (start := parse_event(line)):
+            baselines[whose] = start.get("alone")
         if whose not in evaluations and whose >= 0 and b'"event": "round"' in line and (event := parse_event(line)):
             round = event.get("round")
             if not (isinstance(round, int) and round > until):
-                evaluations[whose] = event
+                evaluations[whose] = event | {"alone": baselines.get(whose, {})}
     return evaluations

@@ -14,6 +14,7 @@ import numpy as np
 from dmtl.core.message_status import WORDS, worded
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Needs, Vec
+from dmtl.experiment._alone import score_alone
 from dmtl.experiment._cut_warnings import find_cut_off
 from dmtl.experiment._powerless import find_powerless
 from dmtl.experiment._safeguard import find_weakness, name_defence
@@ -118,10 +119,12 @@ def _begin(recorders: Sequence[Recorder], resumed: int | None) -> None:
     again = {} if resumed is None else {"resumed": resumed, "seconds": 0.0}  # See ``files.read_events``.
     common = again | _describe_run(plan) | {"defence": name_defence(plan)}
     notes = describe_defence(plan)
+    alone = {} if resumed else score_alone(plan, [recorder._node for recorder in recorders])
 
     def introduce(recorder: Recorder) -> tuple[int, dict[str, Any]]:
         rank = recorder._view.rank
-        own = recorder._introduction(plan) | notes.get(rank, {})
+        recorder._began = perf_counter()  # The baseline is no part of the method's time.
+        own = recorder._introduction(plan) | notes.get(rank, {}) | ({"alone": alone[rank]} if rank in alone else {})
         return rank, {"event": "start", "format": FORMAT, **own, **common}
 
     with writing(files.folder):

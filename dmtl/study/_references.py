@@ -10,12 +10,12 @@ import msgspec
 
 from dmtl.core.errors import ConfigError
 from dmtl.experiment.bounds import exposed
-from dmtl.experiment.config import Config, load
+from dmtl.experiment.config import Config, load, true_format
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.specs import Spec, make_screen, settings
 from dmtl.experiment.stages.network import network_of
-from dmtl.results.baseline import choose_baseline
+from dmtl.results.baseline import BEST_ALONE, choose_baseline
 
 __all__ = ["count_ranks", "has_open_bound", "make_reference", "set_open_bounds"]
 
@@ -24,6 +24,7 @@ _COOPERATION = (
     *("time_varying", "link", "splits", "join", "slow", "pace", "max_age", "seconds"),
 )
 """The settings that say how ranks cooperate, which the reference of learning alone does not take over."""
+_FIRST_FORMAT_WITH_BEST_ALONE = 7
 _BOUNDS = ("b", "f")
 """The names that screens give to the number of Byzantine neighbours which they are to withstand."""
 
@@ -36,7 +37,12 @@ def make_reference(raw: Mapping[str, Any], planned: Config | None = None) -> dic
     reference = {name: value for name, value in raw.items() if name not in _COOPERATION}
     if reference.get("transport") == "simulated-async":
         del reference["transport"]
-    return reference | choose_baseline(msgspec.to_builtins(planned or plan(load(raw)).config))
+    config = planned or plan(load(raw)).config
+    baseline = choose_baseline(msgspec.to_builtins(config))
+    if baseline == BEST_ALONE and true_format(config) < _FIRST_FORMAT_WITH_BEST_ALONE:
+        # A stored study keeps its figures.
+        baseline = {"algorithm": {"name": "local"}, "task": {**(config.task or {}), "l2": "auto"}}
+    return reference | baseline
 
 
 def has_open_bound(raw: Mapping[str, Any]) -> bool:

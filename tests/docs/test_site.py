@@ -136,9 +136,8 @@ def test_the_first_page_quotes_what_its_commands_print(tmp_path, monkeypatch):
     page = (ROOT / "docs/start.md").read_text("utf-8").replace("\\\n", "")
     for command in re.findall(r"^dmtl (run .*)", page, re.MULTILINE):
         assert dmtl(*shlex.split(command), "--quiet").code == 0
-    runs = json.loads(dmtl("report", "alone", "together", "--json").stdout)["runs"]
-    errors = {run["name"]: f"{run['error']:.3g}" for run in runs}
-    assert f"falls from {errors['alone']} to {errors['together']}." in page
+    (run,) = json.loads(dmtl("report", "together", "--json").stdout)["runs"]
+    assert f"RMSE, {run['error']:.3g}, and that of learning alone, {run['error'] + run['gain']:.3g}." in page
 
 
 def test_the_manual_and_its_first_pages_keep_to_their_lengths():

@@ -30,7 +30,7 @@ def test_a_run_ends_with_the_error_of_the_honest_ranks_and_of_each_alone(tmp_pat
     other = dmtl("run", *DATA, "--seed", "1", "--algorithm", "local", "--out", "a").stderr  # on other test rows
     alone = dmtl("run", *DATA, "--algorithm", "local", "--out", "alone").stderr
     assert f"mean test RMSE of 6 ranks, each alone: {mean('alone', range(6))}\n" in alone
-    again = dmtl("run", *DATA, *attack, "--out", "again").stderr
+    again = dmtl("run", *DATA, *attack, "--no-baseline", "--out", "again").stderr
     assert f"5 honest ranks: {mean('first', honest)}; each alone: {mean('alone', honest)} (alone); a fairer" in again
     assert mean("a", honest) != mean("alone", honest)
     assert "each alone" in other

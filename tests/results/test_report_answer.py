@@ -57,7 +57,7 @@ def test_the_advice_on_the_baseline_works_when_followed_and_gains_then_count_aga
     def report(*names):
         return " ".join(dmtl("report", *names).stdout.split())
 
-    run("together", [])
+    run("together", ["--no-baseline"])
     run("weak", ["--algorithm", "local"])
     options = re.search(r"on the same data with (.*?)\. error", report("together"))[1]
     assert f"a fairer one is {options}." in report("weak", "together")

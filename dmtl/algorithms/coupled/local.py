@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from typing import ClassVar, Literal, NamedTuple
 
 import numpy as np
@@ -38,7 +38,9 @@ class Local(Algorithm[State | AdamState]):
 
     Update: x+ = x - mu grad f(x).
     With mu = 1/L it converges to the minimiser of its own f. A task with l2=auto knows that minimiser, and with the
-    default step size the rank goes there at once. That is the baseline "alone" of reported gains.
+    default step size the rank goes there at once.
+    With best=true a linear task takes no steps. It averages ridges and sparse models by the evidence of its rows, as
+    'auto' does without messages. That is the baseline "alone" of reported gains.
     The other settings are the local training of 'fedavg-gossip', so that a baseline can be trained as its method is.
     Without any setting, a neural network takes ten steps of Adam in each of 100 rounds, as in 'median-pull'.
 
@@ -57,6 +59,8 @@ class Local(Algorithm[State | AdamState]):
     """weight of |w|^2 / 2, at least 0; Adam shrinks w by step_size weight_decay in each step; default: none"""
     optimizer: Literal["sgd", "adam"] | None = None
     """rule of the steps; default: sgd; the default step_size of adam is 0.001"""
+    best: bool | None = None
+    """whether a linear task takes the model that 'auto' learns from its own rows, whatever its l2; default: false"""
 
     needs: ClassVar[Needs] = Needs.UNSCREENED
     _planner: ClassVar[str] = "dmtl.experiment._alone:plan_local"
@@ -65,6 +69,8 @@ class Local(Algorithm[State | AdamState]):
         check_schedule(self.step_size, "'local' step_size")
         epochs = 1 if self.epochs is None else self.epochs
         check_training("local", epochs, self.steps, self.momentum or 0.0, self.weight_decay or 0.0)
+        if self.best and any(astuple(self)[:-1]):
+            raise ConfigError("'local' has best=true, which takes no steps. Leave its other settings out.")
         if self.optimizer == "adam":
             if self.momentum:
                 raise ConfigError("'local' has a momentum, and optimizer=adam its own. Leave momentum out.")
@@ -74,11 +80,11 @@ class Local(Algorithm[State | AdamState]):
     @property
     def _learns_alone(self) -> bool:  # type: ignore[override]
         """Whether it is plain gradient descent. With the training of another method it gets the common scale too."""
-        return not (self.steps or self.epochs or self.momentum or self.weight_decay or self.optimizer)
+        return not (self.steps or self.epochs or self.momentum or self.weight_decay or self.optimizer or self.best)
 
     @property
     def _default_rounds(self) -> int:  # type: ignore[override]
-        return MedianPull._default_rounds if self.optimizer == "adam" else 0
+        return MedianPull._default_rounds if self.optimizer == "adam" else int(bool(self.best))
 
     def exposure(self) -> str:
         """Return nothing, because it receives no message."""
@@ -89,7 +95,11 @@ class Local(Algorithm[State | AdamState]):
         return 0, task.dim
 
     def init(self, x0: Vec, task: Task, view: View) -> State | AdamState:
-        """Start at ``x0``."""
+        """Start at ``x0``, or with best=true at the final model."""
+        if self.best:
+            from dmtl.algorithms._auto.alone import learn_alone  # Other runs need not load it.
+
+            return State(learn_alone([task])[0].astype(x0.dtype))
         if self.optimizer == "adam":
             return AdamState(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0))
         return State(x0)
@@ -100,6 +110,8 @@ class Local(Algorithm[State | AdamState]):
 
     def step(self, state: State | AdamState, inbox: Inbox, mix: Mix, task: Task, view: View) -> State | AdamState:
         """Take the steps of a round, or go to a minimiser that is known."""
+        if self.best:
+            return state
         if self._learns_alone:
             if self.step_size is None and isinstance(task, Solved) and task.solution is not None:
                 return State(task.solution.astype(state.x.dtype))

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import ClassVar
+from typing import Any, ClassVar
 
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.algorithms._auto.alone import learn_alone
 from dmtl.core.arrays import Mat
 from dmtl.data.collective import OwnRanks
 from dmtl.data.pool import Data, Dataset, Pool, RowValues
@@ -42,21 +43,20 @@ class FoldRows(Data):
         return self._pool
 
 
-def predict_alone(plan: Plan, data: Dataset) -> Mat | None:
-    """Return what a ridge model of these training rows predicts for their test rows; None for other than linear losses.
-
-    The rows choose the ridge, by their evidence.
-    """
-    loss = plan.config.task or {}
-    if loss.get("name") not in LINEAR_LOSSES:
-        return None
-    task = make("task", {**loss, "l2": "auto"}).build(data)
-    predictions: Mat = task.predictions(task.solution)
-    return predictions
+def predict_alone(plan: Plan, datasets: Mapping[int, Dataset]) -> dict[int, Mat]:
+    """Return what each rank's own training rows predict for its test rows; nothing for other than linear losses."""
+    if (plan.config.task or {}).get("name") not in LINEAR_LOSSES:
+        return {}
+    tasks: list[Any] = [plan.task.build(data) for data in datasets.values()]
+    models = learn_alone(tasks)
+    return {rank: task.predictions(model) for rank, task, model in zip(datasets, tasks, models, strict=True)}
 
 
 def predict_pooled(plan: Plan, datasets: Mapping[int, Dataset]) -> dict[int, Mat]:
     """Return what one model of all training rows predicts for the test rows of each rank."""
+    loss = plan.config.task or {}
+    if loss.get("name") not in LINEAR_LOSSES:
+        return {}
     parts = list(datasets.values())
     first = parts[0]
     if any((part.level, part.unit) != (first.level, first.unit) for part in parts) or plan.config.standardise == "own":
@@ -66,9 +66,8 @@ def predict_pooled(plan: Plan, datasets: Mapping[int, Dataset]) -> dict[int, Mat
     together = Dataset(x, y, x[:0], y[:0], test_x, test_y, first.classes, level=first.level, unit=first.unit)
     weights = _join_values([part.weights for part in parts])
     exposure = _join_values([part.exposure for part in parts])
-    predictions = predict_alone(plan, replace(together, weights=weights, exposure=exposure))
-    if predictions is None:
-        return {}
+    task = make("task", {**loss, "l2": "auto"}).build(replace(together, weights=weights, exposure=exposure))
+    predictions = task.predictions(task.solution)
     ends = np.cumsum([len(part.test_y) for part in parts])
     return dict(zip(datasets, np.split(predictions, ends[:-1]), strict=True))
 

@@ -191,12 +191,14 @@ class Fitter:
             pooled = predict_pooled(
                 plan, {rank: datasets.get(rank) or plan.dataset(rank) for rank in range(config.ranks)}
             )
+        alone = predict_alone(plan, datasets)
         held_out = dict[int, HeldOut]()
         for rank, data in datasets.items():
             if len(data.test_y):
                 weights = list_test_weights(data)
-                alone = predict_alone(plan, data)
-                held_out[rank] = HeldOut(true_targets(data), weights, predictions[rank], alone, pooled.get(rank))
+                held_out[rank] = HeldOut(
+                    true_targets(data), weights, predictions[rank], alone.get(rank), pooled.get(rank)
+                )
         return held_out
 
 

@@ -14,6 +14,7 @@ import numpy as np
 from dmtl._inputs.advice import advise
 from dmtl._mixed.coding import Coding
 from dmtl._mixed.summary import Design
+from dmtl.algorithms._auto.alone import AUTO_PARAMETERS
 from dmtl.algorithms._auto.mixed.byzantine import ByzantineGossip, FitRehearsal, falsify
 from dmtl.algorithms._auto.mixed.gossip import Gossip
 from dmtl.algorithms._auto.mixed.method import MixedModel
@@ -42,7 +43,6 @@ T = TypeVar("T")
 
 SITE_SECRET = "DMTL_SITE_SECRET"
 """The environment variable with a secret of the site, which enters its signing key."""
-AUTO_PARAMETERS = 400
 MOST_PARAMETERS = 1500
 AUTO_WORK = 3e10
 """The most that ``auto`` spends on ranks that share no fit: ranks times kept tasks times parameters cubed."""

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 from scipy.special import xlogy
 
 from dmtl._inputs.advice import store
+from dmtl.algorithms._auto.alone import complete_baseline
 from dmtl.algorithms._auto.mixed.gossip import Gossip
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.arrays import Mat, Vec
@@ -73,7 +74,7 @@ def _predict_folds(algorithm: Gossip, state: NodeState) -> Iterator[HeldOut]:
     for number, fold in enumerate(subset for subset in session.subsets if subset.kind == "fold"):
         rows = fold.test_rows[rank]()
         if len(rows.targets):
-            alone = rows.predict(session.to_classes @ fold.own_tasks[rank].alone)
+            alone = rows.predict(session.to_classes @ complete_baseline(fold.own_tasks[rank]))
             pooled = None if fold.pooled is None else rows.predict(session.to_classes @ fold.pooled)
             yield HeldOut(rows.targets, rows.weights, rows.predict(state.model.fold_models[number]), alone, pooled)
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dmtl.results.baseline import advise_baseline, better_baseline, choose_baseline, learns_alone
-from dmtl.results.report.formatting import MANY_RUNS, join_names
+from dmtl.results.baseline import BEST_ALONE, advise_baseline, better_baseline, choose_baseline, learns_alone
+from dmtl.results.report.formatting import MANY_RUNS, join_names, number
 from dmtl.results.report.reader import Run
-from dmtl.results.report.summary import RunReport
+from dmtl.results.report.summary import RunReport, mean
 
 __all__ = ["answers", "baseline_advice"]
 
@@ -30,13 +30,16 @@ def baseline_advice(runs: Sequence[Run], summaries: Sequence[RunReport]) -> list
     if not any(summary.metric for summary in summaries):  # Without test rows there are no gains.
         return []
     if not any(learns_alone(run.config) for run in runs):
-        return [f"To see which ranks gain, add a run on the same data with {advise_baseline(runs[0].config)}."]
+        lacking = [run.config for run, summary in zip(runs, summaries, strict=True) if not summary.baseline][:1]
+        return [f"To see which ranks gain, add a run on the same data with {advise_baseline(one)}." for one in lacking]
     configs = {summary.name: run.config for run, summary in zip(runs, summaries, strict=True)}
-    for summary in summaries:
-        config = configs[summary.name]
-        if summary.baseline and (options := better_baseline(configs[summary.baseline], config)):
-            fault = "has a fixed ridge" if "task" in choose_baseline(config) else f"is not trained as {summary.name} is"
-            return [f"The baseline {fault}; a fairer one is {options}."]
+    for run, summary in zip(runs, summaries, strict=True):
+        if summary.baseline in configs and (options := better_baseline(configs[summary.baseline], run.config)):
+            is_linear = choose_baseline(run.config) == BEST_ALONE
+            fault = "is not the best that a rank can do alone" if is_linear else f"is not trained as {summary.name} is"
+            best = mean(rank.alone.get(summary.metric) for rank in run.honest)
+            recorded = f" That has the error {number(best)}, and counts if you leave out {summary.baseline}."
+            return [f"The baseline {fault}; a fairer one is {options}." + recorded * (best is not None)]
     return []
 
 

@@ -56,7 +56,9 @@ def compare(runs: Sequence[Run]) -> tuple[list[RunReport], list[str]]:
         summary = summarise(run, reference)
         if summary.online and summary.online.no_regret:
             warnings.append(f"{names[number]}: the regret is unknown, because {summary.online.no_regret}.")
-        summaries.append(replace(summary, name=names[number], baseline=names[chosen] if reference else None))
+        summaries.append(
+            replace(summary, name=names[number], baseline=names[chosen] if reference else summary.baseline)
+        )
     named = dict(zip(names, runs, strict=True))
     risen = {name: text for name, run in named.items() if (text := describe_rise(run.config, _losses(run)))}
     warnings += [f"{name}: {text}" for name, text in risen.items()]
@@ -79,7 +81,7 @@ def compare(runs: Sequence[Run]) -> tuple[list[RunReport], list[str]]:
 
 
 def summarise(run: Run, baseline: Run | None = None) -> RunReport:
-    """Return the results of one run; gains are against ``baseline``, a run without messages."""
+    """Return the results of one run; gains are against ``baseline``, a run without messages, or the recorded one."""
     outcomes = _outcomes(run, baseline)
     honest = [outcome for outcome in outcomes if not outcome.byzantine]
     measured = [outcome for outcome in honest if outcome.error is not None]
@@ -104,7 +106,7 @@ def summarise(run: Run, baseline: Run | None = None) -> RunReport:
         worst=worst.error if worst else None,
         worst_rank=worst.rank if worst else None,
         loss=mean(outcome.loss for outcome in honest),
-        baseline=baseline.folder.name if baseline else None,
+        baseline=baseline.folder.name if baseline else "learning alone" if gains else None,
         gain=mean(gains),
         improved=sum(gain > 0 for gain in gains) if gains else None,
         worsened=sum(not gain >= 0 for gain in gains) if gains else None,  # A diverged rank has the gain NaN.
@@ -238,8 +240,11 @@ def _badness(outcome: Outcome) -> float:
 
 def _outcomes(run: Run, baseline: Run | None) -> tuple[Outcome, ...]:
     name = metric(run)
-    before = {rank.rank: rank.last(name) for rank in baseline.honest} if baseline else {}
-    log_losses_before = {rank.rank: _log_loss(baseline, rank) for rank in baseline.honest} if baseline else {}
+    before = {rank.rank: rank.alone.get(name) for rank in run.honest}
+    log_losses_before = {rank.rank: rank.alone.get("test_loss") for rank in run.honest}
+    if baseline:
+        before = {rank.rank: rank.last(name) for rank in baseline.honest}
+        log_losses_before = {rank.rank: _log_loss(baseline, rank) for rank in baseline.honest}
 
     def outcome(rank: RankRun) -> Outcome:
         byzantine = rank.rank in run.byzantine

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +20,7 @@ from dmtl.results._resumed_loops import append_continuations
 from dmtl.results._sites import has_died
 from dmtl.results.files import Log, list_ranks, read_arrays, read_events, read_settings, run_size
 
-__all__ = ["Column", "RankRun", "Run", "read_run", "spec_text"]
+__all__ = ["Column", "RankRun", "Run", "read_alone", "read_run", "spec_text"]
 
 Column = NDArray[np.float64]
 """(e,) a number per evaluation, or (e, k) one per evaluation and in-neighbour; NaN where the file has none"""
@@ -76,6 +76,8 @@ class RankRun:
     """(d,) its final model, if it was saved"""
     class_scores: ClassScores | None = None
     """of its final model on its test rows, if that predicts the probabilities of classes"""
+    alone: Mapping[str, float] = field(default_factory=dict)
+    """the test metrics of its baseline, if the run has recorded them"""
 
     def last(self, key: str) -> float | None:
         """Return the last value of a number; None if it was never reported."""
@@ -230,7 +232,16 @@ def _read_rank(state: Place | None, size: int, rank: int, log: Log, warnings: li
         seconds=float(seconds),
         model=_read_model(read_arrays(state, ("model.x",), LARGEST_MODEL)),
         class_scores=_read_class_scores(end),
+        alone=read_alone(events[starts[0]]),
     )
+
+
+def read_alone(start: Mapping[str, Any]) -> dict[str, float]:
+    """Return the test metrics of a rank's baseline from its first event; none if it lacks them."""
+    try:
+        return msgspec.convert(start.get("alone", {}), dict[str, float])
+    except msgspec.ValidationError:
+        return {}
 
 
 def _read_class_scores(end: Mapping[str, Any]) -> ClassScores | None:

@@ -1,0 +1,65 @@
+"""The baseline of linear tasks: the model that ``auto`` learns from a task's own rows, without any message."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import cast
+
+import numpy as np
+
+from dmtl._mixed.alone import fit_ridges
+from dmtl._mixed.alone_by_laplace import average_own_models
+from dmtl._mixed.own_task import OwnTask, make_own_tasks, summarise_numbers, to_classes
+from dmtl._mixed.summary import Design
+from dmtl.algorithms._auto.wide.empirical_bayes import MOST_FEATURES
+from dmtl.core._observations import Observations
+from dmtl.core._summary import Summary
+from dmtl.core.errors import CompatibilityError
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Task, Vec
+
+__all__ = ["AUTO_PARAMETERS", "complete_baseline", "learn_alone"]
+
+AUTO_PARAMETERS = 400
+"""Tasks with more free parameters get the method for wide tasks, and not the mixed model."""
+
+
+def learn_alone(tasks: Sequence[Task]) -> list[Vec]:
+    """Return the model of each task. They have one loss and one width, and none affects the model of another."""
+    rows = tasks[0]._observations(keeps_sparse=True) if isinstance(tasks[0], Likelihood) else None
+    if rows is None:
+        raise CompatibilityError(
+            "'local' has best=true, and the loss is none of least-squares, logistic, softmax, poisson and "
+            "negative-binomial. Leave that setting out."
+        )
+    linear = cast(Sequence[Likelihood], tasks)
+    features = rows.x.shape[1]
+    scores = tasks[0].dim // features - (rows.family == "categorical")
+    design = Design(rows.family, features, scores, bool(tasks[0].intercepts))
+    if design.parameters > AUTO_PARAMETERS:
+        return [_learn_wide(task, design) for task in linear]
+    if design.has_noise:
+        summaries = [summarise_numbers(cast(Observations, task._observations())) for task in linear]
+        return [alone.model for alone in fit_ridges(summaries, design.has_intercept, averages=True)]
+    return [to_classes(design) @ own.alone for own in make_own_tasks(linear, design)]
+
+
+def _learn_wide(task: Likelihood, design: Design) -> Vec:
+    from dmtl.algorithms._auto.wide._judging import Judge  # It loads much of scipy.
+
+    if min(task.training_rows, design.features - design.has_intercept) > MOST_FEATURES:
+        raise CompatibilityError(
+            f"'local' has best=true, and a task has over {MOST_FEATURES:,} rows and features. Use --tune l2 instead."
+        )
+    judge = Judge(task, task.alone()[0] if design.family == "poisson" else np.zeros(task.dim))
+    return judge.learn_alone() if judge.rows.is_informative else task.alone()[0]
+
+
+def complete_baseline(own: OwnTask) -> Vec:
+    """Return that model for a task of the mixed model, whose classical and curved forms have fitted only a ridge."""
+    design = own.design
+    if isinstance(own.rows, Summary):
+        return next(fit_ridges([own.rows], design.has_intercept, averages=True)).model if design.groups else own.alone
+    if design.groups or design.is_classical:
+        return average_own_models(own.rows, own.ridge, design._replace(groups=(), random=None)).model
+    return own.alone

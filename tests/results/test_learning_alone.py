@@ -1,0 +1,126 @@
+"""The one baseline of runs, reports, studies and fits."""
+
+import json
+import re
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from dmtl import fit, plan
+from dmtl.core.errors import ConfigError
+from dmtl.experiment._alone import score_alone
+from dmtl.experiment.config import load
+from dmtl.results.report.formatting import number
+from dmtl.study._references import make_reference
+from dmtl.study.runs import run_once
+from tests.support.commands import dmtl
+
+STATES = {"data": "produc", "tasks": "0-9", "test": 0.7, "topology": "complete"}
+
+
+@pytest.fixture(autouse=True)
+def in_empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+def list_errors(settings, metric="test_rmse"):
+    done = run_once("", settings)
+    assert done.rows, done.why
+    return [row[metric] for row in done.rows]
+
+
+def record(settings, ranks=None):
+    run = plan(load({"algorithm": "laplacian", "rounds": 1} | settings))
+    return score_alone(run, run.nodes(ranks or range(run.topology.size)))
+
+
+def test_run_report_and_study_count_gains_against_auto_without_messages():
+    settings = STATES | {"algorithm": "auto"}
+    unheard = np.mean(list_errors(settings | {"link": "drop=0.999999"}))
+    alone = np.mean(list_errors(make_reference(settings)))
+    assert alone == pytest.approx(unheard, rel=0.02)
+    said = dmtl("run", *(f"--{key}={value}" for key, value in settings.items()), "--out", "run").stderr
+    assert f"dmtl: learning alone: {number(alone)}\n" in said
+    (report,) = json.loads(dmtl("report", "run", "--json").stdout)["runs"]
+    assert report["error"] + report["gain"] == pytest.approx(alone)
+
+
+def test_a_stored_study_keeps_its_baseline():
+    reference = make_reference(STATES | {"algorithm": "laplacian", "format": 6})
+    assert (reference["algorithm"], reference["task"]["l2"]) == ({"name": "local"}, "auto")
+
+
+@pytest.mark.parametrize(
+    ("loss", "width"), [("logistic", 4), ("softmax", 4), ("poisson", 4), ("negative-binomial", 4), ("softmax", 210)]
+)
+def test_the_recorded_baseline_is_the_run_of_local_for_every_loss(loss, width):
+    rng = np.random.default_rng(0)
+    y = rng.integers(2 if loss == "logistic" else 3, size=120)
+    np.savez("rows.npz", X=rng.normal(size=(120, width)) + y[:, None] / 3, y=y, task=np.arange(120) % 3)
+    settings = {"data": "rows.npz", "task": loss}
+    recorded = record(settings)
+    errors = list_errors(settings | {"algorithm": "local:best=true"}, "test_loss")
+    assert [recorded[rank]["test_loss"] for rank in range(3)] == pytest.approx(errors)
+    assert len(record(settings | {"held_out": 0.3})) == 3
+
+
+def test_the_baseline_learns_from_rows_that_a_run_holds_out():
+    settings = STATES | {"standardise": "none", "targets": "none", "test": 0.3}
+    holding = record(settings | {"held_out": 0.3})
+    assert len(holding) == 10
+    for rank, scores in record(settings).items():
+        assert holding[rank] == pytest.approx(scores, rel=1e-5)
+
+
+def test_a_sample_of_ranks_is_the_same_in_any_process_and_is_named(monkeypatch):
+    monkeypatch.setattr("dmtl.experiment._alone._SAMPLED_RANKS", 4)
+    monkeypatch.setattr("dmtl.experiment._alone._BATCHED_NUMBERS", 0)
+    assert record(STATES) == record(STATES, range(3)) | record(STATES, range(3, 10))
+    said = dmtl("run", "--ranks", "10", "--rounds", "5", "--out", "run").stderr
+    assert "on 4 of these ranks, where this run has" in said
+
+
+@pytest.mark.parametrize(
+    ("method", "advice", "remedy"),
+    [
+        ("dmtrl", "a lower strength", "strength=0.01"),
+        ("pmtl", "--tune", "strength=0.01"),
+        ("dsml", *["threshold=0"] * 2),
+    ],
+)
+def test_a_run_that_loses_names_a_setting_that_helps(method, advice, remedy):
+    options = ("--data", "synthetic:rows=40", "--ranks", "10", "--topology", "complete", "--rounds", "400")
+    said = dmtl("run", *options, "--algorithm", method, "--out", "default").stderr
+    assert advice in said.partition("this run is worse than that.")[2]
+    mended = dmtl("run", *options, "--algorithm", f"{method}:{remedy}", "--out", "mended").stderr
+    before, after = (float(re.search(r"of 10 ranks: (\S+)", text)[1]) for text in (said, mended))
+    assert after < 0.85 * before
+
+
+@pytest.mark.parametrize("change", [{"task": "mlp"}, {"stream": 1}, {"algorithm": "local:best=true,steps=2"}])
+def test_the_best_model_is_refused_where_there_is_none(change):
+    with pytest.raises(ConfigError, match="has best=true"):
+        plan(load({"algorithm": "local:best=true", "ranks": 3} | change)).node(0).start()
+
+
+def draw_unrelated_sites(sites, columns):
+    rng = np.random.default_rng(5)
+    site = np.arange(sites).repeat(45)
+    x = rng.normal(size=(len(site), columns))
+    signal = 2 * x[np.arange(len(site)), site] - 2 * x[np.arange(len(site)), site + sites]
+    return pd.DataFrame(x).add_prefix("x").assign(site=site, y=signal + rng.normal(size=len(site)))
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_a_fit_claims_no_gain_for_unrelated_sparse_sites():
+    score = fit(draw_unrelated_sites(4, 70), target="y", task="site", folds=3).summary().validation.scores[0]
+    assert score.alone < 1.05 * score.model
+
+
+@pytest.mark.filterwarnings("ignore")
+def test_the_classical_model_has_the_same_baseline_as_auto():
+    table = draw_unrelated_sites(4, 12).assign(y=lambda rows: rows.y > 0)
+    forms = ({}, {"random": "1", "robust": False})
+    auto, classical = (fit(table, target="y", task="site", folds=2, **form).summary().validation for form in forms)
+    assert classical.scores[0].alone == pytest.approx(auto.scores[0].alone)
