@@ -18,7 +18,7 @@ T = TypeVar("T")
 class Evaluation:
     """What observers get: all nodes of a process at once, or one of them where ranks do not wait for each other.
 
-    Numbers are computed when they are first read, because a study needs the losses only.
+    Numbers are computed when they are first read, because some callers need the losses only.
     """
 
     def __init__(self, nodes: Sequence[Node], states: Sequence[NodeState], clocks: Sequence[float] = ()) -> None:

@@ -152,6 +152,7 @@ def test_the_folders_of_earlier_releases_give_figures(release):
     with tarfile.open(STORED / f"{release}.tar.xz") as archive:
         archive.extractall(filter="data")
     assert plot("finished --plot gap")["mean"].iloc[[0, -1]].is_monotonic_decreasing
+    assert len(plot("loop --plot trust")) == 2
     assert "once more" in call("report study --plot convergence", 2)
     stored = Path("study/runs.jsonl").read_text()
     call(f"{STUDY} --seeds 2")

@@ -33,7 +33,7 @@ def limit_resources(memory: int, seconds: float) -> Iterator[None]:
         pass
     if in_time:
         before = signal.signal(signal.SIGALRM, expire)
-        signal.setitimer(signal.ITIMER_REAL, seconds)
+        signal.setitimer(signal.ITIMER_REAL, seconds, 1)  # It repeats, because the computation may catch the error.
     try:
         yield
     finally:

@@ -24,6 +24,8 @@ from dmtl.results.report.reader import Run
 from dmtl.runtime.evaluation import Evaluation
 from dmtl.runtime.observers import Observer
 
+CURVES = "curves"
+"""The folder in which a study has a file for each run."""
 MOST_RANKS = 200
 """Beyond so many ranks a drawn graph or matrix cannot be read."""
 MOST_FEATURES = 30
@@ -63,6 +65,12 @@ class Course(msgspec.Struct):
     def __post_init__(self) -> None:
         if not (self.curves.get("rounds") and self.curves.get("bytes")) or len({*map(len, self.curves.values())}) > 1:
             self.curves = {}
+        related = sum(bool(member.relations) for member in self.members)
+        for member in self.members:  # Only a damaged file fails here.
+            is_known = all(0 <= rank < MOST_RANKS for rank in (member.rank, *member.sources))
+            is_whole = len(member.relations) in (0, max(related, 2)) and len(member.weights) in (0, len(self.features))
+            if not (is_known and is_whole and len(member.trust) == len(member.sources)):
+                raise ValueError(f"the numbers of rank {member.rank} do not fit together")
 
     def write(self, study: Path, key: str) -> None:
         """Store the course in the folder of a study."""
@@ -82,7 +90,7 @@ def load_course(study: Path, key: str) -> Course | None:
 
 
 def _locate(study: Path, key: str) -> Path:
-    return study / "curves" / Path(f"{key}.json").name
+    return study / CURVES / Path(f"{key}.json").name
 
 
 def read_course(run: Run) -> Course:
@@ -95,7 +103,7 @@ def read_course(run: Run) -> Course:
             for one in run.ranks
         ]
         with suppress(DmtlError, NotImplementedError), checked(refuse_code):  # The run may have no models.
-            models = {rank.rank: rank.model for rank in run.honest if rank.model is not None}
+            models = {rank.rank: rank.model for rank in run.honest if rank.model is not None and rank.model.size}
             facts = next(iter(read_models(run.folder, min(models, default=0)).values())).facts
             _add_models(
                 course, models, run.algorithm, facts.task, facts.classes, () if facts.mapping else facts.features

@@ -152,13 +152,25 @@ def _draw_convergence(
             axes.set_yscale("log")
         else:
             choose_scale(axes)
+        if shown in (*METRICS, "loss", "objective"):
+            _limit_rise(axes, [curves[shown] for seeds in lines.values() for curves in seeds])
         ends = [max(value or 0 for curves in seeds for value in curves[along]) for seeds in lines.values()]
         if max(ends) > 30 * min(filter(None, ends), default=np.inf):  # The shortest line would vanish at the left edge.
-            axes.set_xscale("log", nonpositive="mask")
+            first = min(record[along] for record in records if record[along] > 0)
+            axes.set_xscale("symlog", linthresh=10 ** np.ceil(np.log10(first)))
+            axes.set_xlim(0, 1.3 * max(ends))
         if along == "bytes":
             axes.xaxis.set_major_formatter(EngFormatter(sep=""))
     add_legend(figure, "")
     return figure, records, _describe_curves(records, along)
+
+
+def _limit_rise(axes: Axes, curves: Sequence[Sequence[float | None]]) -> None:
+    """Let errors that explode leave the axes at the top, so that they do not flatten those that fall."""
+    start = max(curve[0] or 0 for curve in curves)
+    lowest = np.nanmin(np.concatenate([np.array(curve, float) for curve in curves]), initial=start)
+    if 0 < lowest < start / 1.01 and axes.get_ylim()[1] > 100 * start:
+        axes.set_ylim(lowest / 1.3, 10 * start)
 
 
 def _average_seeds(seeds: Sequence[Mapping[str, Any]], metric: str) -> dict[str, Any]:
@@ -313,7 +325,7 @@ _LEARNED = {
     "relations": _Learned(
         _draw_relations,
         "relations",
-        "equally long final models",
+        "the final models",
         "Honest tasks, with similar ones side by side. Lines divide the clusters of a method that assigns them.",
     ),
     "features": _Learned(

@@ -26,7 +26,7 @@ from dmtl.experiment.user_code import checked
 from dmtl.results.report.hindsight import refuse_code
 from dmtl.results.report.reader import Run
 from dmtl.runtime.runner import Runner
-from dmtl.study._plots.course import Course, CourseLog, load_course, read_course
+from dmtl.study._plots.course import CURVES, Course, CourseLog, load_course, read_course
 from dmtl.study._plots.objective import CONVEX, Objective
 from dmtl.study._results import Grid, Result
 from dmtl.study.statistics import METHOD, Layout
@@ -76,7 +76,7 @@ class Source:
                     repeated = self._repeat(metric if needs_objective else "")
             except (DmtlError, NotImplementedError, np.linalg.LinAlgError) as error:
                 raise ConfigError(str(error).rstrip(".")) from error
-            if self.home:
+            if self.home and not (self.home[0] / CURVES).is_symlink():
                 with suppress(ResultsError):  # The folder may be somebody else's.
                     repeated.write(*self.home)
             return repeated
