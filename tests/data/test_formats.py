@@ -204,7 +204,8 @@ def test_a_cell_of_a_dropped_column_has_the_same_limit(tmp_path, monkeypatch):
 
 def test_merged_cells_hold_for_all_their_rows_and_a_legend_is_no_task(tmp_path):
     path = one_sheet(tmp_path)
-    book = pytest.importorskip("openpyxl").load_workbook(path)
+    with open(path, "rb") as file:  # Given a path, the oldest openpyxl leaves the file open.
+        book = pytest.importorskip("openpyxl").load_workbook(file)
     for first in (2, 8, 14):
         book.active.merge_cells(f"F{first}:F{first + 5}")
     legend = book.create_sheet("Legend", 0)
