@@ -12,6 +12,17 @@ a command. ``core/`` imports none of them, and a round of present components run
 
 ``import dmtl`` loads this module, ``paths``, ``_names``, ``members`` and ``calls``, so they import heavy modules
 inside functions.
+
+A change of something that was released needs the following.
+
+* If a module moves: one line in ``MOVED`` of ``dmtl/legacy/paths.py``.
+* If a class or function gets another name in its module: one line in ``FORMER_NAMES`` of ``dmtl/legacy/_names.py``.
+* If a member of a class gets another name: one line in ``RENAMED`` of ``dmtl/legacy/members.py``.
+* If a setting or a keyword of a class gets another name: ``@former_keywords(old="new")`` above the class.
+* If a key of JSON output gets another name: one line in ``dmtl/legacy/keys.py``.
+* If a component gains a setting: put it last, with a default.
+* If a change gives other models: a setting whose value for earlier formats, in ``dmtl/formats/``, is the former
+  behaviour.
 """
 
 from __future__ import annotations
