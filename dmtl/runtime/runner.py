@@ -209,7 +209,8 @@ class Runner:
         """Tell the user what the plan has noted about the data and the settings."""
         if self.backend.first and (corrected := correction(self.plan, self.nodes[0])):
             self.tell(corrected, warning=True, urgent=True)
-        for note in filter(None, [*self.plan.pool.notes[:-1], describe_target(self.plan)]):
+        of_graph_file = getattr(self.plan.topology.given, "graph", {}).get("as_read")
+        for note in filter(None, [of_graph_file, *self.plan.pool.notes[:-1], describe_target(self.plan)]):
             self.tell(note)
         for warning in (*self.plan.warnings, *self.plan.data_warnings()):
             self.tell(warning, warning=True)

@@ -18,10 +18,9 @@ from dmtl._inputs.cells import GAPS, NUMBERS, Kind, kind_of, plain
 from dmtl._inputs.files import CELL, NODES
 from dmtl._inputs.text import folded, tidy
 from dmtl.core.types import Mat
+from dmtl.network.generators._margins import Choices, Rows, counts_up, without_margins
 
 __all__ = ["from_rows", "from_text"]
-
-Rows = list[list[str]]
 
 SOURCES = frozenset(("source", "from", "src", "u", "i", "node1", "nodea", "start", "origin", "sender", "tail"))
 TARGETS = frozenset(
@@ -33,20 +32,23 @@ _UNUSED = re.compile(r"|key|index|type|label|name|year|date|day|time|timestamp|c
 """names of a third column that holds no weights"""
 _LINE = re.compile(r"^(?![^\S\n]*(?:[#%]|```|$)).+", re.MULTILINE)
 """one that is not empty and no comment"""
+_EITHER = "it may be a matrix or a list of links; give form=matrix or form=links"
 _ATTRIBUTES = re.compile(r"[ ,;\t]+\{.*\}$")
 _WHOLE = re.compile(r"\d{1,15}(\.0+)?|\d(\.\d+)?[eE]\+0\d")
 _WEIGHT = re.compile(r"""[{ ]['"]weight['"]: *(?:[\w.]+\()?([^,)}]+)""")
 
 
-def from_text(source: str, text: str, directed: bool | None) -> Any:
+def from_text(source: str, text: str, choices: Choices) -> Any:
     """Return the graph in a text; raise ValueError with the line that is not understood."""
     # Lines are made one by one, so that a file with too many nodes is refused early.
     lines: Iterator[str] = (match[0] for match in _LINE.finditer(text))
     if text.startswith("%%MatrixMarket"):
         NODES.check(source, size := int(next(lines).split()[0]))
-        return _market(size, text[: text.find("\n")].lower(), [line.split() for line in lines], directed)
+        return _market(size, text[: text.find("\n")].lower(), [line.split() for line in lines], choices.directed)
     head = [*islice(lines, 100)]
     declared = re.fullmatch(r'"?sep=(.)"?[,;\t]*', head[0]) if head else None
+    if choices.index is None and all(line.endswith("}") for line in head):
+        choices = choices._replace(index=False)  # networkx numbers no rows.
     head = [*map(_without_attributes, head[bool(declared) :])]
     lines = chain(head, map(_without_attributes, lines))
     sample = [re.sub(r'"[^"]*"|\s#.*', "", line) for line in head]
@@ -55,6 +57,8 @@ def from_text(source: str, text: str, directed: bool | None) -> Any:
     if separator == " " or any(re.match(r"\s*\d+ +\d+(\s|,|$)", line) for line in sample):  # several at once
         lines = (line if '"' in line else re.sub(r"[,;\t]", " ", line.partition("#")[0]) for line in lines)
         separator = " "
+    if choices.index is None and len(head) > 1 and all(re.match(r'"\d+"[ ,;\t]\d+[ ,;\t]\d', line) for line in head):
+        choices = choices._replace(index=True)  # R quotes the numbers of its rows, and no others.
     rows, nodes, indexed = Rows(), set[str](), True
     for row in csv.reader(
         (re.sub(r"\s#(\s.*|$)", "", line) for line in lines), delimiter=separator, skipinitialspace=True
@@ -68,7 +72,7 @@ def from_text(source: str, text: str, directed: bool | None) -> Any:
         if not len(rows) % 2**14 and len(nodes) > NODES.most + 9:
             NODES.check(source, len(nodes))
     CELL.check(source, max((len(cell) for row in rows for cell in row), default=0))
-    return from_rows(source, rows, directed, separator)
+    return from_rows(source, rows, choices, separator)
 
 
 def _without_attributes(line: str) -> str:
@@ -80,7 +84,7 @@ def _without_attributes(line: str) -> str:
     return line[: match.start()] + (f"{match[0][0]}{weight[1]}" if weight else "")
 
 
-def from_rows(source: str, rows: Rows, directed: bool | None, separator: str = "") -> Any:
+def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") -> Any:
     """Return the graph in the cells of a table."""
     rows = [row for row in rows if any(cell not in ("", "-") for cell in row)]  # dashes stand in rows of units
     used = sorted({column for row in rows for column, cell in enumerate(row) if cell})
@@ -89,17 +93,22 @@ def from_rows(source: str, rows: Rows, directed: bool | None, separator: str = "
         rows.pop(0)  # a title
     count = int(rows.pop(0)[0]) if len(rows) > 1 and rows[0][0].isdecimal() and not any(rows[0][1:]) else 0
     NODES.check(source, count)
-    if matrix := _matrix(rows, separator):
-        return _from_matrix(*matrix, directed)
-    graph = nx.DiGraph() if directed else nx.Graph()
+    if choices.form != "links" and (matrix := _matrix(rows, separator, choices)):
+        return _from_matrix(*matrix, choices.directed)
+    if choices.form == "matrix":
+        raise ValueError("a matrix is square, with the same names above and before its numbers or none")
+    graph = nx.DiGraph() if choices.directed else nx.Graph()
+    listed = without_margins(rows, choices) if choices.revised else rows
     try:
-        links = _links(rows, separator)
+        links = _links(listed, separator, choices.header)
     except ValueError:
-        _check_no_matrix(rows)
+        _check_no_matrix(rows, choices)
         raise
     # Two columns of a matrix would pass for the ends of links, but they have loops or the same link twice.
     if len({frozenset(link[:2]) for link in links if link[0] != link[1]}) < len(links):
-        _check_no_matrix(rows)
+        _check_no_matrix(rows, choices)
+    if choices.header is None and separator != " " and listed and counts_up(listed[0], 0):
+        graph.graph["doubt"] = f"its first line {','.join(listed[0])} is a link, unless you give header=true"
     ends = dict.fromkeys(node for link in links for node in link[:2])
     NODES.check(source, len(ends))
     _check_spellings(ends)
@@ -154,12 +163,12 @@ def _is_no_list(matrix: Mat) -> bool:
     mixing = (matrix >= 0).all() and _sums_to_one(matrix)
     if len(matrix) > 3:
         return bool(both_ways or mixing or not matrix.diagonal().any() or np.isin(matrix, (0, 1)).all())
-    hollow = np.array_equal(matrix, matrix.T) and not matrix.diagonal().any()
+    hollow = (len(matrix) == 3 or np.array_equal(matrix, matrix.T)) and not matrix.diagonal().any()
     binary = len(matrix) == 3 and np.isin(matrix, (0, 1)).all()
     return bool(hollow or binary or ((mixing or both_ways) and (matrix[:, :2] % 1).any()))
 
 
-def _matrix(rows: Rows, separator: str) -> tuple[list[str], Mat] | None:
+def _matrix(rows: Rows, separator: str, choices: Choices) -> tuple[list[str], Mat] | None:
     """Return the names of the nodes and the matrix, if the table is one."""
     if not rows or abs(len(rows) - len(rows[0])) > 1:
         return None
@@ -169,27 +178,57 @@ def _matrix(rows: Rows, separator: str) -> tuple[list[str], Mat] | None:
     above = [name if name in side else spelt.get(folded(name), name) for name in above]
     inner = _square([row[1:] for row in rows[1:]], separator)
     corner = not (head[0] and head[-1] and kind_of(head[0]) in NUMBERS)  # else 0 1 2 / 1 0 5 / 2 5 0 would have names
-    if inner is not None and corner and sorted(above) == sorted({*side}) and len(side) == len(above):
+    is_asked = choices.form == "matrix"
+    if (
+        inner is not None
+        and (corner or choices.header)
+        and sorted(above) == sorted({*side})
+        and len(side) == len(above)
+    ):
+        if len(side) < 4 and counts_up(side, 0) and choices.revised and not (is_asked or _is_no_list(inner)):
+            raise ValueError(_EITHER)
         column = {name: index for index, name in enumerate(above)}
         return side, inner[:, [column[name] for name in side]]
     beside = [row[0] for row in rows]
-    for names, body in (([], rows), (head, rows[1:]), (beside, [row[1:] for row in rows])):
-        words = all(kind_of(name) == Kind.TEXT for name in names) or names == [*map(str, range(len(names)))]
-        if words and len({*names}) == len(names) and (matrix := _square(body, separator)) is not None:
-            listed = names is head and {*map(_word, head[:2])} <= SOURCES | TARGETS
-            if _is_no_list(matrix) and not listed and (names is not beside or kind_of(names[0]) == Kind.TEXT):
-                return names or [*map(str, range(len(matrix)))], matrix
+    readings = [([], rows), (head, rows[1:]), (beside, [row[1:] for row in rows])]
+    if choices.revised and corner and len(side) > 2 and (counts_up(side, 0, 1) or counts_up(above, 0, 1)):
+        readings.append((above if counts_up(side, 0, 1) else side, [row[1:] for row in rows[1:]]))
+    for names, body in readings:
+        if len({*names} - {""}) < len(names) or (matrix := _square(body, separator)) is None:
+            continue
+        is_listed = names and names is not beside and {*map(_word, names[:2])} <= SOURCES | TARGETS
+        if not is_asked and (is_listed or not _is_no_list(matrix)):
+            continue
+        may_be_numbered_links = len(body) == len(head) == 4 and (counts_up(side, 0, 1) or counts_up(beside, 0, 1))
+        if may_be_numbered_links and choices.revised and not (is_asked or np.array_equal(matrix, matrix.T)):
+            raise ValueError(_EITHER)
+        are_words = all(kind_of(name) == Kind.TEXT for name in names) or (names is head and counts_up(names, 0))
+        if is_asked or are_words or (choices.revised and len(names) > 2 and all(map(str.isdecimal, names))):
+            return names or [*map(str, range(len(matrix)))], matrix
+        if choices.revised and len(names) == 2:
+            raise ValueError(_EITHER)
     return None
 
 
-def _check_no_matrix(rows: Rows) -> None:
-    """Raise ValueError if rows that are no proper list look like a matrix with a fault."""
+def _check_no_matrix(rows: Rows, choices: Choices) -> None:
+    """Raise ValueError if rows that are no proper list look like a matrix with a fault, or like lists of neighbours."""
+    if choices.form == "links" or any({*map(_word, row)} & (SOURCES | WEIGHTS) - {*"uvijw"} for row in rows[:3]):
+        return
+    corner = [row[-3:] for row in rows[-3:]]
+    if choices.revised and len(rows) < 5 and len(corner) == 3 and corner == [*map(list, zip(*corner, strict=True))]:
+        raise ValueError(_EITHER)
+    arcs = {(row[0], cell) for row in rows for cell in row[1:] if cell}
+    if (
+        choices.revised
+        and len({row[0] for row in rows}) == len(rows) < len(arcs)
+        and all(a[::-1] in arcs for a in arcs)
+    ):
+        raise ValueError("its lines may list the neighbours of a node; give form=neighbours or form=links")
     if len(rows[0]) < 4 or abs(len(rows) - len(rows[0])) > 2:
         return
-    named = any({*map(_word, row)} & (SOURCES | WEIGHTS) - {*"uvijw"} for row in rows[:3])
     inner = [cell or "0" for row in rows[1:] for cell in row[1:]]
     odd = {cell for cell in {*inner} if kind_of(cell) not in NUMBERS}
-    if not named and 3 * sum(cell in odd for cell in inner) < len(inner):
+    if 3 * sum(cell in odd for cell in inner) < len(inner):
         entry = next((f", but has the entry {cell[:60]!r}" for cell in inner if cell in odd), "")
         raise ValueError(
             f"it looks like a matrix{entry}; a matrix is square, with the same names above and before its numbers or "
@@ -241,9 +280,9 @@ def _word(name: str) -> str:
     return re.sub(r"[\W_]", "", name.lower()).removesuffix("id")
 
 
-def _links(rows: Rows, separator: str) -> list[tuple[str, str, str]]:
+def _links(rows: Rows, separator: str, header: bool | None) -> list[tuple[str, str, str]]:
     """Return the two nodes and the weight of each link; the weight is empty if there is none."""
-    top = _header(rows)
+    top = _header(rows) if header is None else 0 if header else None
     body = rows if top is None else rows[top + 1 :]
     source, target, weight = (0, 1, 2) if top is None else _columns(rows[top], body)
     if top is not None and "weight" in (_word(rows[top][source]), _word(rows[top][target])):
@@ -314,7 +353,7 @@ def _columns(header: Sequence[str], body: Rows) -> tuple[int, int, int]:
         def fit(index: int) -> tuple[bool, bool]:
             one, other = ({row[column] for row in body} for column in free[index : index + 2])
             stem = len(words[free[index]]) > 1 and words[free[index]][:-1] == words[free[index + 1]][:-1]
-            return stem, bool(one & other)
+            return stem, stem or bool(one & other)
 
         index = max(range(len(free) - 1), key=fit)
         source, target = free[index : index + 2]

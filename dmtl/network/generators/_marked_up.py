@@ -10,6 +10,7 @@ from xml.etree import ElementTree
 import networkx as nx
 
 from dmtl._inputs.files import NESTING, NODES, check_nesting
+from dmtl.network.generators._margins import Choices
 
 __all__ = ["from_gexf", "from_gml", "from_graphml"]
 
@@ -18,7 +19,7 @@ _GML_USED = frozenset((*USED, "graph", "node", "edge", "id", "target", "directed
 _GML_TOKEN = re.compile(r'"[^"]*"|#[^\n]*|[][]|[^\s"\][]+')
 
 
-def from_gml(source: str, text: str, directed: bool | None) -> Any:
+def from_gml(source: str, text: str, choices: Choices) -> Any:
     """Read GML, in which links may repeat."""
     NODES.check(source, len(re.findall(r"node\s*\[", text)))
     check_nesting(source, text)
@@ -58,7 +59,7 @@ def _tag(element: Any) -> str:
     return str(element.tag).rpartition("}")[2]
 
 
-def from_graphml(source: str, text: str, directed: bool | None) -> Any:
+def from_graphml(source: str, text: str, choices: Choices) -> Any:
     """Read GraphML; the labels of yEd are among its graphics."""
     root = _tree(source, text)
     keys = [one for one in root if _tag(one) == "key"]
@@ -77,7 +78,7 @@ def from_graphml(source: str, text: str, directed: bool | None) -> Any:
     return nx.parse_graphml(ElementTree.tostring(root, "unicode"))
 
 
-def from_gexf(source: str, text: str, directed: bool | None) -> Any:
+def from_gexf(source: str, text: str, choices: Choices) -> Any:
     """Read GEXF, without its times and its looks."""
     root = _tree(source, text)
     kept = {one.get("id") for one in root.iter() if _tag(one) == "attribute" and one.get("title") in USED}

@@ -7,18 +7,21 @@ import pathlib
 import re
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 from math import isfinite
 from types import MappingProxyType
-from typing import Any
+from typing import Any, Literal
 
 import networkx as nx
 
 from dmtl._inputs.files import NODES, TEXT, check_nesting, check_unpacked, decoded, open_regular
-from dmtl._inputs.text import tidy, visible
+from dmtl._inputs.text import list_some, tidy, visible
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.network.generators._former_links import guessed_links
 from dmtl.network.generators._link_tables import from_rows, from_text
+from dmtl.network.generators._margins import Choices
 from dmtl.network.generators._marked_up import from_gexf, from_gml, from_graphml
 from dmtl.network.generators.common import GraphGenerator
 
@@ -49,6 +52,14 @@ class File(GraphGenerator):
     """whether the numbers of links are weights; else they are ignored, as time stamps"""
     guessed: bool = False
     """blanks, commas and semicolons all divide the lines of a list, as in the runs of formats 1 and 2"""
+    form: Literal["auto", "links", "matrix", "neighbours"] = "auto"
+    """what the lines of a table are: links, rows of a matrix, or each a node and its neighbours"""
+    header: bool | None = None
+    """whether the first line of a list names its columns; by default as its cells show"""
+    index: bool | None = None
+    """whether the first column of a list numbers its rows; by default as its cells show"""
+    revised: bool = True
+    """false reads as formats 1 to 6 did, which took row numbers and a header of numbers for nodes"""
 
     @property
     def graph_file(self) -> str:
@@ -56,16 +67,32 @@ class File(GraphGenerator):
         return "" if self.path in bundled() else self.path
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph | nx.DiGraph:
-        raw = _read(_locate(self.path), self.directed, self.guessed)
+        choices = Choices(self.directed, self.form, self.header, self.index, self.revised)
+        raw = _read(_locate(self.path), choices, self.guessed)
         graph = _number_nodes(raw, self.path, self.weighted, str if self.guessed else tidy)
         if self.directed is False and graph.is_directed():
             graph = nx.Graph(graph)
         n = len(graph)
+        if self.graph_file:
+            graph.graph["as_read"] = _describe(self.path, graph, raw.graph.get("doubt", ""))
         if ranks not in (None, n):
             raise ConfigError(
                 f"'file:{self.path}' has {n} nodes, got {ranks} ranks. Give --ranks {n} or another graph."
             )
         return graph
+
+
+def _describe(path: str, graph: Any, doubt: str) -> str:
+    """Return a sentence by which the user can check what was read."""
+    labels = dict(graph.nodes(data="label"))
+    arrow = "->" if graph.is_directed() else "-"
+    links = [f"{labels[u]} {arrow} {labels[v]}" for u, v in islice(graph.edges, 3)]
+    count = graph.number_of_edges()
+    return visible(
+        f"the graph {path!r} has {len(graph):,} nodes ({list_some([*labels.values()], 6)}) and {count:,} links"
+        + (f"{' with weights' if nx.is_weighted(graph) else ''}, such as {', '.join(links)}" if links else "")
+        + (f"; {doubt}" if doubt else "")
+    )
 
 
 def bundled() -> dict[str, pathlib.Path]:
@@ -78,7 +105,7 @@ def bundled() -> dict[str, pathlib.Path]:
 
 def bundled_sources() -> dict[str, str]:
     """Return the name of every bundled graph and a sentence about its source."""
-    return {name: str(_read(path).graph.get("source", "")) for name, path in bundled().items()}
+    return {name: str(_read(path, Choices()).graph.get("source", "")) for name, path in bundled().items()}
 
 
 def _locate(path: str) -> pathlib.Path:
@@ -118,16 +145,19 @@ def _text(path: pathlib.Path) -> str:
         return decoded(content.decode(declared[1].decode() if declared else "cp1252").encode())
 
 
-def _read(path: pathlib.Path, directed: bool | None = None, guessed: bool = False) -> Any:
+def _read(path: pathlib.Path, choices: Choices, guessed: bool = False) -> Any:
     try:
         reader, text = READERS[_suffix(path)], _text(path)
+        if reader in (from_text, _adjacency_list) and choices.form != "auto":
+            reader = _adjacency_list if choices.form == "neighbours" else from_text
         former = guessed and reader is from_text
-        graph = guessed_links(_lines(text), text, directed) if former else reader(str(path), text, directed)
+        graph = guessed_links(_lines(text), text, choices.directed) if former else reader(str(path), text, choices)
     except ConfigError:
         raise
     except Exception as error:  # six parsers, which raise errors of many types
         why = visible(" ".join(str(error).split())[:400]) or type(error).__name__
-        raise ConfigError(f"'file:{path}' cannot be read as {_suffix(path)}: {why}. Correct or convert it.") from error
+        way = " after the path and a comma." if re.search(r"=\w+$", why) else ". Correct or convert it."
+        raise ConfigError(f"'file:{path}' cannot be read as {_suffix(path)}: {why}{way}") from error
     if not len(graph):
         raise ConfigError(f"'file:{path}' has no nodes. A graph has at least one: correct the file.")
     NODES.check(path, len(graph))
@@ -182,16 +212,32 @@ def _with_source(graph: Any, text: str) -> Any:
     return graph
 
 
-def _adjacency_list(source: str, text: str, directed: bool | None) -> Any:
+def _adjacency_list(source: str, text: str, choices: Choices) -> Any:
     lines, nodes, most = _lines(text), set[str](), NODES.most
     for line in lines:
         nodes.update(line.split(maxsplit=most + 1))
         if len(nodes) > most:
             NODES.check(source, len(nodes))
-    return nx.parse_adjlist(lines)
+    if not choices.revised:
+        return nx.parse_adjlist(lines)
+    rows = [re.sub(r"[,;]|:(?!\S)", " ", line).split() for line in lines]
+    heads = {row[0] for row in rows if row}
+    has_repeats = any(len({*row}) < len(row) for row in rows)
+    has_strangers = not heads.issuperset(cell for row in rows for cell in row)
+    if choices.form == "auto" and (has_repeats or has_strangers or len(heads) < len(rows)):
+        if len({*map(len, rows[1:])}) == 1:
+            with suppress(ValueError):
+                if "mixing" in (graph := from_text(source, text, choices)).graph:  # Only a matrix has this attribute.
+                    return graph
+        has_weights = any(re.fullmatch(r"\d+\.\d+(e.\d+)?|\{.*", cell) for row in rows for cell in {*row} - heads)
+        if has_weights or (len(heads) < len(rows) and max(map(len, rows)) > 2) or (has_repeats and has_strangers):
+            raise ValueError("its lines may be no lists of neighbours; give form=neighbours, form=matrix or form=links")
+    return nx.parse_adjlist(
+        map(" ".join, filter(None, rows)), create_using=nx.DiGraph if choices.directed else nx.Graph
+    )
 
 
-def _json(source: str, text: str, directed: bool | None) -> Any:
+def _json(source: str, text: str, choices: Choices) -> Any:
     """Read the nodes and links of networkx, or rows: a matrix or a list of links."""
     import msgspec  # here, because few graphs are in JSON
 
@@ -199,7 +245,7 @@ def _json(source: str, text: str, directed: bool | None) -> Any:
     data = msgspec.json.decode(text)
     if isinstance(data, list):
         rows = msgspec.convert(data, list[list[str | int | float]])
-        return from_rows(source, [[tidy(str(cell)) for cell in row] for row in rows], directed)
+        return from_rows(source, [[tidy(str(cell)) for cell in row] for row in rows], choices)
     if not (isinstance(data, dict) and "nodes" in data and data.keys() & {"edges", "links"}):
         raise ValueError('it has neither "nodes" and "links" nor a list of rows')
     NODES.check(source, len(data["nodes"]))
@@ -210,13 +256,13 @@ def _json(source: str, text: str, directed: bool | None) -> Any:
     return nx.node_link_graph(data | {"edges": links}, edges="edges")
 
 
-def _pajek(source: str, text: str, directed: bool | None) -> Any:
+def _pajek(source: str, text: str, choices: Choices) -> Any:
     declared = re.search(r"(?im)^\*vertices +(\d{1,18})", text)
     NODES.check(source, int(declared[1]) if declared else 0)
     return nx.parse_pajek(text)
 
 
-READERS: Mapping[str, Callable[[str, str, bool | None], Any]] = MappingProxyType(
+READERS: Mapping[str, Callable[[str, str, Choices], Any]] = MappingProxyType(
     {
         ".graphml": from_graphml,
         ".gml": from_gml,
@@ -228,4 +274,4 @@ READERS: Mapping[str, Callable[[str, str, bool | None], Any]] = MappingProxyType
         ".json": _json,
     }
 )
-"""suffix -> reader of a file's name, its text and whether its links are directed"""
+"""suffix -> reader of a file's name, its text and what the user has said about it"""

@@ -1,0 +1,71 @@
+"""A random graph that networkx, pandas, NumPy or R has written is read back equal, or refused with a way out."""
+
+import csv
+import itertools
+import json
+
+import networkx as nx
+import numpy as np
+import pytest
+
+from dmtl.core.errors import ConfigError
+from dmtl.network.generators.files import File
+
+pandas = pytest.importorskip("pandas", reason="the tables are written by the optional package pandas")
+
+NAMES = (range(9), range(1, 10), range(101, 190, 7), ["Oslo", "Rome", "Bern", "Riga", "Kyiv", "Lima", "Doha", "Baku"])
+AS_R = {"sep": " ", "quoting": csv.QUOTE_NONNUMERIC, "index_label": False}
+
+
+def draw_graph(seed):
+    rng = np.random.default_rng(seed)
+    size = int(rng.integers(3, 8))
+    graph = nx.compose(nx.random_labeled_tree(size, seed=seed), nx.gnp_random_graph(size, rng.random(), seed))
+    for link in graph.edges if seed % 3 else ():
+        graph.edges[link]["weight"] = int(rng.integers(1, 6)) if seed % 3 == 1 else round(rng.uniform(0.1, 3), 2)
+    return nx.relabel_nodes(graph, dict(enumerate(NAMES[seed % 4])))
+
+
+def list_links(graph, labels):
+    links = graph.edges(data="weight", default=1)
+    return {(*sorted([str(labels[u]), str(labels[v])]), weight) for u, v, weight in links}
+
+
+def write_tables(graph):
+    """Yield the name and text of each form, the settings that describe it, and whether it names the nodes."""
+    links = nx.to_pandas_edgelist(graph)
+    matrix = nx.to_pandas_adjacency(graph, dtype=links["weight"].dtype if "weight" in links else int)
+    for header, index in itertools.product([True, False], repeat=2):
+        margins = {"header": header, "index": index}
+        for names in (links.columns, [0, 1, 2], ["V1", "V2", "V3"]):
+            table = links.set_axis(names[: links.shape[1]], axis=1)
+            yield "g.csv", table.to_csv(**margins), {"form": "links", **margins}, True
+            if names[0]:
+                table.index = [str(row + 1) for row in table.index]
+                yield "g.txt", table.to_csv(**margins, **AS_R), {"form": "links", **margins}, True
+        for name, style in (("g.csv", {}), ("g.tsv", {"sep": "\t"}), ("g.txt", AS_R), ("g.adj", AS_R), ("g.adj", {})):
+            yield name, matrix.to_csv(**margins, **style), {"form": "matrix"}, header or index
+    yield "g.json", json.dumps(matrix.to_numpy().tolist()), {"form": "matrix"}, False
+    yield "g.json", json.dumps(nx.node_link_data(graph, edges="edges")), {}, True
+    for suffix in ("graphml", "gml", "gexf", "edgelist", *(() if "weight" in links else ("adjlist",))):
+        text = "\n".join(getattr(nx, f"generate_{suffix}")(graph))
+        yield f"g.{suffix}", text, {"form": "links", "header": False, "index": False} if "edge" in suffix else {}, True
+
+
+@pytest.mark.parametrize("seed", range(24))
+def test_a_graph_is_read_back_equal_or_refused_until_its_form_is_given(seed, tmp_path):
+    graph = draw_graph(seed)
+    for name, text, settings, has_names in write_tables(graph):
+        expected = list_links(graph, {node: node if has_names else number for number, node in enumerate(graph)})
+        path = tmp_path / name
+        path.write_text(text)
+        told = File(str(path), **settings).graph(None, 0)
+        assert list_links(told, told.nodes(data="label")) == expected, (name, text)
+        try:
+            read = File(str(path)).graph(None, 0)
+        except ConfigError:
+            assert not text.startswith(("source", ",source"))
+            continue
+        # The header 0,1 above numbered nodes has the very bytes of a first link, so the run can only point it out.
+        if not (settings.get("header") and "header=true" in read.graph["as_read"]):
+            assert list_links(read, read.nodes(data="label")) == expected, (name, text)
