@@ -96,7 +96,7 @@ def check_table(rng: np.random.Generator, folder: Path, damage: bool) -> str:
             return "read, and pandas does not"
         if any(frame[name].dtype.kind != "f" for name in frame.columns if name[0] in "fy"):
             return "read, with other types"
-    wanted = expected(frame)[frame["y"].notna()]
+    wanted = expected(frame[frame["y"].notna()])
     if pool.x.shape != wanted.shape or not np.allclose(pool.x, wanted, rtol=1e-12, atol=0, equal_nan=True):
         raise OddError(f"other features: shape {pool.x.shape} against {wanted.shape}")
     names = [pool.labels[task] for task in pool.task] if pool.labels else []

@@ -41,7 +41,7 @@ Entry = Literal["run", "fit", "frame"]
 """run: tables are described by the settings of ``--data``; fit: by arguments; frame: a frame is given as it is."""
 Value = str | bool | int | float | tuple[str, ...] | None
 
-FIT_TABLE_OPTIONS = ("gaps", "decimal", "encoding", "header", "sheet", "classes", "min_count")
+FIT_TABLE_OPTIONS = ("gaps", "separator", "decimal", "encoding", "header", "sheet", "classes", "min_count")
 """The settings of a table that ``fit`` takes among its further options."""
 NOT_FOR_FIT = ("data", "partition", "test", "shift", "stream", "start_from", "resume")
 """The settings of ``run`` that decide which rows a model learns from."""

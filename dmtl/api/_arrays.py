@@ -128,6 +128,7 @@ class Arrays(Data):
         else:
             reading = Reading(task=NONE, group=NONE, test=NONE)
             table = frame_table("X", self._x.to_pandas(), reading)._replace(rank=rank, number=max(rank, 0))
+            table = table._replace(categorical=())  # As in scikit-learn, a Categorical of numbers holds numbers.
             agreement = agreed(sources, [table], reading, lambda _: [table])
             schema = agreement.schema
             notes = agreement.notes

@@ -10,8 +10,8 @@ from scipy.sparse import issparse
 from sklearn.utils import _safe_indexing, check_array
 
 from dmtl.core.errors import ConfigError, unknown
-from dmtl.data._frame import to_pandas
 from dmtl.data.sparse import compressed
+from dmtl.data.tables.frames import to_pandas
 
 __all__ = ["Features", "read_features", "read_task_names", "split_task_column"]
 

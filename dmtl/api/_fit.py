@@ -106,7 +106,7 @@ def fit(
     **options
         Options of ``dmtl run``, such as ``features``, ``topology``, ``byzantine``, ``attack``, ``seed`` and
         ``overwrite``; and how the table is read: ``gaps`` (further cells that mean no value), ``decimal``,
-        ``encoding``, ``header``, ``sheet``, ``classes`` and ``min_count``.
+        ``separator``, ``encoding``, ``header``, ``sheet``, ``classes`` and ``min_count``.
 
     Returns
     -------

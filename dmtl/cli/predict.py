@@ -66,6 +66,8 @@ def print_predictions(
     asked = [*map(tidy, name_list(keep))]
     own = [*schema.drop, schema.group] if schema else []
     how = reading_for(run.facts, source.reading._replace(names=(*asked, *own)))
+    if schema and not schema.bare_gaps and "NA" in run.tasks:
+        how = how._replace(bare_gaps=False)
     try:
         tables = _read_tables(source, len(run.tasks), how)
     except EncodingError:
@@ -128,9 +130,10 @@ def print_predictions(
 
 def _read_tables(source: File, ranks: int, how: Reading) -> list[Table]:
     """Return the tables; each file of a folder is named as its task."""
-    files = source.files(ranks)[0]
+    files, notes = source.files(ranks)
     named = [table._replace(name=table.name or name) for name, file in files.items() for table in read(file, how)]
-    return named or read(source.place(0), how)
+    first, *others = named or read(source.place(0), how)
+    return [first._replace(notes=(*notes, *first.notes)), *others]
 
 
 def _name_tasks(run: Trained, table: Table, how: Reading, task: str, count: int) -> Text:

@@ -11,14 +11,13 @@ from dmtl.core.errors import ConfigError
 from dmtl.data._disclosure import MIN_COUNT, Gate
 from dmtl.data.collective import OwnRanks
 from dmtl.data.file import File
-from dmtl.data.optional import optional_module
 from dmtl.data.pool import Pool
 from dmtl.data.tables._same_rows import check_same_rows, hash_rows
 from dmtl.data.tables._sources import RankSources, Sources
-from dmtl.data.tables.frames import frame_table
+from dmtl.data.tables.frames import frame_table, to_pandas
 from dmtl.data.tables.own import ask_task_names, number_equal_names, pool_of_ranks
 from dmtl.data.tables.pooling import pooled
-from dmtl.data.tables.table import Reading, Table
+from dmtl.data.tables.table import Reading, Table, Text
 from dmtl.data.tables.targets import Asked
 
 __all__ = ["Frame"]
@@ -83,12 +82,11 @@ class Frame(File):
             raise ConfigError(f"the rows of {self.path!r} were in memory, and are not stored. Give the frame again.")
         table = frame_table(self.path, self._frame, how)
         codes = {name: table.text(name) for name in how.text if name in table.columns}
-        return table._replace(columns={**table.columns, **codes})
-
-
-def to_pandas(frame: Any) -> Any:
-    """Return a frame of polars as one of pandas, column by column: ``to_pandas`` would need pyarrow."""
-    if hasattr(frame, "iloc"):
-        return frame
-    pandas = optional_module("file", "pandas", "pandas")
-    return pandas.DataFrame({name: frame[name].to_numpy() for name in frame.columns})
+        # As in R, a formula takes strings at their word: "1" and "2" are categories.
+        digits = [
+            name
+            for name, (_, series) in zip(how.spell_names(self._frame.columns), self._frame.items(), strict=True)
+            if how.formula and isinstance(column := table.columns.get(name), Text)
+            if "".join(column.values).isdecimal() and all(isinstance(cell, str) for cell in series.dropna().unique())
+        ]
+        return table._replace(columns={**table.columns, **codes}, categorical=(*table.categorical, *digits))

@@ -46,6 +46,8 @@ class Collective(ABC):
         self._known: dict[str, list[bytes]] = {}
         self.listings: dict[tuple[str, str], Any] = {}
         """What this process has found under a path with some settings. A second plan need not read it again."""
+        self.empty_tasks = frozenset[str]()
+        """The tasks whose rows an earlier plan has all left out. The next plan gives them no rank."""
 
     @abstractmethod
     def exchange(self, topic: str, fact: bytes) -> list[bytes]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -29,20 +30,24 @@ from dmtl.data.tables.targets import Asked
 
 __all__ = ["File", "continue_schema", "read_for_loss"]
 
+_SEPARATORS = {"comma": ",", "semicolon": ";", "tab": "\t", "\\t": "\t", "space": " "}
+
 
 @dataclass(frozen=True, slots=True)
 class File(Data):
     """A file of rows, each with its task, or a folder of such files, one for each task.
 
-    Tables are text (.csv, .tsv, .tab, .txt, .dat, .data; also .gz, .bz2, .xz), .parquet, or workbooks (.xlsx, .xlsm)
-    with a task column or a sheet for each task. One column is the target, one names the task, and all others are
-    features. Columns match by name. Separators, decimal marks, titles, totals and byte order marks are recognised.
+    Tables are text (.csv, .tsv, .tab, .txt, .dat, .data; also .gz, .bz2, .xz), .parquet, .feather, Stata's .dta, SPSS's
+    .sav, or workbooks (.xlsx, .xlsm) with a task column or a sheet for each task. One column is the target, one names
+    the task, and all others are features. Columns match by name. Separators, decimal marks, titles, totals and byte
+    order marks are recognised.
     Names of tasks are text, 001 is not 1, and 2 comes before 10. In messages rows count from 1 below the header.
     Arrays are x or X (m, p), y (m,) and task (m,) in a .npz file; cell arrays X and Y in a .mat file; a group for each
     task in a .h5 or .hdf5 file; a user for each task in the .json of LEAF. Pickled objects are not loaded. Sparse rows
-    are .svm or .libsvm, ``target qid:task feature:value ..``. A folder of Parquet files may be partitioned by task, as
-    in clinic=a/, or hold parts with a task column, as in part-0.parquet. HDF5 groups called train, valid and test, and
-    LEAF's folders train and test, divide the rows.
+    are .svm or .libsvm, ``target qid:task feature:value ..``. HDF5 groups called train, valid and test, and LEAF's
+    folders train and test, divide the rows.
+    A folder is one table if it has parts such as part-0.csv, partitions such as clinic=a/, or a log of Delta Lake,
+    Iceberg or Hudi. So it is if its first file has the column that ``task`` names, unless min_count is above 1.
 
     Several targets, target=y1+y2 or an array y (m, k), are several tasks over the same rows; a row without one of them
     is left out of that task alone.
@@ -51,9 +56,9 @@ class File(Data):
     row_weights and exposure name columns that are no features either.
     Text has classes, and so have at most ten different whole numbers; other targets are quantities. target_kind decides
     otherwise.
-    Under mpirun each rank keeps only the rows of its own task, and opens no file of another: there may be another file
-    on every host. The ranks agree on the type of each column, on categories and on classes before round 0,
-    and min_count limits what they tell each other for that.
+    Under mpirun each rank keeps only the rows of its own task, and opens no file of another except to find that column:
+    there may be another file on every host. The ranks agree on the type of each column, on categories and on classes
+    before round 0, and min_count limits what they tell each other for that.
     """
 
     own: ClassVar[bool] = True
@@ -118,8 +123,17 @@ class File(Data):
     counted_rows: bool = False
     """rows of weight 0, and those that lack their weight, exposure, offset, total or level within the task, are left
     out first; a level needs a row with a target, and a reference level a complete row; 'dmtl fit' sets it"""
+    separator: str = ""
+    """the sign between the cells of a text file, or comma, semicolon, tab or space; empty: it is recognised"""
+    named_task: bool = False
+    """the files of a folder are searched for the column of tasks also if it is called task; --task sets it"""
+    revised: bool = True
+    """false reads as formats 1 to 6 did: a bare NA is a text, files are tasks although a column names these, ordered
+    categories are sorted by name, and rows that are left out are judged too"""
 
     def __post_init__(self) -> None:
+        if not re.fullmatch(r"[\t -!#-~\x01]?", _SEPARATORS.get(self.separator, self.separator)):
+            raise ConfigError(f"separator is {self.separator!r}. Give one sign, or comma, semicolon, tab or space.")
         if self.classes < -1 or self.classes == 1:
             raise ConfigError(
                 f"'file' has classes={self.classes}. Allowed: -1 to decide by the target, 0 for regression, 2 or more."
@@ -201,6 +215,10 @@ class File(Data):
             missing="" if self.missing == "refuse" else self.missing,
             trials=clean(self.trials),
             counted_rows=self.counted_rows,
+            separator=_SEPARATORS.get(self.separator, self.separator),
+            named_task=(self.named_task or self.task not in ("task", NONE)) and self.min_count <= 1,
+            revised=self.revised and rules.has_schema,
+            bare_gaps=self.revised,
         )
         return read_by_formula(how, parse_formula(self.formula)) if self.formula else how
 
@@ -249,6 +267,7 @@ def continue_schema(source: File, schema: Schema, classes: tuple[str, ...]) -> D
         group=how.group or (NONE if "group" in schema.columns else ""),
         test=how.test or (NONE if "test" in schema.columns else ""),
         min_groups=0,
+        bare_gaps=how.bare_gaps and not schema.has_bare_category and (schema.bare_gaps or "NA" not in classes),
         text=tuple(dict.fromkeys((*schema.text, *how.text))),
         gaps=tuple(dict.fromkeys((*schema.gaps, *how.gaps))),
         names=(*how.names, *schema.categories, *(how.targets if classes else ())),

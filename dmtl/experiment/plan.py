@@ -128,10 +128,13 @@ def _plan_ranks(
         return _make_plan(config, len(tasks), None, [as_task(task) for task in tasks], caller)
     if ranks or not collective or config.ranks > collective.size:
         return _make_plan(config, ranks or config.ranks, collective, [], caller)
-    try:
-        return _make_plan(config, config.ranks or collective.size + config.join.count(ANY_TIME), collective, [], caller)
-    except MoreTasksError as error:  # All processes raise it, before any has read the rows of a task.
-        return _make_plan(config, error.tasks, collective, [], caller)
+    ranks = config.ranks or collective.size + config.join.count(ANY_TIME)
+    for _ in range(2):  # All processes learn together how many tasks there are, and then how many of them have rows.
+        try:
+            return _make_plan(config, ranks, collective, [], caller)
+        except MoreTasksError as error:
+            ranks = error.tasks
+    return _make_plan(config, ranks, collective, [], caller)
 
 
 def _make_plan(

@@ -85,6 +85,8 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         **{f"algorithm {name}": {"trust_majority": False} for name in ("auto", "mixed-model", "empirical-bayes")},
         "config": {"twin": True, "baseline": True},
         **{f"algorithm {name}": {"screened": False} for name in _PENALTIES},
+        "data file": {"separator": "", "named_task": False, "revised": False},
+        "topology file": {"form": "auto", "revised": False},
     },
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""

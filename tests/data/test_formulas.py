@@ -86,10 +86,10 @@ def test_a_formula_follows_the_order_of_a_categorical_and_a_plain_fit_says_that_
     assert any("is 'p', the first by name, and not 'r'" in note for note in plain.notes)
 
 
-def test_a_plain_fit_says_that_it_follows_no_categorical_of_numbers_or_of_classes():
+def test_a_plain_fit_keeps_a_categorical_of_numbers_and_says_that_classes_are_ordered_by_name():
     rows = draw_rows()[["site", "b", "k"]].astype({"k": "category", "b": pandas.CategoricalDtype(["v", "u"])})
     notes = " ".join(read("", rows, target="b").notes)
-    assert "the Categorical 'k' holds numbers, so it gets one slope" in notes
+    assert "columns of categories: 'k'" in notes
     assert "the reference level of 'b' is 'u', the first by name, and not 'v'" in notes
 
 

@@ -122,6 +122,7 @@ class Request:
         columns = {
             "target": join_names([self.target] if self.target else []),
             "task": self.task,
+            "named_task": self.task == "task",
             "drop": join_names(self.drop),
             "text": join_names(self.categories),
             "exposure": self.exposure,

@@ -97,6 +97,7 @@ _FIT_ARGUMENTS = (
 )
 @click.option("--algorithm", metavar="METHOD", help="Method; see 'dmtl list algorithms'. Default: auto.")
 @click.option("--gaps", metavar="CELLS", multiple=True, help="Further cells that mean no value, such as -9,unknown.")
+@click.option("--separator", metavar="SIGN", help="The sign between cells, such as ';' or tab. Default: recognised.")
 @click.option("--decimal", type=click.Choice(["point", "comma"]), help="The decimal mark of numbers such as 1,234.")
 @click.option("--encoding", metavar="NAME", help="Encoding of a text file. Default: utf-8.")
 @click.option("--header", type=click.Choice(["first", "none"]), help="Whether the first row names the columns.")
@@ -116,9 +117,9 @@ _FIT_ARGUMENTS = (
 def fit(table: str, task_column: str | None, finished: str | None, quiet: bool, **flags: Any) -> int:
     """Fit a model for each task of a table.
 
-    DATA is a table (CSV, Parquet or Excel), or a folder with a table for each task. Every column but the target and
-    the task is a feature; text columns are categories, and gaps are filled. Under mpirun each process reads only its
-    own tasks.
+    DATA is a table (CSV, Parquet, Feather, Excel, Stata or SPSS), or a folder with its parts or with a table for each
+    task. Every column but the target and the task is a feature; text columns are categories, and gaps are filled.
+    Under mpirun each process reads only its own tasks.
 
     \b
       dmtl fit sleep.csv --target Reaction --task Subject --out model

@@ -22,6 +22,8 @@ _TARGET_NAMES = ("target", "label", "outcome", "response")
 def advise_target(table: Table) -> str:
     """Return sentences, each after a blank, for a table that lacks the target."""
     names = [name for name, column in table.columns.items() if column.ndim == 1]
+    if table.separator and any({*name} & {*"\t;,|:^~"} for name in names[:1]):
+        return advise("data.separator", None, " If another sign divides its cells, give {}.")
     if names[:2] == ["1", "2"]:
         return " It has no header, so its columns are numbered."
     proposed = [name for name in names if name.lower() in _TARGET_NAMES]

@@ -1,7 +1,8 @@
 """The levels of each categorical column and the classes of the target, in their order: the first is the reference.
 
-A formula has the first say, and then the order that a frame declares to it. Otherwise the order is that of the names,
-unless a single site has the first level. Whoever has chosen it, a reference level needs a complete row.
+A formula has the first say, and then the order that a frame declares; without a formula, only that of ordered features.
+Otherwise the order is that of the names, unless a single site has the first level. Whoever has chosen it, a reference
+level needs a complete row.
 """
 
 from __future__ import annotations
@@ -31,28 +32,30 @@ from dmtl.data.tables.targets import Targets
 __all__ = ["order_classes", "order_levels"]
 
 
-def order_levels(sources: Sources, agreement: Agreed, how: Reading, outvotes: bool) -> Agreed:
+def order_levels(sources: Sources, agreement: Agreed, how: Reading, outvotes: bool, lost_rows: bool) -> Agreed:
     """Return the agreement with the final levels of each column, and with notes. All ranks call it.
 
-    ``outvotes`` says whether there are enough sites to overrule a single one.
+    ``outvotes`` says whether there are enough sites to overrule a single one, and ``lost_rows`` whether rows were left
+    out, which may have had a level that the formula names.
     """
     for name in how.formula.declared if how.formula else ():
         if name in agreement.schema.categories and name not in how.text:
             agreement = _read_as_numbers(agreement, name)
     categories = {**agreement.schema.categories}
-    orders = _ask_orders(sources, agreement.tables, "categories", categories) if how.formula else {}
     trees = [factor.tree for term in how.formula.terms for factor in term] if how.formula else []
     notes: list[str] = []
     with_target = _keep_known(agreement, how, how.targets) if categories else []
-    complete = _keep_known(agreement._replace(tables=with_target), how, agreement.schema.columns)
+    complete = _keep_known(agreement, how, (*how.targets, *agreement.schema.columns)) if categories else []
     holders_in_rows = {}
     holders_in_complete_rows = {}
     for name in categories if outvotes or how.counted_rows else ():
         holders_in_rows[name] = _ask_holders(sources, with_target, how, name, "rows")
         if how.counted_rows:
             holders_in_complete_rows[name] = _ask_holders(sources, complete, how, name, "complete rows")
+    has_orders = how.formula or (categories and how.revised)
+    orders = _ask_orders(sources, agreement.tables, how, "categories", categories) if has_orders else {}
     for name, levels in categories.items():
-        first = (*_list_asked(name, levels, trees), *orders.get(name, ()))
+        first = (*_list_asked(name, levels, trees, notes if lost_rows else None), *orders.get(name, ()))
         levels = tuple(dict.fromkeys((*first, *levels)))
         if outvotes or how.counted_rows:
             holders = _merge_holders(holders_in_rows[name]())
@@ -67,9 +70,8 @@ def order_levels(sources: Sources, agreement: Agreed, how: Reading, outvotes: bo
             notes += _describe_numbers(name, levels, how)
         categories[name] = levels
     if not how.formula:
-        notes += _describe_categoricals(
-            agreement.tables, {name: categories.get(name) for name in agreement.schema.columns}
-        )
+        by_name = {name: levels for name, levels in categories.items() if name not in orders}
+        notes += _describe_categoricals(agreement.tables, by_name)
     schema = replace(agreement.schema, categories=categories)
     return agreement._replace(schema=schema, orders=orders, notes=[*agreement.notes, *notes])
 
@@ -81,7 +83,7 @@ def order_classes(sources: Sources, tables: Sequence[Table], how: Reading, y: Ta
     target = how.targets[0]
     if not how.formula:
         return y._replace(notes=[*_describe_categoricals(tables, {target: y.classes}), *y.notes])
-    declared = _ask_orders(sources, tables, "classes", {target: y.classes}).get(target, ())
+    declared = _ask_orders(sources, tables, how, "classes", {target: y.classes}).get(target, ())
     asked = _list_asked(target, y.classes, parse_expression(how.formula.response.expression))
     classes = tuple(dict.fromkeys((*asked, *declared, *y.classes)))
     numbers = [*map(classes.index, y.classes)]
@@ -105,35 +107,45 @@ def _read_as_numbers(agreement: Agreed, name: str) -> Agreed:
 
 
 def _keep_known(agreement: Agreed, how: Reading, names: Sequence[str]) -> list[Table]:
-    """Return the rows that have a value in all these columns, if only such rows count."""
+    """Return the categories of the rows that have a value in all these columns, if only such rows count."""
     if not how.counted_rows or len(how.targets) > 1:
         return agreement.tables
     tables = []
+    needed = {how.task, *how.targets, *agreement.schema.categories}
     for table in agreement.tables:
         is_text = {name: name in agreement.schema.categories or agreement.counts[name].texts > 0 for name in names}
         gaps = [find_gaps(table, name, how, is_text[name]) for name in names]
-        tables.append(table.only(~np.any(gaps, axis=0)))
+        columns = {name: table.columns[name] for name in table.columns.keys() & needed}
+        tables.append(table._replace(columns=columns).only(~np.any(gaps, axis=0)))
     return tables
 
 
 def _ask_orders(
-    sources: Sources, tables: Sequence[Table], topic: str, levels: Mapping[str, Sequence[str]]
+    sources: Sources, tables: Sequence[Table], how: Reading, topic: str, levels: Mapping[str, Sequence[str]]
 ) -> dict[str, list[str]]:
     """Return the agreed ``levels`` of each column in the order of the first table that declares one."""
 
     def restrict(orders: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:
         return {name: [one for one in orders[name] if one in levels[name]] for name in levels if name in orders}
 
-    answers = sources.ask(f"order of the {topic}", tables, lambda table: restrict(table.orders), dict[str, list[str]])
+    def tell_orders(table: Table) -> dict[str, list[str]]:
+        return restrict({name: order for name, order in table.orders.items() if how.formula or name in table.ordered})
+
+    answers = sources.ask(f"order of the {topic}", tables, tell_orders, dict[str, list[str]])
     return {name: order for answer in reversed(answers) for name, order in restrict(answer).items()}
 
 
-def _list_asked(name: str, levels: Sequence[str], trees: Sequence[Node]) -> list[str]:
-    """Return the levels of a column that some expressions name; raise ConfigError if these do not fit it."""
+def _list_asked(name: str, levels: Sequence[str], trees: Sequence[Node], notes: list[str] | None = None) -> list[str]:
+    """Return the levels of a column that expressions name; raise ConfigError for others, unless ``notes`` take them."""
     columns = [tree for tree in trees if isinstance(tree, Column) and tree.name == name]
     asked = [level for column in columns for level in column.first_levels or ()]
     by_likeness = {likeness(level): level for level in levels}
     first = [level if level in levels else by_likeness.get(likeness(level), "") for level in asked]
+    if "" in first and notes is not None:
+        notes.append(
+            f"no complete row has the level {shown(asked[first.index('')])} of {name!r}, which the formula names"
+        )
+        first = [*filter(None, first)]
     if "" in first:
         raise SharedError(
             visible(f"the formula names the level {asked[first.index('')]!r} of {name!r}. ")
@@ -208,14 +220,11 @@ def _describe_numbers(name: str, levels: Sequence[str], how: Reading) -> Iterato
         yield f"the column {name!r} spells a number in two ways, and each spelling is a level of its own"
 
 
-def _describe_categoricals(tables: Sequence[Table], levels: Mapping[str, Sequence[str] | None]) -> Iterator[str]:
-    """Yield a note on each Categorical of a frame that only a formula would follow; None stands for numbers."""
+def _describe_categoricals(tables: Sequence[Table], levels: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    """Yield a note on each Categorical of a frame whose order only a formula would follow."""
     for name, order in {name: order for table in tables for name, order in table.orders.items()}.items():
         own = levels.get(name, ())
-        if own is None:
-            advice = advise("data.text", (name,), "; a formula or {} makes them categories")
-            yield f"the Categorical {name!r} holds numbers, so it gets one slope" + advice
-        elif (first := next((level for level in order if level in own), None)) and first != own[0]:
+        if (first := next((level for level in order if level in own), None)) and first != own[0]:
             yield (
                 f"the reference level of {name!r} is {shown(own[0])}, the first by name, and not {shown(first)}, the "
                 "first of its Categorical; a formula follows that order"

@@ -4,7 +4,7 @@ Theory of operation
 -------------------
 1. Each process proves that it has the table, by a hash of samples of the file and of its own number. The proof of
    another process is of no use to it. Unless all proofs are right, no name and no row leaves a process.
-2. Each parses its share: a range of bytes of a text file, or some row groups of Parquet files. All tell which tasks
+2. Each parses its share: a range of bytes of a text file, row groups of Parquet, or whole files. All tell which tasks
    they have found, how many rows they have, and which of their columns are text.
 3. Once the tasks have their processes, the rows travel. They are joined in the order of the shares, so each process
    has the table that it would have got by reading the whole file and keeping its own rows.
@@ -28,10 +28,9 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.data.collective import Collective
-from dmtl.data.tables._parquet import concatenate_tables
 from dmtl.data.tables._same_rows import hash_sample
 from dmtl.data.tables.formats import count_divisible_bytes, read
-from dmtl.data.tables.table import Reading, Table, Text
+from dmtl.data.tables.table import Reading, Table, Text, concatenate_tables
 
 __all__ = ["Share", "read_share"]
 
@@ -69,6 +68,8 @@ class _Piece(msgspec.Struct, frozen=True, array_like=True):
     separator: str
     categorical: tuple[str, ...]
     orders: dict[str, tuple[str, ...]]
+    ordered: tuple[str, ...]
+    bare_gaps: bool
 
 
 class Share:
@@ -101,14 +102,16 @@ class Share:
         """Return the message for each process, and forget the tables. A piece without rows still tells the types."""
         parts = [self._divide(table, process_of) for table in self._tables]
         self._tables.clear()
-        return [msgspec.msgpack.encode([*map(next, parts)]) for _ in range(self._collective.size)]
+        return [msgspec.msgpack.encode([*filter(None, map(next, parts))]) for _ in range(self._collective.size)]
 
-    def _divide(self, table: Table, process_of: Mapping[str, int]) -> Iterator[_Piece]:
+    def _divide(self, table: Table, process_of: Mapping[str, int]) -> Iterator[_Piece | None]:
         tasks = table.text(self._task_column)
         receivers = np.array([process_of.get(name, -1) for name in tasks.values], np.int32)[tasks.codes]
         unnamed = ~tasks.where(bool)
         for process in range(self._collective.size):
-            yield _encode_table(table.only((receivers == process) | unnamed))
+            rows = (receivers == process) | unnamed
+            is_whole_file = table.separator and not table.parsed_rows
+            yield None if is_whole_file and not rows.any() else _encode_table(table.only(rows))
 
 
 def read_share(collective: Collective, path: Path | None, how: Reading) -> Share | None:
@@ -152,10 +155,10 @@ def _have_same_table(collective: Collective, path: Path | None, how: Reading) ->
 
 
 def _make_report(tables: Sequence[Table], task_column: str, processes: int) -> _Report | None:
-    if not all(task_column in table.columns for table in tables):
+    if not all(task_column in table.columns and table.unit == "column" for table in tables):
         return None
     tasks = {name for table in tables for name in table.text(task_column).values}
-    columns = tables[0].columns if tables and tables[0].separator else {}
+    columns = tables[0].columns if tables and tables[0].parsed_rows else {}
     text_columns = [name for name, column in columns.items() if isinstance(column, Text)]
     report = _Report(sorted(tasks), sum(table.parsed_rows for table in tables), text_columns)
     return report if processes * len(msgspec.msgpack.encode(report)) <= _MOST_REPORT_BYTES else None

@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from dmtl.data._disclosure import Gate
+from dmtl._inputs.advice import advise
+from dmtl.data._disclosure import Gate, SharedError, TableError
 from dmtl.data.collective import OwnRanks
+from dmtl.data.partition import MoreTasksError
 from dmtl.data.tables.table import Reading, Table
 
 __all__ = ["RankSources", "Sources"]
@@ -39,6 +41,13 @@ class Sources:
     def _send_ahead(self, topic: str, tables: Sequence[Table], fact: Callable[[Table], object]) -> None:
         pass
 
+    def check_tasks_remain(self, tables: Sequence[Table], how: Reading) -> None:
+        """Raise ConfigError if the rows that were left out leave the run, or one of its ranks, without any."""
+        if not any(len(table.columns[how.targets[0]]) for table in tables):
+            raise TableError(
+                f"{tables[0].place} has no rows with a target{' and a weight' if how.row_weights else ''}."
+            )
+
     def who(self, table: Table) -> str:
         """Return a table for a message that all ranks print."""
         return table.place if table.rank < 0 else f"rank {table.rank} ({self._labels[table.rank]!r}) in {table.place}"
@@ -60,6 +69,19 @@ class RankSources(Sources):
 
     def _send_ahead(self, topic: str, tables: Sequence[Table], fact: Callable[[Table], object]) -> None:
         self._own.send_ahead(topic, self._answer_by_rank(tables, fact))
+
+    def check_tasks_remain(self, tables: Sequence[Table], how: Reading) -> None:
+        """Note the tasks without rows, and ask for a plan without them: each has been given a rank by now."""
+        own = self._own
+        tasks = {name for table in tables for name in table.sites(how).values}
+        answers = own.ask("task without rows", lambda rank: self._labels[rank] not in tasks, bool)
+        if empty := [label for label, is_empty in zip(self._labels, answers, strict=True) if is_empty]:
+            message = f"all rows of the task {empty[0]!r} are left out, as for lack of a target. Leave it out"
+            message += advise("tasks", None, " with {}") + "."
+            if own.size - len(empty) < own.collective.size or own.collective.empty_tasks:
+                raise SharedError(message)
+            own.collective.empty_tasks = frozenset(empty)
+            raise MoreTasksError(message, own.size - len(empty))
 
     def _answer_by_rank(self, tables: Sequence[Table], fact: Callable[[Table], Any]) -> Callable[[int], list[Any]]:
         tables_of: dict[int, list[Table]] = {rank: [] for rank in self._own.ranks}

@@ -12,7 +12,7 @@ import io
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import IO, Any, NamedTuple, TextIO, cast
 
@@ -28,16 +28,16 @@ from dmtl.data.optional import optional_module
 from dmtl.data.tables._byte_ranges import read_range
 from dmtl.data.tables.layout import BLANKS, Layout, is_footer, layout_of, records_in
 from dmtl.data.tables.streams import open_text
-from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, joined, shown, unreadable
+from dmtl.data.tables.table import IDENTIFIER, Reading, Table, Text, are_beyond_floats, joined, shown, unreadable
 
-__all__ = ["parsed", "read_delimited"]
+__all__ = ["list_text_columns", "parsed", "read_delimited"]
 
 CHUNK = 2**21
 """cells that are parsed at a time"""
 FEWEST = 256
 """rows that are, however wide"""
 HEAD = 100, 12, 2**18
-"""lines from which the layout is found; so many are enough beyond so many characters"""
+"""rows from which the layout is found; so many lines are enough beyond so many characters"""
 LINE = 32
 """longest cells that make the longest line"""
 DROPPED = "S32"
@@ -45,8 +45,16 @@ DROPPED = "S32"
 
 
 def read_delimited(path: Path, how: Reading) -> list[Table]:
-    """Read a text file."""
-    return [parsed(Table(str(path), "column", {}), lambda: open_text(path, how.encoding), how)]
+    """Read a text file; one without rows has no table."""
+    table = parsed(Table(str(path), "column", {}), lambda: open_text(path, how.encoding), how, how.separator)
+    return [table] if table.lines is not None else []
+
+
+def list_text_columns(path: Path, how: Reading) -> list[str]:
+    """Return the names of the columns from the first lines; none if these hold no table."""
+    with open_text(path, how.encoding) as file, suppress(ValueError):
+        return layout_of(str(path), _head(str(path), file), how, how.separator).names
+    return []
 
 
 def parsed(empty: Table, opened: Callable[[], AbstractContextManager[IO[str]]], how: Reading, given: str = "") -> Table:
@@ -86,10 +94,16 @@ def _parse_rows(pandas: Any, empty: Table, layout: Layout, how: Reading, file: I
 def _head(path: str, file: IO[str]) -> list[str]:
     lines: list[str] = []
     size = 0
-    while len(lines) < (HEAD[0] if size < HEAD[2] else HEAD[1]) and (line := file.readline(LINE * CELL.most + 1)):
+    rows = 0
+    quotes = 0
+    while (rows < HEAD[0] if size < HEAD[2] else len(lines) < HEAD[1]) and (
+        line := file.readline(LINE * CELL.most + 1)
+    ):
         CELL.check(path, -(-len(line) // LINE))
         lines.append(line)
         size += len(line)
+        quotes += line.count('"')
+        rows += quotes % 2 == 0
     return lines
 
 
@@ -125,6 +139,9 @@ class _Rest(io.TextIOBase):
         self._path = path
         self._file = file
         self._line = 0
+        ends = r"\s" if layout.separator == BLANKS else rf"{re.escape(layout.separator)}\n"
+        self._gap = re.compile(rf"NA(?<![^{ends}]NA)(?![^{ends}])") if layout.bare_gaps else None
+        self._in_quotes = 0
         self.lines = -1
         """The number of lines below the header."""
         self.longest = 0
@@ -133,13 +150,25 @@ class _Rest(io.TextIOBase):
     def read(self, size: int | None = -1, /) -> str:
         text = self._start or self._file.read(max(1, min(2**18, CELL.most)))
         self._start = ""
+        if self._gap and not text.endswith("\n"):
+            ending = self._file.readline(LINE * CELL.most + 1)
+            self.longest = max(self.longest, len(text) - text.rfind("\n") + len(ending))
+            text += ending
         # Only a line that reaches beyond a block can be longer than the longest cell.
         breaks = text.count("\n")
         self.lines += breaks + bool(self._line and not text)
         self.longest = max(self.longest, self._line + (text.find("\n") if breaks else len(text)))
         self._line = len(text) - 1 - text.rfind("\n") if breaks or not text else self._line + len(text)
         CELL.check(self._path, -(-self.longest // LINE))
-        return text
+        return self._empty_gaps(text, self._gap) if self._gap else text
+
+    def _empty_gaps(self, lines: str, gap: re.Pattern[str]) -> str:
+        """Return whole lines with an empty cell for each bare NA, which pandas could not tell from a quoted one."""
+        pieces = gap.split(lines)
+        for index, piece in enumerate(pieces):
+            self._in_quotes ^= piece.count('"') % 2
+            pieces[index] += "NA" if self._in_quotes else '""'
+        return "".join(pieces)[:-2]
 
 
 class _Chunk(NamedTuple):
@@ -158,7 +187,7 @@ class _Body:
         self._layout = layout
         self._how = how
         self._names = [*layout.names, ""]
-        self._dropped = set(how.drop)
+        self._dropped = {*(how.drop if layout.numbered else how.list_unused(layout.names))}
         self._notes = list(layout.notes)
         counts = Counter(filter(self._keeps, layout.names))
         if doubled := next((name for name, count in counts.items() if count > 1), ""):
@@ -169,7 +198,7 @@ class _Body:
             for column, kinds in enumerate(layout.kinds)
             if layout.names[column] in named
             or kinds & {Kind.PADDED, Kind.TRUTH}
-            or (Kind.EITHER in kinds and Kind.POINT not in kinds)
+            or (kinds & {Kind.EITHER, Kind.GAP_OR_NAME} and Kind.POINT not in kinds)
         }
         self.text = set(self._declared)
         """columns that turn out to need their text"""
@@ -185,8 +214,10 @@ class _Body:
             last.append(chunk)
             if len(last) > 2:
                 kept.append(self._own(last.pop(0)))
-        if not last:
+        if not last and (self._empty.is_sheet or self._how.share):
             raise ConfigError(f"{self._empty.place} has no rows.")
+        if not last:
+            return self._empty
         if not self._how.share:
             self._remove_footer(last)
         elif self._how.share[1] == 1 and self._looks_like_footer(last[-1]):
@@ -202,6 +233,7 @@ class _Body:
             numbered=self._layout.numbered,
             separator=self._layout.separator,
             parsed_rows=self.rows,
+            bare_gaps=self._layout.bare_gaps,
         )
 
     def _remove_footer(self, chunks: list[_Chunk]) -> None:
@@ -276,13 +308,13 @@ class _Body:
         return Text(["", *map(tidy, values)], codes + 1)
 
     def _has_points(self, index: int, numbers: NDArray[Any]) -> bool:
-        """Return whether the points in a column cannot divide thousands."""
+        """Return whether the points in a column cannot divide thousands, and floats have lost no digit of it."""
         if index < len(self._layout.kinds) and Kind.POINT in self._layout.kinds[index]:
             return True
         size = np.abs(numbers)
         whole = size == np.rint(size)
         proof = ~whole & ((size < 1) | (size > 1000))
-        return bool(proof.any() or (whole.all() and self._layout.separator == ","))
+        return bool(proof.any() or (whole.all() and self._layout.separator == "," and not are_beyond_floats(size)))
 
     def _ends_in_footer(self, chunk: _Chunk) -> bool:
         first = next(column for column in chunk.columns if _find_filled(column)[-1])

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import glob
-from collections.abc import Callable, Mapping
+import os
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
 
@@ -12,19 +13,15 @@ import numpy as np
 from dmtl._inputs.advice import advise
 from dmtl._inputs.text import list_some
 from dmtl.core.errors import ConfigError
+from dmtl.data.tables._folders import Member, list_folder
 from dmtl.data.tables._hdf5 import read_hdf5
-from dmtl.data.tables._parquet import (
-    are_parts,
-    concatenate_tables,
-    count_mixed_bytes,
-    is_partitioned,
-    read_parquet,
-    read_partitioned,
-)
+from dmtl.data.tables._logged import find_log, read_logged
+from dmtl.data.tables._parquet import list_parquet_columns, read_parquet
+from dmtl.data.tables._typed_files import read_feather, read_spss, read_stata
 from dmtl.data.tables.arrays import is_libsvm, leaf_files, read_leaf, read_libsvm, read_matlab, read_npz
-from dmtl.data.tables.delimited import read_delimited
-from dmtl.data.tables.streams import check_file, stem, suffix
-from dmtl.data.tables.table import Reading, Table, Text
+from dmtl.data.tables.delimited import list_text_columns, read_delimited
+from dmtl.data.tables.streams import check_file, is_parquet, stem, suffix
+from dmtl.data.tables.table import Reading, Table, Text, concatenate_tables, shown
 from dmtl.data.tables.workbook import read_workbook
 
 __all__ = ["READERS", "count_divisible_bytes", "files_of", "names_data", "read", "read_task"]
@@ -40,6 +37,9 @@ READERS: Mapping[str, Callable[[Path, Reading], list[Table]]] = MappingProxyType
         ".csv": read_delimited,
         ".tsv": read_delimited,
         ".parquet": read_parquet,
+        **dict.fromkeys((".feather", ".arrow", ".ipc"), read_feather),
+        ".dta": read_stata,
+        **dict.fromkeys((".sav", ".zsav"), read_spss),
         **dict.fromkeys((".xlsx", ".xlsm"), read_workbook),
         **dict.fromkeys((".svm", ".libsvm"), read_libsvm),
         ".mat": read_matlab,
@@ -65,16 +65,8 @@ def names_data(text: str) -> bool:
 
 def read(path: Path, how: Reading) -> list[Table]:
     """Return the tables of a file, with the rows that ``how.keep`` chooses; a task that it refuses may have none."""
-    if path.is_dir():
-        reader: Callable[[Path, Reading], list[Table]] = read_leaf if leaf_files(path) else read_partitioned
-    elif suffix(path) not in READERS and suffix(path)[1:].strip("0123456789") not in ("", "t"):  # a9a.t is libsvm
-        raise ConfigError(f"{str(path)!r} has an unknown suffix. Allowed: {_ALLOWED}. Save it as one of these.")
-    else:
-        check_file(path)
-        reader = READERS.get(suffix(path), _read_by_content)
-    reader = how.rules.choose_reader(reader)
     tables = []
-    for number, table in enumerate(reader(path, how)):
+    for number, table in enumerate(_choose_reader(path, how)(path, how)):
         columns = {name: _convert_strings(column, how) for name, column in table.columns.items()}
         table = table._replace(columns=columns, number=table.number or number)
         table = table.renamed(how.known, how.rules)
@@ -85,12 +77,54 @@ def read(path: Path, how: Reading) -> list[Table]:
     return tables
 
 
+def _choose_reader(path: Path, how: Reading) -> Callable[[Path, Reading], list[Table]]:
+    """Return the reader of a file or a folder; raise ConfigError if there is none, or if a file is beyond a limit."""
+    if path.is_dir():
+        is_leaf = leaf_files(path) and not list_folder(path, how)[0]
+        return read_logged if find_log(path) else read_leaf if is_leaf else _read_parts
+    kind = ".parquet" if is_parquet(path) else suffix(path)
+    if kind not in READERS and kind[1:].strip("0123456789") not in ("", "t", "part"):  # a9a.t is libsvm
+        raise ConfigError(f"{str(path)!r} has an unknown suffix. Allowed: {_ALLOWED}. Save it as one of these.")
+    check_file(path)
+    return how.rules.choose_reader(READERS.get(kind, _read_by_content))
+
+
+def _read_parts(folder: Path, how: Reading) -> list[Table]:
+    """Read the files of one table, with their partitions as columns; no partition of an unwanted task is opened."""
+    tables: list[Table] = []
+    parts = [part for part in list_folder(folder, how)[0] if part.path.stat().st_size]  # Spark writes empty parts.
+    sizes = np.array([part.path.stat().st_size for part in parts])
+    shares = np.clip((np.outer(how.share or (0, 1), sizes.sum()) - sizes.cumsum() + sizes) / sizes, 0, 1).T.tolist()
+    for number, (part, (start, end)) in enumerate(zip(parts, shares, strict=True), 1):
+        partition = dict(zip(how.spell_names(part.partition), part.partition.values(), strict=True))
+        if start == end or (how.keep and how.task in partition and not how.keep(partition[how.task])):
+            continue
+        reader = _choose_reader(part.path, how)
+        if start and reader is not read_parquet:  # Such a part belongs to the share in which it begins.
+            continue
+        for table in reader(part.path, how._replace(share=(start, end) if reader is read_parquet else None)):
+            rows = max((column.shape[0] for column in table.columns.values() if column.ndim), default=0)
+            columns = {name: Text.repeated(value, rows) for name, value in partition.items()} | {**table.columns}
+            if how.keep and partition and how.task not in columns:
+                raise ConfigError(
+                    f"{str(folder)!r} has no column {how.task!r}, and is partitioned by {shown(min(partition))}. "
+                    + advise("data.task", "NAME", "Name the column of tasks with {}.")
+                )
+            name = "" if part.is_part or how.task in columns else table.name or how.rules.clean(stem(part.path))
+            lines = np.arange(rows) if table.lines is None else table.lines
+            table = table._replace(columns=columns, name=name, number=number, lines=lines, parsed_rows=0)
+            tables.append(table.kept(how))
+    return tables
+
+
 def count_divisible_bytes(path: Path, how: Reading) -> int:
     """Return the size of a table whose reader follows ``Reading.share``, and 0 for any other source."""
     if how.former or how.task in how.drop or files_of(path, how)[0]:
         return 0
     if path.is_dir():
-        return 0 if leaf_files(path) else count_mixed_bytes(path, how)
+        parts = [] if find_log(path) else list_folder(path, how)[0]
+        is_by_task = any(how.task in how.spell_names(part.partition) for part in parts)
+        return 0 if is_by_task else sum(part.path.stat().st_size for part in parts)
     reader = READERS.get(path.suffix.lower())  # The suffix of a packed file has none.
     is_divisible = reader in (read_delimited, read_parquet) or (reader is _read_by_content and not is_libsvm(path))
     return path.stat().st_size if is_divisible else 0
@@ -118,6 +152,7 @@ def read_task(name: str, number: int, path: Path, how: Reading) -> Table:
     if how.task in table.columns and how.task not in how.drop and len(table.text(how.task).values) > 1:
         raise ConfigError(
             f"{table.at(how.task)}: in a folder each file is one task. Give the file alone"
+            + ("" if how.named_task else advise("data.named_task", "true", ", let the column name the tasks: {}"))
             + advise("data.drop", (*how.drop, how.task), ", or {}")
             + "."
         )
@@ -128,15 +163,21 @@ def read_task(name: str, number: int, path: Path, how: Reading) -> Table:
 
 def files_of(path: Path, how: Reading) -> tuple[dict[str, Path], list[str]]:
     """Return the file of each task in a folder or pattern, none for a single source, and notes on other files."""
-    ignored: list[Path] = []
+    notes = []
     if "{task}" in str(path):
         named = _match_pattern(str(path))
-    elif path.is_dir():
-        named, ignored = _list_folder(path, how)
-        if not named and (leaf_files(path) or is_partitioned(path)):
+    elif path.is_dir() and not find_log(path):
+        members, others = list_folder(path, how)
+        if not members and leaf_files(path):
             return {}, []
-        if named and are_parts([file for _, file in named], how):
-            return {}, []
+        if others:
+            listed = list_some([repr(str(file.relative_to(path))) for file in others], 5)
+            notes.append(f"other files of {str(path)!r} are not read: {listed}")
+        if members and _are_one_table(members, how):
+            return {}, notes
+        if how.named_task:
+            notes.append(f"the tasks are the files of {str(path)!r}, and not the values of a column {how.task!r}")
+        named = [(str(file.relative_to(path).with_name(stem(file))), file) for file, _ in members]
     elif path.exists():
         return {}, []
     else:
@@ -146,8 +187,29 @@ def files_of(path: Path, how: Reading) -> tuple[dict[str, Path], list[str]]:
     files = {how.rules.clean(name): file for name, file in named}
     if len(files) < len(named):
         raise ConfigError(f"folder {str(path)!r} has two files that differ only in the suffix. Remove one.")
-    listed = list_some([repr(file.name) for file in ignored], 5)
-    return files, [f"other files of {str(path)!r} are not read: {listed}"] if ignored else []
+    return files, notes
+
+
+def _are_one_table(members: Sequence[Member], how: Reading) -> bool:
+    """Return whether the files of a folder are the parts of a table, or have a column that names their tasks."""
+    if any(member.partition for member in members):
+        return True
+    if how.task in how.drop or how.former:
+        return False
+    are_parts = all(member.is_part for member in members)
+    if not how.revised:  # Up to format 6, only Parquet had parts, and not if each held another single task.
+        if not (are_parts and all(is_parquet(path) for path, _ in members)):
+            return False
+        tables = [table for path, _ in members for table in read_parquet(path, how._replace(only=(how.task,)))]
+        tasks = [name for table in tables if how.task in table.columns for name in table.text(how.task).values]
+        return bool(tasks) and not len(members) == len(tasks) == len({*tasks})
+    if are_parts or not how.named_task or not all(os.access(path, os.R_OK) for path, _ in members):
+        return are_parts
+    first = next((path for path, _ in members if path.stat().st_size), members[0].path)
+    reader = _choose_reader(first, how)
+    if reader in (read_parquet, read_delimited):
+        return how.task in (list_parquet_columns if reader is read_parquet else list_text_columns)(first, how)
+    return any(how.task in table.columns for table in reader(first, how))
 
 
 def _match_pattern(pattern: str) -> list[tuple[str, Path]]:
@@ -155,19 +217,6 @@ def _match_pattern(pattern: str) -> list[tuple[str, Path]]:
     prefix, _, ending = pattern.partition("{task}")
     matches = glob.glob(f"{glob.escape(prefix)}*{glob.escape(ending)}")
     return [(file[len(prefix) : len(file) - len(ending)], Path(file)) for file in matches if _is_visible(Path(file))]
-
-
-def _list_folder(folder: Path, how: Reading) -> tuple[list[tuple[str, Path]], list[Path]]:
-    """Return the data files of a folder with the names of their tasks, and its other files."""
-    visible = [file for file in sorted(folder.iterdir()) if _is_visible(file)]
-    visible = [file for file in visible if stem(file).upper() not in how.rules.ignored_stems]
-    tiers = how.rules.suffix_tiers
-    files = next(filter(None, ([file for file in visible if suffix(file) in tier] for tier in tiers)), [])
-    # A workbook gives way to a file of the same name that was exported from it.
-    workbooks = {file for file in files if READERS[suffix(file)] is read_workbook}
-    exported = {stem(file) for file in files if file not in workbooks}
-    chosen = [file for file in files if file not in workbooks or stem(file) not in exported]
-    return [(stem(file), file) for file in chosen], sorted({*visible} - {*chosen})
 
 
 def _is_visible(file: Path) -> bool:

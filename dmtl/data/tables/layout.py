@@ -9,6 +9,7 @@ import csv
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 from typing import NamedTuple
 
 from dmtl._inputs.cells import GAPS, NUMBERS, Kind, kind_of
@@ -16,12 +17,14 @@ from dmtl._inputs.files import CELL, COLUMNS
 from dmtl._inputs.text import folded, tidy
 from dmtl.data.tables.table import Reading, matched, name_key
 
-__all__ = ["BLANKS", "TOTALS", "Layout", "is_footer", "layout_of", "records_in"]
+__all__ = ["BLANKS", "SEPARATORS", "TOTALS", "Layout", "is_footer", "layout_of", "records_in"]
 
 BLANKS = " "
 """the separator of columns between any number of blanks"""
 SEPARATORS = ("\t", ";", ",", "|", BLANKS)
 """the first is taken where nothing else decides"""
+_QUOTED = re.compile(r"""(?<![^\s;,|])"(?:[^"]++|"")*+"(?![^\s;,|])""")
+"""a cell in quotation marks, between any of the separators"""
 TOTALS = frozenset(
     ("total", "totals", "subtotal", "grandtotal", "sum", "summe", "gesamt", "average", "mean", "合计", "总计")
 )
@@ -44,6 +47,8 @@ class Layout(NamedTuple):
     notes: list[str]
     numbered: int
     """number of columns, if there is no header"""
+    bare_gaps: bool = False
+    """whether all texts have quotation marks, so that NA without them is a gap"""
 
 
 class _Record(NamedTuple):
@@ -55,9 +60,8 @@ class _Record(NamedTuple):
 
 def layout_of(path: str, lines: Sequence[str], how: Reading, separator: str = "") -> Layout:
     """Return the form of the table that begins with these lines; raise ValueError if they hold nothing."""
-    if not separator:
-        lines, separator = _declared_separator(lines)
-    separator, records = _split(path, lines, separator)
+    lines, declared = _declared_separator(lines)
+    separator, records = _split(path, lines, separator or declared)
     _repair_header(records, lines, separator)
     width = max(len(record.cells) for record in records)
     top, has_header = _top([record.cells for record in records], how)
@@ -68,8 +72,10 @@ def layout_of(path: str, lines: Sequence[str], how: Reading, separator: str = ""
         names = _number_columns(records[top:])
         count = sum(map(bool, names))
         notes.append(f"there is no header: the columns are called 1 to {count}")
+        start = records[top].start
+        bare_gaps = how.bare_gaps and _quotes_all_texts([], lines[start:], separator)
         return Layout(
-            separator, _spell(names, how), [], records[top].start, 0, _kinds(records[top:], width), notes, count
+            separator, _spell(names, how), [], start, 0, _kinds(records[top:], width), notes, count, bare_gaps
         )
     header, *body = records[top:]
     names = _name_columns(header.cells, lines[header.start], how)
@@ -77,9 +83,18 @@ def layout_of(path: str, lines: Sequence[str], how: Reading, separator: str = ""
     if _are_units([record.cells for record in body]):
         start = body.pop(0).end
         notes.append("the row of units below the header is left out")
-    return Layout(
-        separator, _spell(names, how), [*header.cells], start, start - header.end, _kinds(body, width), notes, 0
-    )
+    bare_gaps = how.bare_gaps and _quotes_all_texts(lines[header.start : header.end], lines[start:], separator)
+    kinds = _kinds(body, width)
+    return Layout(separator, _spell(names, how), [*header.cells], start, start - header.end, kinds, notes, 0, bare_gaps)
+
+
+def _quotes_all_texts(header: Sequence[str], body: Sequence[str], separator: str) -> bool:
+    """Return whether texts have quotation marks also where they need none, as R writes them; dates have none."""
+    quoted = (match[0][1:-1] for match in _QUOTED.finditer("".join([*header, *body])))
+    if not any(cell and not {*cell} & {separator, '"', "\n"} for cell in quoted):
+        return False
+    bare = {cell.strip() for cell in _QUOTED.sub("", "".join(body)).replace("\n", separator).split(separator)}
+    return not any(cell[:1].isalpha() and kind_of(cell) == Kind.TEXT for cell in bare)
 
 
 def _declared_separator(lines: Sequence[str]) -> tuple[Sequence[str], str]:
@@ -90,15 +105,22 @@ def _declared_separator(lines: Sequence[str]) -> tuple[Sequence[str], str]:
 
 def _split(path: str, lines: Sequence[str], given: str) -> tuple[str, list[_Record]]:
     """Return the separator, which is the ``given`` one or else fits best, and the rows that are not empty."""
-    candidates = [given] if given else [mark for mark in SEPARATORS if mark in ";," or mark in "".join(lines)]
-    splits = {mark: _records(path, lines, mark) for mark in candidates}
-    separator = given or max(splits, key=lambda mark: _fit(splits[mark], mark))
-    COLUMNS.check(path, max((len(record.cells) for record in splits[separator]), default=0))
-    tidied = [record._replace(cells=[*map(tidy, record.cells)]) for record in splits[separator]]
+    separator = given or _guess_separator(path, "".join(lines))
+    split = _records(path, lines, separator)
+    COLUMNS.check(path, max((len(record.cells) for record in split), default=0))
+    tidied = [record._replace(cells=[*map(tidy, record.cells)]) for record in split]
     records = [record for record in tidied if any(record.cells)]
     if not records:
         raise ValueError("it is empty")
     return separator, records
+
+
+def _guess_separator(path: str, text: str) -> str:
+    """Return the separator that fits best; what is inside quotation marks has no say."""
+    text = _QUOTED.sub(lambda cell: "0" if kind_of(cell[0][1:-1].strip()) in NUMBERS else "x", text)
+    candidates = [mark for mark in SEPARATORS if mark in ";," or mark in text]
+    lines = text.split("\n")
+    return max(candidates, key=lambda mark: _fit(_records(path, lines, mark), mark))
 
 
 def _repair_header(records: Sequence[_Record], lines: Sequence[str], separator: str) -> None:
@@ -184,8 +206,9 @@ def _top(rows: Sequence[list[str]], how: Reading) -> tuple[int, bool]:
     def is_full(index: int) -> bool:
         return all(_at(rows[index], column) for column in needed)
 
-    if how.header != "none" and (naming := _rows_with_wanted_names(rows, how)):
-        return next(filter(is_full, naming), naming[0]), True
+    naming = _rows_with_wanted_names(rows, how)
+    if how.header != "none" and (first := next(naming, None)) is not None:
+        return next(filter(is_full, chain([first], naming)), first), True
     candidates = [index for index, row in enumerate(rows) if not re.match(r"# |```", row[0])] or [0]
     numeric = _numeric_columns(later, used)
     # A first row with gaps is not full, but it has numbers where the later ones do.
@@ -203,10 +226,10 @@ def _numeric_columns(rows: Sequence[Sequence[str]], columns: Sequence[int]) -> l
     return [column for column in columns if any(kind_of(_at(row, column)) in NUMBERS for row in rows)]
 
 
-def _rows_with_wanted_names(rows: Sequence[Sequence[str]], how: Reading) -> list[int]:
+def _rows_with_wanted_names(rows: Sequence[Sequence[str]], how: Reading) -> Iterator[int]:
     """Return those of the first rows that name a wanted column; the number of a column is no such name."""
     names = {name for name in map(name_key, how.wanted[:50]) if not name.isdecimal() or int(name[:9]) > len(rows[-1])}
-    return [index for index in range(min(40, len(rows))) if names and _names(rows, index, names)]
+    return (index for index in range(min(40, len(rows))) if names and _names(rows, index, names))
 
 
 def _at(row: Sequence[str], column: int) -> str:
@@ -222,7 +245,7 @@ def _names(rows: Sequence[Sequence[str]], index: int, wanted: set[str]) -> bool:
     """Return whether a row has a wanted name that is no value of its column, as y is among the answers y and n."""
     row = rows[index]
     columns = [column for column, cell in enumerate(row) if {name_key(cell), name_key(cell.lstrip("# "))} & wanted]
-    below = [other for other in rows[index + 1 :] if other != row]
+    below = [other for other in rows[index + 1 :] if other != row] if columns else []
     if not columns or not _is_data(row, below):
         return bool(columns)
     if any(sum(map(bool, other)) >= sum(map(bool, row)) for other in rows[:index]):

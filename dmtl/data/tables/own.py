@@ -185,7 +185,7 @@ def number_equal_names(names: Sequence[str]) -> list[str]:
 
 def _list_path(path: Path, findings: _Findings, how: Reading) -> _Listing:
     if path not in findings.listings:
-        files, notes = ({}, []) if findings.share else files_of(path, how)
+        files, notes = files_of(path, how)
         names = findings.share.tasks if findings.share else files or _tasks_in(path, how)
         tasks = tuple(sorted(names, key=name_order))
         answer = _describe_tasks(tasks, None if files else path)
@@ -290,6 +290,8 @@ def _check_separate(path: str, names: Sequence[str], files: dict[int, Path], own
 def _have_equal_files(files: dict[int, Path], own: OwnRanks) -> bool:
     @cache
     def digest(path: Path) -> str:
+        if path.is_dir():
+            return hash_sample(path)
         with path.open("rb") as file:
             return hashlib.file_digest(file, "sha256").hexdigest()
 

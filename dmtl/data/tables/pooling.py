@@ -17,7 +17,7 @@ from dmtl.data._disclosure import Gate, TableError
 from dmtl.data.pool import Pool
 from dmtl.data.sparse import stacked
 from dmtl.data.tables._advice import advise_target, undivided
-from dmtl.data.tables._counted_rows import drop_uncounted_rows, drop_unnamed_rows
+from dmtl.data.tables._counted_rows import drop_uncounted_rows
 from dmtl.data.tables._formula.agreement import apply_formula, apply_offset, select_columns
 from dmtl.data.tables._levels import order_classes, order_levels
 from dmtl.data.tables._row_values import read_exposure, read_weights
@@ -29,7 +29,7 @@ from dmtl.data.tables.features import feature_array, feature_names, features
 from dmtl.data.tables.layout import TOTALS
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.survey import Agreed, agreed
-from dmtl.data.tables.table import NONE, Reading, Table, Text, shown, task_key
+from dmtl.data.tables.table import NONE, Reading, Table, Text, are_beyond_floats, shown, task_key
 from dmtl.data.tables.targets import Asked, Targets, targets
 
 __all__ = ["names_in", "pooled", "undivided"]
@@ -116,10 +116,8 @@ def _read_tables(sources: Sources, how: Reading, asked: Asked) -> tuple[Agreed, 
     def read(settings: Reading) -> list[Table]:
         as_given = settings._replace(targets=given_targets)
         tables = [_check_table(select_columns(table, as_given), as_given) for table in sources.read(as_given)]
-        if settings.missing == "shrunk":
-            tables = drop_unnamed_rows(sources, tables, settings.task)
-        if settings.counted_rows:
-            tables, row_notes[:] = drop_uncounted_rows(sources, tables, settings)
+        columns = tuple(part for name in given_targets for part in _target_names(tables[0], name))
+        tables, row_notes[:] = drop_uncounted_rows(sources, tables, settings._replace(targets=columns))
         return settings.rules.convert_types(tables, settings)
 
     tables = read(how)
@@ -132,7 +130,7 @@ def _read_tables(sources: Sources, how: Reading, asked: Asked) -> tuple[Agreed, 
         count_sites = count_sites_later(sources, agreement.tables, how) if how.outvote else lambda: 0
         if how.outvote and not (asked.numbers or asked.named):
             agreement = keep_two_classes(sources, agreement, how, count_sites)
-        agreement = order_levels(sources, agreement, how, outvotes=count_sites() >= FEWEST_SITES)
+        agreement = order_levels(sources, agreement, how, count_sites() >= FEWEST_SITES, lost_rows=bool(row_notes))
     return apply_formula(sources, agreement, how) if how.formula else (agreement, how)
 
 
@@ -257,6 +255,15 @@ def names_in(table: Table, name: str) -> Text:
 def _tasks(table: Table, how: Reading) -> Text:
     if how.task in table.columns:
         column = names_in(table, how.task)
+        given = table.columns[how.task]
+        is_float = not isinstance(given, Text) and given.dtype.kind == "f"
+        if is_float and how.revised and not how.is_exact(how.task) and are_beyond_floats(given):
+            raise TableError(
+                f"{table.at(how.task)} holds floats that have lost their last digits, so tasks may have merged. Read "
+                "the identifiers as text or as whole numbers"
+                + advise("data.text", (*how.text, how.task), ", or accept them with {}")
+                + "."
+            )
         if not how.is_exact(how.task) and (failed := column.of_kind(Kind.ERROR)):
             row = int(column.where(failed[0].__eq__).argmax())
             raise TableError(f"{table.at(how.task, row)} is {shown(failed[0])}, which names no task. Correct it.")

@@ -48,6 +48,15 @@ class Schema(msgspec.Struct, frozen=True, omit_defaults=True):
     """whether the target is a count or a share of successes, which the run has learnt as two weighted classes"""
     formula: Terms | None = None
     """how the columns become features; None: each is one, or has one for each category"""
+    separator: str = ""
+    """the setting of ``data.File``"""
+    bare_gaps: bool = False
+    """whether a file of the run told the gap NA from the text "NA" by quotation marks"""
+
+    @property
+    def has_bare_category(self) -> bool:
+        """Whether NA is a category that may have had no quotation marks, so that it is one in new rows too."""
+        return not self.bare_gaps and any("NA" in levels for levels in self.categories.values())
 
     def locate_terms(self) -> dict[str, range]:
         """Return the features of each term of the formula, or else those of each column."""

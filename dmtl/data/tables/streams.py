@@ -6,6 +6,7 @@ import bz2
 import gzip
 import io
 import lzma
+import os
 import sys
 import zlib
 from collections.abc import Callable, Iterator, Mapping
@@ -20,7 +21,17 @@ from dmtl._inputs.files import BYTES, check_unpacked, encoding_of, open_regular
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables.table import unreadable
 
-__all__ = ["OPENERS", "EncodingError", "check_archive", "check_file", "open_bytes", "open_text", "stem", "suffix"]
+__all__ = [
+    "OPENERS",
+    "EncodingError",
+    "check_archive",
+    "check_file",
+    "is_parquet",
+    "open_bytes",
+    "open_text",
+    "stem",
+    "suffix",
+]
 
 OPENERS: Mapping[str, Callable[[Any], Any]] = MappingProxyType({".gz": gzip.open, ".bz2": bz2.open, ".xz": lzma.open})
 BLOCK = 2**22
@@ -39,6 +50,14 @@ def suffix(path: Path) -> str:
 def stem(path: Path) -> str:
     """Return the name without suffixes."""
     return Path(path.stem).stem if path.suffix.lower() in OPENERS else path.stem
+
+
+def is_parquet(path: Path) -> bool:
+    """Return whether a file is in Parquet; its first bytes decide where its suffix names no format."""
+    if suffix(path) not in ("", ".snappy", ".c000") or not (path.is_file() and os.access(path, os.R_OK)):
+        return suffix(path) in (".parquet", ".parq", ".pq")
+    with open_regular(path, sys.maxsize) as file:
+        return file.read(4) == b"PAR1"
 
 
 def check_file(path: Path) -> None:

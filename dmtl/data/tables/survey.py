@@ -56,6 +56,7 @@ class _Survey(msgspec.Struct, frozen=True):
     numbered: int
     notes: tuple[str, ...]
     is_sheet: bool
+    bare_gaps: bool = False
 
 
 class Agreed(NamedTuple):
@@ -69,7 +70,7 @@ class Agreed(NamedTuple):
     column_notes: Sequence[str] = ()
     """Those of the ``notes`` that only say how the columns are read."""
     orders: Mapping[str, Sequence[str]] = MappingProxyType({})
-    """The levels of each column in the order that a frame declares; only with a formula."""
+    """The levels of each column in the order that a frame declares."""
     deciding_tasks: tuple[int, ...] = ()
     """As in ``Pool``, for what a formula learns."""
     odd_tasks: int = 0
@@ -137,6 +138,7 @@ def _survey(table: Table, sources: Sources, how: Reading) -> _Survey:
         numbered=table.numbered,
         notes=tuple(map(sources.gate.redact, table.notes)),
         is_sheet=table.is_sheet,
+        bare_gaps=table.bare_gaps,
     )
 
 
@@ -173,6 +175,8 @@ def _choose_columns(surveys: Sequence[_Survey], counts: Mapping[str, Seen], how:
         row_weights=how.row_weights,
         exposure=how.exposure,
         trials=how.trials,
+        separator=how.separator,
+        bare_gaps=any(survey.bare_gaps for survey in surveys),
     )
     return schema, empty
 
@@ -208,7 +212,7 @@ def _align_tables(
     tables = [table.renamed(names) for table in tables]
     if all(isinstance(table.columns[name], Text) for table in tables for name in textual):
         return tables
-    tables = [table.renamed(names) for table in read_again(how._replace(names=tuple(textual)))]
+    tables = [table.renamed(names) for table in read_again(how._replace(names=(*how.names, *textual)))]
     return [table._replace(columns={**table.columns, **_typed_as_text(table, textual, how)}) for table in tables]
 
 

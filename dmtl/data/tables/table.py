@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
-from functools import cached_property
+from functools import cached_property, lru_cache
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, ClassVar, NamedTuple
@@ -30,6 +30,8 @@ __all__ = [
     "Rules",
     "Table",
     "Text",
+    "are_beyond_floats",
+    "concatenate_tables",
     "joined",
     "matched",
     "name_key",
@@ -121,10 +123,17 @@ class Text:
 
 
 def joined(parts: Sequence[Any]) -> Any:
-    """Return the parts of a column one below the other; it is text if one of them is."""
-    return (
-        Text.joined([*map(Text.of, parts)]) if any(isinstance(part, Text) for part in parts) else np.concatenate(parts)
-    )
+    """Return the parts of a column one below the other; it is text if one of them is, or if digits would be lost."""
+    if not any(isinstance(part, Text) for part in parts):
+        whole = np.concatenate(parts)
+        if whole.dtype.kind != "f" or not any(part.dtype.kind in "iu" and are_beyond_floats(part) for part in parts):
+            return whole
+    return Text.joined([*map(Text.of, parts)])
+
+
+def are_beyond_floats(numbers: NDArray[Any]) -> bool:
+    """Return whether some numbers are so large that floats cannot tell them from the next whole ones."""
+    return bool((np.abs(numbers) >= (2**24 if numbers.dtype == np.float32 else 2**53)).any())
 
 
 def _as_text(value: Any) -> str:
@@ -160,6 +169,7 @@ class Rules:
     suffix_tiers: ClassVar[tuple[tuple[str, ...], ...]] = (
         (".npz", ".csv", ".tsv", ".parquet", ".svm", ".libsvm", ".xlsx", ".xlsm"),
         (".mat", ".h5", ".hdf5", ".data", ".dat", ".tab"),
+        (".feather", ".arrow", ".ipc", ".dta", ".sav", ".zsav"),
         (".txt",),
     )
     """The files of a folder are those of the first tier that it has, as notes and results often lie next to them."""
@@ -227,6 +237,12 @@ class Reading(NamedTuple):
     counted_rows: bool = False
     share: tuple[float, float] | None = None
     """the fractions of a text or Parquet table between which rows are read; None: all are"""
+    separator: str = ""
+    named_task: bool = False
+    """whether the files of a folder are searched for the column of tasks"""
+    revised: bool = True
+    bare_gaps: bool = True
+    """whether NA without quotation marks is a gap in a file that quotes its texts"""
 
     @property
     def implies_counts(self) -> bool:
@@ -253,6 +269,20 @@ class Reading(NamedTuple):
     def match_names(self, names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
         """Return the ``wanted`` spelling of each name that has another."""
         return self.rules.match_names(names, wanted)
+
+    def spell_names(self, stored: Iterable[object]) -> list[str]:
+        """Return the names of all columns of a table as the settings spell them."""
+        names = [self.rules.clean(str(name).strip()) for name in stored]
+        spellings = self.match_names(names, self.known)
+        return [spellings.get(name, name) for name in names]
+
+    def list_unused(self, names: Sequence[str]) -> tuple[str, ...]:
+        """Return the columns whose cells no reader looks at. If a needed one is missing, an error lists the others."""
+        needed = {*(self.formula.columns if self.formula and not self.formula.has_dot else self.features)}
+        if not needed or self.former or not needed <= {*names}:
+            return tuple(name for name in names if name in self.drop)
+        used = {*self.known, *filter(IDENTIFIER.fullmatch, names if self.features else ())} - {*self.drop}
+        return tuple(name for name in names if name and name not in used)
 
     @property
     def wanted(self) -> tuple[str, ...]:
@@ -312,6 +342,10 @@ class Table(NamedTuple):
     is_sheet: bool = False
     parsed_rows: int = 0
     """the rows of a text, with the empty ones; the ``lines`` of a share do not count those of earlier shares"""
+    ordered: tuple[str, ...] = ()
+    """columns whose categories have ranks, so that their order holds without a formula too"""
+    bare_gaps: bool = False
+    """whether its file tells the gap NA from the text "NA" by quotation marks"""
 
     @property
     def place(self) -> str:
@@ -388,6 +422,18 @@ class Table(NamedTuple):
         return self._replace(columns={new.get(name, name): one for name, one in self.columns.items()}) if new else self
 
 
+def concatenate_tables(tables: list[Table]) -> Table:
+    """Return the rows of tables one below the other, under the name of the first; they must have the same columns."""
+    first = tables[0]
+    for table in tables:
+        if table.columns.keys() != first.columns.keys():
+            raise ConfigError(f"{table.place} has other columns than {first.place}. Make them alike.")
+    columns = {name: joined([table.columns[name] for table in tables]) for name in first.columns}
+    lines = [table.lines for table in tables if table.lines is not None]
+    return first._replace(columns=columns, lines=joined(lines) if len(lines) == len(tables) else None)
+
+
+@lru_cache(1024)
 def name_key(name: str) -> str:
     """Return what the spellings of a column's name have in common: Patient Id is patient_id."""
     return folded(tidy(name).replace("_", " "))

@@ -109,6 +109,7 @@ def read_rows(
 
     def arrange(names: tuple[str, ...]) -> list[str]:
         labels = [names[number] for number in chosen(config.tasks, names, len(names))] if config.tasks else [*names]
+        labels = [label for label in labels if not (collective and label in collective.empty_tasks)]
         check_count(len(labels), ranks)
         return [labels[number] for number in order_tasks(labels)]
 

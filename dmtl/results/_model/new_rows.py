@@ -11,12 +11,12 @@ from numpy.typing import NDArray
 
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.data._frame import to_pandas
 from dmtl.data.sparse import compressed
 from dmtl.data.tables._row_values import read_exposure
 from dmtl.data.tables.features import features, read_cells
 from dmtl.data.tables.former import FormerRules, with_guessed_types
-from dmtl.data.tables.frames import frame_table
+from dmtl.data.tables.frames import frame_table, to_pandas
+from dmtl.data.tables.layout import SEPARATORS
 from dmtl.data.tables.pooling import names_in
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.survey import with_marks
@@ -149,6 +149,8 @@ def reading_for(facts: Facts, given: Reading) -> Reading:
         rules=rules,
         features=("x",) if schema.width or not columns else columns,
         names=(*schema.categories, *given.names),
+        bare_gaps=not schema.has_bare_category,
+        separator=given.separator or ("" if schema.separator in SEPARATORS else schema.separator),
     )
 
 

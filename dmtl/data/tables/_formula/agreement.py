@@ -60,7 +60,7 @@ def select_columns(table: Table, how: Reading) -> Table:
     columns |= {name: table.text(name) for name in formula.declared}
     if formula.level:
         columns[how.group] = table.get(formula.level, "")
-    categorical = {*table.categorical, *table.orders, *formula.declared} - {*how.targets}
+    categorical = {*table.categorical, *formula.declared} - {*how.targets}
     return table._replace(columns=columns, categorical=tuple(sorted(categorical)))
 
 
