@@ -12,6 +12,7 @@ from urllib.parse import unquote
 from dmtl._inputs.text import name_order, tidy
 from dmtl.core.errors import ConfigError
 from dmtl.data.tables._logged import find_log
+from dmtl.data.tables.arrays import leaf_files
 from dmtl.data.tables.streams import is_parquet, stem, suffix
 from dmtl.data.tables.table import Reading
 
@@ -49,6 +50,8 @@ def list_folder(folder: Path, how: Reading) -> tuple[list[Member], list[Path]]:
     kinds = {one.path: _find_suffix(one) if how.revised else suffix(one.path) for one in members if one.path.is_file()}
     files = [one for one in members if any(kinds.get(one.path) in tier for tier in tiers)]
     at_top = [one for one in files if one.path.parent == folder]
+    if not at_top and leaf_files(folder):  # LEAF keeps its raw data beside its results.
+        files = [one for one in files if one.partition]
     parts = [one for one in files if one.is_part and (one.partition or one.path.parent == folder or not at_top)]
     if parts and (how.revised or not at_top):
         suffixes = {kinds[one.path] for one in parts}

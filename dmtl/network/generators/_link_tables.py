@@ -47,8 +47,8 @@ def from_text(source: str, text: str, choices: Choices) -> Any:
         return _market(size, text[: text.find("\n")].lower(), [line.split() for line in lines], choices.directed)
     head = [*islice(lines, 100)]
     declared = re.fullmatch(r'"?sep=(.)"?[,;\t]*', head[0]) if head else None
-    if choices.index is None and all(line.endswith("}") for line in head):
-        choices = choices._replace(index=False)  # networkx numbers no rows.
+    if choices.has_index is None and all(line.endswith("}") for line in head):
+        choices = choices._replace(has_index=False)  # networkx numbers no rows.
     head = [*map(_without_attributes, head[bool(declared) :])]
     lines = chain(head, map(_without_attributes, lines))
     sample = [re.sub(r'"[^"]*"|\s#.*', "", line) for line in head]
@@ -57,8 +57,12 @@ def from_text(source: str, text: str, choices: Choices) -> Any:
     if separator == " " or any(re.match(r"\s*\d+ +\d+(\s|,|$)", line) for line in sample):  # several at once
         lines = (line if '"' in line else re.sub(r"[,;\t]", " ", line.partition("#")[0]) for line in lines)
         separator = " "
-    if choices.index is None and len(head) > 1 and all(re.match(r'"\d+"[ ,;\t]\d+[ ,;\t]\d', line) for line in head):
-        choices = choices._replace(index=True)  # R quotes the numbers of its rows, and no others.
+    if (
+        choices.has_index is None
+        and len(head) > 1
+        and all(re.match(r'"\d+"[ ,;\t]\d+[ ,;\t]\d', line) for line in head)
+    ):
+        choices = choices._replace(has_index=True)  # R quotes the numbers of its rows, and no others.
     rows, nodes, indexed = Rows(), set[str](), True
     for row in csv.reader(
         (re.sub(r"\s#(\s.*|$)", "", line) for line in lines), delimiter=separator, skipinitialspace=True

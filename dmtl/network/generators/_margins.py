@@ -21,7 +21,7 @@ class Choices(NamedTuple):
     directed: bool | None = None
     form: str = "auto"
     header: bool | None = None
-    index: bool | None = None
+    has_index: bool | None = None
     revised: bool = True
 
 
@@ -32,7 +32,7 @@ def without_margins(rows: Rows, choices: Choices) -> Rows:
     first, *body = rows
     # R writes no name above the numbers of its rows.
     lacks_corner = not first[-1] and all(row[-1] for row in body) and {*map(kind_of, first[:-1])} == {Kind.TEXT}
-    has_index = _has_index(rows, lacks_corner) if choices.index is None else choices.index
+    has_index = _has_index(rows, lacks_corner) if choices.has_index is None else choices.has_index
     if has_index:
         rows = [first[:-1] if lacks_corner else first[1:], *(row[1:] for row in body)]
     if not counts_up(rows[0], 0) or choices.header is False:
