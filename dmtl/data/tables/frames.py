@@ -58,7 +58,7 @@ def _convert_column(source: str, name: str, series: Any, how: Reading) -> Any:
         return dates.tz_localize(None).to_numpy("datetime64[s]")
     elif series.dtype.name not in ("str", "string", "category"):
         cells = series.astype(object)
-        if not (how.features or how.is_exact(name)) and {dict, list, np.ndarray} & {*map(type, cells.dropna()[:1])}:
+        if not (how.features or how.is_exact(name)) and {dict, list, np.ndarray} & {*map(type, cells.dropna().head(1))}:
             raise ConfigError(
                 f"{source!r}, column {name!r} has several values in a cell. Give each its own column, or leave it out"
                 + advise("data.drop", (*how.drop, name), ": {}")
