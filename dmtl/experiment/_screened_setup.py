@@ -10,6 +10,7 @@ from typing import Any, cast
 import msgspec
 import numpy as np
 
+from dmtl.algorithms._auto.alone import learn_alone
 from dmtl.algorithms._auto.mixed.schedule import plan_schedule
 from dmtl.algorithms._auto.mixed.selection import Selection, make_tie_breaker
 from dmtl.algorithms._relay.seal import Seals
@@ -80,7 +81,8 @@ def _seal(plan: Plan) -> Mapping[int, Screened]:
     records = session.first_records
     for rank in datasets_of(plan).ranks:
         task = cast(Likelihood, tasks_of(plan).get(rank))
-        session.alone[rank] = task.alone()[0]
+        # Laplace's approximation needs a mode, which the ridge is and an average of models is not.
+        session.alone[rank] = learn_alone([task])[0] if task.has_noise else task.alone()[0]
         records[rank] = make_first_record(session.form, task, session.alone[rank])
         # Models of length 0, from rows that say nothing, would lower the median length to which all are clipped.
         if records[rank][0].any() and datasets_of(plan).may_disclose(rank):

@@ -12,6 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.text import visible
+from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.results._defence import read_defence, read_screen
@@ -159,7 +160,10 @@ def _minimises(config: Mapping[str, Any]) -> bool:
     spec = config.get("algorithm")
     name = spec.get("name") if isinstance(spec, Mapping) else None
     known = isinstance(name, str) and name in BUILTIN["algorithm"]  # A report imports nobody's code.
-    return not known or getattr(find("algorithm", str(name)), "planned_rounds", 0) == 0
+    method = find("algorithm", str(name)) if known else object
+    if issubclass(method, Screenable):
+        return not config["algorithm"].get("screened")
+    return getattr(method, "planned_rounds", 0) == 0
 
 
 def _losses(run: Run) -> list[tuple[float, float]]:

@@ -11,6 +11,7 @@ from scipy.linalg import helmert
 
 import dmtl
 from dmtl.algorithms import DMTRL, RobustMTL, TraceNorm
+from dmtl.algorithms._auto.alone import learn_alone
 from dmtl.algorithms._relay.limit import STAKE
 from dmtl.algorithms.consensus.graph_info import graph_info
 from dmtl.algorithms.regularised._screened import evidence, learning, rounds
@@ -51,7 +52,8 @@ def fit(tasks, method="trace-norm", graph="complete", **settings):
 
 
 def against_alone(tasks, result, ranks=HONEST):
-    return error_of(tasks, result.models, ranks) / error_of(tasks, [task.alone()[0] for task in tasks], ranks)
+    alone = learn_alone(tasks) if tasks[0].has_noise else [task.alone()[0] for task in tasks]
+    return error_of(tasks, result.models, ranks) / error_of(tasks, alone, ranks)
 
 
 def make_learners(method, tasks):
@@ -125,9 +127,9 @@ def test_an_echo_in_every_later_record_moves_a_model_only_by_its_stake():
     (learner, *_), latest = make_learners(TraceNorm(), tasks)
     alone = tasks[0].alone()[0]
     latest[:] = tasks[0].prox(np.random.default_rng(0).normal(0, 3, 21), 1e-2)[:-1]
-    proposal, _ = learner.weigh_sealed(alone)
+    proposal, vote = learner.weigh_sealed(alone)
     measure = evidence.OwnRows(tasks[0], alone).measure
-    move = learner.conclude(latest, alone, proposal, 1.0) - proposal
+    move = learner.conclude(latest, alone, proposal, vote, 1.0) - proposal
     assert measure(move) == pytest.approx(STAKE * measure(proposal - alone))
 
 
@@ -169,7 +171,7 @@ def test_neither_the_graph_nor_lost_messages_change_a_bit():
 
 @pytest.mark.parametrize("method", ["trace-norm", "dsml", "dmtrl"])
 def test_a_single_rank_learns_alone_and_tiny_tasks_have_models(method):
-    np.testing.assert_array_equal(fit(draw()[:1], method).models[0], draw()[0].alone()[0])
+    np.testing.assert_array_equal(fit(draw()[:1], method).models[0], learn_alone(draw()[:1])[0])
     tasks = draw(rows=(1, 2, 3, *[25] * 7))
     assert against_alone(tasks, fit(tasks, method), range(3)) < 1.02
 

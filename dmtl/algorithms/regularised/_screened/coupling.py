@@ -75,7 +75,8 @@ def propose_priors(penalty: Penalty, models: Mat, own: int) -> list[Prior]:
         return []
     if isinstance(penalty, _QUADRATIC):
         mean = _weigh_relations(penalty, len(models), own) @ others
-        return [Prior(mean=mean), Prior(mean[:, None])]
+        # Models of a few rows are shrunk towards 0, so the true mean may be longer.
+        return [Prior(mean=mean), Prior(mean=2 * mean), Prior(mean[:, None])]
     if isinstance(penalty, _ON_FEATURES):
         sizes = np.linalg.norm(others, axis=0)
         return [Prior((sizes / (sizes.max() + _TINY)) ** power) for power in _POWERS]

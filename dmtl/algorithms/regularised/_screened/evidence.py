@@ -37,7 +37,7 @@ class OwnRows:
         self._slopes = model[: task.dim - task.intercepts]
         self._means = np.zeros((0, len(features)))
         self._dof = task.training_rows - bool(task.intercepts)
-        self._has_noise = task.has_noise
+        self._task = task
         flat = _FLAT * features.trace()
         if task.intercepts:
             self._means = features[-1:, :-1] / features[-1, -1]
@@ -63,8 +63,7 @@ class OwnRows:
             logs += [log - np.log(len(priors) * len(fits)) for log, _ in fits]
             slopes += [mean for _, mean in fits]
         evidence = np.logaddexp.reduce(logs)
-        move = np.exp(logs - evidence) @ np.array(slopes) - self._slopes
-        model = self._model + np.append(move, -self._means @ move.reshape(self._means.shape[1], -1))
+        model = self._add_intercepts(np.exp(logs - evidence) @ np.array(slopes))
         return model, float(evidence - next(self._fit(Prior()))[0])
 
     def measure(self, move: Vec) -> float:
@@ -74,6 +73,10 @@ class OwnRows:
         """
         variances = np.square(self._x).sum(axis=0)
         return float((variances + variances.mean() / max(self._dof, 1)) @ np.square(move[: len(variances)]))
+
+    def _add_intercepts(self, slopes: Vec) -> Vec:
+        move = slopes - self._slopes
+        return self._model + np.append(move, -self._means @ move.reshape(self._means.shape[1], -1))
 
     def _fit(self, prior: Prior) -> Iterator[tuple[float, Vec]]:
         """Yield the log evidence and the posterior mean (p,) for each share of the ridge."""
@@ -92,11 +95,16 @@ class OwnRows:
             residuals = (self._y - x @ mean) @ vectors
             stretches = 1 + np.outer(_RATIOS, np.maximum(values, 0))
             misfits = (residuals**2 / stretches).sum(axis=1)
-            if self._has_noise:
+            means = mean + (_RATIOS[:, None] * residuals / stretches) @ vectors.T @ spread
+            if self._task.has_noise:
                 misfits = self._dof * np.log(misfits + self._unexplained + _FLAT * (self._y @ self._y))
+            else:  # The expansion is poor far from its model, so each posterior mean is charged its true misfit.
+                with np.errstate(over="ignore", invalid="ignore"):
+                    true = np.fmin([2 * self._task.misfit(self._add_intercepts(one)) for one in means], 1 / _FLAT**2)
+                misfits += true - np.square(residuals / stretches).sum(axis=1)
             logs = _LOG_PRIOR - (np.log(stretches).sum(axis=1) + misfits) / 2
             evidence = np.logaddexp.reduce(logs)
-            yield evidence, mean + vectors @ ((np.exp(logs - evidence) * _RATIOS) @ (residuals / stretches)) @ spread
+            yield evidence, np.exp(logs - evidence) @ means
 
 
 def estimate_prior_odds(votes: Vec, distrusted: int) -> float:

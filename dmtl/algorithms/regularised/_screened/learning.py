@@ -19,6 +19,7 @@ from typing import cast
 
 import numpy as np
 from numpy.typing import NDArray
+from scipy.special import expit
 
 from dmtl.algorithms._relay.limit import STAKE, limit_move
 from dmtl.algorithms.common.slopes import slope
@@ -86,12 +87,14 @@ class Learner:
             priors += map(Prior, self._form.list_supports(others))
         return OwnRows(self._task, alone).average(priors, alone)
 
-    def conclude(self, latest: Block, alone: Vec, proposal: Vec, cooperation: float) -> Vec:
-        """Return the model (d,), if the sealed ``proposal`` is right with the probability ``cooperation``."""
+    def conclude(self, latest: Block, alone: Vec, proposal: Vec, vote: float, cooperation: float) -> Vec:
+        """Return the model (d,), from the sealed ``proposal``, its log Bayes factor and its probability."""
         if latest[:, -1].any() and self._form.passes > 2:
             rows = OwnRows(self._task, alone)
             priors = propose_priors(self._penalty, self._shrink(latest)[0].sum(axis=1), self._own)
-            refined, _ = rows.average(priors, proposal)
+            refined, log_factor = rows.average(priors, proposal)
+            # A penalty that is too strong has removed what the sealed models still show.
+            refined = proposal + expit(log_factor - vote) * (refined - proposal)
             proposal = limit_move(proposal, refined, STAKE * rows.measure(proposal - alone), rows.measure)
         return alone + cooperation * (proposal - alone)
 

@@ -13,6 +13,7 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 from numpy.typing import NDArray
+from scipy.special import expit
 
 from dmtl.algorithms._auto.mixed.schedule import Schedule
 from dmtl.algorithms._auto.mixed.selection import Selection
@@ -176,8 +177,8 @@ class Screened(Unplanned, Algorithm[State]):
             state = state._replace(proposal=proposal, votes=np.where(state.ranks == view.rank, vote, 0.0))
         if is_last or not state.passes:
             prior_odds = estimate_prior_odds(np.delete(state.votes, own), -(-session.selection.count // 5))
-            cooperation = float(1 + np.tanh((prior_odds + state.votes[own]) / 2)) / 2
-            model = learner.conclude(latest, alone, state.proposal, cooperation)
+            cooperation = float(expit(prior_odds + state.votes[own]))
+            model = learner.conclude(latest, alone, state.proposal, state.votes[own], cooperation)
             state = state._replace(x=model.astype(state.x.dtype), cooperation=cooperation)
         state = state._replace(passes=passes, sent=0)
         if is_last:
