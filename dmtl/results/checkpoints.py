@@ -108,17 +108,15 @@ def checkpoint(state: NodeState) -> Checkpoint:
 
 def flatten(state: Any, path: str = "") -> dict[str, Any]:
     """Return a nested tuple of arrays and numbers as arrays by dotted path; None and () add nothing."""
+    if not isinstance(state, tuple):
+        return {} if state is None else {path: np.asarray(state)}
     arrays: dict[str, Any] = {}
-
-    def add(part: Any, path: str) -> None:
+    prefix = f"{path}." if path else ""
+    for key, part in zip(getattr(state, "_fields", range(len(state))), state, strict=True):
         if isinstance(part, tuple):
-            prefix = f"{path}." if path else ""
-            for key, inner in zip(getattr(part, "_fields", range(len(part))), part, strict=True):
-                add(inner, f"{prefix}{key}")
+            arrays |= flatten(part, f"{prefix}{key}")
         elif part is not None:
-            arrays[path] = np.asarray(part)
-
-    add(state, path)
+            arrays[f"{prefix}{key}"] = np.asarray(part)
     return arrays
 
 

@@ -19,6 +19,7 @@ from dmtl.experiment._cut_warnings import find_cut_off
 from dmtl.experiment._powerless import find_powerless
 from dmtl.experiment._safeguard import find_weakness, name_defence
 from dmtl.experiment.plan import Plan
+from dmtl.experiment.saved_models import Model
 from dmtl.experiment.specs import describe as describe_component
 from dmtl.formats.host_files import HostFiles
 from dmtl.formats.table import FORMAT
@@ -182,7 +183,12 @@ def _describe_status(codes: tuple[int, ...], rejected: int) -> dict[str, Any]:
     return {"status": status, **of_round({"status": status, "rejected": rejected})}
 
 
-def finish_all(recorders: Sequence[Recorder], states: Sequence[NodeState], influences: Mapping[int, Influence]) -> None:
+def finish_all(
+    recorders: Sequence[Recorder],
+    states: Sequence[NodeState],
+    influences: Mapping[int, Influence],
+    models: Mapping[str, Model] | None = None,
+) -> None:
     """Write the final states of a process, and once they are on the disk the last events."""
     files = recorders[0].files
     pairs = list(zip(recorders, states, strict=True))
@@ -196,7 +202,7 @@ def finish_all(recorders: Sequence[Recorder], states: Sequence[NodeState], influ
         return {"event": "end", "round": state.view.round, **results, "seconds": seconds}
 
     with writing(files.folder):
-        files.add_all(final_members(recorders[0]._plan, [recorder._node for recorder in recorders], states))
+        files.add_all(final_members(recorders[0]._plan, [recorder._node for recorder in recorders], states, models))
         files.sync()
         files.log_all((state.view.rank, end(recorder, state)) for recorder, state in pairs)
 

@@ -15,7 +15,7 @@ _MMAP_THRESHOLD = -3
 _LARGEST = 32 * 1024 * 1024
 _SMALL = 1024 * 1024
 """glibc's own limit for blocks from the heap, and the limit where memory is scarcer than time"""
-_OBJECTS_BETWEEN_COLLECTIONS = 200_000
+_OBJECTS_BETWEEN_COLLECTIONS = 500_000
 
 
 @contextmanager

@@ -256,7 +256,7 @@ class RunFiles(Observer):
 
             self.fit = describe_fit(self._plan, self._nodes, states)
             write_fit_record(self.folder, self._plan.held[0], self.fit.record)
-        finish_all(list(self._recorders.values()), states, influences)
+        finish_all(list(self._recorders.values()), states, influences, self.fit.models if self.fit else None)
 
 
 class RunningFiles(RunFiles):

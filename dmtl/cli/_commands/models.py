@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import atexit
 import gc
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -127,7 +127,8 @@ def fit(table: str, task_column: str | None, finished: str | None, quiet: bool, 
     from dmtl.runtime.memory import collect_rarely
 
     click.get_current_context().with_resource(collect_rarely())
-    atexit.register(gc.freeze)  # The last collection would visit all objects of all tasks.
+    if "dmtl.cli._fit" not in sys.modules:  # The last collections would visit all objects of all modules and tasks.
+        click.get_current_context().call_on_close(gc.freeze)
     from dmtl.cli._fit import fit_new_tasks, start_fit
 
     if finished:

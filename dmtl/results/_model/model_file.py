@@ -37,9 +37,9 @@ def model_of(plan: Plan, node: Node, state: NodeState) -> Model | None:
     return _describe_model(plan, node, models, shares, node.algorithm._inference(state.model, node.task))
 
 
-def pack_model(plan: Plan, node: Node, state: NodeState) -> bytes:
-    """Return a rank's model as a file; empty where it has none."""
-    model = model_of(plan, node, state)
+def pack_model(plan: Plan, node: Node, state: NodeState, described: Model | None = None) -> bytes:
+    """Return a rank's model, which may be ``described`` already, as a file; empty where it has none."""
+    model = described or model_of(plan, node, state)
     return _pack(model, node) if model else b""
 
 
