@@ -208,7 +208,7 @@ def test_a_study_over_byzantine_ranks_writes_the_figure_of_a_paper(tmp_path, cap
         ("40%", "True"),
     }
     assert len(rows) == 2**5 * 5
-    alone = ["--algorithm", "local", "--task", "least-squares:l2=auto", "--out", str(tmp_path / "alone"), "-q"]
+    alone = ["--algorithm", "local:best=true", "--out", str(tmp_path / "alone"), "-q"]
     command("run", *data, *alone)
     logs = [read_events(path)[0] for path in list_ranks(tmp_path / "alone").values()]
     errors = [[event for event in events if event["event"] == "round"][-1]["test_rmse"] for events in logs]
