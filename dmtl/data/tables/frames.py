@@ -26,6 +26,7 @@ def frame_table(source: str, frame: Any, how: Reading) -> Table:
     orders: dict[str, tuple[str, ...]] = {}
     ordered: list[str] = []
     notes: list[str] = []
+    has_text_target = False
     for name, (_, series) in zip(names, frame.items(), strict=True):
         if name == "Unnamed: 0":
             notes.append("the first column has no name and numbers the rows: it is left out")
@@ -35,11 +36,12 @@ def frame_table(source: str, frame: Any, how: Reading) -> Table:
             if hasattr(getattr(series.dtype, "pyarrow_dtype", None), "ordered"):  # A dictionary of Arrow.
                 series = series.array.__arrow_array__().to_pandas()
             columns[name] = _convert_column(source, name, series, how)
+            has_text_target |= name in how.targets and any(isinstance(cell, str) for cell in series.dropna().head(1))
             if series.dtype.name == "category":
                 orders[name] = tuple(how.rules.clean(str(level)) for level in series.cat.categories)
                 ordered += [name] if series.cat.ordered else []
     categorical = orders.keys() - {how.task, *how.targets, *how.row_values} if how.rules.reads_frame_metadata else ()
-    table = Table(source, "column", columns, notes=tuple(notes), dropped=unused)
+    table = Table(source, "column", columns, notes=tuple(notes), dropped=unused, has_text_target=has_text_target)
     return table._replace(categorical=tuple(sorted(categorical)), orders=orders, ordered=tuple(ordered))
 
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
+import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
@@ -45,6 +46,8 @@ def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: 
     schema, tables, _, notes, *_ = agreement
     quoting_notes: list[str] = []
     x, y = _read_rows(sources, agreement, how, asked, quoting_notes)
+    if y.classes and any(table.has_text_target for table in tables):
+        schema = msgspec.structs.replace(schema, has_text_classes=True)
     task_column = Text.joined([_tasks(table, how) for table in tables])
     notes += _check_task_names(tables, tasks or task_column.values, how)
 

@@ -48,6 +48,8 @@ class Schema(msgspec.Struct, frozen=True, omit_defaults=True):
     """whether the target is a count or a share of successes, which the run has learnt as two weighted classes"""
     formula: Terms | None = None
     """how the columns become features; None: each is one, or has one for each category"""
+    has_text_classes: bool = False
+    """whether a frame held the classes as strings, even if they look like numbers"""
     separator: str = ""
     """the setting of ``data.File``"""
     bare_gaps: bool = False

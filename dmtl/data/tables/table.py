@@ -342,6 +342,8 @@ class Table(NamedTuple):
     is_sheet: bool = False
     parsed_rows: int = 0
     """the rows of a text, with the empty ones; the ``lines`` of a share do not count those of earlier shares"""
+    has_text_target: bool = False
+    """whether a frame holds a target as strings, even if they look like numbers"""
     ordered: tuple[str, ...] = ()
     """columns whose categories have ranks, so that their order holds without a formula too"""
     bare_gaps: bool = False

@@ -250,7 +250,15 @@ class Trained:
         return pandas.DataFrame(rows, index=[task.name for task in tasks], dtype=float)
 
     @entry_point("frame")
-    def predict(self, x: ArrayLike, task: str = "", *, interval: float | None = None, conformal: bool = False) -> Any:
+    def predict(
+        self,
+        x: ArrayLike,
+        task: str = "",
+        *,
+        interval: float | None = None,
+        conformal: bool = False,
+        typed: bool = False,
+    ) -> Any:
         """Predict the targets of new rows.
 
         Parameters
@@ -267,6 +275,8 @@ class Trained:
         conformal : bool, default=False
             Use split conformal intervals, which hold whatever other tasks have sent. They need a fit with
             ``calibration``.
+        typed : bool, default=False
+            Give classes as the target had them: as numbers, booleans or text. By default they are always text.
 
         Returns
         -------
@@ -290,7 +300,9 @@ class Trained:
         outputs = predict_rows(self, rows)
         bounds = None if interval is None else bound_rows(self, rows, interval, conformal, notes)
         self._warn(rows, notes)
-        predictions = np.array(self.classes)[outputs.argmax(axis=1)] if self.facts.classes else outputs
+        is_text = not typed or (self.facts.schema and self.facts.schema.has_text_classes)
+        classes = np.array(self.classes) if is_text else _parse_classes(self.classes)
+        predictions = classes[outputs.argmax(axis=1)] if self.facts.classes else outputs
         if self.facts.schema and self.facts.schema.has_totals:
             predictions = outputs[:, 1]
         if bounds is None:
@@ -493,6 +505,14 @@ def predict_rows(run: Trained, rows: NewRows) -> Mat:
     """Return the ``outputs`` for new rows, with their exposure and offset."""
     outputs = run.outputs(rows.features, rows.tasks, rows.describe_row)
     return rows.offset + (outputs if rows.exposure is None else outputs * rows.exposure)
+
+
+def _parse_classes(names: tuple[str, ...]) -> Any:
+    """Return an array of booleans or numbers if all names are spelt as such, and otherwise of the names."""
+    try:
+        return np.array([msgspec.json.decode(name.lower(), type=bool | int | float) for name in names])
+    except msgspec.DecodeError:
+        return np.array(names)
 
 
 def check_interval(run: Trained, level: float | None, conformal: bool) -> None:
