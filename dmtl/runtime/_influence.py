@@ -70,7 +70,7 @@ def measure_influences(attacked: Evaluation, silent: Evaluation, shifts: Vec) ->
         shifts.tolist(), attacked.numbers, silent.numbers, *row_losses, strict=True
     ):
         metric = next(name for name in _METRICS if name in numbers)
-        errors = map(_make_finite, (numbers[metric], silent_numbers[metric]))
+        errors = _make_finite(numbers[metric]), _make_finite(silent_numbers[metric])
         # The logarithm of a root is half that of the mean square.
         uncertainty = _estimate_uncertainty(losses, silent_losses) / (2 if metric == "test_rmse" else 1)
         influences.append(Influence(_make_finite(shift), metric, *errors, uncertainty, len(losses)))

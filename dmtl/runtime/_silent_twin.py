@@ -108,6 +108,7 @@ class SilentTwin:
         if not self._is_playing:
             return {}
         rounds = self._plan.config.rounds
+        known: dict[int, Influence] = {}
         with self._leave_on_failure():
             # A stopping criterion may end the twin later than the run, or never.
             self._play_until(min(rounds, 2 * round_of(attacked)))
@@ -115,12 +116,12 @@ class SilentTwin:
             silent = Evaluation(self._nodes, self._states)
             influences = measure_influences(Evaluation(self._backend.nodes, attacked), silent, self._shifts.largest)
             have_ended = silent.of_all(lambda node, state: silent.round == rounds or node.algorithm.done(state.model))
-            return {
+            known = {
                 node.view.rank: influence
                 for node, influence, has_ended in zip(self._nodes, influences, have_ended, strict=True)
                 if has_ended and node.view.rank not in self._plan.byzantine
             }
-        return {}
+        return known
 
     def leave(self) -> None:
         """Play no more rounds, and let no neighbour wait for any."""

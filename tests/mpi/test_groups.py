@@ -13,7 +13,7 @@ from dmtl.results.files import list_ranks, read_events
 from tests.mpi.jobs import events, send, wait_for_round
 from tests.runtime.test_silent_twin import FRAGILE, GOSSIP, RUNS, SMALL, read_influences
 from tests.support.commands import dmtl
-from tests.support.runs import check_equal
+from tests.support.runs import check_equal, final
 from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.mpi
@@ -107,6 +107,21 @@ def test_after_a_death_the_others_finish_and_name_the_ranks_of_the_process(mpiru
     defence = read_defence(tmp_path)
     assert "not measured" in defence.sentence
     assert [one.rank for one in defence.ranks if one.reason == "it died"] == [9, 10, 11]
+
+
+def test_a_process_for_each_task_costs_no_summary(mpirun, tmp_path):
+    """With this budget, ranks with stores of their own would keep two summaries of three."""
+    code = (
+        "from dmtl.algorithms._auto.mixed import selection; selection.SUMMARY_BYTES = 1024; selection.FEWEST_KEPT = 1;"
+        "from dmtl.experiment._auto import mixed_setup; mixed_setup.FEW_RANKS = 2;"
+        "from dmtl.__main__ import main; main()"
+    )
+    options = ["run", *SMALL, "--ranks", "3", "--algorithm", "auto", "--out"]
+    done = mpirun(3, "-c", code, *options, str(tmp_path / "job"))
+    assert done.returncode == 0, done.stderr
+    assert dmtl(*options, str(tmp_path / "one")).code == 0
+    for rank in range(3):
+        assert final(tmp_path / "job", rank)["model.x"].tolist() == final(tmp_path / "one", rank)["model.x"].tolist()
 
 
 FIT = """

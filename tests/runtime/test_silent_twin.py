@@ -15,6 +15,7 @@ GOSSIP = ["--algorithm", "laplacian", "--screen", "median", "--rounds", "12"]
 RUNS = {
     "rushing": [*GOSSIP, "--attack", "alie", "--link", "drop=0.1", "--compress", "bfloat16"],
     "poison": ["--algorithm", "pdmm", "--rounds", "12", "--poison", "noise-features"],
+    "sealed": ["--algorithm", "empirical-bayes:sealed=true", "--rounds", "12", "--attack", "forge"],
     "directed": [*GOSSIP[2:], "--attack", "sign-flip", "--topology", "exponential:directed=true"],
     "stop": [*GOSSIP, "--rounds", "400", "--poison", "noise-features", "--stop", "settled=5%"],
 }

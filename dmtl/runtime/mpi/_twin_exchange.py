@@ -38,7 +38,9 @@ class MpiTwinExchange(TwinExchange):
         self._poll_run = poll
         self._heartbeat_delay = config.patience / 4
         self._waits_since = monotonic()
-        self._wire = MpiWire(comm, self._view, config.patience, config.stall_warn, lambda *_: None, self._poll)
+        self._wire = MpiWire(
+            comm, self._view, config.patience, config.stall_warn, lambda *_: None, self._poll, run.first_rank
+        )
         self._heard = {process: np.zeros(1, np.uint8) for process in (*self._view.sources, *self._view.targets)}
 
     def send(self, outbox: Outbox) -> None:

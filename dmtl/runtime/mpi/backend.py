@@ -191,6 +191,7 @@ class MpiBackend(Connected):
             is_framed=isinstance(self.unit, Group) and self.unit.message_bytes > 0,
         )
         self._connections = exchange.connections
+        self._connections.first_rank = lambda process: self._ranks(process)[0]
         if self.shares_results:
             from dmtl.runtime.mpi._results_exchange import ResultsExchange
 
@@ -272,7 +273,7 @@ class MpiBackend(Connected):
             self._depart()
         if hasattr(self, "plan") and self.plan.config.on_failure == "continue" and isinstance(error, Exception):
             why = f" {error}" if isinstance(error, DmtlError) else f"\n{''.join(traceback.format_exception(error))}"
-            logging.getLogger("dmtl").error("dmtl: rank %d gives up:%s", self.comm.rank, why)
+            logging.getLogger("dmtl").error("dmtl: %s gives up:%s", self._name(self.comm.rank), why)
             os.kill(os.getpid(), signal.SIGKILL)  # An orderly exit without MPI_Finalize would end the whole job.
 
     def _depart(self) -> None:

@@ -269,6 +269,8 @@ class Connections:
         """edges to those of them that have come back, or joined"""
         self.round = round
         """rounds whose messages have all arrived"""
+        self.first_rank: Callable[[int], int] = lambda process: process
+        """by which warnings name a process"""
         self.requests = Requests(comm, view, mailbox)
         self._comm = comm
         self._view = view
@@ -447,7 +449,8 @@ class Connections:
                 self._on_loss(peer, self.lost[peer])
 
     def _warn(self, silent: Sequence[int], now: float) -> None:
-        log_stall(self._view.rank, now - self._since, sorted(set(silent) - self.lost.keys()), self.round)
+        late = sorted(map(self.first_rank, set(silent) - self.lost.keys()))
+        log_stall(self.first_rank(self._view.rank), now - self._since, late, self.round)
 
     def _send_heartbeats(self, chain: int) -> None:
         """Tell all targets that this rank is alive and waits; ``chain`` ranks wait for each other behind it."""

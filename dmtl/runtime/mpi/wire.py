@@ -74,6 +74,7 @@ class MpiWire(Exchange):
         stall_warning: float,
         on_loss: OnLoss,
         poll: Callable[[], None],
+        first_rank: Callable[[int], int] = lambda process: process,
     ) -> None:
         """Collective over ``comm``, which is duplicated; the rest as for ``sync.connect``."""
         guard()
@@ -91,6 +92,7 @@ class MpiWire(Exchange):
             on_loss=on_loss,
             poll=poll,
         )
+        self._connections.first_rank = first_rank
         self.lost: dict[int, LostEdge] = self._connections.lost
         self.outer: Exchange = self
         """the outermost exchange around this one"""
