@@ -35,6 +35,7 @@ def write_page(
             "seed": result.seed,
             "over": result.settings,
             "beyond": result.beyond,
+            "diverged": not result.ranks,
             "metrics": {name: _combine(result, Layout((), metric=name)) for name in names},
             "worst": {name: _combine(result, Layout((), metric=name, worst_rank=True)) for name in names},
         }
