@@ -27,7 +27,8 @@ OPTIONS: Mapping[str, Mapping[str, str]] = MappingProxyType(
 OWN_LOOP = "own loop"
 """The one option that is not a setting of a run: ``dmtl.join(method=NAME)``."""
 
-_SMALL = MappingProxyType({"data": "synthetic:features=3,rows=20", "ranks": 4, "topology": "complete", "rounds": 10})
+_SMALL = MappingProxyType({"data": "synthetic:features=3,rows=20", "ranks": 4, "topology": "complete", "rounds": 999})
+"""It is only planned. It is long, so that no method warns that it would not finish."""
 
 
 def accepted(method: str) -> list[str] | None:

@@ -57,7 +57,7 @@ def test_the_list_and_its_json_agree_and_recommended_methods_lead_their_families
 @pytest.mark.parametrize("method", ["trace-norm", "laplacian", "network-lasso", "gradient-tracking", "resilient-mtl"])
 def test_a_method_accepts_an_option_if_a_run_with_it_ends_without_a_further_warning(method, methods, tmp_path):
     def run(*flags):
-        given = ["--data", "synthetic", "--ranks", "5", "--topology", "complete", "--rounds", "2", "--overwrite"]
+        given = ["--data", "synthetic", "--ranks", "5", "--topology", "complete", "--rounds", "60", "--overwrite"]
         done = dmtl("run", *given, "--algorithm", method, "--out", str(tmp_path), *flags)
         return done.code, done.stderr.count("dmtl: warning")
 

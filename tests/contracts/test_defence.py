@@ -1,0 +1,71 @@
+"""Every method beside silent ranks, under huge messages, and with ``--screen auto``; and its letter S in the list."""
+
+from __future__ import annotations
+
+from functools import cache
+
+import numpy as np
+import pytest
+
+from dmtl import load
+from dmtl.experiment._safeguard import find_weakness
+from dmtl.experiment.accepted import accepted
+from dmtl.experiment.families import DEFENDED_RELATIVES, family_of
+from dmtl.experiment.plan import plan_for_runner
+from dmtl.experiment.registry import BUILTIN, find
+from dmtl.runtime.runner import Runner
+
+NETWORK = {"data": "synthetic:clusters=1,spread=0.2,rows=60,features=4", "ranks": 6, "topology": "complete"}
+HONEST = [0, 1, 3, 4, 5]
+HUGE = "constant:value=1e4"
+"""Far beyond every model, and yet small enough to be a valid message."""
+METHODS = sorted(set(BUILTIN["algorithm"]) - {"local"})
+
+
+def plan_run(method, attack="", **settings):
+    faults = {"byzantine": [2], "attack": attack} if attack else {}
+    rounds = 0 if find("algorithm", method)().self_contained else 40  # Such a method knows its own length.
+    return plan_for_runner(load({**NETWORK, "algorithm": method, "rounds": rounds, **faults, **settings}))
+
+
+@cache
+def measure_error(method, attack="", screen="average"):
+    plan = plan_run(method, attack, screen=screen, eval_every=1000)
+    outcome = Runner(plan, None, [], progress=False, history=True).run(judge=False)
+    return np.mean(outcome.history["test_rmse"][-1, HONEST])
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_a_silent_rank_costs_no_more_than_its_help(method):
+    assert measure_error(method, "silent") <= 1.05 * max(measure_error(method), measure_error("local"))
+
+
+@pytest.mark.parametrize("method", [name for name in METHODS if name not in DEFENDED_RELATIVES])
+def test_a_defended_method_has_its_letter_and_withstands_a_huge_message(method):
+    assert "screen" in accepted(method)
+    assert find_weakness(plan_run(method, HUGE, screen="auto")) == ""
+    assert measure_error(method, HUGE, "auto") <= 1.1 * max(measure_error(method), measure_error("local"))
+
+
+@pytest.mark.parametrize(("method", "relative"), DEFENDED_RELATIVES.items())
+def test_any_other_method_warns_and_names_a_defended_one_of_its_family(method, relative):
+    assert "screen" not in accepted(method)
+    assert relative not in DEFENDED_RELATIVES
+    assert family_of("algorithm", relative) == family_of("algorithm", method)
+    for attack, screen in (("", "auto"), (HUGE, "auto"), (HUGE, "average")):
+        plan = plan_run(method, attack, screen=screen)
+        plan.node(0)
+        assert any(f"{relative!r} with --screen auto" in warning for warning in plan.warnings)
+
+
+@pytest.mark.parametrize("method", [*METHODS, "local"])
+def test_auto_takes_a_screen_or_rows_only_for_a_method_that_asks_it(method, monkeypatch):
+    plan = plan_run(method, screen="auto", rounds=3)
+    if plan.screen.linear:
+        assert plan.config.held_out == plan_run(method, rounds=3).config.held_out
+        return
+    calls = []
+    call = type(plan.screen).__call__
+    monkeypatch.setattr(type(plan.screen), "__call__", lambda *given: calls.append(1) or call(*given))
+    Runner(plan, None, [], progress=False).run(judge=False)
+    assert calls
