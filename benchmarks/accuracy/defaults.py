@@ -39,7 +39,7 @@ from benchmarks.tools import exactness
 
 TASKS = 8
 ALONE = "alone"
-"""stands among the methods for 'local' with l2=auto, which is never tuned"""
+"""stands among the methods for local:best=true, which is never tuned"""
 SETS: Mapping[str, Any] = {
     "exam": {"data": "exam", "tasks": f"0-{TASKS - 1}"},
     "school": {},
@@ -128,8 +128,7 @@ def measure(seconds: int, tune: bool, job: tuple[str, Mapping[str, Any]]) -> Cel
     try:
         given = {"algorithm": name, "tune": "auto" if tune else ""}
         if name == ALONE:
-            loss = dmtl.plan(dmtl.load(settings)).config.task or {}
-            given = {"algorithm": "local", "task": f"{loss['name']}:l2=auto"}
+            given = {"algorithm": "local:best=true"}
         made = dmtl.plan(dmtl.load({**settings, **given}))
         nodes = [made.node(rank) for rank in range(made.topology.size)]
         states = run_nodes(nodes, made.config.rounds)

@@ -1,6 +1,6 @@
 """The time and memory of the command 'dmtl fit', in turns with lme4 and with itself on other tables.
 
-    python benchmarks/speed/fit.py [--rscript PATH] [--parts lme4 folds rows] [--turns 3]
+    python benchmarks/speed/fit.py [--rscript PATH] [--parts lme4 rows] [--turns 3]
 
 Times are processor seconds of whole processes, from their start to the printed effects. Drawn tables have five columns,
 a random intercept and one random slope, which lme4 is told and dmtl has to find. The part lme4 needs R with that
@@ -44,6 +44,8 @@ usage = resource.getrusage(resource.RUSAGE_CHILDREN)
 print(usage.ru_utime + usage.ru_stime, usage.ru_maxrss)
 """
 """A small process starts each command, because the peak memory of a child begins at that of its parent."""
+LARGEST_WITH_FOLDS = 10**7
+"""Bytes of a table that is also cross-validated, once."""
 LONGEST = 900
 """Seconds of one command."""
 
@@ -107,13 +109,10 @@ def compare_with_lme4(folder: Path, options: argparse.Namespace) -> Iterator[str
         central = [options.rscript, script, table, model, table.name.partition("-")[0]]
         ours, theirs = measure_in_turns(options.turns, fit(table, *flags), central)
         yield format_row(name, ours, "lme4", theirs)
-
-
-def compare_folds(folder: Path, options: argparse.Namespace) -> Iterator[str]:
-    for tasks in (600, 601):
-        table = draw_table(folder, tasks)
-        with_folds, without = measure_in_turns(options.turns, fit(table, folds=5), fit(table))
-        yield format_row(f"{tasks} tasks, five folds", with_folds, "without folds", without)
+        if table.stat().st_size < LARGEST_WITH_FOLDS:
+            yield format_row(
+                "the same, with the default five folds", measure(fit(table, *flags, folds=5)), "lme4", theirs
+            )
 
 
 def compare_rows(folder: Path, options: argparse.Namespace) -> Iterator[str]:
@@ -134,7 +133,7 @@ def compare_versions(folder: Path, options: argparse.Namespace) -> Iterator[str]
         yield format_row(f"{tasks} tasks, five folds, {loss}", ours, "the other version", theirs)
 
 
-PARTS = {"lme4": compare_with_lme4, "folds": compare_folds, "rows": compare_rows, "versions": compare_versions}
+PARTS = {"lme4": compare_with_lme4, "rows": compare_rows, "versions": compare_versions}
 
 
 def main() -> None:
