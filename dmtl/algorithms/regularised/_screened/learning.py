@@ -89,7 +89,8 @@ class Learner:
 
     def conclude(self, latest: Block, alone: Vec, proposal: Vec, vote: float, cooperation: float) -> Vec:
         """Return the model (d,), from the sealed ``proposal``, its log Bayes factor and its probability."""
-        if latest[:, -1].any() and self._form.passes > 2:
+        # For several scores the Hessian is approximate, and the evidence then favours priors that are too narrow.
+        if latest[:, -1].any() and self._form.passes > 2 and len(self._task.expansion(alone).scores) == 1:
             rows = OwnRows(self._task, alone)
             priors = propose_priors(self._penalty, self._shrink(latest)[0].sum(axis=1), self._own)
             refined, log_factor = rows.average(priors, proposal)
