@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms.consensus.roots import averaging_roots
+from dmtl.algorithms.consensus.roots import averaging_roots, stabilise_roots
 from dmtl.core.types import Algorithm, Method, Task, Vec
 from dmtl.network.spectrum import Laplacian
 from dmtl.network.survivors import Survivors
@@ -33,6 +33,8 @@ class GraphInfo:
     """whether a link may be inactive in some round, or a rank join later"""
     dtype: str = "float64"
     """of the messages"""
+    is_attacked: bool = False
+    """whether some rank may withhold its messages, so that no average is exact"""
 
     @cached_property
     def ranks(self) -> int:
@@ -53,7 +55,8 @@ class GraphInfo:
     @cached_property
     def roots(self) -> tuple[float, ...]:
         """One for each round of an exact average."""
-        return averaging_roots(self.laplacian(np.ones(len(self.edges))), self.dtype)
+        roots = averaging_roots(self.laplacian(np.ones(len(self.edges))), self.dtype)
+        return stabilise_roots(roots) if self.is_attacked else roots
 
     def laplacian(self, weights: Vec) -> Laplacian:
         """Return the Laplacian with these ``weights`` (m,) of the ``edges``."""

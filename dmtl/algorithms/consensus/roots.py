@@ -24,7 +24,7 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.types import Vec
 from dmtl.network.spectrum import Laplacian
 
-__all__ = ["averaging_roots"]
+__all__ = ["averaging_roots", "stabilise_roots"]
 
 _SAME = 1e-9
 """eigenvalues that differ by less, relative to the largest, are one"""
@@ -36,6 +36,8 @@ _ZERO = 1e-12
 """an eigenvalue below this share of the largest is 0"""
 _MOST = 100_000
 """rounds that an average by Chebyshev's roots may take"""
+_CHECKED = 2000
+"""most roots whose stability is checked, which takes a time quadratic in their number"""
 _ORDERED = 2**14
 """most roots of Chebyshev that are put into Leja's order, which is the more exact one and takes seconds for so many"""
 
@@ -67,6 +69,19 @@ def averaging_roots(laplacian: Laplacian, dtype: str) -> tuple[float, ...]:
             f"Add links between its distant parts, or raise its smallest edge weights."
         )
     return _chebyshev(middle, half, count)
+
+
+def stabilise_roots(roots: tuple[float, ...]) -> tuple[float, ...]:
+    """Return as many roots, with which an average stays bounded whichever ranks are silent.
+
+    The other ranks' graph has its eigenvalues anywhere below the largest, and between its roots p may be huge. Then
+    Chebyshev's roots take their place. They give an approximate average, but never amplify a difference.
+    """
+    ordered = np.sort(roots)
+    between = np.linspace(ordered[:-1], ordered[1:], 16)[1:-1].ravel()
+    if len(roots) > _CHECKED or all(np.log(np.abs(1 - value / ordered)).sum() < _SAME for value in between):
+        return roots
+    return _chebyshev((ordered[-1] + ordered[0]) / 2, (ordered[-1] - ordered[0]) / 2, len(roots))
 
 
 def _chebyshev(middle: float, half: float, count: int) -> tuple[float, ...]:

@@ -59,7 +59,8 @@ def learning(
     _, topology, changing, compressor, conditions, byzantine, _ = network
     method = method.for_links(network.plain_links)
     can_validate = all(task.held_out_rows for task in tasks)
-    info = GraphInfo(topology, changing is not None or conditions.incomplete, config.dtype)
+    is_attacked = follows_method(config) and any(one.attack for one in byzantine.values())
+    info = GraphInfo(topology, changing is not None or conditions.incomplete, config.dtype, is_attacked)
     *pre_screens, screen_spec = config.screen
     wants_defence = is_auto(config)
     if wants_defence:
