@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
+from dmtl.api._fitting.codes import warn_of_codes
 from dmtl.api._fitting.held_out import FoldRows, predict_alone, predict_pooled
 from dmtl.api._fitting.request import Request
 from dmtl.attacks.omniscient import parts
@@ -121,7 +122,12 @@ class Fitter:
 
     def _plan_fit(self, collective: Collective | None) -> Plan:
         plan = self._request.plan(self._settings, collective)
-        warnings = (*plan.warnings, *_warn_of_row_numbers(plan.pool), *_warn_of_names(plan.pool))
+        warnings = (
+            *plan.warnings,
+            *_warn_of_row_numbers(plan.pool),
+            *_warn_of_names(plan.pool),
+            *warn_of_codes(plan.pool),
+        )
         return vary(plan, warnings=warnings, notes=(*plan.notes, *_describe_large_weights(plan)))
 
     def _plan(self, make_plan: Callable[[Collective | None], Plan], is_first: bool = False) -> Plan:
