@@ -33,7 +33,8 @@ python benchmarks/robustness/false_majority.py
 ```
 
 Ten honest tasks learn by `dmtl.fit` on a complete graph, beside 3, 10 or 30 false ones. Cells are their squared test
-error over that of `l2=auto` among themselves, from sums over {seeds} seeds. A task has 15 rows of Exam, 10 of Hsb82
+error over that of learning alone (`local:best=true`), from sums over {seeds} seeds: first by default, then with
+`trust_majority=false`. A task has 15 rows of Exam, 10 of Hsb82
 or 6 of Produc, whose amounts are logarithms. False tasks have every second column 1,000 times too large (units),
 opposite slopes (reversed), or slopes that are moved by twice their length in one direction (shifted) or each in its
 own (scattered). Or their ranks run `forge` with that aim.
@@ -72,19 +73,20 @@ def falsify(table: pd.DataFrame, kind: str, rng: np.random.Generator) -> pd.Data
     return false
 
 
-def measure(name: str, seed: int) -> dict[tuple[int, str], float]:
+def measure(name: str, seed: int, method: str) -> dict[tuple[int, str], float]:
     """Return the errors of the honest tasks by the number and the kind of the false ones."""
     rng = np.random.default_rng(seed)
     table = draw_tasks(name, rng)
     is_known = table.groupby("task").cumcount() < SETS[name][-1]
     new = table[~is_known & (table.task < HONEST)]
 
-    def test(rows: pd.DataFrame, loss: str = "least-squares", **options: str) -> float:
-        model = dmtl.fit(rows.sort_values("task"), "y", "task", loss=loss, folds=0, topology="complete", **options)
+    def test(rows: pd.DataFrame, algorithm: str = method, **options: str) -> float:
+        options |= {"algorithm": algorithm, "loss": "least-squares"}
+        model = dmtl.fit(rows.sort_values("task"), "y", "task", folds=0, topology="complete", **options)
         return float(np.mean((model.predict(new.drop(columns="y")) - new.y) ** 2))
 
     honest = table[is_known & (table.task < HONEST)]
-    errors = {(0, "alone"): test(honest, "least-squares:l2=auto", algorithm="local"), (0, "none"): test(honest)}
+    errors = {(0, "alone"): test(honest, "local:best=true"), (0, "none"): test(honest)}
     for count in FALSE_COUNTS:
         known = table[is_known & (table.task < HONEST + count)]
         ranks = ",".join(map(str, range(HONEST, HONEST + count)))
@@ -101,8 +103,11 @@ def main() -> None:
     kinds = (*FALSE_ROWS, *FORGERIES)
     lines = [["set", "by themselves", "false tasks", *kinds], ["---"] * (3 + len(kinds))]
     for name in SETS:
-        errors = pd.DataFrame([measure(name, FIRST_SEED + seed) for seed in range(seeds)]).sum().to_dict()
-        cells = {key: f"{error / errors[0, 'alone']:.2f}" for key, error in errors.items()}
+        sums = [
+            pd.DataFrame([measure(name, FIRST_SEED + seed, method) for seed in range(seeds)]).sum().to_dict()
+            for method in ("auto", "auto:trust_majority=false")
+        ]
+        cells = {key: " / ".join(f"{errors[key] / errors[0, 'alone']:.2f}" for errors in sums) for key in sums[0]}
         lines += [
             [name, cells[0, "none"], str(count), *(cells[count, kind] for kind in kinds)] for count in FALSE_COUNTS
         ]

@@ -31,6 +31,8 @@ SIGNAL_RATIOS = np.geomspace(1e-4, 1e10, 14 * 16 + 1)
 """The ratios of signal to noise among which the evidence chooses a ridge, as for ``l2=auto``."""
 CANCELLATION = 1e-13
 """A centred sum of squares below this share of the uncentred one is rounding."""
+CHANCE_FACTOR = 4.0
+"""By so much the deviation of a column in a task's rows may fall short of that in new rows."""
 FREE_LEVEL = 30.0
 """Prior variance of the score of a task's mean row if it learns alone, in units of its noise."""
 
@@ -47,7 +49,7 @@ class Alone(NamedTuple):
     varies: Mask
     """(p,) Whether a feature has other values than that."""
     log_gain: Vec = np.zeros(())
-    """() The log evidence of the average over all own models, less that of this ridge."""
+    """() The log evidence of the average over all own models, less that of this ridge, which the rows have chosen."""
 
     def describe_prior(self, design: Design, level_variance: float = FREE_LEVEL) -> tuple[Mat, Block]:
         """Return the mean (d,) of the prior and a root (d, d) of its covariance, in units of the noise."""
@@ -72,16 +74,13 @@ def stack_alone(tasks: Sequence[Alone]) -> Alone:
 def find_own_scales(variances: Mat) -> Mat:
     """Return the deviations (n, p) of the columns of n tasks; 1 for a constant column.
 
-    A column that is mostly zero can be tiny by chance, so the extreme tenths are set to the nearest other value.
+    A column can vary little by chance, and its slope would then run away on new rows. So a deviation is raised towards
+    the median one, but no further than chance explains, since the column may have other units.
     """
     varies = variances > 0
-    if not varies.any():
-        return np.ones_like(variances)
     ascending = np.sort(np.where(varies, variances, np.inf), axis=1)
-    counts = varies.sum(axis=1, keepdims=True)
-    least = np.take_along_axis(ascending, counts // 10, axis=1)
-    most = np.take_along_axis(ascending, counts - 1 - counts // 10, axis=1)
-    return np.sqrt(np.where(varies, np.clip(variances, least, most), 1.0))
+    medians = np.take_along_axis(ascending, (varies.sum(axis=1, keepdims=True) - 1) // 2, axis=1)
+    return np.sqrt(np.where(varies, np.clip(medians, variances, CHANCE_FACTOR**2 * variances), 1.0))
 
 
 def fit_ridges(summaries: Sequence[Summary], has_intercept: bool, averages: bool = False) -> Iterator[Alone]:
@@ -106,6 +105,19 @@ class _Centred(NamedTuple):
     """(n, p) The sums of squares of the columns that vary, which tell what is rounding."""
     weights: Vec
     rows: Vec
+    widenings: Vec
+    """(n,) The variance of the columns that is expected in new rows, over that in these."""
+
+
+class _Ridges(NamedTuple):
+    """The ridge models of n tasks."""
+
+    slopes: Mat
+    variances: Mat
+    log_evidence: Vec
+    """(n,) Of all strengths together."""
+    chosen_evidence: Vec
+    """(n,) The same of the chosen strength, which flatters it."""
 
 
 def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool) -> Alone:
@@ -124,28 +136,29 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool
     totals = squares - weights * levels**2
     has_spread = totals > CANCELLATION * squares
     gradients = (linear[:, :slopes] - means * (weights * levels)[:, None]) * varies * has_spread[:, None]
-    sums = _Centred(products, gradients, totals * has_spread, uncentred * varies, weights, rows)
+    # Columns that vary far less than on the agreed scale would need steep slopes to explain mere noise.
+    shortfalls = varies.sum(axis=1) * weights / np.maximum(np.trace(products, axis1=1, axis2=2), 1e-200)
+    widenings = np.clip(shortfalls, 1.0, CHANCE_FACTOR**2 if averages else 1.0)
+    sums = _Centred(products, gradients, totals * has_spread, uncentred * varies, weights, rows, widenings)
 
-    models, variances, log_evidence = _solve(sums, np.ones_like(means), has_intercept)
-    log_gains: Vec = np.zeros(len(rows))
+    ridges = _solve(sums, np.ones_like(means), has_intercept)
     if averages and slopes > 1:
-        models, variances, log_gains = _average_models(sums, (models, variances, log_evidence), has_intercept)
+        ridges = _average_models(sums, ridges, has_intercept)
+    models, variances, log_evidence, chosen_evidence = ridges
     if has_intercept:
         models = np.column_stack((models, levels - np.vecdot(means, models)))
         variances = np.column_stack((variances, np.full(len(rows), FREE_LEVEL)))
-    return Alone(models, variances, means, varies, log_gains)
+    return Alone(models, variances, means, varies, log_evidence - chosen_evidence)
 
 
-def _average_models(sums: _Centred, agreed: tuple[Mat, Mat, Vec], has_intercept: bool) -> tuple[Mat, Mat, Vec]:
-    """Return the mean slopes over the ridge on the ``agreed`` scale and the other own models, as ``Alone`` has them."""
-    agreed_slopes, agreed_variances, agreed_evidence = agreed
+def _average_models(sums: _Centred, agreed: _Ridges, has_intercept: bool) -> _Ridges:
+    """Return the mean over the ridge on the ``agreed`` scale and the other own models, with the likelier ridge."""
     squares = np.diagonal(sums.products, axis1=1, axis2=2)
-    own_slopes, own_variances, own_evidence = _solve(
-        sums, find_own_scales(squares / sums.weights[:, None]), has_intercept
-    )
-    variances = np.where((own_evidence > agreed_evidence)[:, None], own_variances, agreed_variances)
-    slopes = [agreed_slopes, own_slopes]
-    log_evidence = [agreed_evidence, own_evidence]
+    own = _solve(sums, find_own_scales(squares / sums.weights[:, None]), has_intercept)
+    prefers_own = own.log_evidence > agreed.log_evidence
+    variances = np.where(prefers_own[:, None], own.variances, agreed.variances)
+    slopes = [agreed.slopes, own.slopes]
+    log_evidence = [agreed.log_evidence, own.log_evidence]
     if count_steps(squares.shape[1]):
         # A selected feature of the mean size explains as much as the noise does.
         sizes = (squares * variances).mean(axis=1) / sums.rows
@@ -155,12 +168,13 @@ def _average_models(sums: _Centred, agreed: tuple[Mat, Mat, Vec], has_intercept:
         slopes.append(sparse.slopes * roots)
         log_evidence.append(sparse.log_evidence)
     shares, total_evidence = normalise(np.column_stack(log_evidence))
-    log_gains = total_evidence - np.log(len(slopes)) - np.maximum(agreed_evidence, own_evidence)
-    return np.vecdot(np.stack(slopes, axis=-1), shares[:, None, :]), variances, log_gains
+    mean_slopes = np.vecdot(np.stack(slopes, axis=-1), shares[:, None, :])
+    chosen_evidence = np.where(prefers_own, own.chosen_evidence, agreed.chosen_evidence)
+    return _Ridges(mean_slopes, variances, total_evidence - np.log(len(slopes)), chosen_evidence)
 
 
-def _solve(sums: _Centred, scales: Mat, has_intercept: bool) -> tuple[Mat, Mat, Vec]:
-    """Return the slopes, their prior variances and the log evidence of ridges on columns divided by ``scales``."""
+def _solve(sums: _Centred, scales: Mat, has_intercept: bool) -> _Ridges:
+    """Return the ridges on columns that are divided by ``scales``."""
     values, vectors = np.linalg.eigh(sums.products / (scales[:, :, None] * scales[:, None, :]))
     is_kept = values > CANCELLATION * (sums.uncentred / scales**2).sum(axis=1, keepdims=True)
     values *= is_kept
@@ -169,15 +183,17 @@ def _solve(sums: _Centred, scales: Mat, has_intercept: bool) -> tuple[Mat, Mat, 
     explained = along**2 / np.where(is_kept, values, 1.0) / np.where(has_spread, sums.totals, 1.0)[:, None]
     dof = sums.rows - has_intercept
     unexplained = np.maximum(1 - explained.sum(axis=1), 0.0) * (is_kept.sum(axis=1) < dof)
-    spreads = values.sum(axis=1) / sums.rows
+    spreads = sums.widenings * values.sum(axis=1) / sums.rows
     spreads = np.where(spreads > 0, spreads, sums.weights / sums.rows)
     stretches = 1 + (SIGNAL_RATIOS / spreads[:, None])[:, :, None] * values[:, None, :]
     misfits = unexplained[:, None] + (explained[:, None, :] / stretches).sum(axis=2)
     log_evidence = -(np.log(stretches).sum(axis=2) + dof[:, None] * np.log(np.maximum(misfits, 1e-300))) / 2
-    ratios, total_evidence = choose_signal_ratios(log_evidence * has_spread[:, None])
+    log_evidence *= has_spread[:, None]
+    ratios, total_evidence = choose_signal_ratios(log_evidence)
+    chosen_evidence = [np.interp(ratio, SIGNAL_RATIOS, row) for ratio, row in zip(ratios, log_evidence, strict=True)]
     ridges = (spreads / ratios)[:, None]
     slopes = np.vecdot(vectors, (along / (values + ridges))[:, None, :])
-    return slopes / scales, 1 / (ridges * scales**2), total_evidence
+    return _Ridges(slopes / scales, 1 / (ridges * scales**2), total_evidence, np.array(chosen_evidence))
 
 
 def choose_signal_ratios(log_evidence: Mat) -> tuple[Vec, Vec]:

@@ -5,8 +5,8 @@ Theory of operation
 The screen believes the majority. If that is false, or in other units, the other tasks still have common slopes. A camp
 is such a group: it has a mean of its own, and the population's variances times a factor. Its members are the tasks that
 the other members predict better than the population does. Classification EM finds it, from a few starts that the fit of
-the population suggests. It counts only if the mixture of camp and population predicts all tasks clearly better than the
-population alone, each task without its own summary.
+the population suggests. It counts only if the mixture of camp and population, or of two camps, predicts all tasks
+clearly better than the population alone, each task without its own summary.
 
 Levels and the size of the noise have no say, since honest tasks differ in both. Camps are only proposals: every rank
 weighs all of them on its own rows; see ``evidence``.
@@ -26,7 +26,7 @@ from dmtl._mixed.summary import Design, Tasks
 from dmtl._mixed.units import LEAST_PRESENT
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
-__all__ = ["SMALLEST_CAMP", "Fitted", "find_camp"]
+__all__ = ["SMALLEST_CAMP", "Fitted", "differ_in_degree", "find_camp"]
 
 SMALLEST_CAMP = 3
 SEARCHED_TASKS = 96
@@ -37,6 +37,8 @@ SURVIVING_STARTS = (3, 2, 1, 1, 1)
 """How many starts go on after each step."""
 UNITS_GAP = 8.0
 """The factor between the deviations of a column at two groups of tasks from which on these have other units."""
+PARALLEL = 0.9
+"""The correlation of two models' scores within tasks from which on they differ only in strength."""
 CLEAR_GAIN = 4.0
 """Of the log evidence of all tasks. A tenth is added for each task, so that a gain must also matter."""
 
@@ -86,6 +88,8 @@ class _Step(NamedTuple):
     """(s,)"""
     gains: Vec
     """(s,) Of the log evidence over the population's."""
+    log_joint: Mat = np.zeros((0, 0))
+    """(s, n) The log evidence of each task under the camp over that under the population, times the camp's share."""
 
 
 def find_camp(fit: Fitted) -> Mask | None:
@@ -105,6 +109,7 @@ def find_camp(fit: Fitted) -> Mask | None:
         step = _improve(rows, background, step)
         best = np.argsort(-step.gains, kind="stable")[:survivors]
         step = _Step(step.members[best], step.widths[best], step.gains[best])
+    step = max(step, _fit_pair(rows, background, step), key=lambda one: one.gains[0])
     if not step.gains[0] > CLEAR_GAIN + len(background) / 10:
         return None
     if not is_searched.all():
@@ -114,6 +119,38 @@ def find_camp(fit: Fitted) -> Mask | None:
         step = _improve(rows, background, step._replace(members=members), float(step.members.mean()))
     camp = step.members[0]
     return camp if SMALLEST_CAMP <= camp.sum() < count else None
+
+
+def _fit_pair(rows: _Rows, background: Vec, step: _Step) -> _Step:
+    """Return the larger camp if the tasks outside one are a second. Two camps widen the population and hide in it."""
+    pair = _Step(np.concatenate((step.members, ~step.members)), step.widths.repeat(2), np.zeros(2))
+    for _ in range(3):
+        pair = _improve(rows, background, pair)
+        pair = pair._replace(members=pair.log_joint > pair.log_joint[::-1])
+        if pair.members.sum(axis=1).min() < 2:
+            return step
+    larger = [pair.members.sum(axis=1).argmax()]
+    return _Step(pair.members[larger], pair.widths[larger], np.logaddexp(*pair.log_joint).sum(keepdims=True))
+
+
+def differ_in_degree(tasks: Tasks, design: Design, models: Mat, noises: Vec) -> bool:
+    """Return whether two groups of ``tasks``, with these ``models`` (2, d) and ``noises`` (2,), are of one kind.
+
+    With a skewed target, the tasks with high levels have larger slopes and more noise, and contradict nobody.
+    """
+    scores = (_remove_levels(tasks, design)[0] @ models.T).reshape(-1, 2)
+    is_parallel = scores[:, 0] @ scores[:, 1] > PARALLEL * np.linalg.norm(scores, axis=0).prod()
+    return bool(is_parallel and 2 < noises.max() / noises.min() < UNITS_GAP**2)
+
+
+def _remove_levels(tasks: Tasks, design: Design) -> tuple[Block, Mat]:
+    x = tasks.x
+    y = tasks.y
+    for level in np.flatnonzero(~design.is_slope):
+        constant = x[:, :, level] / (np.linalg.norm(x[:, :, level], axis=1, keepdims=True) + screen.TINY)
+        x = x - constant[:, :, None] * (constant[:, None, :] @ x)
+        y = y - constant * np.vecdot(constant, y)[:, None]
+    return x, y
 
 
 def _divide_by_units(fit: Fitted) -> Mask | None:
@@ -137,12 +174,7 @@ def _compare_with_population(fit: Fitted, chosen: Mask) -> tuple[_Rows, Vec, Mat
     """Return the rows of the ``chosen`` tasks, their log evidence (n,) under the population, and their pull (n, d)."""
     design = fit.design
     tasks = fit.tasks.select(chosen)
-    x = tasks.x
-    y = tasks.y
-    for level in np.flatnonzero(~design.is_slope):
-        constant = x[:, :, level] / (np.linalg.norm(x[:, :, level], axis=1, keepdims=True) + screen.TINY)
-        x = x - constant[:, :, None] * (constant[:, None, :] @ x)
-        y = y - constant * np.vecdot(constant, y)[:, None]
+    x, y = _remove_levels(tasks, design)
     x = x * (np.square(x).sum(axis=1) > 1e-20 * np.square(tasks.x).sum(axis=1))[:, None, :]
     noises: Vec = np.ones(len(x))
     if design.has_noise:
@@ -221,4 +253,4 @@ def _improve(rows: _Rows, background: Vec, step: _Step, share: float | None = No
     log_evidence = rows.score((held_out / tried).sum(axis=3), np.log(tried).sum(axis=3))
     widths = CAMP_WIDTHS[(log_evidence * members).sum(axis=2).argmax(axis=0)]
     is_large = members.sum(axis=1) >= SMALLEST_CAMP
-    return _Step(members, widths, np.where(is_large & np.isfinite(gains), gains, -np.inf))
+    return _Step(members, widths, np.where(is_large & np.isfinite(gains), gains, -np.inf), log_ratios + np.log(shares))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from math import ceil, sqrt
 
 import numpy as np
@@ -64,7 +65,20 @@ def tabulate_effects(findings: Findings, missing: int = 0) -> Mat:
         "between": between,
         **_certify_effects(findings, combinations, offsets, missing),
     }
+    with_all = _estimate_with_all(findings, combinations) + offsets
+    columns["with_all_tasks"] = np.where(np.abs(with_all - estimates) > columns["error"], with_all, np.inf)
     return np.column_stack([columns[name] for name in EffectRow._fields])
+
+
+def _estimate_with_all(findings: Findings, combinations: Mat) -> Vec:
+    """Return the effects (m,) if no task were left out; infinity if none is."""
+    fit = findings.fit
+    if not findings.included.all():
+        with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Hostile numbers can break the arithmetic.
+            whole = Regression(fit.tasks, fit.estimate, fit.design, np.ones_like(fit.used))
+            estimates: Vec = combinations @ whole.basis @ whole.coefficients
+            return estimates
+    return np.full(len(combinations), np.inf)
 
 
 def _certify_effects(findings: Findings, combinations: Mat, offsets: Vec, missing: int) -> dict[str, Vec]:

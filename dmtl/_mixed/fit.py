@@ -15,7 +15,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._mixed import screen
-from dmtl._mixed.camps import SMALLEST_CAMP, Fitted, find_camp
+from dmtl._mixed.camps import Fitted, differ_in_degree, find_camp
 from dmtl._mixed.classical import estimate_classical
 from dmtl._mixed.dispersion import estimate_dispersion
 from dmtl._mixed.groups import Strata, measure_strata
@@ -24,7 +24,7 @@ from dmtl._mixed.summary import ROUNDING, Design, PseudoRows, Tasks, stack_tasks
 from dmtl._mixed.units import Units, find_other_units
 from dmtl.core.arrays import Mask, Mat, Vec
 
-__all__ = ["WIDTHS", "Camp", "Fit", "Prior"]
+__all__ = ["WIDTHS", "Fit", "Prior"]
 
 WIDTH_COUNTS = np.array([0.5, 4.0, 0.5, 0.15, 0.05, 0.02, 0.01])
 """The Dirichlet prior of their shares."""
@@ -67,20 +67,25 @@ class Prior(NamedTuple):
     """What parts of the other tasks say, if they disagree."""
     has_majority: bool = True
     """Whether it rests on tasks that agree, and of which there are enough for the screen."""
+    rare_slopes: Vec = np.zeros(1)
+    """(d,) 1 for the slopes that at most a fifth of the tasks inform, so that liars could have decided them."""
 
 
-class Camp(NamedTuple):
+class _Group(NamedTuple):
     """Some tasks of a fit, and their own population."""
 
     members: NDArray[np.int64]
     """Ascending."""
     fit: Fit
+    camp: int = 0
+    """A number that the groups have in common which differ only in degree."""
 
-    def prior_for(self, task: int | None) -> Prior:
-        """Return the prior from the members other than a task."""
+    def prior_for(self, task: int | None, count: int) -> Prior:
+        """Return the prior from the members other than a task. To them, over half of ``count`` tasks are a majority."""
         index = int(np.searchsorted(self.members, task or 0))
         is_member = index < len(self.members) and self.members[index] == task
-        return self.fit.describe_others(index if is_member else None)
+        has_majority = bool(is_member) and 2 * len(self.members) > count
+        return self.fit.describe_others(index if is_member else None)._replace(has_majority=has_majority)
 
 
 class Fit:
@@ -113,7 +118,8 @@ class Fit:
             return
         if design.robust and len(self.screened.x) >= screen.FEWEST_TASKS:
             variances = np.where(design.is_slope, self.scales.slope_variance, self.scales.target_variance)
-            self.screened = screen.cap_directions(self.screened, self._typical_noise / variances)
+            noise = self.scales.target_variance if design.has_noise else 1.0
+            self.screened = screen.cap_directions(self.screened, noise / variances)
         self.independent, self.estimate = estimate_population(self.screened, design, self.scales)
 
     def _change_coordinates(self, transform: Mat | None) -> None:
@@ -121,22 +127,16 @@ class Fit:
             self.to_model = self.to_model @ transform
             self.tasks = self.tasks._replace(x=self.tasks.x @ transform)
 
-    @property
-    def _typical_noise(self) -> float:
-        return self.scales.target_variance if self.design.has_noise else 1.0
-
     def prior_for(self, task: int | None) -> Prior:
         """Return the prior of a task from the others alone; with None that of a task which is not among the n."""
-        rivals = [camp.prior_for(task)._replace(has_majority=self._is_majority(camp)) for camp in self.camps]
+        rivals = [group.prior_for(task, len(self.used)) for group in self._groups]
         return self.describe_others(task)._replace(rivals=tuple(rivals), has_majority=self.has_majority)
 
-    @property
+    @cached_property
     def has_majority(self) -> bool:
-        """Whether at most a quarter of the tasks are outside the largest camp, as the screen assumes."""
-        return not self.camps or self._is_majority(self.camps[0])
-
-    def _is_majority(self, camp: Camp) -> bool:
-        return len(self.used) - len(camp.members) <= len(self.used) // 4
+        """Whether at most a quarter of the tasks are rejected or outside the largest camp, as the screen assumes."""
+        members = self.camps[0] if self.camps else slice(None)
+        return bool(len(self.used) - self.used[members].sum() <= len(self.used) // 4)
 
     def describe_others(self, task: int | None) -> Prior:
         """Return that prior without rivals."""
@@ -152,7 +152,15 @@ class Fit:
             estimate.noise_dof,
             estimate.coupling,
             self.dispersion,
+            rare_slopes=self._rare_slopes,
         )
+
+    @cached_property
+    def _rare_slopes(self) -> Vec:
+        means, variances, _ = self.given_columns
+        informs = (variances > 0) | ~np.isclose(means, np.median(means, axis=0))
+        is_rare = (5 * informs.sum(axis=0) <= len(informs)) & self.design.robust
+        return np.pad(1.0 * is_rare, (0, int(self.design.has_intercept))).repeat(self.design.scores)
 
     def _refit_without(self, task: int) -> Fit:
         """Return the fit of the other tasks where a few share many features, and otherwise this one.
@@ -189,34 +197,45 @@ class Fit:
         return places
 
     @cached_property
-    def camps(self) -> tuple[Camp, ...]:
-        """The groups into which the tasks fall, the largest first; none if they are one population.
+    def camps(self) -> list[NDArray[np.int64]]:
+        """The members of each camp, the largest first; none if the tasks are of one kind."""
+        members: dict[int, list[int]] = {}
+        for group in self._groups:
+            members.setdefault(group.camp, []).extend(group.members)
+        return sorted(map(np.sort, members.values()), key=len, reverse=True) if len(members) > 1 else []
 
-        A group is divided into its clearest camp and the rest, as long as it has one. Without the screen all tasks are
-        taken to be one population.
+    @cached_property
+    def _groups(self) -> tuple[_Group, ...]:
+        """The groups into which the tasks fall; none if they are one population, as they are without the screen.
+
+        A group is divided into its clearest camp and the rest, as long as it has one.
         """
         if not self.design.robust:
             return ()
-        undivided = [Camp(np.arange(len(self.used)), self)]
-        camps: list[Camp] = []
+        undivided = [_Group(np.arange(len(self.used)), self)]
+        groups: list[_Group] = []
         while undivided:
             group = undivided.pop(0)
-            parts = self._divide(group) if len(camps) + len(undivided) + 2 <= MOST_CAMPS else []
+            count = len(groups) + len(undivided) + 1
+            parts = self._divide(group, new_camp=count) if count < MOST_CAMPS else []
             undivided += parts
             if not parts and group.fit is not self:
-                camps.append(group)
-        return tuple(sorted(camps, key=lambda camp: -len(camp.members)))
+                groups.append(group)
+        return tuple(groups)
 
-    def _divide(self, group: Camp) -> list[Camp]:
+    def _divide(self, group: _Group, new_camp: int) -> list[_Group]:
         fit = group.fit
         noises = fit.spread_over_all(fit.estimate.noises, 0.0)
         population = noises, fit.estimate.diagonal, fit.width_shares, fit.leave_out
         fitted = Fitted(fit.tasks, fit.given_columns.variances, fit.design, *population)
         with suppress(np.linalg.LinAlgError), np.errstate(all="ignore"):  # Hostile numbers can break the arithmetic.
             if (is_member := find_camp(fitted)) is not None:
-                parts = [group.members[is_member], group.members[~is_member]]
-                parts = [part for part in parts if len(part) >= SMALLEST_CAMP]
-                return [Camp(part, Fit([self._summaries[task] for task in part], self.design)) for part in parts]
+                parts = sorted((group.members[is_member], group.members[~is_member]), key=len, reverse=True)
+                fits = [Fit([self._summaries[task] for task in part], self.design) for part in parts if len(part) > 1]
+                models = np.array([np.linalg.solve(fit.to_model, one.describe_others(None).mean) for one in fits])
+                noises = np.array([one.estimate.noise for one in fits])
+                is_one_camp = len(fits) < 2 or differ_in_degree(fit.screened, self.design, models, noises)
+                return [*map(_Group, parts, fits, (group.camp, group.camp if is_one_camp else new_camp))]
         return []
 
     @cached_property

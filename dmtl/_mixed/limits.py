@@ -1,4 +1,4 @@
-"""How far a candidate may move a task's model away from learning alone.
+"""How far a candidate without a trusted majority may move a task's model away from learning alone.
 
 A few rows cannot refute a prior that is wrong where they have hardly varied, and liars aim there. But a true prior only
 corrects the error of learning alone, whose size the task knows from its own posterior. So a move may be as long as that
@@ -65,7 +65,7 @@ def bound_unseen_slopes(
     """Return how far (n, c, d) each candidate may move the slope of a column that is constant in a task's rows.
 
     The rows cannot refute such a slope. Anybody may move it by twice the standard error that it would have if the
-    column varied. A move does no harm up to twice the true slope, so a candidate that ``is_trusted`` (c,) may go as
+    column varied. A move does no harm up to twice the true slope, so a candidate that ``is_trusted`` (n, c) may go as
     far as twice the smallest slope that its tasks have.
     """
     own_deviations = np.sqrt(alone.variances * noises[:, None])[:, None]
@@ -73,7 +73,7 @@ def bound_unseen_slopes(
     smallest = np.abs(moves) - 2 * np.sqrt(np.abs(np.diagonal(prior_covariances, axis1=2, axis2=3)))
     reliabilities = measure_reliability(rows)[:, None, None]
     trusted = np.fmin(np.fmax(2 * smallest, slight / reliabilities), HEDGE * own_deviations / reliabilities)
-    bounds: Block = np.where(is_trusted[:, None], trusted, slight)
+    bounds: Block = np.where(is_trusted[:, :, None], trusted, slight)
     return bounds
 
 

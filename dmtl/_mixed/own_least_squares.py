@@ -14,7 +14,7 @@ from dmtl._mixed.alone import Alone
 from dmtl._mixed.evidence import normalise
 from dmtl._mixed.fit import Prior
 from dmtl._mixed.own_model import Candidate
-from dmtl._mixed.population import WIDTHS
+from dmtl._mixed.population import POOLED_DOF, WIDTHS
 from dmtl._mixed.summary import Design, Tasks
 from dmtl.core.arrays import Block, Mat, Vec
 
@@ -82,7 +82,7 @@ def _list_noises(prior: Prior, design: Design) -> tuple[Vec, Vec]:
     if design.is_classical:
         return np.array([prior.noise]), np.zeros(1)
     intervals = np.gradient(NOISE_STEPS)
-    usual = np.exp(-prior.noise_freedom / 2 * (NOISE_STEPS + np.exp(-NOISE_STEPS) - 1)) * intervals
+    usual = np.exp(-(POOLED_DOF + prior.noise_freedom) / 2 * (NOISE_STEPS + np.exp(-NOISE_STEPS) - 1)) * intervals
     probabilities = (1 - STRANGE_NOISE) * usual / usual.sum() + STRANGE_NOISE * intervals / intervals.sum()
     return prior.noise * np.exp(NOISE_STEPS), np.log(probabilities)
 

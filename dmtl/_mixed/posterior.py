@@ -98,13 +98,21 @@ def _fit_batch(
     moves = np.where(shares[:, :, None] > 0, models - anchors[:, None], 0.0)
     moves[:, 0] = 0.0
     if may_be_alone and offers:
-        is_trusted = np.array([False, *(prior.has_majority and not is_cut_off for (prior, *_) in offered)])
-        bounds = bound_unseen_slopes(moves, prior_covariances, is_trusted, alone, noise, row_counts)
-        moves = cut_unseen_slopes(moves, bounds, alone, design)
+        has_majority = np.array([[False, *(one.has_majority for one in (prior, *prior.rivals))] for prior in priors])
+        has_majority &= not is_cut_off
+        is_free = has_majority & design.trust_majority
+        is_free[:, 0] = True
+        bounds = bound_unseen_slopes(moves, prior_covariances, has_majority, alone, noise, row_counts)
+        moves = cut_unseen_slopes(moves, np.where(priors[0].rare_slopes, bounds, np.inf), alone, design)
+        # The other candidates start from the mean of the free ones.
+        free_shares = weigh_candidates(np.where(is_free, log_evidence, -np.inf), alone_shares)
+        start = (free_shares[:, :, None] * moves).sum(axis=1, keepdims=True)
+        limited = cut_unseen_slopes(moves - start, bounds, alone, design)
         support = measure_support(log_evidence, alone_shares) / reliabilities[:, None]
         alone_covariances = condition(prior_covariances[:, 0], alone.model, noises[:, 0])
         squared_errors = np.abs(np.diagonal(alone_covariances, axis1=1, axis2=2)) + (models[:, 0] - anchors) ** 2
-        moves = shorten_moves(moves, support, alone, squared_errors, design)
+        limited = shorten_moves(limited, support, alone, squared_errors, design)
+        moves = np.where(is_free[:, :, None], moves, start + limited)
     model = anchors + (shares[:, :, None] * moves).sum(axis=1)
     covariances = condition(prior_covariances[likeliest], model, noise)
     if design.family == "bernoulli" and not design.is_classical:

@@ -57,6 +57,8 @@ class Design(NamedTuple):
     """Whether any summary covers rows whose gaps were filled."""
     deciding_tasks: tuple[int, ...] = ()
     """For each effect, the fewest tasks that can change what it means; 0 or empty if none can."""
+    trust_majority: bool = True
+    """Whether a prior that has a majority may move a task's model without the limits of ``limits``."""
 
     @property
     def dispersion_numbers(self) -> int:

@@ -10,7 +10,7 @@ from numpy.typing import NDArray
 
 from dmtl.core.arrays import Mat, Vec
 
-__all__ = ["Certification", "EffectRow", "Flag", "Inference"]
+__all__ = ["Caution", "Certification", "EffectRow", "Flag", "Inference"]
 
 
 class Flag(enum.IntEnum):
@@ -37,6 +37,18 @@ class Flag(enum.IntEnum):
     """The values of one column lie far outside the range of the other tasks."""
     WITHHELD = 11
     """It has announced before round 0 that it has too few rows for a summary. That is no fault."""
+
+
+class Caution(enum.IntEnum):
+    """Why a rank limits the move of its model towards the population. The numbers are stored in model files."""
+
+    UNSTATED = 0
+    """The fit is classical, or of an earlier release."""
+    NONE = 1
+    ASKED = 2
+    CUT = 3
+    CAMPS = 4
+    REJECTED = 5
 
 
 class Certification(enum.IntEnum):
@@ -76,6 +88,8 @@ class EffectRow(NamedTuple):
     """The most lying tasks with which that interval excludes zero; -1 if it does not with none."""
     certification: float
     """A value of ``Certification``."""
+    with_all_tasks: float = np.inf
+    """The estimate if no task is left out, where that differs by more than the error."""
 
 
 class Inference(NamedTuple):
@@ -137,3 +151,5 @@ class Inference(NamedTuple):
     """The same from the rows without gaps, if there are gaps. A state keeps it in a field of its own."""
     camps: NDArray[np.int64] | None = None
     """(n,) The camp of each task, from 1 for the largest; 0 for a task in none. None without camps."""
+    caution: float = 0.0
+    """A value of ``Caution``."""

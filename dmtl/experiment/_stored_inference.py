@@ -83,16 +83,19 @@ class Population(NamedTuple):
     dispersion: float = 0.0
     is_sandwich: float = 0.0
     camps: NDArray[np.int64] | None = None
+    caution: float = 0.0
 
     def list_effect_rows(self) -> list[EffectRow]:
         """Return the rows of the table of effects; raise ValueError if it is damaged."""
         table = self.effect_table
-        if table.shape[1:] == (len(EffectRow._fields) - 1,):  # Release 0.5.0 told the kinds by signs of infinity.
+        if table.shape[1:] == (len(EffectRow._fields) - 2,):  # Release 0.5.0 told the kinds by signs of infinity.
             columns = dict(zip(EffectRow._fields, table.T, strict=False))
             conditions = [np.isfinite(columns["low"]), columns["low"] > 0, columns["byzantine"] == 0]
             kinds = [Certification.SEARCHED, Certification.TOO_MANY_PARAMETERS, Certification.NO_LIARS]
             table = np.column_stack((table, np.select(conditions, kinds, Certification.TOO_FEW_TASKS)))
-        if len(table) and (table.shape[1:] != (len(EffectRow._fields),) or set(table[:, -1]) - set(Certification)):
+        if table.shape[1:] == (len(EffectRow._fields) - 1,):  # up to release 0.6.0
+            table = np.column_stack((table, np.full(len(table), np.inf)))
+        if len(table) and (table.shape[1:] != (len(EffectRow._fields),) or set(table[:, -2]) - set(Certification)):
             raise ValueError("its table of effects is damaged")
         return [EffectRow(*row) for row in table.tolist()]
 
@@ -191,7 +194,7 @@ def read_population(arrays: Mapping[str, Any], size: int, names: Sequence[str]) 
     shapes |= dict.fromkeys(["task_models", "task_errors"], (tasks, size))
     if "population.effect_table" in arrays:  # since format 5
         shapes |= {"effect_table": arrays["population.effect_table"].shape, "converged": ()}
-    shapes |= {name: () for name in ("dispersion", "is_sandwich") if f"population.{name}" in arrays}
+    shapes |= {name: () for name in ("dispersion", "is_sandwich", "caution") if f"population.{name}" in arrays}
     shapes |= {"camps": (tasks,)} if "population.camps" in arrays else {}
     population = Population(**_read_fields(arrays, "population", shapes), names=tuple(names))
     if min(population.noise, population.dispersion) < 0 or not np.isin(population.flags, list(Flag)).all():

@@ -97,6 +97,9 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
     4: (),
     5: ("*.energy", "*.effect_table", "*.converged", "*.dispersion", "*.is_sandwich"),
     6: (),
-    7: ("*.silence",),
+    7: (
+        "*.caution",
+        "*.silence",
+    ),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""

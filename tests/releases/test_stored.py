@@ -121,12 +121,15 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
         assert all(len(text.splitlines()) == 1 and "format 1" in text for text in said)
     else:
         has_other_effects = (release, name) == ("0.4.0", "mixed")
-        is_corrected = name == "mixed" and release in ("0.4.0", "0.5.0")
+        is_corrected = name == "mixed" and release in ("0.4.0", "0.5.0", "0.6.0")
         expected = [has_other_effects or None, is_corrected or None]
         assert [("corrected estimator" in text) if text else None for text in said] == expected
-        # A corrected run must reach the models that the correcting release has stored for the same rows.
+        wanted = known(release)["runs"][name]
+        if is_corrected:  # It must reach the models of a new run on the same rows, with the caution of those releases.
+            ran("run", "-q", *f"{MIXED_RUNS[name]}:trust_majority=false".split(), "--out", "new")
+            wanted = models(Path("new"))
         for folder in ("again", name):
-            assert_models(folder, known("0.6.0" if is_corrected else release)["runs"][name])
+            assert_models(folder, wanted)
     if format_of(tomllib.loads(before[Path(name, "config.toml")].decode())) < FORMAT:
         for path, content in before.items():  # checkpoints are deleted when they are outdated, and events appended
             assert path.read_bytes().startswith(content) if path.exists() else path.suffix == ".tar"

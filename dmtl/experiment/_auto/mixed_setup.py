@@ -317,7 +317,7 @@ def _describe_design(plan: Plan, method: MixedModel) -> Design:
     elif rows.family == "poisson" and true_format(plan.config) >= FIRST_FORMAT_WITH_SAMPLES:
         # A stopped run of an earlier format goes on with the records that it has.
         design = design._replace(dispersion="tested")
-    return design._replace(coding=_find_coding(plan, features - has_intercept))
+    return design._replace(coding=_find_coding(plan, features - has_intercept), trust_majority=method.trust_majority)
 
 
 def _find_coding(plan: Plan, slopes: int) -> Coding | None:

@@ -44,7 +44,9 @@ def plan_empirical_bayes(method: EmpiricalBayes, draft: Draft) -> Plan:
 
     plan = draft.assemble(method)
     if not method.sealed:
-        return plan
+        if method.trust_majority or true_format(plan.config) < _FIRST_FORMAT_WITH_NONCES:
+            return plan
+        return vary(plan, warnings=(*plan.warnings, "trust_majority=false has no effect without sealed=true."))
     if obstacle := find_obstacle_to_seals(plan):
         raise CompatibilityError(f"'empirical-bayes' has sealed=true, but {obstacle}. Leave out one of the two.")
     task = tasks_of(plan).get(datasets_of(plan).ranks[0])

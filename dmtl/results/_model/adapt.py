@@ -14,6 +14,7 @@ import numpy as np
 from dmtl._mixed.fit import WIDTH_COUNTS, Prior
 from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks, to_classes
 from dmtl._mixed.summary import Design
+from dmtl.core._inference import Caution
 from dmtl.core.errors import ConfigError, ResultsError
 from dmtl.data._frame import Frame
 from dmtl.data.file import File, continue_schema
@@ -76,6 +77,7 @@ def _adapt(prior: Model, population: Population, name: str, data: Dataset) -> Mo
     features = rows.x.shape[1]
     design = Design(rows.family, features, task.dim // features - (rows.family == "categorical"), bool(task.intercepts))
     design = design._replace(dispersion="estimated" if population.dispersion or rows.dispersion else "none")
+    design = design._replace(trust_majority=population.caution == Caution.NONE)
     expansion = to_classes(design)
     noise_dof = min(population.noise_freedom, _MAX_DOF)
     population_prior = Prior(

@@ -10,6 +10,7 @@ import numpy as np
 from msgspec.structs import astuple, replace
 from scipy.special import ndtri, stdtr, stdtrit
 
+from dmtl._inputs.text import list_some
 from dmtl._mixed.effects import UNLIMITED_DOF
 from dmtl.core._inference import Certification, EffectRow
 from dmtl.experiment._stored_inference import Population
@@ -113,6 +114,12 @@ def _write_notes(effects: Sequence[PopulationEffect], rows: Sequence[EffectRow],
                 f"The effect of {effect.name} is {unit * row.within:.3g} within tasks and {unit * row.between:.3g} "
                 f"between them, and the estimate mixes the two. To separate them, add each task's mean as a column."
             )
+    if moved := [
+        f"{effect.name} would be {unit * row.with_all_tasks:.3g} in place of {unit * row.estimate:.3g}"
+        for effect, row in zip(effects, rows, strict=False)
+        if isfinite(row.with_all_tasks)
+    ]:
+        yield f"The effects leave out the tasks that do not fit. With all tasks, {list_some(moved, 8)}."
     uncertified: dict[str, list[str]] = {}
     for effect in effects:
         if effect.not_certified and effect.se is not None:

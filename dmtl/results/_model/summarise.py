@@ -9,7 +9,7 @@ import numpy as np
 from msgspec.structs import asdict, replace
 
 from dmtl._inputs.advice import entry_point, spell
-from dmtl.core._inference import Flag
+from dmtl.core._inference import Caution, Flag
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.experiment._stored_inference import Population, Verdict, verdict_at
 from dmtl.experiment.saved_models import Facts, Model
@@ -66,6 +66,14 @@ _REASONS = {
     Flag.OUT_OF_RANGE: "its values of {first} lie far outside the range of the other tasks",
     Flag.COLLUDING: "it deviates in the same way as a few other tasks, more closely than chance allows",
 }
+_LIMITED = "each task follows the others only as far as its own rows confirm, because "
+_CAUTIONS: dict[float, str] = {
+    Caution.NONE: "none, because nothing puts the majority of the tasks in doubt",
+    Caution.ASKED: _LIMITED + "trust_majority is false",
+    Caution.CUT: _LIMITED + "over a fifth of the summaries are missing or invalid",
+    Caution.CAMPS: _LIMITED + "no camp has three quarters of the tasks; one with over half trusts itself",
+    Caution.REJECTED: _LIMITED + "over a quarter of the summaries were rejected",
+}
 
 
 def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummary:
@@ -84,6 +92,7 @@ def summarise(models: Mapping[str, Model], record: FitRecord) -> DisplayedSummar
     if not informed:
         return _complete(_without_population(summary, models), models, record)
     model, population = informed
+    summary = replace(summary, caution=_CAUTIONS.get(population.caution, ""))
     if model.complete_population:
         summary = _from_complete_rows(summary, models, model, model.complete_population)
     else:

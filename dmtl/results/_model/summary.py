@@ -253,6 +253,8 @@ class FitSummary(msgspec.Struct, frozen=True, kw_only=True):
     """With a hundred features or more: the twenty that matter most to the tasks together, the first most."""
     camps: tuple[tuple[str, ...], ...] = ()
     """The names of the tasks in each group with slopes or units of its own, the largest first; empty without such."""
+    caution: str = ""
+    """Whether and why a task follows the others only as far as its own rows confirm; empty if that is not known."""
 
     @property
     def flagged(self) -> tuple[TaskSummary, ...]:

@@ -208,6 +208,8 @@ def _describe_flagged(summary: FitSummary) -> Iterator[str]:
     elif any(task.flagged is not None for task in summary.tasks):
         yield "Tasks that do not fit: none"
     yield from (fill(f"Apart from that, {sentence}", _WIDTH) for sentence in describe_cut_off(summary.tasks))
+    if summary.caution:
+        yield fill(f"Caution: {summary.caution}", _WIDTH, subsequent_indent="  ")
 
 
 def _describe_camps(summary: FitSummary, all_tasks: bool) -> Iterator[str]:

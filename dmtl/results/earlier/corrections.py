@@ -59,11 +59,12 @@ def correction(plan: Plan, node: Node | None = None) -> str:
 
 
 def describe_stopped_fit(stored: Mapping[str, Any]) -> str:
-    """Return a warning if the ``stored`` settings are those of a mixed model that release 0.5.0 began; else nothing."""
+    """Return a warning if the ``stored`` settings are those of a mixed model of release 0.5.0 or 0.6.0."""
     method = stored.get("algorithm")
-    if not (isinstance(method, Mapping) and "flooding" in method and "complete_rows" not in method):
+    if not (isinstance(method, Mapping) and "flooding" in method and "trust_majority" not in method):
         return ""
-    return "release 0.5.0 began this run. It finishes with the corrected estimator, so its figures may differ."
+    release = "0.6.0" if "complete_rows" in method else "0.5.0"
+    return f"release {release} began this run. It finishes with the corrected estimator, so its figures may differ."
 
 
 def frees_intercepts(plan: Plan, node: Node) -> bool:

@@ -29,8 +29,8 @@ FAMILIES = {"least-squares": "gaussian", "logistic": "bernoulli", "poisson": "po
 
 
 def fit_first_summaries(datasets, loss="least-squares"):
-    """Return the own tasks and their fit."""
-    design = Design(FAMILIES[loss], datasets[0].x.shape[1] + 1, 1, True)
+    """Return the own tasks, which trust no majority, and their fit."""
+    design = Design(FAMILIES[loss], datasets[0].x.shape[1] + 1, 1, True, trust_majority=False)
     own_tasks = make_own_tasks(build(datasets, loss), design)
     return own_tasks, Fit(factorise_all([task.first_summary for task in own_tasks], design), design)
 
@@ -40,7 +40,7 @@ def measure_first(datasets, count, loss="least-squares"):
     own_tasks, fit = fit_first_summaries(datasets, loss)
     posteriors = fit_own_tasks(own_tasks[:count], [fit.prior_for(task) for task in range(count)], 1.0)
     error = measure_error(build(datasets[:count], loss), [posterior.model for posterior in posteriors])
-    return error, [camp.members.tolist() for camp in fit.camps]
+    return error, [camp.tolist() for camp in fit.camps]
 
 
 def test_among_few_wide_tasks_the_prior_of_each_is_independent_of_its_targets():

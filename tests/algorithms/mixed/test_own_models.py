@@ -20,7 +20,8 @@ FAMILIES = {"least-squares": "gaussian", "logistic": "bernoulli", "poisson": "po
 
 
 def learn_alone(datasets, loss="least-squares"):
-    return make_own_tasks(build(datasets, loss), Design(FAMILIES[loss], datasets[0].x.shape[1] + 1, 1, True))
+    design = Design(FAMILIES[loss], datasets[0].x.shape[1] + 1, 1, True, trust_majority=False)
+    return make_own_tasks(build(datasets, loss), design)
 
 
 def test_forward_selection_averages_the_posteriors_of_all_subsets_that_it_visits():

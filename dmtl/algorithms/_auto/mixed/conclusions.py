@@ -17,9 +17,8 @@ from dmtl._mixed.own_model import OwnModel
 from dmtl._mixed.own_task import ENOUGH_ARRIVED, to_classes
 from dmtl._mixed.summary import Design
 from dmtl.algorithms._auto.mixed.records import Record
-from dmtl.core._inference import Flag, Inference
+from dmtl.core._inference import Caution, Flag, Inference
 from dmtl.core.arrays import Mat
-from dmtl.network.weights import Links
 
 __all__ = ["Conclusions"]
 
@@ -41,7 +40,6 @@ class Conclusions:
         self._records = records
         self._wanted = wanted
         self._withholding = withholding
-        self._reduced: list[Conclusions] | None = None
         self._design = design
         self._chosen, self._refused = _choose_records(records, design)
         withheld = withholding.intersection(wanted)
@@ -59,16 +57,10 @@ class Conclusions:
         """The share of the announced summaries that have arrived and are valid."""
         return len(self._chosen) / self._expected
 
-    def prior_for(self, rank: int, reduced: Sequence[Conclusions] = ()) -> Prior:
-        """Return what the others say about the model of a rank, with the ``reduced`` conclusions as further rivals."""
+    def prior_for(self, rank: int) -> Prior:
+        """Return what the others say about the model of a rank."""
         assert self.fit
-        prior = self.fit.prior_for(self._index.get(rank))
-        return prior._replace(rivals=(*prior.rivals, *(others.describe_others(rank) for others in reduced)))
-
-    def describe_others(self, rank: int) -> Prior:
-        """Return the prior of a rank from the screened population alone."""
-        assert self.fit
-        return self.fit.describe_others(self._index.get(rank))
+        return self.fit.prior_for(self._index.get(rank))
 
     @property
     def trustworthy(self) -> Conclusions:
@@ -81,30 +73,23 @@ class Conclusions:
             return self
         return self._sealed if self._sealed.fit else self
 
+    @property
+    def _caution(self) -> Caution:
+        fit = self.fit
+        assert fit
+        reasons = {
+            Caution.UNSTATED: fit.design.is_classical,
+            Caution.ASKED: not fit.design.trust_majority,
+            Caution.CUT: self.arrived_share < ENOUGH_ARRIVED,
+            Caution.NONE: fit.has_majority,
+            Caution.CAMPS: fit.camps,
+        }
+        return next((reason for reason, applies in reasons.items() if applies), Caution.REJECTED)
+
     @cached_property
     def _sealed(self) -> Conclusions:
         records = [record for record in self._records if record.pass_number == 0 and record.origin in self._chosen]
         return Conclusions(records, self._wanted, self._design, self._withholding)
-
-    def leave_out_suspects(self, links: Links) -> list[Conclusions]:
-        """Return the conclusions without some or all of the tasks at a cut of the graph; none if it is not cut.
-
-        If the summary of a task has arrived and that of its neighbour has not, one of the two is faulty. Which one
-        cannot be known, so the suspects are left out by halves and together, as long as enough tasks remain to screen.
-        """
-        if self._reduced is not None:
-            return self._reduced
-        self._reduced = []
-        if self.arrived_share >= ENOUGH_ARRIVED or not self._design.robust:
-            return self._reduced
-        missing = set(self._wanted).difference(self._chosen, self._refused)
-        suspects = [rank for rank in self._chosen if missing.intersection(links.sources_of(rank))]
-        for left_out in dict.fromkeys(map(frozenset, (suspects[::2], suspects[1::2], suspects))):
-            if left_out and len(self._chosen) - len(left_out) >= screen.FEWEST_TASKS:
-                records = [record for record in self._records if record.origin not in left_out]
-                reduced = Conclusions(records, self._wanted, self._design, self._withholding)
-                self._reduced += [reduced] if reduced.fit else []
-        return self._reduced
 
     def weight_of(self, rank: int) -> float:
         """Return how much of a rank's summary the screen lets into the fit."""
@@ -161,7 +146,7 @@ class Conclusions:
         weights[present[findings.included]] = findings.regression.weights
         camps = np.zeros(len(ranks), np.int64)
         for number, camp in enumerate(fit.camps, 1):
-            camps[present[camp.members]] = number
+            camps[present[camp]] = number
         dof = findings.effects.dof
         if design.family == "categorical":
             dof = dof.reshape(design.features, -1).min(axis=1).repeat(design.scores + 1)
@@ -189,7 +174,8 @@ class Conclusions:
             converged=float(fit.estimate.converged),
             dispersion=fit.dispersion,
             is_sandwich=float(not design.is_classical),
-            camps=camps if len(fit.camps) > 1 else None,
+            camps=camps if fit.camps else None,
+            caution=float(self._caution),
         )
 
 

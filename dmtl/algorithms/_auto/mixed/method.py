@@ -21,8 +21,8 @@ class MixedModel(Method):
     squares, and refined in three passes for classes and counts. Ranks relay the summaries of all tasks to
     their neighbours. A summary is sealed by a hash or signed, so a relay can drop it but not alter it. Each rank
     screens what it holds, fits m and S by restricted maximum likelihood, and then its own model under that prior. It
-    falls back on learning alone where its rows contradict the prior. S is a variance for each column plus the principal
-    axes of the tasks' deviations.
+    falls back on learning alone where its rows contradict the prior, and limits its move where camps, rejections or a
+    cut put the majority in doubt. S is a variance for each column plus the principal axes of the tasks' deviations.
 
     With random=COLUMNS and robust=false it is the classical model of lme4, with an unstructured S.
     For 'least-squares', 'logistic', 'softmax', 'poisson' and 'negative-binomial'; their l2 and batch have no effect.

@@ -182,14 +182,11 @@ class Session:
         return [(posterior.prior, posterior) for posterior in posteriors]
 
     def list_priors(self, conclusions: Conclusions, ranks: Sequence[int], is_last: bool) -> list[Prior]:
-        """Return the prior of each of these ranks, which may be those of another process.
-
-        Where the graph is cut, the fits without the tasks at the cut are further candidates in the last pass.
-        """
-        assert conclusions.fit
-        source = conclusions.trustworthy if is_last else conclusions
-        reduced = source.leave_out_suspects(self.selection.links) if is_last else []
-        return [source.prior_for(rank, reduced)._replace(dispersion=conclusions.fit.dispersion) for rank in ranks]
+        """Return the prior of each of these ranks, which may be those of another process."""
+        fit = conclusions.fit
+        assert fit
+        priors = map((conclusions.trustworthy if is_last else conclusions).prior_for, ranks)
+        return [prior._replace(dispersion=fit.dispersion, has_majority=fit.has_majority) for prior in priors]
 
     def keeps_population(self, rank: int, conclusions: Conclusions) -> bool:
         """Return whether a rank keeps what it knows about all tasks, which grows with their number.

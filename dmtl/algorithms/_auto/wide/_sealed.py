@@ -12,10 +12,12 @@ from typing import Any, ClassVar, NamedTuple, cast
 
 import numpy as np
 
+from dmtl._mixed.own_task import ENOUGH_ARRIVED
 from dmtl.algorithms._auto.wide._judging import Judge, SealedModel
 from dmtl.algorithms._auto.wide._records import (
     EDITIONS,
     HEADER,
+    MOST_ORIGINS,
     SLOTS,
     FormerSeals,
     Store,
@@ -74,7 +76,7 @@ class Sealed(Algorithm[State]):
     @classmethod
     def for_task(cls, method: EmpiricalBayes, seals: Seals, task: Task, shares_rows: bool) -> Sealed:
         """Return the algorithm with the settings of ``method`` for tasks of this size."""
-        primal_dual = EmpiricalBayes(method.directions, method.folds)
+        primal_dual = EmpiricalBayes(method.directions, method.folds, trust_majority=method.trust_majority)
         return cls(primal_dual, seals, has_primal_dual=count_features(task) <= NARROW, shares_rows=shares_rows)
 
     def message_shape(self, task: Task) -> tuple[int, int]:
@@ -139,8 +141,9 @@ class Sealed(Algorithm[State]):
         return self._end_stage(state, stages, cast(Likelihood, task), view)
 
     def _end_stage(self, state: State, stages: int, task: Likelihood, view: View) -> State:
-        judge = Judge(task, state.alone, self.shares_rows)
         first, latest = state.store.pair(without=view.rank)
+        has_enough = len(first) + 1 >= ENOUGH_ARRIVED * min(len(self.seals.origins), MOST_ORIGINS)
+        judge = Judge(task, state.alone, self.shares_rows, self.primal_dual.trust_majority and has_enough)
         steps = state.steps[state.steps.any(axis=1), : judge.rows.y.shape[1] * len(judge.rows.power)]
         if state.sealed.records != len(first) and (stages >= EDITIONS or state.sealed.records < 0):
             sealed = judge.conclude_sealed(first, view)
