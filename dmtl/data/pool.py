@@ -162,6 +162,8 @@ class Dataset:
     """the time or size over which each row's events were counted, above 0; None: 1"""
     groups: NDArray[np.int64] | None = None
     """(m,) the group of each training row, if the rows of a group share a random intercept"""
+    split_groups: NDArray[np.int64] | None = None
+    """(m,) the group of each training row, which is held out whole or not at all; None: each row is one"""
 
 
 class Data(Component, ABC):

@@ -31,6 +31,7 @@ __all__ = [
     "divisions",
     "filled",
     "groups_of",
+    "hold_out_groups",
     "in_precision",
     "is_training",
     "reordered",
@@ -87,6 +88,15 @@ def _spread_out(code: Rows, counts: Rows, rngs: Sequence[np.random.Generator], r
     last = (turn == count - 1) & reserve
     stretch = np.arange(len(counts)).repeat(counts)
     return np.lexsort((_shuffle(counts, rngs), (turn + 0.5) / count, last, stretch))
+
+
+def hold_out_groups(labels: Rows, groups: Rows, most: int, rng: np.random.Generator) -> Mask:
+    """Return (m,) about ``most`` rows in whole ``groups`` (m,), such that each of the ``labels`` (m,) remains."""
+    _, first, member, sizes = np.unique(groups, return_index=True, return_inverse=True, return_counts=True)
+    order = spread_out(labels[first], rng, reserve=True)
+    position = order.argsort()[member]
+    order = np.delete(order, [position[labels == label].max() for label in np.unique(labels)])
+    return np.isin(member, order[sizes[order].cumsum() - sizes[order] / 2 <= most])
 
 
 def share(pool: Pool, rows: Rows, test: float, held_out: float, seed: int, rank: int) -> Dataset:
@@ -158,6 +168,7 @@ def divided(pool: Pool, rows: Rows, part: Rows) -> Dataset:
         weights=_row_values(pool.weights, train, held, tested),
         exposure=_row_values(pool.exposure, train, held, tested),
         groups=pool.group[train] if pool.is_nested else None,
+        split_groups=pool.group[train],
     )
 
 
@@ -242,7 +253,7 @@ def with_training_rows(data: Dataset, other: Dataset) -> Dataset:
     origin = data.origin._replace(train=other.origin.train) if data.origin and other.origin else None
     weights = data.weights._replace(train=other.weights.train) if data.weights and other.weights else None
     exposure = data.exposure._replace(train=other.exposure.train) if data.exposure and other.exposure else None
-    data = replace(data, x=other.x, y=other.y, half=other.half, groups=other.groups)
+    data = replace(data, x=other.x, y=other.y, half=other.half, groups=other.groups, split_groups=other.split_groups)
     return replace(data, origin=origin, weights=weights, exposure=exposure)
 
 

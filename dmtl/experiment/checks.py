@@ -49,7 +49,7 @@ from dmtl.experiment.config import Config
 from dmtl.experiment.registry import methods_without, tasks_that_are
 from dmtl.experiment.termination import GAP, parse_stop, unreliable
 from dmtl.experiment.user_code import is_place
-from dmtl.experiment.wrappers import bare, private_layers
+from dmtl.experiment.wrappers import bare, private_layers, trains_private_layers
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
@@ -214,7 +214,7 @@ def _check_private(method: Method, config: Config) -> None:
         )
     if config.stream and isinstance(method, Serving):
         raise CompatibilityError(f"{name!r} does not combine --stream with --private. Leave one of them out.")
-    if not (method.step_size or _validates_pull(method)):
+    if not (method.step_size or trains_private_layers(method)):
         fix = f"Give one: {name}:step_size=0.1." if method.step_size is None else "Use 'diffusion:step_size=0.1'."
         raise CompatibilityError(
             f"private layers are trained with the step size of the method, and {name!r} has none. {fix}"
@@ -226,13 +226,9 @@ def _check_private(method: Method, config: Config) -> None:
         )
 
 
-def _validates_pull(method: Method) -> bool:
-    return isinstance(method, MedianPull) and method.hold_out > 0
-
-
 def _check_stream(method: Method, config: Config) -> None:
     name = config.algorithm["name"]
-    if _validates_pull(method):
+    if isinstance(method, MedianPull) and method.hold_out:
         raise CompatibilityError(
             f"{name!r} keeps some rows out of its training, and --stream trains on each row once. "
             f"Use {name}:checks=true,step_size=0.001, or leave out --stream."

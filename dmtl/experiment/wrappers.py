@@ -18,12 +18,12 @@ from dmtl.core.types import Method
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import GAP, parse_stop
 
-__all__ = ["as_shared", "bare", "private_layers", "wrapped"]
+__all__ = ["as_shared", "bare", "private_layers", "trains_private_layers", "wrapped"]
 
 
 def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
     """Apply the wrappers that the configuration asks for, from the inside out: private layers, stream, stop."""
-    if isinstance(method, MedianPull) and method.hold_out:  # Each of its networks has private layers of its own.
+    if trains_private_layers(method) and (method.hold_out or config.private):
         method = ValidatedPull(method, private_layers(config) if config.private else ())
     elif config.private:
         method = Personal(method, private_layers(config))
@@ -32,6 +32,11 @@ def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
     if config.stop and (goal := parse_stop(config.stop)).figure == GAP:
         method = CertifiedStop(method, info, goal.limit)
     return method
+
+
+def trains_private_layers(method: object) -> bool:
+    """Return whether a method is a 'median-pull' that trains private layers together with the shared ones."""
+    return isinstance(method, MedianPull) and (method.hold_out > 0 or method.trust_majority is not None)
 
 
 def bare(algorithm: Method) -> Method:

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from math import inf
 from typing import Any
 
-__all__ = ["ARRAYS", "FIRST_FORMAT_WITH_SAMPLES", "FORMAT", "SETTINGS"]
+__all__ = ["ARRAYS", "FIRST_FORMAT_WITH_SAMPLES", "FIRST_FORMAT_WITH_TRUST", "FORMAT", "SETTINGS"]
 
 FORMAT = 7
 """the format that this version writes"""
@@ -21,6 +21,8 @@ _PENALTIES = (
     *("clustered", "dmtrl", "dsml", "hierarchical", "joint-sparse", "mean-regularised", "relationship", "rmtfl"),
     *("robust-mtl", "smtl", "trace-norm"),
 )
+FIRST_FORMAT_WITH_TRUST = 7
+"""before it, 'auto' chose a 'median-pull' without trust_majority"""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

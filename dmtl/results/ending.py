@@ -12,6 +12,7 @@ from dmtl.core.errors import ResultsError
 from dmtl.experiment.termination import describe_unconverged
 from dmtl.formats.host_files import last_run, members
 from dmtl.formats.numbers import NewerFormatError
+from dmtl.results._following import describe_following
 from dmtl.results._sites import has_ended, site_warnings
 from dmtl.results.baseline import better_baseline, learns_alone
 from dmtl.results.checkpoints import loss_marker
@@ -60,14 +61,17 @@ class Ending(NamedTuple):
     unconverged: str = ""
     """a warning if it has still changed in the last third"""
     sites: tuple[str, ...] = ()
-    """warnings on sites that were cut off, or could not write their models"""
+    """warnings on sites that were cut off or misled, or could not write their models"""
     alone: str = ""
     """the error of their recorded baseline"""
+    following: str = ""
+    """how far their networks followed the neighbours"""
 
     def lines(self) -> list[tuple[str, bool]]:
         """Return the closing lines of a run, each with whether it is a warning."""
         warnings = [(text, True) for text in (self.risen or self.unconverged, *self.sites)]
-        return [(text, warning) for text, warning in [(self.error, False), (self.alone, False), *warnings] if text]
+        results = [(text, False) for text in (self.error, self.alone, self.following)]
+        return [(text, warning) for text, warning in results + warnings if text]
 
 
 def describe_folder(folder: Path) -> str:
@@ -96,7 +100,8 @@ def read_ending(
         error += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
     ending = judge_losses(config, losses[0], losses[1], losses[2], whole) if judged else Ending()
     sites = site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
-    return ending._replace(error=error, sites=tuple(sites), alone=alone)
+    following, doubt = describe_following(line.get for line in last.values())
+    return ending._replace(error=error, sites=tuple(filter(None, [*sites, doubt])), alone=alone, following=following)
 
 
 def judge_losses(

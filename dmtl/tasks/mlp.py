@@ -72,7 +72,9 @@ class MLP(RidgeSettings, Rescalable):
 
         parts = prepare("mlp", data, False, encode)
         inner = tuple(int(width) for width in self.hidden.split("x"))
-        return MLPTask(self, parts, (data.x.shape[1], *inner, data.classes or 1), data.classes)
+        return MLPTask(
+            self, parts, (data.x.shape[1], *inner, data.classes or 1), data.classes, _groups=data.split_groups
+        )
 
 
 class Pass(NamedTuple):

@@ -23,6 +23,7 @@ from dmtl.core.task import Halving, TaskSettings, Weighted, Windowed
 from dmtl.core.types import Mask, Mat, Vec
 from dmtl.data.pool import Dataset, RowValues
 from dmtl.data.sparse import entries, is_sparse, with_ones
+from dmtl.data.split import hold_out_groups
 from dmtl.tasks._row_values import checked_values, refuse_unused
 
 __all__ = [
@@ -293,7 +294,9 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
 
     _trigger: float | None = field(default=None, kw_only=True)
     """the value of the trigger whose success is reported"""
-    _divisions: dict[float, tuple[NetworkTask, NetworkTask]] = field(default_factory=dict, init=False, repr=False)
+    _groups: NDArray[np.int64] | None = field(default=None, kw_only=True)
+    """the ``split_groups`` of the data"""
+    _divisions: dict[object, tuple[NetworkTask, NetworkTask]] = field(default_factory=dict, init=False, repr=False)
     """the results of ``_divide_rows``, which copies the rows"""
 
     def evaluate(self, w: Vec) -> dict[str, float]:
@@ -317,23 +320,35 @@ class NetworkTask(RidgeTask, Weighted, Classifier):
     def _watch_trigger(self, value: float) -> Self:
         return replace(self, _trigger=value)
 
-    def _divide_rows(self, share: float) -> tuple[NetworkTask, NetworkTask]:
+    def _sample_losses(self, models: Mat, most_rows: int = 32) -> Mat:
+        """Return the losses (m, rows) of ``models`` (m, d) on a few training rows, which are always the same."""
+        rows = np.linspace(0, self.training_rows - 1, min(most_rows, self.training_rows)).round().astype(np.int64)
+        return self._losses(select_rows(self.parts.train, rows), models)
+
+    def _divide_rows(self, share: float, by_groups: bool = False) -> tuple[NetworkTask, NetworkTask]:
         """Return the task without a share of its training rows, and the one that has only these.
 
         A task that has held-out rows keeps all its training rows, and the second has the held-out ones.
         """
-        if share not in self._divisions:
+        if (share, by_groups) not in self._divisions:
             kept = self.parts.train
             held_out = self.parts.held_out
             if not self.held_out_rows:
-                # Multiples of the golden ratio spread evenly over sorted rows, and meet no period of theirs.
-                order = np.argsort(np.arange(1, self.training_rows + 1) * (1 + math.sqrt(5)) / 2 % 1)
-                count = min(round(share * self.training_rows), _MOST_DECIDING_ROWS)
-                held_out = select_rows(kept, np.sort(order[:count]))
-                kept = select_rows(kept, np.sort(order[count:]))
+                is_held_out = self._choose_rows(min(round(share * self.training_rows), _MOST_DECIDING_ROWS), by_groups)
+                held_out = select_rows(kept, np.flatnonzero(is_held_out))
+                kept = select_rows(kept, np.flatnonzero(~is_held_out))
             tasks = [replace(self, parts=self.parts._replace(train=part, half=None)) for part in (kept, held_out)]
-            self._divisions[share] = tasks[0], tasks[1]
-        return self._divisions[share]
+            self._divisions[share, by_groups] = tasks[0], tasks[1]
+        return self._divisions[share, by_groups]
+
+    def _choose_rows(self, count: int, by_groups: bool) -> Mask:
+        rows = np.arange(self.training_rows)
+        if not by_groups:  # Multiples of the golden ratio spread evenly over sorted rows, and meet no period of theirs.
+            return np.isin(rows, np.argsort((rows + 1) * (1 + math.sqrt(5)) / 2 % 1)[:count])
+        y = self.parts.train.y
+        labels = np.array((y.argmax(1) if y.ndim == 2 else y).tolist()) if self.classes else 0 * rows
+        groups = rows if self._groups is None else np.resize(self._groups, len(rows))  # A poison may add rows.
+        return hold_out_groups(labels, groups, count, np.random.default_rng(0))
 
     def weighted_grad(self, w: Vec, weights: Vec, rng: np.random.Generator | None = None) -> Vec:
         """Return the gradient (d,) at ``w``, each row's part times its ``weights`` (m,)."""

@@ -106,7 +106,8 @@ class Torch(RidgeSettings, Rescalable):
         train, held_out, test = (Part(*network.rows(part.x, part.y, whole)) for part in parts[:3])
         network.reference = train.x
         network.check(loss, train.x[:TRIED], train.y[:TRIED], data.classes)
-        return TorchTask(self, Parts(train, held_out, test, *parts[3:]), network, loss, data.classes)
+        parts = Parts(train, held_out, test, *parts[3:])
+        return TorchTask(self, parts, network, loss, data.classes, _groups=data.split_groups)
 
     def _criterion(self, classes: int) -> Criterion:
         name = self.loss or ("cross-entropy" if classes else "mse")

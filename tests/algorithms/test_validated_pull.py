@@ -109,8 +109,9 @@ def test_following_leaves_no_trace_in_the_network_that_learns_alone():
     assert np.array_equal([state.model.alone.w for state in together], [state.x for state in alone])
 
 
-def test_simulate_holds_out_rows_under_the_name_auto():
-    names = ("auto", "median-pull:strength=1,checks=true,hold_out=0.2")
+@pytest.mark.parametrize(("name", "settings"), [("auto", "true"), ("auto:trust_majority=false", "false,hold_out=0.2")])
+def test_simulate_holds_out_rows_only_if_no_majority_is_trusted(name, settings):
+    names = (name, f"median-pull:strength=1,checks=true,trust_majority={settings}")
     assert np.array_equal(*(dmtl.simulate("ring", make_sites()[:3], name, rounds=3).models for name in names))
 
 
@@ -135,8 +136,9 @@ def test_private_heads_may_differ_in_size_and_a_rank_may_have_a_single_row():
     assert together[1:].mean() < alone[1:].mean()
 
 
-def test_a_resumed_run_has_the_bits_of_a_whole_one(tmp_path):
-    run = "run -q --data digits --ranks 4 --task mlp:hidden=4,batch=8 --algorithm auto --private head"
+@pytest.mark.parametrize("method", ["auto", "auto --private head", "auto:trust_majority=false --private head"])
+def test_a_resumed_run_has_the_bits_of_a_whole_one(tmp_path, method):
+    run = f"run -q --data digits --ranks 4 --task mlp:hidden=4,batch=8 --algorithm {method}"
     attacked = [*run.split(), "--byzantine", "3", "--attack", "forge", "--topology", "complete"]
     whole, halves = tmp_path / "whole", tmp_path / "halves"
     assert command(*attacked, "--rounds", "6", "--out", str(whole)).code == 0
@@ -185,7 +187,9 @@ def test_what_cannot_hold_out_rows_is_refused_with_the_way_out():
     with pytest.raises(CompatibilityError, match="Leave out hold_out"):
         dmtl.simulate("ring", [linear.node(rank).task for rank in range(3)], "median-pull:hold_out=0.2")
     with pytest.raises(CompatibilityError, match="leave out --stream"):
-        dmtl.plan(dmtl.load({"data": "digits", "task": "mlp", "algorithm": "auto", "stream": 1}), ranks=3)
+        dmtl.plan(
+            dmtl.load({"data": "digits", "task": "mlp", "algorithm": "auto:trust_majority=false", "stream": 1}), ranks=3
+        )
 
 
 @pytest.mark.parametrize(

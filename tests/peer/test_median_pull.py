@@ -21,7 +21,7 @@ def train(size=600, rounds=range(4), method="auto", judged=False, as_list=False,
             for round in rounds:
                 for seed in ([round], [round, 1 + peer.rank]) if round else ():
                     w += np.random.default_rng(seed).standard_normal(size, np.float32)
-                peer.average(model, judge=(lambda: 1.0) if judged else None)
+                peer.average(model, judge=(lambda: np.ones(int(judged))) if judged else None)
             return w, peer.state_dict()
 
     return dmtl.spawn(site, ranks=3)
@@ -58,10 +58,11 @@ def test_a_state_of_an_earlier_release_resumes_with_the_bounded_pull_however_oft
     assert not have_equal_models(whole, train())
 
 
-def test_a_state_without_the_checks_resumes_without_them():
-    # In release 0.5.0 'auto' was 'median-pull' without checks, and its probes lacked those arrays.
-    earlier = train(rounds=range(2), method="auto:checks=false")
-    named = train(method="median-pull")
+@pytest.mark.parametrize("checks", ["false", "true"])
+def test_a_state_without_the_checks_or_the_projection_resumes_without_them(checks):
+    # In releases 0.5.0 and 0.6.0 'auto' was 'median-pull' with these settings, and its probes lacked some arrays.
+    earlier = train(rounds=range(2), method=f"median-pull:checks={checks}")
+    named = train(method=f"median-pull:checks={checks}")
     state = train(rounds=range(2))
     for (_, old), (_, new) in zip(earlier, state, strict=True):
         for (name, group), new_group in zip(old["models"].items(), new["models"].values(), strict=True):
@@ -84,6 +85,17 @@ def test_a_site_stays_where_it_is_if_its_judge_says_that_a_pull_does_harm(rows):
             return np.array_equal(w, trained)
 
     assert dmtl.spawn(site, ranks=3) == [True, False, False]
+
+
+@pytest.mark.parametrize("judged", [1, 20])
+def test_a_tie_means_cooperation_unless_no_majority_is_trusted(judged):
+    assert have_equal_models(train(judged=judged), train())
+    assert have_equal_models(train(judged=judged, method="auto:trust_majority=false"), train(method="auto:0"))
+
+
+def test_trusting_no_majority_needs_a_judge():
+    with pytest.raises(ConfigError, match="needs judge="):
+        train(method="auto:trust_majority=false")
 
 
 def test_a_site_is_not_held_back_by_much_slower_ones_which_still_cooperate():

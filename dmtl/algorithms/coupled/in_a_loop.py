@@ -124,11 +124,13 @@ class Form(NamedTuple):
 
 
 _BOUNDED_PULL = Form(BoundedPull, _bounded_pull_settings, ("strength",), sends_trained=True)
-_MEDIAN_PULL = Form(MedianPull, lambda *_: {}, ("strength", "checks"), {"steps": 0}, sends_trained=True)
+_MEDIAN_PULL = Form(
+    MedianPull, lambda *_: {}, ("strength", "checks", "trust_majority"), {"steps": 0}, sends_trained=True
+)
 
 FORMS: Mapping[type, Form] = MappingProxyType(
     {
-        Auto: _MEDIAN_PULL._replace(defaults={"steps": 0, "checks": True}),
+        Auto: _MEDIAN_PULL._replace(defaults={"steps": 0, "checks": True, "trust_majority": True}),
         MedianPull: _MEDIAN_PULL,
         BoundedPull: _BOUNDED_PULL,
         EmpiricalBayes: _BOUNDED_PULL,  # which needs Hessians, and a training loop has none

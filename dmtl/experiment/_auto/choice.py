@@ -20,6 +20,7 @@ from dmtl.experiment.plan import Draft, Plan
 from dmtl.experiment.registry import find
 from dmtl.experiment.specs import Given
 from dmtl.experiment.stages.data import GivenTasks
+from dmtl.formats.table import FIRST_FORMAT_WITH_TRUST
 from dmtl.tasks.linear import LinearTask
 from dmtl.tasks.mlp import MLP
 from dmtl.tasks.rows import NetworkTask
@@ -72,6 +73,13 @@ def _plan_median_pull(auto: Auto, draft: Draft, has_rows: bool) -> Plan:
         raise ConfigError("'auto' has settings for linear models, and this task has no likelihood. Leave them out.")
     note = "'auto' chose 'median-pull', its method for neural networks."
     method = MedianPull(strength=1.0, checks=True, hold_out=0.2) if has_rows else MedianPull(checks=True)
+    if auto.trust_majority and has_rows:
+        method = replace(method, hold_out=0.0, trust_majority=True)
+        note += " It trusts a majority of neighbours" + advise(
+            "algorithm", "auto:trust_majority=false", " ({} does not)."
+        )
+    elif not auto.trust_majority and true_format(draft.config) >= FIRST_FORMAT_WITH_TRUST:
+        method = replace(method, trust_majority=False)
     plan = draft.assemble(method)
     if has_rows and _needs_own_scales(plan, draft.config):
         plan = replace(plan, config=msgspec.structs.replace(plan.config, standardise="own", targets="own"))

@@ -9,6 +9,7 @@ import numpy as np
 
 from dmtl.algorithms._auto.networks._median_pull import MedianPull, Probe
 from dmtl.algorithms.coupled.in_a_loop import Coupling
+from dmtl.core.errors import ConfigError
 from dmtl.core.types import Inbox, Vec, View
 from dmtl.peer._exchange.channels import ChunkAccess, TensorChannel, split_into_chunks
 from dmtl.peer._exchange.handshake import ActiveEdges
@@ -29,12 +30,16 @@ def make_coupled_tensors(
 
 
 class _ProbedTensors(CoupledTensors):
-    """A group that keeps a probe of each chunk, and no copy of the tensors."""
+    """A group that keeps a probe of each chunk, and no copy of any neighbour's tensors."""
 
     _probes: dict[int, Probe]
     """by the offset of the chunk; they belong to the tensors of ``_state_key``"""
     _saved: dict[str, Any] | None = None
     """the loaded checkpoint, until the tensors are known"""
+
+    @property
+    def _method(self) -> MedianPull:
+        return cast(MedianPull, self._coupling.algorithm)
 
     def state_dict(self) -> dict[str, Any]:
         arrays = flatten(tuple(self._probes.values())) if self._state_key else {}
@@ -50,10 +55,12 @@ class _ProbedTensors(CoupledTensors):
         chunks = dict(split_into_chunks(self.model.size))
         neighbours = len(self.scheduler.backend.neighbours)
         saved = self._saved["probes"] if self._saved and self._saved["key"] == self.key else None
-        has_checks = cast(MedianPull, self._coupling.algorithm).checks
-        if saved:  # A run goes on as it has begun: in release 0.5.0 'auto' had no checks.
+        has_checks = self._method.checks
+        projects = self._method.trust_majority is not None
+        if saved:  # A run goes on as it has begun: 'auto' had no checks in release 0.5.0, and no projection in 0.6.0.
             has_checks = any(".checks." in name for name in saved)
-        probes = tuple(Probe.at_start(self._read(*chunk), neighbours, has_checks) for chunk in chunks.items())
+            projects = any(name.endswith(".whole_start") for name in saved)
+        probes = tuple(Probe.at_start(self._read(*chunk), neighbours, has_checks, projects) for chunk in chunks.items())
         if saved:
             probes = unflatten(probes, saved)
         self._probes = dict(zip(chunks, probes, strict=True))
@@ -66,7 +73,10 @@ class _ProbedTensors(CoupledTensors):
         self.ensure_start()
         rounds_before = sum(probe.rounds for probe in self._probes.values())
         channel = self._run_round(edges, self._store)
-        self._warn_if_isolated(channel, sum(probe.rounds for probe in self._probes.values()) > rounds_before)
+        has_trained = sum(probe.rounds for probe in self._probes.values()) > rounds_before
+        if has_trained and self._method.trust_majority is False and not self.judge:
+            raise ConfigError("trust_majority=false needs judge=, a function that returns the losses on held-out rows.")
+        self._warn_if_isolated(channel, has_trained)
         return channel
 
     def serve(self, edges: ActiveEdges) -> TensorChannel:
@@ -104,8 +114,8 @@ class _ProbedTensors(CoupledTensors):
         probe = self._probes[offset].observe(own, others, present)
         self._probes[offset] = probe
         trust = probe.trust * present
-        strength = cast(MedianPull, self._coupling.algorithm).strength
-        return own + probe.compute_pull(own, others, present, trust, strength), trust
+        pull = probe.compute_pull(own, others, present, trust, self._method.strength)
+        return own + pull, trust if probe.whole_start is None else trust * pull.any()
 
     def _store(self, moved: Sequence[Vec], offset: int) -> None:
         self.model.write(moved[0], offset)

@@ -47,7 +47,7 @@ def _list_findings(summary: RunReport) -> list[str]:
     """Return the clauses on the gains of a run, its defence and its backdoor; some may be empty."""
     success = summary.backdoor_success
     backdoor = "" if success is None else f"the success of the backdoor is {success:.1%}"
-    return [_describe_gains(summary), summary.defence.sentence if summary.defence else "", backdoor]
+    return [_describe_gains(summary), summary.following, summary.defence.sentence if summary.defence else "", backdoor]
 
 
 def _describe_gains(summary: RunReport) -> str:

@@ -16,6 +16,7 @@ from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.experiment.config import OPEN_END, Config
 from dmtl.experiment.registry import BUILTIN, find
 from dmtl.results._defence import read_defence, read_screen
+from dmtl.results._following import describe_following
 from dmtl.results._model.class_scores import PROBABILISTIC_LOSSES, pool_calibration
 from dmtl.results._sites import site_warnings
 from dmtl.results.baseline import better_baseline, learns_alone
@@ -63,6 +64,8 @@ def compare(runs: Sequence[Run]) -> tuple[list[RunReport], list[str]]:
     named = dict(zip(names, runs, strict=True))
     risen = {name: text for name, run in named.items() if (text := describe_rise(run.config, _losses(run)))}
     warnings += [f"{name}: {text}" for name, text in risen.items()]
+    doubts = {name: describe_following(rank.last for rank in run.honest)[1] for name, run in named.items()}
+    warnings += [f"{name}: {text}" for name, text in doubts.items() if text]
     ended = {name: run for name, run in named.items() if name not in risen and run.config.get("rounds") != OPEN_END}
     moving = {name: share for name, run in ended.items() if (share := _measure_change(run)) > _CONVERGED}
     if moving:
@@ -125,6 +128,7 @@ def summarise(run: Run, baseline: Run | None = None) -> RunReport:
         online=online(run),
         classes=_summarise_classes(run, honest),
         defence=read_defence(run.folder),
+        following=describe_following(rank.last for rank in run.honest)[0],
         backdoor_success=mean(rank.last("backdoor_success") for rank in run.honest),
     )
 

@@ -205,6 +205,8 @@ class RunReport:
     """None without Byzantine ranks"""
     backdoor_success: float | None = None
     """mean share of the test rows of other classes that a backdoor's trigger takes to its class; None without one"""
+    following: str = ""
+    """how far networks followed their neighbours, and why some stayed alone"""
 
     def by_log_loss(self) -> RunReport:
         """Return the results with the log loss as their error, if there is one.

@@ -6,12 +6,13 @@ Two parts keep out two kinds of harm. The agreement sets aside honest neighbours
 any attacker can pass it. The median sets aside a minority of attackers. A neighbour that fails the first is not left
 out of the second, but votes for staying: otherwise attackers would be the majority at a site with few similar ones.
 
-All statistics come from a sample of the coordinates of each block of the model. So the state is small, and a training
-loop can exchange a model block by block, without a copy of any neighbour's model.
+All statistics come from a sample of the coordinates of each block of the model. So a training loop can exchange a
+model block by block, without a copy of any neighbour's model.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import lru_cache
 from math import hypot, sqrt
@@ -20,7 +21,7 @@ from typing import Any, ClassVar, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.algorithms._auto.networks._pull_checks import Checks
+from dmtl.algorithms._auto.networks._pull_checks import Checks, Obstacle, Record
 from dmtl.algorithms.coupled._bounded_pull import choose_share, drop_harmful
 from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training
 from dmtl.core._sorting_networks import program
@@ -54,6 +55,10 @@ LAST_UPDATES = 4.0
 """The largest radius, in last updates of the rank, so that the pull ends when a schedule ends the training."""
 CHECKED_LAST_UPDATES = 1.5
 """The same with checks=true but no hold_out: under skewed labels a longer pull costs more than training restores."""
+MOST_UNDONE = 0.2
+"""The share of the rank's last update that a projected pull may undo. With more, sites with few classes lose."""
+PROJECTED_RADII = 2.5
+"""How much longer a projected pull may be, because it hardly raises the rank's own loss."""
 ADAM_STEP = 0.001
 """The default of Kingma and Ba."""
 _HUGE = 1e100
@@ -80,14 +85,17 @@ class Probe(NamedTuple):
     """t, the rounds before which the rank has trained"""
     checks: Checks | None = None
     """None without checks=true, and for a tiny block"""
+    whole_start: Vec | None = None
+    """all coordinates of ``start``, if the pull is projected"""
 
     @classmethod
-    def at_start(cls, block: Vec, neighbours: int, has_checks: bool = False) -> Probe:
+    def at_start(cls, block: Vec, neighbours: int, has_checks: bool = False, projects: bool = False) -> Probe:
         """Return the probe of a block from which the rank is about to train."""
         start = block[_sample(len(block))]
         origins = np.tile(start, (1 + neighbours, 1))
         checks = Checks.at_start(origins) if has_checks else None
-        return cls(origins, start, np.zeros_like(start), np.zeros(neighbours), np.zeros(neighbours), 0, checks)
+        probe = cls(origins, start, np.zeros_like(start), np.zeros(neighbours), np.zeros(neighbours), 0, checks)
+        return probe._replace(whole_start=block) if checks and projects else probe
 
     @property
     def passed(self) -> Mask:
@@ -123,7 +131,7 @@ class Probe(NamedTuple):
                 cosine = float(moved @ direction) / (distance * length)
                 agreement[row] += (cosine - agreement[row]) / (rounds * evidence[row])
         checks = self.checks and self.checks.observe(np.vstack([trained, others[:, sample]]) - origins, present, learnt)
-        return Probe(origins, self.start, learnt, agreement, evidence, rounds, checks)
+        return Probe(origins, self.start, learnt, agreement, evidence, rounds, checks, self.whole_start)
 
     def compute_radius(self, own: Vec, last_updates: float = LAST_UPDATES) -> float:
         """Return r, the largest change of a parameter of the block that this probe has just observed."""
@@ -136,7 +144,6 @@ class Probe(NamedTuple):
         pull = np.zeros_like(own)
         if not (strength and self.rounds and trust.any()):
             return pull
-        radius = self.compute_radius(own, CHECKED_LAST_UPDATES if self.checks else LAST_UPDATES)
         if self.checks:
             trust = trust * self.checks.keep_up(self.rounds * self._measure_update(own))
         rows = np.flatnonzero(present & self.passed)
@@ -150,12 +157,19 @@ class Probe(NamedTuple):
                 if 0 < trust[row] < 1:
                     vote *= float(trust[row])
             pull[tile] = _compute_median(tile_votes)
-        pull *= strength * min(1.0, sqrt(FULL_ROUNDS / self.rounds))
-        return np.clip(pull, -radius, radius, out=pull)
+        if self.whole_start is None:
+            radius = self.compute_radius(own, CHECKED_LAST_UPDATES if self.checks else LAST_UPDATES)
+            pull *= strength * min(1.0, sqrt(FULL_ROUNDS / self.rounds))
+            return np.clip(pull, -radius, radius, out=pull)
+        radius = PROJECTED_RADII * self.compute_radius(own)
+        np.clip(strength * pull, -radius, radius, out=pull)
+        update = own - self.whole_start
+        undone = -float(pull @ update) / (float(update @ update) or 1.0)
+        return pull + max(undone - MOST_UNDONE, 0.0) * update
 
     def restart(self, block: Vec) -> Probe:
         """Return the probe of a block from which the rank trains on."""
-        return self._replace(start=block[_sample(len(block))])
+        return self._replace(start=block[_sample(len(block))], whole_start=None if self.whole_start is None else block)
 
     def _measure_update(self, own: Vec) -> float:
         return float(np.linalg.norm(own[_sample(len(own))] - self.start))
@@ -173,6 +187,8 @@ class State(NamedTuple):
     trust: Vec
     """(k,) the mean over the blocks of the last round's trust"""
     moments: Moments
+    record: Record | None = None
+    """None without trust_majority, and in a training loop"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -198,12 +214,15 @@ class MedianPull(Algorithm[State]):
     one, or if it does not lack what the rank has learnt. An attacker that knows these checks can pass them. Without
     hold_out, r_k is then at most 1.5 last updates, a neighbour that trains much more slowly votes for staying, and
     held-out rows weigh each pull against staying.
-    With hold_out the rank's own rows have the last word, however many neighbours are Byzantine. The network that it
-    sends is not trained on that share of its rows, or on those of --held-out if there are any. It is pulled by the mean
-    of the clipped differences, without the neighbours towards which the loss rises most. The held-out rows compare it
-    with a network that hears nobody. The model is a mean of the first, as far as it is better (the metric 'followed'),
-    and of a third that learns alone on all rows. That costs about twice the training. strength=0 gives the third.
-    'auto' sets checks=true, and for 'mlp' and 'torch' also hold_out=0.2 and strength=1.
+    With checks=true and either value of trust_majority the pull does not fade, and is clipped at 2.5 r_k. It is then
+    projected, so that it undoes at most a fifth of the last update; the bound then holds for its root mean square. A
+    neighbour whose model has become worse on the rank's rows has no vote. Held-out rows shorten a pull if they speak
+    against it (true), or unless they speak for it (false).
+    With hold_out the network that the rank sends is not trained on that share of its rows, or on those of --held-out if
+    there are any. These compare it with a network that hears nobody. The model is a mean of the first, as far as it is
+    better, and of a third that learns alone on all rows. That costs about twice the training. Without trust_majority
+    the pull is then a mean of clipped differences, and the held-out rows ignore groups and classes.
+    For 'mlp' and 'torch', 'auto' sets strength=1, checks=true and trust_majority; with false also hold_out=0.2.
 
     Message: psi, f = 1.
     Ours. The median is that of the screen 'median'.
@@ -220,6 +239,8 @@ class MedianPull(Algorithm[State]):
     """whether neighbours whose models jump, or copy the rank's own, are left out; from 64 parameters on"""
     hold_out: float = field(default=0.0, repr=False)
     """the share of a rank's rows, at most 500, that decide how far it follows its neighbours; for 'mlp' and 'torch'"""
+    trust_majority: bool | None = field(default=None, repr=False)
+    """true: a rank cooperates unless something speaks against it; false: only as far as held-out rows confirm a gain"""
 
     needs: ClassVar[Needs] = Needs.EDGEWISE
     steps_anywhere: ClassVar[bool] = True
@@ -232,45 +253,89 @@ class MedianPull(Algorithm[State]):
             raise ConfigError(f"'median-pull' has strength={self.strength}. Give a fraction between 0 and 1.")
         if not 0 <= self.hold_out <= 0.5:
             raise ConfigError(f"'median-pull' has hold_out={self.hold_out}. Give a fraction between 0 and 0.5.")
+        if self.hold_out and self.trust_majority:
+            raise ConfigError("'median-pull' has trust_majority=true, and hold_out trusts none. Leave out one of them.")
         check_training("median-pull", 1, self.steps or None)
         check_schedule(self.step_size, "'median-pull' step_size")
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at ``x0``, and train once."""
+        state = self.make_state(x0, len(view.sources))
+        trained, moments = self.train(x0, state.moments, task, view, 0)
+        return state._replace(psi=trained, moments=moments)
+
+    def make_state(self, x0: Vec, neighbours: int) -> State:
+        """Return the state at ``x0``, before any training."""
+        projects = self.trust_majority is not None
+        record = Record(np.ones(neighbours), np.zeros(neighbours, np.bool_)) if projects and self.steps else None
         blocks = split_into_blocks(len(x0))
-        probes = tuple(Probe.at_start(x0[block], len(view.sources), self.checks) for block in blocks)
-        trained, moments = self.train(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0), task, view, 0)
-        return State(x0, trained, probes, np.ones(len(view.sources)), moments)
+        probes = tuple(Probe.at_start(x0[block], neighbours, self.checks, projects) for block in blocks)
+        return State(x0, x0, probes, np.ones(neighbours), Moments(np.zeros_like(x0), np.zeros_like(x0), 0), record)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the trained model."""
         return (state.psi,)
 
     def metrics(self, state: State, view: View) -> dict[str, Any]:
-        """Return the trust in each neighbour."""
-        return {"trust": state.trust}
+        """Return the trust in each neighbour, and with trust_majority how far the rank has followed them."""
+        return {"trust": state.trust, **(state.record.report() if state.record and self.strength else {})}
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Move towards the median, then train for the next round."""
+        state = self.move(state, inbox, mix, view, task, getattr(task, "_sample_losses", None))
+        trained, moments = self.train(state.x, state.moments, task, view, 1)
+        return state._replace(psi=trained, moments=moments)
+
+    def move(
+        self, state: State, inbox: Inbox, mix: Mix, view: View, judge: Task | None, losses: Callable[[Mat], Mat] | None
+    ) -> State:
+        """Pull ``psi``. The held-out rows of ``judge`` weigh the pull, and ``losses`` are those on training rows."""
         psi = state.psi
         others = inbox.messages[:, 0]
         present = inbox.valid & (view.weights[1:] > 0)
         allowed: Vec = (mix.trust() * present).astype(np.float64)
-        if task.held_out_rows and allowed.any():
-            allowed = drop_harmful(psi, others, allowed, task)
+        if judge and judge.held_out_rows and allowed.any():
+            allowed = drop_harmful(psi, others, allowed, judge)
         blocks = split_into_blocks(len(psi))
         pairs = zip(blocks, state.probes, strict=True)
         probes = [probe.observe(psi[block], others[:, block], present) for block, probe in pairs]
+        record = state.record
+        voters = present
+        if record and losses and self.strength:
+            record = record._replace(unit=record.unit or abs(float(losses(psi[None]).mean())) or 1.0)
+            is_related = np.any([probe.agreement > UNRELATED for probe in probes], axis=0)
+            record = record.observe(losses(others[present & is_related]), present & is_related)
+            record = record._replace(refuted=record.refuted & is_related)  # The others still vote for staying.
+            voters = present & ~record.refuted
         pull = np.empty_like(psi)
         for block, probe in zip(blocks, probes, strict=True):
-            trust = allowed * probe.trust
-            pull[block] = probe.compute_pull(psi[block], others[:, block], present, trust, self.strength)
-        if task.held_out_rows and pull.any():
-            pull *= _judge_pull(psi, pull, task) if probes[0].checks else choose_share(psi, pull, 1.0, task)
-        x = psi + pull
+            pull[block] = probe.compute_pull(psi[block], others[:, block], voters, allowed * probe.trust, self.strength)
+        share = self._judge_pull(psi, pull, judge, probes[0]) if judge and pull.any() else 1.0
+        x = psi + share * pull
         restarted = tuple(probe.restart(x[block]) for block, probe in zip(blocks, probes, strict=True))
-        trained, moments = self.train(x, state.moments, task, view, 1)
-        return State(x, trained, restarted, allowed * np.mean([probe.trust for probe in probes], axis=0), moments)
+        trust = allowed * voters * np.mean([probe.trust for probe in probes], axis=0)
+        if record or probes[0].whole_start is not None:
+            trust *= share * pull.any()
+        if record:
+            passed = np.any([probe.passed for probe in probes], axis=0)
+            record = record.conclude(trust, present, passed, view.round)
+            if judge and share < 1:
+                record = record._replace(obstacle=Obstacle.UNCONFIRMED if judge.held_out_rows else Obstacle.NO_ROWS)
+        return state._replace(x=x, probes=restarted, trust=trust, record=record)
+
+    def _judge_pull(self, psi: Vec, pull: Vec, task: Task, probe: Probe) -> float:
+        """Return the share of a pull that the held-out rows allow, by comparing its first half with staying."""
+        needs_evidence = self.trust_majority is False
+        if not task.held_out_rows:
+            return float(not needs_evidence)
+        if not (probe.checks or needs_evidence):
+            return choose_share(psi, pull, 1.0, task)
+        gains = compute_gains(*task.held_out_losses(np.array([psi, psi + pull / 2])))
+        if len(gains) == 1:  # A single loss is the mean of many rows.
+            return float(gains[0] > 0 if needs_evidence else gains[0] >= 0)
+        if needs_evidence or probe.whole_start is None:
+            return weigh_gains(gains, credit=float(not needs_evidence))
+        return 1 - weigh_gains(-gains, credit=0.0)
 
     def _has_checks(self) -> bool:
         return self.checks
@@ -303,12 +368,6 @@ def compute_gains(own_losses: Vec, other_losses: Vec) -> Vec:
     losses = np.nan_to_num([own_losses, other_losses], nan=np.inf).clip(-_HUGE, _HUGE)
     gains: Vec = losses[0] - losses[1]
     return gains
-
-
-def _judge_pull(psi: Vec, pull: Vec, task: Task) -> float:
-    """Return the share of a pull that the held-out rows support, by comparing its first half with staying."""
-    gains = compute_gains(*task.held_out_losses(np.array([psi, psi + pull / 2])))
-    return weigh_gains(gains) if len(gains) > 1 else float(gains[0] >= 0)  # A single loss is the mean of many rows.
 
 
 def split_into_blocks(length: int) -> list[slice]:

@@ -14,8 +14,8 @@ as many steps of twice the size, so all three cost about twice the training.
 The burden of proof is on cooperation. Where both networks are right on all held-out rows, honest neighbours and
 attackers look the same, however much they differ on other rows. The rank then stays alone.
 
-The held-out rows also help to leave out single neighbours. That is all that the messages disclose of them: one bit for
-each neighbour and round.
+Without trust_majority the held-out rows also help to leave out single neighbours, which discloses one bit of them for
+each neighbour and round. Without hold_out there is only the cooperative network, here for its private layers.
 """
 
 from __future__ import annotations
@@ -35,6 +35,8 @@ from dmtl.algorithms._auto.networks._median_pull import (
     split_into_blocks,
     weigh_gains,
 )
+from dmtl.algorithms._auto.networks._median_pull import State as PullState
+from dmtl.algorithms._auto.networks._pull_checks import NEGLIGIBLE, Obstacle, Record
 from dmtl.algorithms.local_steps.steps import Moments, adam
 from dmtl.algorithms.wrappers.personal import Cut, Shared, select_parameters
 from dmtl.core.errors import CompatibilityError
@@ -46,9 +48,6 @@ __all__ = ["Divisible", "ValidatedPull"]
 
 MEMORY = 0.8
 """The weight of the earlier rounds in the slopes of the neighbours."""
-NEGLIGIBLE = 0.1
-"""The share of the control's losses, or of one wrong class, below which gains hardly count. The cooperative network has
-to make up for the rows that it lacks, and of two networks that are right, the more confident one is not the better."""
 SLOPE_MARGIN = 0.04
 """How much higher than that of the best third a neighbour's slope may be. Honest slopes differ by about as much."""
 
@@ -59,7 +58,9 @@ class Divisible(Protocol):
 
     classes: int
 
-    def _divide_rows(self, share: float) -> tuple[Weighted, Weighted]: ...
+    def _divide_rows(self, share: float, by_groups: bool) -> tuple[Weighted, Weighted]: ...
+
+    def _sample_losses(self, models: Mat) -> Mat: ...
 
 
 class Network(NamedTuple):
@@ -87,11 +88,12 @@ class State(NamedTuple):
     """(k,) the weight of each neighbour in the last pull"""
     psi: Vec
     """the shared layers of the cooperative network: sent"""
+    record: Record | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class ValidatedPull(Algorithm[State]):
-    """The rounds of a 'median-pull' that holds out rows."""
+    """The rounds of a 'median-pull' that holds out rows, or trains private layers."""
 
     method: MedianPull
     private: tuple[str, ...] = ()
@@ -115,15 +117,12 @@ class ValidatedPull(Algorithm[State]):
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start all networks at ``x0``, and train the cooperative one and the control once."""
-        kept, _ = self._divide_rows(task)
+        kept = self._divide_rows(task)[0] if self.method.hold_out else task
         start = Network(x0, Moments(np.zeros_like(x0), np.zeros_like(x0), 0))
         trained = self._train_briefly(start, kept, view, 0)
-        neighbours = len(view.sources)
-        shared = self._select_shared(x0, task)
-        blocks = split_into_blocks(len(shared))
-        probes = tuple(Probe.at_start(shared[block], neighbours, self.method.checks) for block in blocks)
+        pull = self.method.make_state(self._select_shared(x0, task), len(view.sources))
         sent = self._select_shared(trained.w, task)
-        return State(x0, start, trained, trained, probes, np.zeros(neighbours), 0.0, np.ones(neighbours), sent)
+        return State(x0, start, trained, trained, pull.probes, 0 * pull.trust, 0.0, pull.trust, sent, pull.record)
 
     def send(self, state: State, view: View) -> tuple[Vec, ...]:
         """Send the shared layers of the cooperative network."""
@@ -131,16 +130,28 @@ class ValidatedPull(Algorithm[State]):
 
     def metrics(self, state: State, view: View) -> Mapping[str, Any]:
         """Return the trust in each neighbour, and how far the model follows the cooperative network."""
-        return {"trust": state.trust, "followed": state.followed}
+        metrics = state.record.report() if state.record and self.method.strength else {}
+        if not self.method.hold_out:
+            return {**metrics, "trust": state.trust}
+        if metrics:  # What the model follows, the held-out rows have confirmed.
+            metrics["refuted"] *= not state.followed
+        return {**metrics, "trust": state.followed * state.trust, "followed": state.followed}
 
     def step(self, state: State, inbox: Inbox, mix: Mix, task: Task, view: View) -> State:
         """Pull the cooperative network, train all three, and choose the model."""
+        if not self.method.hold_out:
+            state = self._pull_to_median(state, inbox, mix, task, view)
+            trained = self._train_briefly(state.cooperative, task, view, 1)
+            return state._replace(x=state.cooperative.w, cooperative=trained, psi=self._select_shared(trained.w, task))
         alone = Network(*self.method.train(*state.alone, task, view, 0))
         state = state._replace(x=alone.w, alone=alone, followed=0.0)
         if not self.method.strength:
             return state
         kept, held_out = self._divide_rows(task)
-        state = self._pull(state, inbox, mix, held_out, view)
+        if state.record:
+            state = self._pull_to_median(state, inbox, mix, kept, view)
+        else:
+            state = self._pull_to_mean(state, inbox, mix, held_out, view)
         cooperative = self._train_briefly(state.cooperative, kept, view, 1)
         control = self._train_briefly(state.control, kept, view, 1)
         state = state._replace(cooperative=cooperative, control=control, psi=self._select_shared(cooperative.w, task))
@@ -149,7 +160,21 @@ class ValidatedPull(Algorithm[State]):
     def _has_checks(self) -> bool:
         return self.method.checks
 
-    def _pull(self, state: State, inbox: Inbox, mix: Mix, held_out: Task, view: View) -> State:
+    def _pull_to_median(self, state: State, inbox: Inbox, mix: Mix, task: Any, view: View) -> State:
+        """Move the cooperative network by the rule of the method."""
+
+        def compute_losses(models: Mat) -> Any:
+            return task._sample_losses(np.array([self._add_private(shared, state, task) for shared in models]))
+
+        judge = None if self.method.hold_out else self.message_task(state, task)
+        pull = PullState(state.psi, state.psi, state.probes, state.trust, state.cooperative.moments, state.record)
+        pull = self.method.move(
+            pull, inbox, mix, view, judge, compute_losses if hasattr(task, "_sample_losses") else None
+        )
+        cooperative = state.cooperative._replace(w=self._add_private(pull.x, state, task))
+        return state._replace(cooperative=cooperative, probes=pull.probes, trust=pull.trust, record=pull.record)
+
+    def _pull_to_mean(self, state: State, inbox: Inbox, mix: Mix, held_out: Task, view: View) -> State:
         """Move the cooperative network by the mean of its clipped differences from the neighbours that are left."""
         psi = state.psi
         others = inbox.messages[:, 0]
@@ -170,10 +195,7 @@ class ValidatedPull(Algorithm[State]):
             shares = self.method.strength * allowed * probe.trust
             pulled[block] += _average_clipped(psi[block], others[:, block], shares, voters & probe.passed, probe)
         restarted = tuple(probe.restart(pulled[block]) for block, probe in zip(blocks, probes, strict=True))
-        if self.private:
-            cut = Cut.of(held_out, self.private)
-            pulled = cut.whole(pulled, select_parameters(state.cooperative.w, cut.private))
-        cooperative = state.cooperative._replace(w=pulled)
+        cooperative = state.cooperative._replace(w=self._add_private(pulled, state, held_out))
         return state._replace(cooperative=cooperative, probes=restarted, slopes=slopes, trust=trust * voters)
 
     def _divide_rows(self, task: Task) -> tuple[Weighted, Weighted]:
@@ -182,13 +204,21 @@ class ValidatedPull(Algorithm[State]):
                 f"'median-pull' has hold_out={self.method.hold_out}, which needs the rows of the task 'mlp' or "
                 f"'torch', and the task is a {type(task).__name__}. Leave out hold_out."
             )
-        return task._divide_rows(self.method.hold_out)
+        return task._divide_rows(self.method.hold_out, by_groups=self.method.trust_majority is not None)
+
+    def _add_private(self, shared: Vec, state: State, task: Task) -> Vec:
+        if not self.private:
+            return shared
+        cut = Cut.of(task, self.private)
+        return cut.whole(shared, select_parameters(state.cooperative.w, cut.private))
 
     def _select_shared(self, w: Vec, task: Task) -> Vec:
         return select_parameters(w, Cut.of(task, self.private).shared) if self.private else w
 
     def _train_briefly(self, network: Network, task: Task, view: View, round_offset: int) -> Network:
-        """Return a network after half of a round's steps, which together are as long as all of them."""
+        """Return a network after a round's training; with hold_out, after half as many steps of twice the size."""
+        if not self.method.hold_out:
+            return Network(*self.method.train(*network, task, view, round_offset))
         steps = max(self.method.steps // 2, 1)
         schedule = ADAM_STEP if self.method.step_size is None else self.method.step_size
         step_size = rate(schedule, view.round + round_offset) * self.method.steps / steps
@@ -199,6 +229,9 @@ def _follow(state: State, task: Task, held_out: Weighted, view: View) -> State:
     """Return the state with as much of the cooperative network in the model as the rows support."""
     alone = state.alone.w
     cooperative = state.cooperative.w
+    if state.record and state.trust.any():
+        obstacle = Obstacle.UNCONFIRMED if held_out.training_rows else Obstacle.NO_ROWS
+        state = state._replace(record=state.record._replace(obstacle=obstacle))
     if not (held_out.training_rows and np.isfinite(cooperative).all()):
         return state
     has_classes = isinstance(held_out, Divisible) and held_out.classes > 0
@@ -210,8 +243,9 @@ def _follow(state: State, task: Task, held_out: Weighted, view: View) -> State:
 
     control_scores = score(state.control.w)
     noise = NEGLIGIBLE * max(hypot(*control_scores), float(has_classes))
-    # For numbers the loss of a new row has no bound, so cooperation gets no benefit of the doubt.
-    share = weigh_gains(compute_gains(control_scores, score(cooperative)), noise, credit=float(has_classes))
+    # The benefit of the doubt needs a bounded loss, and a false majority can abuse it.
+    credit = float(has_classes and not state.record)
+    share = weigh_gains(compute_gains(control_scores, score(cooperative)), noise, credit)
     if not share:
         return state
     x = (1 - share) * alone + share * cooperative
