@@ -50,7 +50,7 @@ class Step(NamedTuple):
 
 
 STEPS = (
-    Step("1-alone", {"algorithm": "local"}, "Alone"),
+    Step("1-alone", {"algorithm": "local:best=true"}, "Alone"),
     Step("2-together", {"algorithm": "laplacian"}, "With gossip"),
     Step("3-attacked", {"byzantine": "2", "attack": "sign-flip:3"}, "With two Byzantine ranks"),
     Step("4-screened", {"screen": "trimmed-mean:b=2"}, "With a trimmed mean"),

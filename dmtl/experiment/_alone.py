@@ -67,4 +67,4 @@ def _train_on_all(task: LinearTask) -> LinearTask:
     if not len(held_out.y):
         return task
     columns = (None if pair[0] is None else stacked(pair) for pair in zip(train, held_out, strict=True))
-    return replace(task, parts=task.parts._replace(train=train._make(columns), half=None), solution=None)
+    return replace(task, parts=task.parts._replace(train=type(train)._make(columns), half=None), solution=None)

@@ -126,4 +126,5 @@ class NetworkLasso(Algorithm[State], BoundedForce):
     def _tau(self, task: Task, view: View, round: int) -> float:
         if self.step_size is not None:
             return rate(self.step_size, round)
-        return 1 / (cast(Smooth, task).smoothness + self._ridge(task) + 2 * self.sigma * view.couplings.shape[0])
+        degree: int = view.couplings.shape[0]
+        return 1 / (cast(Smooth, task).smoothness + self._ridge(task) + 2 * self.sigma * degree)
