@@ -15,7 +15,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._mixed import screen
-from dmtl._mixed.camps import Fitted, differ_in_degree, find_camp
+from dmtl._mixed.camps import SMALLEST_CAMP, Fitted, differ_in_degree, find_camp
 from dmtl._mixed.classical import estimate_classical
 from dmtl._mixed.dispersion import estimate_dispersion
 from dmtl._mixed.groups import Strata, measure_strata
@@ -234,7 +234,8 @@ class Fit:
                 fits = [Fit([self._summaries[task] for task in part], self.design) for part in parts if len(part) > 1]
                 models = np.array([np.linalg.solve(fit.to_model, one.describe_others(None).mean) for one in fits])
                 noises = np.array([one.estimate.noise for one in fits])
-                is_one_camp = len(fits) < 2 or differ_in_degree(fit.screened, self.design, models, noises)
+                are_outliers = len(parts[1]) < np.clip(len(is_member) / 10, 2, SMALLEST_CAMP)
+                is_one_camp = are_outliers or differ_in_degree(fit.screened, self.design, models, noises)
                 return [*map(_Group, parts, fits, (group.camp, group.camp if is_one_camp else new_camp))]
         return []
 
