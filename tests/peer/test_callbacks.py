@@ -240,7 +240,11 @@ def test_the_judge_of_a_callback_can_keep_a_site_alone_beside_private_heads_of_o
         with dmtl.join(topology="complete", method=method, private=["head"]) as peer:
             model = Network(2 + peer.rank)
             rows = torch.randn(32, 30, generator=torch.Generator().manual_seed(peer.rank))
-            judge = None if peer.rank else lambda: torch.ones(8)  # No pull gains anything on these rows.
+            held_out = torch.randn(200, 30, generator=torch.Generator().manual_seed(9))
+
+            def judge():  # At rank 0 no pull gains anything.
+                return (model.body(held_out) - held_out[:, :20]).square().mean(1) if peer.rank else torch.ones(8)
+
             trainer = lightning.Trainer(
                 accelerator="cpu", max_epochs=2, default_root_dir=tmp_path, logger=False, enable_checkpointing=False,
                 callbacks=[dmtl.lightning_callback(peer, every=2, judge=judge)],
@@ -249,6 +253,6 @@ def test_the_judge_of_a_callback_can_keep_a_site_alone_beside_private_heads_of_o
             trainer.fit(model, torch.utils.data.DataLoader(rows, 16))
         return trained(model)
 
-    together = dmtl.spawn(lambda: train("auto"), ranks=3)
+    together = dmtl.spawn(lambda: train("auto:trust_majority=false"), ranks=3)
     alone = dmtl.spawn(lambda: train("auto:0"), ranks=3)
     assert [own == other for own, other in zip(together, alone, strict=True)] == [True, False, False]
