@@ -83,15 +83,20 @@ def find_own_scales(variances: Mat) -> Mat:
     return np.sqrt(np.where(varies, np.clip(medians, variances, CHANCE_FACTOR**2 * variances), 1.0))
 
 
-def fit_ridges(summaries: Sequence[Summary], has_intercept: bool, averages: bool = False) -> Iterator[Alone]:
+def fit_ridges(
+    summaries: Sequence[Summary], has_intercept: bool, averages: bool = False, widens: bool = False
+) -> Iterator[Alone]:
     """Yield the model of each task of least squares: that of ``l2=auto``, or with ``averages`` that of learning alone.
 
     With the centred sums C = X'X, g = X'y and t = y'y of m rows, a ridge L has the evidence
     det(I + C / L)^(-1/2) (t - g'(C + L I)^-1 g)^(-(m - 1) / 2).
+
+    With ``widens`` the prior expects columns that vary little to vary more in new rows. That costs a task alone some
+    accuracy, but keeps this model from spoiling a better candidate by a rare wild prediction.
     """
     size = len(summaries[0].linear)
     for batch in split_into_batches(summaries, size * max(size, len(SIGNAL_RATIOS))):
-        yield from map(Alone, *_fit_batch(batch, has_intercept, averages))
+        yield from map(Alone, *_fit_batch(batch, has_intercept, averages, widens))
 
 
 class _Centred(NamedTuple):
@@ -120,7 +125,7 @@ class _Ridges(NamedTuple):
     """(n,) The same of the chosen strength, which flatters it."""
 
 
-def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool) -> Alone:
+def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool, widens: bool) -> Alone:
     curvatures = np.array([summary.curvature for summary in summaries])
     linear = np.array([summary.linear for summary in summaries])
     squares = np.array([summary.squares for summary in summaries])
@@ -138,7 +143,7 @@ def _fit_batch(summaries: Sequence[Summary], has_intercept: bool, averages: bool
     gradients = (linear[:, :slopes] - means * (weights * levels)[:, None]) * varies * has_spread[:, None]
     # Columns that vary far less than on the agreed scale would need steep slopes to explain mere noise.
     shortfalls = varies.sum(axis=1) * weights / np.maximum(np.trace(products, axis1=1, axis2=2), 1e-200)
-    widenings = np.clip(shortfalls, 1.0, CHANCE_FACTOR**2 if averages else 1.0)
+    widenings = np.clip(shortfalls, 1.0, CHANCE_FACTOR**2 if widens else 1.0)
     sums = _Centred(products, gradients, totals * has_spread, uncentred * varies, weights, rows, widenings)
 
     ridges = _solve(sums, np.ones_like(means), has_intercept)

@@ -128,7 +128,7 @@ def summarise_numbers(rows: Observations) -> Summary:
 
 def make_tasks_from_sums(summaries: Sequence[Summary], design: Design) -> list[OwnTask]:
     """Return the tasks of least squares with these summaries."""
-    ridges = fit_ridges(summaries, design.has_intercept, averages=not design.groups)
+    ridges = fit_ridges(summaries, design.has_intercept, averages=not design.groups, widens=not design.groups)
     own_tasks = []
     for summary, ridge, rows in zip(summaries, ridges, factorise_all(summaries, design), strict=True):
         # Rows whose features are all zero have no pseudo-rows.

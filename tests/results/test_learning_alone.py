@@ -35,11 +35,13 @@ def record(settings, ranks=None):
     return score_alone(run, run.nodes(ranks or range(run.topology.size)))
 
 
-def test_run_report_and_study_count_gains_against_auto_without_messages():
+def test_run_report_and_study_count_gains_against_the_strongest_local_model():
     settings = STATES | {"algorithm": "auto"}
     unheard = np.mean(list_errors(settings | {"link": "drop=0.999999"}))
     alone = np.mean(list_errors(make_reference(settings)))
-    assert alone == pytest.approx(unheard, rel=0.02)
+    assert alone <= unheard
+    for loss in ("least-squares", "least-squares:l2=auto"):
+        assert alone < np.mean(list_errors(STATES | {"algorithm": "local", "task": loss, "rounds": 2000}))
     said = dmtl("run", *(f"--{key}={value}" for key, value in settings.items()), "--out", "run").stderr
     assert f"dmtl: learning alone: {number(alone)}\n" in said
     (report,) = json.loads(dmtl("report", "run", "--json").stdout)["runs"]

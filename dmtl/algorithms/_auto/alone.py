@@ -1,4 +1,8 @@
-"""The baseline of linear tasks: the model that ``auto`` learns from a task's own rows, without any message."""
+"""The baseline of linear tasks: the models that ``auto`` learns from a task's own rows, averaged by their evidence.
+
+As one candidate among others, ``auto`` shrinks these models further; see ``widens`` of ``fit_ridges``. The baseline
+does not, because that would flatter every gain.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Task, Vec
 
-__all__ = ["AUTO_PARAMETERS", "complete_baseline", "learn_alone"]
+__all__ = ["AUTO_PARAMETERS", "complete_baselines", "learn_alone"]
 
 AUTO_PARAMETERS = 400
 """Tasks with more free parameters get the method for wide tasks, and not the mixed model."""
@@ -55,11 +59,14 @@ def _learn_wide(task: Likelihood, design: Design) -> Vec:
     return judge.learn_alone() if judge.rows.is_informative else task.alone()[0]
 
 
-def complete_baseline(own: OwnTask) -> Vec:
-    """Return that model for a task of the mixed model, whose classical and curved forms have fitted only a ridge."""
-    design = own.design
-    if isinstance(own.rows, Summary):
-        return next(fit_ridges([own.rows], design.has_intercept, averages=True)).model if design.groups else own.alone
+def complete_baselines(tasks: Sequence[OwnTask]) -> list[Vec]:
+    """Return these models for tasks of one mixed model, whose classical and curved forms have fitted only a ridge."""
+    if not tasks:
+        return []
+    design = tasks[0].design
+    if summaries := [own.rows for own in tasks if isinstance(own.rows, Summary)]:
+        return [alone.model for alone in fit_ridges(summaries, design.has_intercept, averages=True)]
     if design.groups or design.is_classical:
-        return average_own_models(own.rows, own.ridge, design._replace(groups=(), random=None)).model
-    return own.alone
+        plain = design._replace(groups=(), random=None)
+        return [average_own_models(cast(Observations, own.rows), own.ridge, plain).model for own in tasks]
+    return [own.alone for own in tasks]

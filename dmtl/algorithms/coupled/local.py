@@ -39,8 +39,8 @@ class Local(Algorithm[State | AdamState]):
     Update: x+ = x - mu grad f(x).
     With mu = 1/L it converges to the minimiser of its own f. A task with l2=auto knows that minimiser, and with the
     default step size the rank goes there at once.
-    With best=true a linear task takes no steps. It averages ridges and sparse models by the evidence of its rows, as
-    'auto' does without messages. That is the baseline "alone" of reported gains.
+    With best=true a linear task takes no steps. It averages ridges and sparse models by the evidence of its rows,
+    much as 'auto' does without messages. That is the baseline "alone" of reported gains.
     The other settings are the local training of 'fedavg-gossip', so that a baseline can be trained as its method is.
     Without any setting, a neural network takes ten steps of Adam in each of 100 rounds, as in 'median-pull'.
 

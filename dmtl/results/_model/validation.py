@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 from scipy.special import xlogy
 
 from dmtl._inputs.advice import store
-from dmtl.algorithms._auto.alone import complete_baseline
+from dmtl.algorithms._auto.alone import complete_baselines
 from dmtl.algorithms._auto.mixed.gossip import Gossip
 from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.arrays import Mat, Vec
@@ -53,14 +53,14 @@ def describe_fit(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState])
     """Return the result of a finished run, with the cross-validated errors if its method has fitted the folds."""
     models = {}
     tasks = {}
-    held_out = {}
+    validated: dict[str, NodeState] = {}
     for node, state in zip(nodes, states, strict=True):
         if model := model_of(plan, node, state):
             label = model.facts.label
             models[label] = model
             tasks[label] = TaskRecord(digest_model(model), calibration=_calibrate(plan, node, state))
-            if isinstance(plan.algorithm, Gossip):
-                held_out[label] = [*_predict_folds(plan.algorithm, state)]
+            validated[label] = state
+    held_out = _predict_folds(plan.algorithm, validated) if isinstance(plan.algorithm, Gossip) else {}
     # A method of str would return a plain text, without the advice that each entry point spells in its own way.
     notes = (store(note if note.endswith(".") else note + ".") for note in (*plan.pool.notes, *plan.notes))
     record = FitRecord(notes=tuple(notes), tasks=tasks)
@@ -68,15 +68,19 @@ def describe_fit(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState])
     return Described(models, add_scores(record, held_out, folds, has_counts(plan)) if folds else record)
 
 
-def _predict_folds(algorithm: Gossip, state: NodeState) -> Iterator[HeldOut]:
+def _predict_folds(algorithm: Gossip, states: dict[str, NodeState]) -> dict[str, list[HeldOut]]:
     session = algorithm.session
-    rank = state.view.rank
+    held_out: dict[str, list[HeldOut]] = {label: [] for label in states}
     for number, fold in enumerate(subset for subset in session.subsets if subset.kind == "fold"):
-        rows = fold.test_rows[rank]()
-        if len(rows.targets):
-            alone = rows.predict(session.to_classes @ complete_baseline(fold.own_tasks[rank]))
-            pooled = None if fold.pooled is None else rows.predict(session.to_classes @ fold.pooled)
-            yield HeldOut(rows.targets, rows.weights, rows.predict(state.model.fold_models[number]), alone, pooled)
+        baselines = complete_baselines([fold.own_tasks[state.view.rank] for state in states.values()])
+        for (label, state), baseline in zip(states.items(), baselines, strict=True):
+            rows = fold.test_rows[state.view.rank]()
+            if len(rows.targets):
+                together = rows.predict(state.model.fold_models[number])
+                alone = rows.predict(session.to_classes @ baseline)
+                pooled = None if fold.pooled is None else rows.predict(session.to_classes @ fold.pooled)
+                held_out[label].append(HeldOut(rows.targets, rows.weights, together, alone, pooled))
+    return held_out
 
 
 def add_scores(record: FitRecord, held_out: dict[str, list[HeldOut]], folds: int, counts: bool) -> FitRecord:
