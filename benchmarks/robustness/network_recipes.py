@@ -1,4 +1,4 @@
-"""Do networks under 'auto' end no worse than alone, with skewed labels, a falling step size, or Byzantine hubs?
+"""Do networks under 'median-pull' end no worse than alone, with skewed labels, a falling step size, or Byzantine hubs?
 
     python benchmarks/robustness/network_recipes.py
 
@@ -22,7 +22,8 @@ from dmtl.experiment.options import parsed
 from dmtl.experiment.settings import gathered
 from dmtl.runtime.simulated import run_nodes
 
-AUTO = "strength=1,checks=true,hold_out=0.2"
+AUTO = "strength=1,checks=true,trust_majority=true"
+HELD_OUT = "strength=1,checks=true,hold_out=0.2"
 NAMED = "strength=0.65"
 WITHOUT_ROWS = "checks=true"
 ALONE = "strength=0"
@@ -71,17 +72,23 @@ def main() -> None:
     rows = []
     for recipe in given.recipes:
         alone = average(recipe, ALONE, "silent")[0]
-        ratios = [average(recipe, method, attack)[0] / alone for method in (NAMED, AUTO) for attack in ATTACKS]
+        ratios = [average(recipe, method, attack)[0] / alone for method in (NAMED, HELD_OUT) for attack in ATTACKS]
         kept = ""
         if recipe in GAIN_RECIPES:
-            kept = f"{(1 - ratios[-1]) / (1 - average(recipe, AUTO, 'silent')[0] / alone):.0%}"
+            kept = f"{(1 - ratios[-1]) / (1 - average(recipe, HELD_OUT, 'silent')[0] / alone):.0%}"
         rows.append([recipe, *(f"{ratio:.2f}" for ratio in ratios), kept])
         say(" ".join(rows[-1]))
-    head = ["`median-pull`, no attack", "`teach`", "`forge`", "`auto`, no attack", "`teach`", "`forge`", "gain kept"]
+    head = ["`median-pull`, no attack", "`teach`", "`forge`", "held out, no attack", "`teach`", "`forge`", "gain kept"]
     print(table(["error over learning alone", *head], rows), end="\n\n", flush=True)
 
     if BACKDOOR_RECIPE in given.recipes:
-        methods = {"alone": ALONE, "`median-pull`": NAMED, "`auto` without rows": WITHOUT_ROWS, "`auto`": AUTO}
+        methods = {
+            "alone": ALONE,
+            "`median-pull`": NAMED,
+            "`checks=true`": WITHOUT_ROWS,
+            "held out": HELD_OUT,
+            "`auto`": AUTO,
+        }
         rows = [
             [f"`{attack}`", *(f"{average(BACKDOOR_RECIPE, method, attack)[1]:.0%}" for method in methods.values())]
             for attack in ("backdoor", "backdoor:paced=true")

@@ -178,7 +178,9 @@ def compute_kept_share(outcomes: Sequence[Outcome]) -> str:
     attacked = [outcome for outcome in outcomes if outcome.among_themselves is not None]
     kept = sum(1 - outcome.mean_ratio for outcome in attacked)
     possible = sum(1 - outcome.among_themselves.mean() / outcome.alone.mean() for outcome in attacked)
-    return f"{100 * kept / possible:.0f} %" if possible > LEAST_GAIN * len(attacked) else ""
+    if possible <= LEAST_GAIN * len(attacked):
+        return "no gain to keep" if attacked else ""
+    return f"{100 * kept / possible:.0f} % of {100 * possible / len(attacked):.0f} %"
 
 
 GROUPS: dict[str, Callable[[Scenario], bool]] = {

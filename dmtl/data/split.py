@@ -93,7 +93,7 @@ def _spread_out(code: Rows, counts: Rows, rngs: Sequence[np.random.Generator], r
 def hold_out_groups(labels: Rows, groups: Rows, most: int, rng: np.random.Generator) -> Mask:
     """Return (m,) about ``most`` rows in whole ``groups`` (m,), such that each of the ``labels`` (m,) remains."""
     _, first, member, sizes = np.unique(groups, return_index=True, return_inverse=True, return_counts=True)
-    order = spread_out(labels[first], rng, reserve=True)
+    order = spread_out(labels[first].astype(np.float64), rng, reserve=True)
     position = order.argsort()[member]
     order = np.delete(order, [position[labels == label].max() for label in np.unique(labels)])
     return np.isin(member, order[sizes[order].cumsum() - sizes[order] / 2 <= most])
