@@ -193,7 +193,8 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
     }
     features = {key for settings in FEATURES.values() for key in settings}
     of_files, of_waiting = {"name", "out", "overwrite"}, {"patience", "stall_warn", "interface", "returns"}
-    assert set(Config.__struct_fields__) <= planned | features | of_files | of_waiting
+    of_comparisons = {"twin", "baseline"}
+    assert set(Config.__struct_fields__) <= planned | features | of_files | of_waiting | of_comparisons
     assert set(Feature) - FEATURES.keys() == {Feature.RESUME}
 
 

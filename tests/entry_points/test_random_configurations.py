@@ -26,10 +26,15 @@ def test_no_random_configuration_ends_with_a_traceback():
     assert survey.kinds["ran"] > 60
 
 
-@pytest.mark.parametrize("screen", ["gate-cap-anchor", "auto", "loss-weighted", "self-centred-clipping:oracle=true"])
+@pytest.mark.parametrize("screen", ["gate-cap-anchor", "loss-weighted", "self-centred-clipping:oracle=true"])
 def test_neighbours_that_are_judged_one_by_one_are_not_merged(screen):
     with pytest.raises(ConfigError, match="merges neighbours"):
         plan(load({"screen": f"bucketing+{screen}", "data": "synthetic:rows=20", "ranks": 6}))
+
+
+def test_auto_chooses_a_screen_that_takes_merged_neighbours():
+    settings = {"screen": "bucketing+auto", "data": "synthetic:rows=20", "ranks": 8, "topology": "complete"}
+    assert [spec["name"] for spec in plan(load(settings)).config.screen] == ["bucketing", "gts"]
 
 
 @pytest.mark.parametrize(
