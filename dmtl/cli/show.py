@@ -1,4 +1,10 @@
-"""``dmtl show``: the manual page of a component, made from its docstring and settings."""
+"""``dmtl show``: the manual page of a component, made from its docstring and settings.
+
+The page is the component's docstring. Its first line is a sentence. Then come the problem, the update in the symbols of
+the paper, the differences from the paper, the message, and the source. Formulas are plain text, such as
+``x_k+ = x_k - mu grad f_k(x_k)``, which the site typesets. Other facts, such as a proven bound or the units of
+settings, are members of the class.
+"""
 
 from __future__ import annotations
 

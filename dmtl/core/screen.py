@@ -1,4 +1,8 @@
-"""The base classes of screens, the robust aggregation rules, and of pre-screens, which run before them."""
+"""The base classes of screens, the robust aggregation rules, and of pre-screens, which run before them.
+
+A screen states how many Byzantine neighbours it withstands, and on which graphs agreement is proven, so that
+``dmtl check`` needs no table of screens.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Data sets, and how they are divided among the ranks, transformed and poisoned."""
+"""Data sets, and how they are divided among the ranks, transformed and poisoned.
+
+Feature shifts come first, then standardisation, then feature maps, which are equal on all ranks. So tasks, methods,
+screens and attacks know nothing of kernels.
+"""
 
 from __future__ import annotations
 

@@ -4,7 +4,8 @@ Theory of operation
 -------------------
 numpy makes a pass over a tile for each operation. A loop that is written for a known number of rows keeps a column in
 registers and reads memory once. Its source is generated here, and compiled when a screen first needs it, in about a
-second. Short vectors would not repay that, so they never load numba.
+second. Short vectors would not repay that, so they never load numba. The wheel stays pure Python, and installing
+it needs no compiler.
 
 Order statistics are exact, and their sum follows the same program as in numpy: median and trimmed mean have the same
 values either way. Distances and inner products are added in another order, which changes their last bits. So whether

@@ -21,7 +21,7 @@ INTRODUCTION = """\
 Run a method by `dmtl run --algorithm METHOD`. `dmtl show METHOD` has its update, all its sources, and its differences
 from the paper. `auto` and the methods that it chooses are ours.
 
-* **Defence** against Byzantine ranks: *built in*, by a `--screen` of your choice, or *none*.
+* **Defence** against Byzantine ranks: *built in*, by a `--screen` of your choice, by `--screen auto`, or *none*.
 * **Fidelity**: *exact* solves the paper's problem or takes its steps. *Adapted* differs in stated ways, most often by
   neighbours in place of a server. *Reconstructed* was written without the paper's text.
 
@@ -63,7 +63,7 @@ def cite(page: Page, author: str = "") -> str:
 def judge_defence(method: str) -> str:
     """Return what bounds the influence of one Byzantine rank among eight, by planning such a run."""
     settings = {"algorithm": method, "topology": "complete", "byzantine": "1", "attack": "sign-flip", "rounds": 10}
-    for screen, defence in (("average", "built in"), ("median", "screen")):
+    for screen, defence in (("average", "built in"), ("median", "screen"), ("auto", "auto")):
         for model in ({}, {"data": "synthetic:classes=2"}, {"data": "synthetic:classes=2", "task": "mlp"}):
             try:
                 plan = dmtl.plan(dmtl.load(gathered(settings | model | {"screen": screen})))

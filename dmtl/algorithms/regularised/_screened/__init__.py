@@ -1,1 +1,1 @@
-"""The screened form of the penalties: ranks relay signed models in place of exact sums."""
+"""The screened form of the penalties: ranks relay signed models in place of exact sums, which no screen can judge."""
