@@ -36,7 +36,9 @@ class Board:
         self._row_of = {link: row for row, link in enumerate(chain(remote, common, edges), start=1)}
         shape, dtype = nodes[0].message_format
         self.rows: Block = np.zeros((1 + len(self._row_of), *shape), dtype)
-        self.rows[0] = silence(dtype)
+        self.silence: Block = self.rows[:1]
+        """A missing message as a new mailbox has it. Checkpoints keep such rows, so their bits matter."""
+        self.silence.reshape(-1)[-1:] = silence(dtype)
         self.remote: Block = self.rows[1 : 1 + len(remote)]
         self.is_written = np.zeros(len(self.rows), bool)
         """Which rows of links are in use. On any other link the common message of its source travels."""

@@ -25,7 +25,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl.core.loop import Stop, run
-from dmtl.core.mailbox import Mailbox, silence
+from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Exchange, Outbox, View
 from dmtl.data.collective import Collective
@@ -209,7 +209,6 @@ class _Border:
         self.incoming = [(source, target) for slots in group.into.values() for source, target in slots]
         self._group = group
         self._exchange = exchange
-        self._silence = silence(group.dtype)
         self._room: Block = np.zeros((len(group.view.targets), *group.message_shape), group.dtype)
         for message, slots in zip(self._room, group.out.values(), strict=True) if group.slot_bytes else ():
             reserve_content(message, len(slots) * group.slot_bytes)
@@ -237,5 +236,5 @@ class _Border:
         start = 0
         contents = self._view_slots(inbox.messages)
         for slots, content, age in zip(self._group.into.values(), contents, inbox.age.tolist(), strict=True):
-            board.remote[start : start + len(slots)] = content[: len(slots)] if age >= 0 else self._silence
+            board.remote[start : start + len(slots)] = content[: len(slots)] if age >= 0 else board.silence
             start += len(slots)

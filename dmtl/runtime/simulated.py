@@ -168,7 +168,7 @@ class LocalRound:
         for rank in self._rushing & nodes.keys():
             board = self._boards[nodes[rank].message_format]
             last_sent = states[rank].channel.sent if states[rank].view.round else None
-            Writer(board, [nodes[rank]]).post(Outbox((), silence(board.rows.dtype) if last_sent is None else last_sent))
+            Writer(board, [nodes[rank]]).post(Outbox((), board.silence if last_sent is None else last_sent))
         self._connect(form_batches(nodes.values()))
 
     def _connect(self, batches: list[NodeBatch]) -> None:
