@@ -307,7 +307,8 @@ def test_under_constant_messages_the_forces_balance_in_the_limit_and_are_within_
     sent = np.array([[1e30, 0, 0, 0], [0, -1e3, 0, 0], best, best + 0.01])
     for _ in range(800):
         state = receive(node, state, as_sent(method, node, sent))
-    slope, duals = node.task.grad(state.x), state.model[-1]
+    slope = node.task.grad(state.x)
+    duals = state.model.y if isinstance(method, NetworkLasso) else state.model.z
     pulls = duals if isinstance(method, NetworkLasso) else method.rho * state.x + signs(node) * duals
     assert np.allclose(slope, -pulls.sum(axis=0), atol=1e-6)
     assert (np.linalg.norm(pulls, axis=1) <= CAP * SLACK).all()
