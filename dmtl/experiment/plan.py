@@ -2,7 +2,7 @@
 
 Every entry point calls ``plan``, which runs three ``stages``: the network, the data, and the method on both. A plan is
 a pure function of the configuration and the number of ranks, so all processes compute the same plan, however the ranks
-are divided among them.
+are divided among them. They compare it before round 0, so an error is reported once and no rank waits for ever.
 
 The planner knows no method. One that needs more than the stages names a function in ``Method._planner``, which turns a
 ``Draft`` into the plan.
