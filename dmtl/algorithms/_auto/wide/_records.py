@@ -112,33 +112,35 @@ class Store(NamedTuple):
 
     def pair(self, without: int) -> tuple[Mat, Mat]:
         """Return the first and the latest record by ascending origin, ``without`` one and the proven liars."""
-        places = [np.flatnonzero(self.origins == origin) for origin in np.unique(self.origins) if origin != without]
-        first, latest = ([int(place[end]) for place in places if len(place) <= 2] for end in (0, -1))
+        rows_by_origin = [
+            np.flatnonzero(self.origins == origin) for origin in np.unique(self.origins) if origin != without
+        ]
+        first, latest = ([int(rows[end]) for rows in rows_by_origin if len(rows) <= 2] for end in (0, -1))
         return self.records[first], self.records[latest]
 
     def add(self, candidates: list[Vec], seals: Seals) -> Store:
         """Return the store with those ``candidates`` that are new and authentic."""
         records = list(self.records)
         sent = self.sent.tolist()
-        places: dict[float, list[int]] = {}
-        for place, origin in enumerate(self.records[:, 0].tolist()):
-            places.setdefault(origin, []).append(place)
+        rows_by_origin: dict[float, list[int]] = {}
+        for row, origin in enumerate(self.records[:, 0].tolist()):
+            rows_by_origin.setdefault(origin, []).append(row)
         has_changed = False
         for candidate in candidates:
             origin, edition = candidate[:2].tolist()
-            held = places.get(origin, [])
-            place = len(records)
+            held = rows_by_origin.get(origin, [])
+            row = len(records)
             if not held:
-                is_new = not edition and len(places) < MOST_ORIGINS
+                is_new = not edition and len(rows_by_origin) < MOST_ORIGINS
             elif edition == records[held[-1]][1]:
                 can_prove = len(held) == 2 and not isinstance(seals, FormerSeals)
                 is_new = can_prove and not np.array_equal(candidate[HEADER:], records[held[-1]][HEADER:])
             else:
                 is_new = len(held) <= 2 and records[held[-1]][1] < edition < EDITIONS
-                place = held[1] if len(held) == 2 else place
+                row = held[1] if len(held) == 2 else row
             if is_new and (letter := read_letter(candidate)) and seals.is_authentic(letter):
-                places[origin] = sorted({*held, place})
-                records[place : place + 1] = [candidate.astype(np.float32)]
-                sent[place : place + 1] = [0]
+                rows_by_origin[origin] = sorted({*held, row})
+                records[row : row + 1] = [candidate.astype(np.float32)]
+                sent[row : row + 1] = [0]
                 has_changed = True
         return Store(np.array(records), np.array(sent, np.int64)) if has_changed else self
