@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import wraps
 from typing import Generic, TypeVar
 
-from dmtl.core._batched.task import FEWEST
+from dmtl.core._batched.groups import FEWEST
 from dmtl.experiment._batching import batching_enabled, log_fallback
 
 __all__ = ["BatchedCache", "once"]

@@ -18,7 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
-from dmtl.core._batched.task import FEWEST
+from dmtl.core._batched.groups import FEWEST
 from dmtl.core._batched.values import each, from_batch, number
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.random import Purpose, stream

@@ -16,7 +16,7 @@ from dmtl.core._batched.ragged import Layout
 from dmtl.core._batched.values import from_batch
 from dmtl.core.errors import ConfigError, DivergedError
 from dmtl.core.loop import Stop, due
-from dmtl.core.mailbox import inbox_of, silence
+from dmtl.core.mailbox import find_silent, inbox_of
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Outbox
 from dmtl.runtime._joint import JointNodes
@@ -118,9 +118,6 @@ class _Port:
         self._reader = Reader.for_nodes(board, nodes)
         self._layout = Layout(np.array([1 + len(node.view.sources) for node in nodes]), sender is nodes[0])
         self._block = np.zeros((self._layout.total, *board.rows.shape[1:]), board.rows.dtype)
-        bits = f"u{self._block.itemsize}"
-        self._last_numbers = self._block.reshape(self._layout.total, -1)[:, -1:].view(bits)
-        self._silence = silence(self._block.dtype).view(bits)
         # Two rushing ranks would wait for each other for ever, so they exchange the messages of the last round.
         is_late = [self.rushes and source in rushing for node in nodes for source in node.view.sources]
         self._ages = np.array(is_late, np.int64)
@@ -148,9 +145,9 @@ class _Port:
         """Fill ``inbox`` from the board. That overwrites the last round's messages."""
         self._reader.read(self._block)
         self.inbox = self._complete
-        is_silent = self._last_numbers == self._silence
+        is_silent = find_silent(self._block)
         if np.count_nonzero(is_silent):
-            ages = np.where(is_silent[self._layout.tail_entries, 0], -1, self._ages)
+            ages = np.where(is_silent[self._layout.tail_entries], -1, self._ages)
             ages.flags.writeable = False
             self.inbox = self._complete._replace(age=self._layout.tail.unflatten(ages))
 

@@ -8,11 +8,11 @@ from typing import Any
 
 import numpy as np
 
-from dmtl.core._batched.groups import FEWEST, join_pieces, make_pieces, split_after
+from dmtl.core._batched.groups import join_pieces, make_pieces, split_after
 from dmtl.core._batched.streams import Streams
 from dmtl.core._batched.values import Alike, BatchError, Indices, SplitError, joined, pick, taken, to_batch
 
-__all__ = ["FALLBACK_LISTENERS", "FEWEST", "BatchedTask"]
+__all__ = ["FALLBACK_LISTENERS", "BatchedTask"]
 
 _CACHED_SUBSETS = 8
 """The number of subsets of a batch that are cached. Each holds its own copy of its tasks' rows."""
