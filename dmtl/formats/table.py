@@ -33,7 +33,7 @@ __all__ = [
     "SETTINGS",
 ]
 
-FORMAT = 8
+FORMAT = 9
 """the format that this version writes"""
 FIRST_FORMAT_WITH_SAMPLES = 5
 """before it, a rank of a large mixed model kept its nearest tasks and no common sample"""
@@ -149,6 +149,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "algorithm median-pull": {"lasting": False},
         "config": {"personalise": None, "tune_folds": None},
     },
+    9: {},
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""
 
@@ -163,5 +164,6 @@ ARRAYS: Mapping[int, tuple[str, ...]] = {
         "*.silence",
     ),
     8: (),
+    9: (),
 }
 """format that added them -> patterns of arrays in a state; an earlier state goes on with their values of round 0"""
