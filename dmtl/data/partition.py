@@ -125,7 +125,9 @@ class IID(Partition):
 class Shards(Partition):
     """Pathological label skew: sort by label, cut into n * per_rank shards of equal size, assign them at random.
 
-    A rank has few classes, about ``per_rank``. Rows keep their order within a label.
+    A rank has few classes, about ``per_rank``. The rows of a label are shuffled first. If the data mark their test
+    rows, the shards are cut from the training rows, and the test rows of each label are shared out in the same
+    proportions. So a rank is tested on the classes that it trains on, whatever the order of the rows.
     Differences from the paper: a group counts as its first row, the shards have equally many groups, to within one, and
     for regression the rows are sorted by target.
 
@@ -135,6 +137,8 @@ class Shards(Partition):
 
     per_rank: int = 2
     """shards of each rank"""
+    keep_order: bool = False
+    """cut all rows, marked test rows included, in their given order within each label"""
 
     def __post_init__(self) -> None:
         if self.per_rank < 1:
@@ -143,10 +147,32 @@ class Shards(Partition):
     def assign(self, pool: Pool, ranks: int, seed: int) -> list[Rows]:
         groups, label = _groups(pool)
         count = ranks * self.per_rank
-        _check_enough("shards", len(groups), count, "Lower per_rank or start fewer ranks.")
-        shards = np.array_split(np.argsort(label, kind="stable"), count)
-        drawn = stream(seed, Purpose.PARTITION).permutation(count).reshape(ranks, self.per_rank)
-        return _collect(groups, [np.concatenate([shards[s] for s in chosen]) for chosen in drawn])
+        rng = stream(seed, Purpose.PARTITION)
+        is_test = np.zeros(len(groups), bool)
+        if pool.test is not None and not (self.keep_order or pool.test.all()):
+            is_test = pool.test[[rows[0] for rows in groups]]
+        _check_enough("shards", int(np.count_nonzero(~is_test)), count, "Lower per_rank or start fewer ranks.")
+        owner_of_shard = np.argsort(rng.permutation(count)) // self.per_rank
+        order = np.arange(len(groups)) if self.keep_order else rng.permutation(len(groups))
+        order = order[np.argsort(label[order], kind="stable")]
+        training = order[~is_test[order]]
+        test = order[is_test[order]]
+        owner = np.empty(len(groups), np.int64)
+        owner[training] = owner_of_shard.repeat([len(shard) for shard in np.array_split(training, count)])
+        owner[test] = owner[training[_match_quantiles(label[test], label[training])]]
+        return _collect(groups, _group_by_owner(owner, ranks))
+
+
+def _match_quantiles(labels: Vec, others: Vec) -> Rows:
+    """Return for each of the sorted ``labels`` the index of an equal among the sorted ``others``, evenly spread.
+
+    A label that has no equal gets the index of the next larger one, or the last index.
+    """
+    first = np.searchsorted(labels, labels)
+    quantile = (np.arange(len(labels)) - first + 0.5) / (np.searchsorted(labels, labels, "right") - first)
+    start = np.searchsorted(others, labels)
+    equals = np.searchsorted(others, labels, "right") - start
+    return np.minimum(start + (quantile * equals).astype(np.int64), len(others) - 1)
 
 
 def _draw(name: str, alpha: float, least: int, groups: list[Rows], ranks: int, draw: Callable[[], Rows]) -> list[Rows]:

@@ -149,7 +149,9 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "algorithm median-pull": {"lasting": False},
         "config": {"personalise": None, "tune_folds": None},
     },
-    9: {},
+    9: {
+        "partition shards": {"keep_order": True},
+    },
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""
 

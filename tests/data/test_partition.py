@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -13,6 +14,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, stream
 from dmtl.data.partition import IID, Dirichlet, DirichletGroups, Natural, QuantitySkew, Shards
 from dmtl.data.pool import Partition, Pool
+from dmtl.experiment.config import load
+from dmtl.experiment.specs import make
 
 
 def pool_of(classes: int = 10, each: int = 100, group: int = 1, tasks: int = 1) -> Pool:
@@ -82,6 +85,39 @@ def test_shards_give_a_rank_few_classes_and_equal_sizes(ranks: int, per_rank: in
     touched = int(np.ceil(10 / (ranks * per_rank))) + (10 % (ranks * per_rank) > 0)  # classes in one shard
     assert (counts > 0).sum(axis=1).max() <= per_rank * touched
     assert np.ptp(counts.sum(axis=1)) <= per_rank
+
+
+@pytest.mark.parametrize("ranks", [4, 7, 25])
+def test_shards_give_each_rank_test_rows_of_its_classes_in_any_order_of_rows(ranks: int) -> None:
+    shuffled = pool_of(each=120)
+    by_label = np.argsort(shuffled.y, kind="stable")
+    shuffled = replace(shuffled, test=np.isin(np.arange(1200), by_label[::6]))
+    test_last = replace(shuffled.take_rows(np.argsort(shuffled.test, kind="stable")), group=np.arange(1200))
+    counts = []
+    for pool in (shuffled, test_last):
+        shares = Shards().assign(pool, ranks, 3)
+        assert sorted(np.concatenate(shares)) == list(range(1200))
+        training = table(pool, [rows[~pool.test[rows]] for rows in shares])
+        test = table(pool, [rows[pool.test[rows]] for rows in shares])
+        assert np.abs(test - training / 5).max() < 2
+        assert not test[training == 0].any()
+        counts.append((training.tolist(), test.tolist()))
+    assert counts[0] == counts[1]
+
+
+def test_shards_of_a_regression_give_test_rows_to_the_rank_with_the_nearest_targets() -> None:
+    rows = np.arange(40)
+    pool = Pool(np.zeros((40, 1)), rows / 7, rows * 0, rows, test=rows % 4 == 3)
+    assert all(np.ptp(share) == len(share) - 1 for share in Shards(1).assign(pool, 5, 0))
+
+
+def test_shards_of_a_stored_run_keep_their_division() -> None:
+    pool = replace(pool_of(), test=np.arange(1000) >= 800)
+    stored = make("partition", load({"format": 8, "partition": "shards"}).partition)
+    shards = np.array_split(np.argsort(pool.y, kind="stable"), 14)
+    drawn = stream(5, Purpose.PARTITION).permutation(14).reshape(7, 2)
+    expected = [sorted([*shards[first], *shards[second]]) for first, second in drawn]
+    assert [rows.tolist() for rows in stored.assign(pool, 7, 5)] == expected
 
 
 def sets_of(counts: np.ndarray) -> set[frozenset[int]]:
