@@ -12,7 +12,7 @@ import numpy as np
 
 from dmtl.core._batched.values import number
 from dmtl.core._newton import Function, newton
-from dmtl.core.task import Curved, Proximable
+from dmtl.core.task import Curved, Proximable, Smooth
 from dmtl.core.types import Mat, Task, Vec
 
 __all__ = ["has_hessian", "is_solvable", "minimise_pulled_loss", "pulled_hessian", "pulled_loss"]
@@ -56,5 +56,7 @@ def minimise_pulled_loss(task: Task, start: Vec, centre: Vec, pull: Vec) -> Vec:
     def solve(w: Vec, gradient: Vec) -> Vec:
         return np.linalg.solve(pulled_hessian(cast(Curved, task).curvature(w), pull), gradient).astype(w.dtype)
 
-    function = Function(lambda w: pulled_loss(task, w, centre, pull), compute_gradient, solve, smoothness=0.0)
+    # Without it a start that is optimal up to rounding would be improved in the noise of the gradient.
+    smoothness = (task.smoothness if isinstance(task, Smooth) else 0.0) + number(pull.max())
+    function = Function(lambda w: pulled_loss(task, w, centre, pull), compute_gradient, solve, smoothness)
     return newton(function, start, tolerance=_SOLVED)
