@@ -14,6 +14,8 @@ __all__ = ["ascend", "ascend_active", "order"]
 
 _ACTIVE_SWEEPS = 4
 """The most sweeps over the active rows for each sweep over all rows that they replace. More hardly save rounds."""
+_OPTIMAL = 1e-9
+"""The step below which a dual counts as optimal. With 0, rounding would decide which rows are drawn."""
 
 
 def ascend(task: Dual, alpha: Vec, c: Vec, mu: float | Vec, rows: NDArray[np.intp]) -> tuple[Vec, Vec]:
@@ -46,7 +48,7 @@ def ascend_active(task: Dual, alpha: Vec, c: Vec, mu: Vec, steps: int, rng: np.r
     moves, w = _prepare_sweeps(task, alpha, c, mu)
     alpha = alpha.copy()
     for _ in range(ceil(_ACTIVE_SWEEPS * steps / len(alpha))):
-        is_active = task.dual_steps(alpha, task.rows @ w, 1.0) != alpha
+        is_active = np.abs(task.dual_steps(alpha, task.rows @ w, 1.0) - alpha) > _OPTIMAL
         rows = rng.permutation(np.flatnonzero(is_active))[:steps]
         if not len(rows):
             break

@@ -94,3 +94,16 @@ def test_active_rows_reach_the_model_of_all_rows_in_fewer_steps(monkeypatch):
     visited.clear()
     ascend_active(*problem, 7, rng)
     assert len(visited) == 7
+
+
+def test_rounding_errors_of_the_rows_do_not_change_which_rows_are_drawn():
+    rng = np.random.default_rng(1)
+    features = rng.normal(size=(4, 25, 3))
+    labels = (features.sum(axis=2) + rng.normal(size=(4, 25)) > 0).astype(int)
+    models = []
+    for noise in (0, 1e-15, 1e-15, 1e-15):
+        perturbed = features * (1 + noise * rng.normal(size=features.shape))
+        tasks = list(zip(perturbed, labels, strict=True))
+        models.append(dmtl.simulate("ring", tasks, "mocha:relations=learned", loss="hinge", rounds=20).models)
+    assert np.abs(models[0]).max() > 0.1
+    assert np.ptp(models, axis=0).max() < 1e-8
