@@ -5,15 +5,16 @@ An estimator plans and runs as ``dmtl run`` does, with its rows as the data. Und
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Mapping
 from typing import Any, Self
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 from sklearn.base import BaseEstimator, ClassifierMixin, RegressorMixin
-from sklearn.exceptions import ConvergenceWarning
+from sklearn.exceptions import ConvergenceWarning, UndefinedMetricWarning
 from sklearn.metrics import accuracy_score, r2_score
-from sklearn.utils import Tags, check_array, check_X_y
+from sklearn.utils import Tags, check_array, check_consistent_length, check_X_y
 from sklearn.utils.multiclass import check_classification_targets
 from sklearn.utils.validation import check_is_fitted, validate_data
 
@@ -396,7 +397,8 @@ class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
         X : array-like, sparse matrix or data frame of shape (n_rows, n_columns)
             The rows, with the columns that ``fit`` was given.
         y : array-like of shape (n_rows,) or (n_rows, n_tasks)
-            The true targets. The score of several columns is the mean of theirs.
+            The true targets. The score of several columns is the mean of theirs. As in ``fit``, a row with NaN in a
+            column is left out of that column alone. A column with fewer than two targets has no score.
         tasks : array-like of shape (n_rows,), optional
             The task of each row, unless the parameter ``task`` names a column or there is only one task.
         sample_weight : array-like of shape (n_rows,), optional
@@ -407,7 +409,10 @@ class MultiTaskRegressor(RegressorMixin, _MultiTask):  # type: ignore[misc]
         float
             R^2, which is 1 for perfect predictions.
         """
-        return float(r2_score(y, self.predict(X, tasks), sample_weight=sample_weight))
+        predictions = self.predict(X, tasks)
+        if predictions.ndim == 1:
+            return float(r2_score(y, predictions, sample_weight=sample_weight))
+        return _score_columns(y, predictions, sample_weight)
 
 
 class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
@@ -579,6 +584,29 @@ class MultiTaskClassifier(ClassifierMixin, _MultiTask):  # type: ignore[misc]
             The share of rows whose class is predicted correctly.
         """
         return float(accuracy_score(y, self.predict(X, tasks), sample_weight=sample_weight))
+
+
+def _score_columns(y: ArrayLike, predictions: NDArray[Any], sample_weight: Any) -> float:
+    """Return the mean R^2 of the columns of ``y``, each on the rows in which it is not NaN."""
+    targets = check_array(y, ensure_all_finite="allow-nan", ensure_2d=False, input_name="y")
+    if targets.shape != predictions.shape:
+        raise ConfigError(
+            f"y has the shape {targets.shape}, and the predictions have {predictions.shape}. "
+            "Give a target for each row and task, with NaN where there is none."
+        )
+    check_consistent_length(targets, sample_weight)
+    weights = np.ones(len(targets)) if sample_weight is None else np.asarray(sample_weight)
+    scores = []
+    for column, predicted in zip(targets.T, predictions.T, strict=True):
+        is_known = ~np.isnan(column)
+        if is_known.sum() > 1 and weights[is_known].any():
+            scores.append(r2_score(column[is_known], predicted[is_known], sample_weight=weights[is_known]))
+    if not scores:
+        warnings.warn(
+            "R^2 is not defined, because no column of y has two targets.", UndefinedMetricWarning, stacklevel=3
+        )
+        return float("nan")
+    return float(np.mean(scores))
 
 
 def _run(plan: Plan, backend: Backend | None = None) -> tuple[Runner, Outcome]:

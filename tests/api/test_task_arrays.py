@@ -99,6 +99,25 @@ def test_each_column_of_a_matrix_of_targets_is_a_task():
     assert model.fit(X, y[:, 0]).predict(X).shape == (30,)
 
 
+def test_score_leaves_out_the_gaps_of_each_column():
+    metrics = pytest.importorskip("sklearn.metrics")
+    rng = np.random.default_rng(0)
+    y = X @ rng.normal(size=(3, 3)) + rng.normal(size=(30, 3))
+    weights = rng.random(30)
+    model = dmtl.MultiTaskRegressor("local", rounds=500).fit(X, y)
+    predictions = model.predict(X)
+    assert model.score(X, y) == pytest.approx(metrics.r2_score(y, predictions))
+    whole = metrics.r2_score(y[:, 0], predictions[:, 0], sample_weight=weights)
+    part = metrics.r2_score(y[10:, 1], predictions[10:, 1], sample_weight=weights[10:])
+    y[:10, 1] = np.nan
+    y[1:, 2] = np.nan
+    assert model.score(X, y, sample_weight=weights) == pytest.approx((whole + part) / 2)
+    with pytest.warns(UserWarning, match="no column of y has two targets"):
+        assert np.isnan(model.score(X, np.full_like(y, np.nan)))
+    with pytest.raises(dmtl.ConfigError, match=r"y has the shape \(30, 2\)"):
+        model.score(X, y[:, :2])
+
+
 def test_named_targets_keep_their_order_on_a_graph_that_has_another():
     pd = pytest.importorskip("pandas")
     x = pd.DataFrame({"dose": X[:, 1], "ward": ["a", "b"] * 15})
