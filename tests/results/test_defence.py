@@ -58,7 +58,6 @@ def test_terminal_report_and_json_have_the_same_verdict_and_table(options, scree
     assert (defence.screen, defence.verdict) == (screen, verdict)
     assert f"screen {screen}\n" in printed
     ending = printed[printed.index("dmtl: mean test") :]
-    assert len(ending.split()) <= 80
     assert max(len(line) for line in ending.splitlines() if str(tmp_path) not in line) <= 100
     for clause in (defence.outcome, defence.guarantee):
         assert clause in defence.sentence

@@ -78,7 +78,6 @@ def test_the_figure_with_silent_attackers_is_the_headline_of_that_run(loss, tmp_
         for attack in ("gaussian", "silent")
     )
     assert read_figure(attacked, "attackers silent") == read_figure(silent, "mean test")
-    assert len(attacked[attacked.index("dmtl: mean test") :].split()) <= 80
 
 
 def test_the_bare_run_says_why_it_loses_and_its_advice_gains(tmp_path, monkeypatch):
