@@ -11,8 +11,10 @@ from typing import NamedTuple
 
 from dmtl.cli._console import Line, format_ranks, plural
 from dmtl.core.types import Needs, Screen
+from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment._defence.safeguard import BUILT_IN, name_defence
 from dmtl.experiment.plan import Plan
+from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
 
 __all__ = [
@@ -73,12 +75,12 @@ def _group_alike(honest: Sequence[Stand]) -> list[tuple[Stand, list[int]]]:
     return sorted(groups.items(), key=lambda item: (item[0].capacity - item[0].byzantine, item[0].neighbours))
 
 
-def capacity_anywhere(topology: Topology, screen: Screen) -> int | None:
+def capacity_anywhere(topology: Topology, screen: Screen, changing: ChangingGraph | None = None) -> int | None:
     """Return the largest number of Byzantine ranks whose influence is bounded at any places; None: any number."""
     capacities = []
     for rank in range(topology.size):
         neighbours = len(topology.sources(rank))
-        capacity = screen.capacity(neighbours)
+        capacity = find_capacity_in_draws(screen, changing, neighbours)
         if capacity < neighbours:  # Otherwise all neighbours of this rank may be Byzantine.
             capacities.append(capacity)
     return min(capacities, default=None)
@@ -95,7 +97,7 @@ def screen_lines(plan: Plan) -> list[Line]:
     lines.append(Line("screen", names, name_defence(plan).replace("+", " + ")))
     if byzantine:
         lines += _verdict_lines(stands(plan.topology, plan.screen, plan.byzantine), plan)
-    anywhere = capacity_anywhere(plan.topology, plan.screen)
+    anywhere = capacity_anywhere(plan.topology, plan.screen, plan.changing)
     return [*lines, Line("capacity", anywhere, _describe_capacity(anywhere))]
 
 

@@ -66,6 +66,10 @@ class TimeVarying(Component, ABC):
         """
         return None
 
+    def _list_draw_sizes(self, neighbours: int, ranks: int) -> range:
+        """Return the numbers of neighbours, other than 0, that may send to a rank in one round."""
+        return range(1, neighbours + 1)
+
 
 class Compressor(Component, ABC):
     """The base class of compressors, which encode vectors in fewer bytes.

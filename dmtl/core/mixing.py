@@ -31,7 +31,8 @@ __all__ = ["Damped", "Mixer", "Rule"]
 class Rule:
     """The part of ``mix`` that stays the same for a whole run.
 
-    ``view`` is that of round 0, and ``vectors`` is the number of vectors in a message.
+    ``view`` is that of round 0, and ``vectors`` is the number of vectors in a message. ``follows_draws`` says
+    whether the neighbours of a round are only those that a time-varying graph has drawn.
     """
 
     __slots__ = (
@@ -49,7 +50,14 @@ class Rule:
     )
 
     def __init__(
-        self, screen: Screen, algorithm: Algorithm[Any], task: Task, view: View, vectors: int, dtype: np.dtype[Any]
+        self,
+        screen: Screen,
+        algorithm: Algorithm[Any],
+        task: Task,
+        view: View,
+        vectors: int,
+        dtype: np.dtype[Any],
+        follows_draws: bool = False,
     ) -> None:
         self.screen = screen
         self.algorithm = algorithm
@@ -60,7 +68,7 @@ class Rule:
         self.linear = screen.linear
         self.divides_rows = algorithm.divides_rows
         self.renormalises = algorithm.renormalises
-        self.vacancies = None if self.linear else Vacancies(screen)
+        self.vacancies = None if self.linear else Vacancies(screen, follows_draws)
         self.limit = number(CAP[dtype.itemsize] * view.weights.min() / 2) ** 2
         """A row beyond the cap raises the squared norm of a plain average above this, unless another cancels it."""
         self.ones = np.ones(len(view.sources), dtype)
@@ -86,6 +94,7 @@ class Mixer(Mix):
         "memory",
         "model",
         "out",
+        "round_weights",
         "rule",
         "sound",
         "status",
@@ -98,6 +107,8 @@ class Mixer(Mix):
     def __init__(self, rule: Rule, view: View, model: Any, memory: tuple[Any, ...], inbox: Inbox) -> None:
         self.rule = rule
         self.view = view
+        self.round_weights = view.weights
+        """The mixing weights of the round, which show the drawn links even after ``use`` has set others."""
         self.model = model
         self.memory = memory
         self.inbox = inbox
@@ -170,7 +181,7 @@ class Mixer(Mix):
         used = valid
         filled = None
         if not valid.all():
-            filled = rule.vacancies.choose(valid) if rule.vacancies else None
+            filled = rule.vacancies.choose(valid, self.round_weights) if rule.vacancies else None
             used = valid if filled is None else valid | filled
             rows = select_rows(rows, np.concatenate(([True], used)))
             if filled is None or not used.all():

@@ -149,7 +149,8 @@ class Node:
         self.screen = screen
         self.attack = attack
         self.message_shape = algorithm.message_shape(self.task)
-        self.rule = Rule(screen, algorithm, self.task, view, self.message_shape[0], self.dtype)
+        follows_draws = bool(channel and channel.schedule and not channel.schedule._inactive_is_missing)
+        self.rule = Rule(screen, algorithm, self.task, view, self.message_shape[0], self.dtype, follows_draws)
         # The weights get the precision of the models, or numpy would compute each average in double precision.
         self.view = view._replace(
             weights=view.weights.astype(self.dtype),

@@ -47,6 +47,7 @@ from dmtl.experiment._defence.screen_checks import (
     object_to_graph,
     sends_models,
     warn_of_exposure,
+    warn_of_small_draws,
 )
 from dmtl.experiment.config import Config
 from dmtl.experiment.registry import methods_without, tasks_that_are
@@ -94,6 +95,8 @@ def check_run(
     warnings = _check_common(method, screen, topology, conditions, byzantine, config)
     if changing:
         warnings += check_changing(screen, changing, byzantine, config)
+    if changing and not byzantine and not (method.needs & (Needs.UNSCREENED | Needs.EDGEWISE) or config.personalise):
+        warnings += warn_of_small_draws(screen, topology, changing, config)  # An attacked run has no guarantee instead.
     warnings += _check_wrappers(method, conditions, byzantine, config)
     if method.self_contained:
         warnings += _check_unused(method, config)

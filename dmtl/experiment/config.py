@@ -211,6 +211,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     tune_folds : int, optional
         The folds of cross-validation for `tune`; 1 is a single split. By default penalties on linear tasks have 5,
         unless the run has Byzantine ranks, a screen, `held_out` or few `rounds`.
+    inactive_links : {"ignored", "missing"}, default="ignored"
+        How a screen treats the links that a time-varying graph has not drawn. With ``"missing"``, as in release 0.8.0,
+        they count as missing messages, so a rank that hears few of its neighbours in a round keeps its own model.
 
     Raises
     ------
@@ -283,6 +286,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     baseline: bool = True
     personalise: bool | None = None
     tune_folds: int | None = None
+    inactive_links: Literal["ignored", "missing"] = "ignored"
 
     def __post_init__(self) -> None:
         components = translate_components({key: spelled(key, getattr(self, key)) for key in _SPELLED})
@@ -373,6 +377,8 @@ def identity(config: Config) -> dict[str, Any]:
     for key in ("compressor", "features", "private", "shift", "start_from", "stream", "tune"):
         if not plain[key]:  # An unused setting must not change the digest of a stored run.
             plain.pop(key)
+    if not config.time_varying or config.screen == [{"name": "average"}]:  # The setting has no effect.
+        plain.pop("inactive_links", None)
     if plain["shared_rows"] != "together":  # Only runs that have such rows get this value, from their plan.
         del plain["shared_rows"]
     if plain["weights"] == "auto":  # The digests of stored runs name the default "metropolis".

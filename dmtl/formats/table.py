@@ -150,6 +150,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "config": {"personalise": None, "tune_folds": None},
     },
     9: {
+        "config": {"inactive_links": "missing"},
         "partition shards": {"keep_order": True},
     },
 }

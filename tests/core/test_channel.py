@@ -201,7 +201,7 @@ def test_a_state_holds_all_that_a_run_needs_to_go_on_from_it():
 
 
 @pytest.mark.parametrize("component", [Activation(0.1), Matching()], ids=str)
-def test_a_screen_gets_the_rows_of_active_links_and_copies_of_the_own(component):
+def test_a_screen_gets_the_rows_of_active_links_and_no_others(component):
     graph = nx.complete_graph(8)
     schedule, x = ChangingGraph(graph, "metropolis", component, 1), X0
     nodes = network(graph, Diffusion(0.0), TASKS, Median(), schedule=schedule)
@@ -213,7 +213,6 @@ def test_a_screen_gets_the_rows_of_active_links_and_copies_of_the_own(component)
         for rank in range(8):
             active = np.insert(schedule.row(rank, round).receives, rank, False)
             counts.add(int(active.sum()))
-            copies = max(min(active.sum(), 6 - active.sum()), 0)  # Three of the active neighbours may be attackers.
-            group = before[[rank] * (1 + copies) + [*np.flatnonzero(active)]]
+            group = before[[rank, *np.flatnonzero(active)]]
             np.testing.assert_allclose(x[rank], np.median(group, axis=0), rtol=0, atol=1e-15)
     assert counts >= ({1} if isinstance(component, Matching) else {0, 1})

@@ -33,10 +33,11 @@ def parse_screen(text):
     return make_screen(dmtl.load({"screen": text}).screen)
 
 
-def make_mixer(screen, rows, has_arrived):
-    rule = Rule(screen, Diffusion(), TASK, view(), 1, rows.dtype)
+def make_mixer(screen, rows, has_arrived, is_drawn=None):
+    rule = Rule(screen, Diffusion(), TASK, view(), 1, rows.dtype, follows_draws=is_drawn is not None)
+    of_round = view() if is_drawn is None else view()._replace(weights=np.append(1, is_drawn) / (1 + is_drawn.sum()))
     inbox = inbox_of(rows[:, None], np.where(has_arrived, 0, -1))
-    return Mixer(rule, view(), None, (screen.init(TASK, view()),), inbox)
+    return Mixer(rule, of_round, None, (screen.init(TASK, view()),), inbox)
 
 
 @pytest.mark.parametrize("name", [*SCREENS.split(), "own"])
@@ -67,4 +68,38 @@ def test_only_the_places_that_the_budget_needs_are_filled_and_the_others_keep_th
 def test_batches_fill_the_same_places_as_single_ranks(method, screen):
     settings = {"data": "synthetic:rows=12,features=3", "ranks": 24, "topology": "erdos-renyi:p=0.25", "rounds": 4}
     plan = dmtl.plan(dmtl.load(settings | {"algorithm": method, "screen": screen, "link": "drop=0.3", "force": True}))
+    assert compare(plan.nodes(range(24)), 4)
+
+
+@pytest.mark.parametrize("name", ["median", "trimmed-mean:b=2", "krum:f=1", "cs-plus:b=2", "nnm:f=1+median"])
+def test_no_draw_and_no_loss_lets_a_huge_message_through_within_the_capacity_of_the_draw(name):
+    screen = parse_screen(name)
+    honest_rows = np.random.default_rng(0).standard_normal((7, TASK.dim))
+    for drawn in range(1, 7):
+        is_drawn = np.arange(6) < drawn
+        attackers = min(drawn, screen.capacity(max(drawn, screen.least_neighbours())))
+        rows = honest_rows.copy()
+        rows[1 : 1 + attackers] = 1e8
+        for has_arrived in map(list, product([False, True], repeat=drawn)):
+            mixer = make_mixer(screen, rows, has_arrived + [False] * (6 - drawn), is_drawn)
+            assert np.abs(mixer()).max() < 20, has_arrived
+
+
+def test_undrawn_links_are_not_missing_but_lost_messages_are_and_stored_ones_restore_all_places():
+    median = parse_screen("median")
+    rows = np.array([[0.0], [1], [2], [3], [4], [5], [6]])
+    is_drawn = np.array([0, 0, 1, 1, 1, 1], bool)
+    assert make_mixer(median, rows, is_drawn, is_drawn)() == np.median([0, 3, 4, 5, 6])
+    assert make_mixer(median, rows, [0, 0, 0, 1, 1, 1], is_drawn)() == np.median([0, 0, 4, 5, 6])
+    mixer = make_mixer(median, rows, is_drawn, is_drawn)
+    mixer.use(rows[1:, None], np.array([0, 1, 1, 1, 0, 0], bool), view().weights)
+    assert mixer() == np.median([0, 0, 0, 0, 2, 3, 4])
+
+
+@pytest.mark.parametrize("method", ["diffusion", "pdmm", "ditto", "model-propagation"])
+@pytest.mark.parametrize("screen", ["median", "trimmed-mean:b=1"])
+def test_batches_follow_the_draws_as_single_ranks_do(method, screen):
+    settings = {"data": "synthetic:rows=12,features=3", "ranks": 24, "topology": "erdos-renyi:p=0.3", "rounds": 4}
+    links = {"link": "drop=0.2", "time_varying": "activation:p=0.6", "force": True}
+    plan = dmtl.plan(dmtl.load(settings | links | {"algorithm": method, "screen": screen}))
     assert compare(plan.nodes(range(24)), 4)

@@ -183,6 +183,7 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
         "targets",
         "agreement",
         "own_vector",
+        "inactive_links",
         "sums",
         "preprocessing",
         "format",

@@ -42,6 +42,12 @@ def measure_error(**settings):
         ({"screen": "median", "data": f"{FEW_ROWS},classes=2"}, True),
         ({"screen": "gate-cap-anchor", "data": FEW_ROWS}, True),
         ({"screen": "gts:b=2", "personalise": True}, True),
+        ({"screen": "median", "topology": "pull:s=4"}, True),
+        ({"screen": "median", "topology": "pull:s=3"}, False),
+        ({"screen": "median", "time_varying": "matching"}, False),
+        ({"screen": "median", "time_varying": "matching", "format": 8}, True),
+        ({"screen": "trimmed-mean:b=2", "time_varying": "activation:p=0.7"}, True),
+        ({"screen": "gate-cap-anchor", "time_varying": "matching"}, True),
     ],
 )
 def test_the_plan_its_warnings_and_the_check_agree_on_the_guarantee(settings, is_bounded):
@@ -68,6 +74,21 @@ def test_a_screen_that_runs_away_within_its_capacity_has_no_guarantee_and_auto_t
     assert measure_error(**chosen) < 1.1 * alone
     assert make_plan(**chosen).guarantee in " ".join(make_plan(**chosen).notes)
     assert not make_plan(**chosen).weakness
+
+
+def test_a_draw_that_can_outvote_the_median_does_so_and_a_run_without_attackers_is_warned():
+    assert measure_error(screen="median", topology="pull:s=3") > 1000
+    assert measure_error(screen="median", topology="pull:s=4") < measure_error(algorithm="local")
+    honest = {"byzantine": [], "attack": None, "screen": "median"}
+    assert "withstands no Byzantine one" in " ".join(make_plan(**honest, time_varying="matching").warnings)
+    assert not make_plan(**honest, topology="pull:s=4").warnings
+
+
+def test_only_a_stored_run_of_format_8_takes_undrawn_links_for_missing_messages():
+    sampled = {"screen": "median", "topology": "pull:s=4", "rounds": 30}
+    errors = {number: measure_error(**sampled, format=number) for number in (7, 8, 9)}
+    assert errors[7] == errors[9] < errors[8]
+    assert errors[8] == measure_error(**sampled, inactive_links="missing")
 
 
 def test_no_message_lengthens_the_rounds_of_fednova():

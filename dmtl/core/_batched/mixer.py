@@ -129,7 +129,7 @@ class BatchedMixer(Mixer):
         if own is not None:
             vectors = vectors.astype(np.result_type(vectors, own.dtype))
             vectors[layout.starts] = rows_of(own, rule.nodes)
-        filled = rule.vacancies.choose_in_batch(valid, layout.tail) if rule.vacancies else None
+        filled = rule.vacancies.choose_in_batch(valid, self.round_weights, layout.tail) if rule.vacancies else None
         origins = None
         if filled is not None:
             valid = valid | filled

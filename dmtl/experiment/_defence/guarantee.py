@@ -17,7 +17,8 @@ different ways, which widens the range again. The gradients of linear classifier
 For numbers it does, in directions that the rows hardly determine. The limit ``CONDITION`` keeps such tasks out. It is
 measured by ``benchmarks/robustness/guarantees.py``, and is no theorem.
 
-Missing messages change none of this; see ``core._vacancies``.
+Missing messages change none of this; see ``core._vacancies``. On a time-varying graph the screen must withstand the
+attackers in every possible draw of the links; see ``draws``.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ from dmtl.core.task import Smooth
 from dmtl.core.types import Needs, Vec
 from dmtl.experiment._checked_run import Plan, tasks_of
 from dmtl.experiment._defence.bounds import ends_personalised, exposed
+from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment._defence.safeguard import bind_method, screens_itself
 from dmtl.network._cuts import find_parts
 from dmtl.tasks.logistic import LogisticTask
@@ -97,8 +99,14 @@ def _assess_screen(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
         return Guarantee("no honest rank has a Byzantine neighbour")
     if screen.anchored:
         return Guarantee("the screen keeps each model near that of learning alone")
-    sources = plan.topology.sources
-    if any(count > screen._range_capacity(len(sources(rank))) for rank, count in attackers.items()):
+    degrees = {rank: len(plan.topology.sources(rank)) for rank in attackers}
+    for rank, count in attackers.items():
+        if count > find_capacity_in_draws(screen, plan.changing, degrees[rank]):
+            return Guarantee(weakness=f"in a draw of the links, Byzantine ranks can outvote the screen of rank {rank}")
+    if any(
+        count > find_capacity_in_draws(screen, plan.changing, degrees[rank], screen._range_capacity)
+        for rank, count in attackers.items()
+    ):
         return Guarantee(weakness="the screen bounds single rounds, but their effects can add up")
     if method._amplifies:
         return Guarantee(weakness=f"{plan.config.algorithm['name']!r} can amplify what passes the screen")

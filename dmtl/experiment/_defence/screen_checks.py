@@ -16,6 +16,7 @@ from dmtl.core.task import (
     Task,
 )
 from dmtl.core.types import Algorithm, Method, Needs, Screen
+from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment.config import Config
 from dmtl.experiment.families import DEFENDED_RELATIVES
 from dmtl.experiment.specs import describe_screen, make
@@ -35,6 +36,7 @@ __all__ = [
     "object_to_graph",
     "sends_models",
     "warn_of_exposure",
+    "warn_of_small_draws",
 ]
 
 
@@ -121,6 +123,17 @@ def check_changing(screen: Screen, changing: ChangingGraph, byzantine: Collectio
         f"{most[short[0]]} in any of the first {rounds} rounds: that rank may learn alone. Lower b, or have "
         f"more links active."
     ]
+
+
+def warn_of_small_draws(screen: Screen, topology: Topology, changing: ChangingGraph, config: Config) -> list[str]:
+    """Return a warning if a screen that defends a rank on its whole neighbourhood does not in every draw of it."""
+    for degree in sorted({len(topology.sources(rank)) for rank in range(topology.size)}):
+        if screen.capacity(degree) and not find_capacity_in_draws(screen, changing, degree):
+            return [
+                f"{(config.time_varying or {})['name']!r} may give a rank so few neighbours in a round that "
+                f"{config.screen[-1]['name']!r} withstands no Byzantine one. Use --screen auto, or --topology pull."
+            ]
+    return []
 
 
 def check_screen(algorithm: Algorithm[Any], screen: Screen, task: Task, rank: int, config: Config) -> None:

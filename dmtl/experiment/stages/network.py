@@ -15,9 +15,10 @@ from dmtl.data.collective import Collective
 from dmtl.data.pool import Poison
 from dmtl.experiment._defence.byzantine_count import parse_count
 from dmtl.experiment.checks import has_plain_links
-from dmtl.experiment.config import ByzantineGroup, Config
+from dmtl.experiment.config import ByzantineGroup, Config, true_format
 from dmtl.experiment.specs import Explained, Spec, describe, explicit, make, optional, weighted
 from dmtl.experiment.user_code import is_place
+from dmtl.formats.table import FIRST_FORMAT_WITH_FILLED_PLACES
 from dmtl.network._cuts import find_worst_cut
 from dmtl.network.conditions import Conditions, parse_joins, parse_link, parse_slow, parse_split
 from dmtl.network.generators.common import GraphGenerator, RuleGraph, check_connected
@@ -85,7 +86,9 @@ def network_on(graph: Graph, generator: GraphGenerator, config: Config) -> Netwo
         compressor=explicit("compressor", compressor),
         byzantine=groups,
     )
-    changing = ChangingGraph(graph, weights, varying, config.seed) if varying else None
+    # The releases before that format filled no places, so their runs lacked none for inactive links either.
+    is_missing = config.inactive_links == "missing" and true_format(config) >= FIRST_FORMAT_WITH_FILLED_PLACES
+    changing = ChangingGraph(graph, weights, varying, config.seed, inactive_is_missing=is_missing) if varying else None
     warnings = _warn_of_edge_weights(graph, weights)
     return Network(config, topology, changing, compressor, _parse_conditions(config), byzantine, warnings)
 

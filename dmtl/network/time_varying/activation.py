@@ -38,3 +38,6 @@ class Activation(TimeVarying):
         """Draw once for each link."""
         draws = stream(seed, Purpose.GRAPH, NETWORK, round).random(len(links))
         return draws < self.p
+
+    def _list_draw_sizes(self, neighbours: int, ranks: int) -> range:
+        return range(1 if self.p < 1 else max(neighbours, 1), neighbours + 1)

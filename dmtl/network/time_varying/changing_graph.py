@@ -62,6 +62,7 @@ class ChangingGraph(LinkSchedule):
 
     __slots__ = (
         "_counted",
+        "_inactive_is_missing",
         "_incoming",
         "_largest",
         "_outgoing",
@@ -76,11 +77,14 @@ class ChangingGraph(LinkSchedule):
         "size",
     )
 
-    def __init__(self, graph: Graph, weights: str, piece: TimeVarying, seed: int = 0) -> None:
+    def __init__(
+        self, graph: Graph, weights: str, piece: TimeVarying, seed: int = 0, *, inactive_is_missing: bool = False
+    ) -> None:
         """``weights`` is a name. Raises ConfigError or CompatibilityError if round 0 shows that parts do not fit."""
         links = links_of(graph)
         self.directed = links.directed
         self._rule = _rule(weights, self.directed)
+        self._inactive_is_missing = inactive_is_missing
         self.piece = piece
         self.seed = seed
         self.size = links.size

@@ -70,6 +70,14 @@ class Pull(TimeVarying):
         """Draw for each receiver."""
         return _draw_links("pull", links, 1, self.s, ranks, round, seed)
 
+    def _list_draw_sizes(self, neighbours: int, ranks: int) -> range:
+        size = min(_count_draws(self.s, ranks), neighbours)
+        return range(max(size, 1), size + 1)
+
+
+def _count_draws(s: int, ranks: int) -> int:
+    return s or (ranks - 1).bit_length()
+
 
 def _check(name: str, s: int) -> None:
     if s < 0:
@@ -84,5 +92,5 @@ def _draw_links(name: str, links: NDArray[np.int64], end: int, s: int, ranks: in
     order = np.lexsort((stream(seed, Purpose.GRAPH, NETWORK, round).random(len(links)), rank))
     first = np.searchsorted(rank[order], rank[order])  # where the links of each rank begin
     active = np.zeros(len(links), np.bool_)
-    active[order] = np.arange(len(links)) - first < (s or (ranks - 1).bit_length())
+    active[order] = np.arange(len(links)) - first < _count_draws(s, ranks)
     return active
