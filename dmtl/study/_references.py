@@ -12,7 +12,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.experiment._defence.budget import choose_budget, list_open_budgets, with_budget
 from dmtl.experiment.config import Config, load, true_format
 from dmtl.experiment.plan import plan
-from dmtl.experiment.specs import make_screen
+from dmtl.experiment.specs import describe_screen, make_screen
 from dmtl.experiment.stages.network import network_of
 from dmtl.formats.table import FIRST_FORMAT_WITH_BEST_ALONE
 from dmtl.results.baseline import BEST_ALONE, choose_baseline
@@ -20,7 +20,7 @@ from dmtl.results.baseline import BEST_ALONE, choose_baseline
 __all__ = ["count_ranks", "has_open_bound", "make_reference", "set_open_bounds"]
 
 _COOPERATION = (
-    *("byzantine", "screen", "compressor", "tune", "held_out", "private", "stop"),
+    *("byzantine", "screen", "compressor", "tune", "held_out", "private", "stop", "personalise"),
     *("time_varying", "link", "splits", "join", "slow", "pace", "max_age", "seconds"),
 )
 """The settings that say how ranks cooperate, which the reference of learning alone does not take over."""
@@ -61,8 +61,8 @@ def set_open_bounds(raw: Mapping[str, Any], ranks: int) -> dict[str, Any]:
     """
     config = load(raw)
     budget = choose_budget(config.screen, network_of(config, ranks))
-    if budget == 1:
-        with suppress(ConfigError):  # The budget may have no default.
-            make_screen(config.screen)
+    chain = with_budget(config.screen, budget)
+    with suppress(ConfigError):  # The budget may have no default.
+        if describe_screen(make_screen(config.screen)) == describe_screen(make_screen(chain)):
             return dict(raw)
-    return {**raw, "screen": with_budget(config.screen, budget)}
+    return {**raw, "screen": chain}
