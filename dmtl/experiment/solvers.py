@@ -13,6 +13,7 @@ from dataclasses import replace
 from typing import Any, TypeVar, cast
 
 from dmtl.algorithms.common.solvers import Accelerable
+from dmtl.algorithms.regularised._screened.method import is_screened
 from dmtl.algorithms.regularised.forms import Formed
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Curved, Proximable, Task
@@ -21,7 +22,7 @@ from dmtl.experiment.config import Config
 from dmtl.network.conditions import Conditions, parse_link
 from dmtl.network.topology import Topology
 
-__all__ = ["with_solver"]
+__all__ = ["explain_solver", "has_batches", "is_slowed", "with_solver"]
 
 M = TypeVar("M", bound=Method)
 
@@ -45,10 +46,37 @@ def with_solver(
     threatened = bool(byzantine) or not screen.linear
     lossy = Conditions(config.seed, parse_link(config.link)).unreliable or config.asynchronous or config.compressor
     changing = topology.directed or config.time_varying or config.splits or config.join
-    batches = (config.task or {}).get("batch") or any(task.batches > 1 for task in tasks)
-    mixed = len({(isinstance(task, Proximable), isinstance(task, Curved)) for task in tasks}) > 1
-    unsound = threatened or lossy or changing or batches or mixed or config.stream or config.private
+    unsound = threatened or lossy or changing or _needs_gradients(config, tasks)
     return cast(M, fast if fast.accelerated and not unsound else replace(fast, solver="gradient"))
+
+
+def is_slowed(given: Method, planned: Method) -> bool:
+    """Return whether the circumstances of a run have taken from a method the fast solver that its settings allow."""
+    if not (isinstance(given, Accelerable) and isinstance(planned, Accelerable)) or is_screened(planned):
+        return False
+    return given.solver != "gradient" and replace(cast(Any, given), solver="fast").accelerated > planned.accelerated
+
+
+def explain_solver(given: Method, planned: Method, config: Config, tasks: Sequence[Task]) -> list[str]:
+    """Return a sentence if the messages of a run rule out the fast solver. Mini-batches ask for gradients anyway."""
+    if not is_slowed(given, planned) or _needs_gradients(config, tasks):
+        return []
+    form = ", in its asynchronous form" if isinstance(planned, Formed) and planned.form == "asynchronous" else ""
+    return [
+        f"{config.algorithm['name']!r} takes solver=gradient{form}, which needs more rounds. Its fast solver is unsafe "
+        f"with a screen, Byzantine ranks or imperfect links."
+    ]
+
+
+def has_batches(config: Config, tasks: Sequence[Task]) -> bool:
+    """Return whether the loss of a run, or one of the ``tasks`` that the user has passed in, draws mini-batches."""
+    return bool((config.task or {}).get("batch")) or any(task.batches > 1 for task in tasks)
+
+
+def _needs_gradients(config: Config, tasks: Sequence[Task]) -> bool:
+    """Return whether the losses rule out the fast solvers, whatever the messages are."""
+    mixed = len({(isinstance(task, Proximable), isinstance(task, Curved)) for task in tasks}) > 1
+    return bool(has_batches(config, tasks) or mixed or config.stream or config.private)
 
 
 def _with_form(method: M, config: Config) -> M:

@@ -1,7 +1,9 @@
 """The budget of a screen, ``b`` or ``f``, where the user has left it open.
 
-It becomes the largest number of Byzantine neighbours of an honest rank, and at least 1. It is lower if the screen could
-not work with that budget on some rank's neighbours; the run is then beyond the screen's guarantee.
+A screen of the user's has a budget too, if one of its integer settings has such a name.
+
+The budget becomes the largest number of Byzantine neighbours of an honest rank, and at least 1. It is lower if the
+screen could not work with that budget on some rank's neighbours; the run is then beyond the screen's guarantee.
 
 Most screens declare the default 1. That stays wherever it is accepted as it is: if it suffices, under ``--force``, and
 with a method that bounds each edge by itself or asks no screen. A study sets the budget in these cases too.
@@ -17,8 +19,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import Method, Needs
 from dmtl.experiment._defence.bounds import exposed
 from dmtl.experiment.config import Config
-from dmtl.experiment.registry import BUILTIN
-from dmtl.experiment.specs import BUDGETS, Spec, make_screen, settings
+from dmtl.experiment.specs import BUDGETS, Given, Spec, describe_screen, make_screen, settings
 from dmtl.experiment.stages.network import Network
 
 __all__ = ["choose_budget", "find_screened_needs", "infer_budgets", "list_open_budgets", "with_budget"]
@@ -29,9 +30,10 @@ def list_open_budgets(chain: list[Spec]) -> list[str]:
     letters = []
     for position, spec in enumerate(chain, 1):
         kind = "screen" if position == len(chain) else "pre-screen"
-        fields = [*settings(kind, spec["name"])] if spec["name"] in BUILTIN[kind] else []
-        given = {*spec, *(fields[:1] if "" in spec else ())}
-        letters.append(next((letter for letter in BUDGETS if letter in fields and given.isdisjoint(BUDGETS)), ""))
+        types = {} if isinstance(spec, Given) or spec["name"] == "auto" else settings(kind, spec["name"])
+        given = {*spec, *([*types][:1] if "" in spec else ())}
+        counts = [letter for letter in BUDGETS if types.get(letter) in (int, int | None)]
+        letters.append(counts[0] if counts and given.isdisjoint(BUDGETS) else "")
     return letters
 
 
@@ -56,12 +58,13 @@ def choose_budget(chain: list[Spec], network: Network) -> int:
 def infer_budgets(config: Config, method: Method, network: Network, info: GraphInfo) -> tuple[list[Spec], list[str]]:
     """Return the screen of a run with its open budgets filled in, and the sentences that say so."""
     chain = config.screen
-    open_parts = [(spec["name"], key) for spec, key in zip(chain, list_open_budgets(chain), strict=True) if key]
-    if not open_parts:
+    letters = list_open_budgets(chain)
+    if not any(letters):
         return chain, []
 
-    def spell(budget: int) -> str:
-        return " and ".join(f"{name}:{letter}={budget}" for name, letter in open_parts)
+    def spell(specs: list[Spec]) -> str:
+        parts = zip(specs, letters, strict=True)
+        return " and ".join(f"{spec['name']}:{letter}={spec.get(letter)}" for spec, letter in parts if letter)
 
     attackers = exposed(network.topology, network.byzantine)
     most = max(attackers.values(), default=0)
@@ -75,12 +78,14 @@ def infer_budgets(config: Config, method: Method, network: Network, info: GraphI
         if suffices or is_auto or Needs.UNSCREENED in needs:
             return chain, []
         if config.force or Needs.EDGEWISE in needs:
-            return chain, [f"the screen keeps its default, {spell(1)}, although {threat}."] if most > 1 else []
+            sentence = f"the screen keeps its default, {spell(describe_screen(default))}, although {threat}."
+            return chain, [sentence] if most > 1 else []
     budget = choose_budget(named_parts, network)
     reason = threat if most else "that is the smallest budget, and no rank has a Byzantine neighbour"
     if budget < most:
         reason = f"this graph allows no more, although {threat}"
-    return with_budget(chain, budget), [f"the screen is {spell(budget)}, because {reason}."]
+    filled = with_budget(chain, budget)
+    return filled, [f"the screen is {spell(filled)}, because {reason}."]
 
 
 def find_screened_needs(method: Method, info: GraphInfo) -> Needs:

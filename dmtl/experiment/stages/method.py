@@ -15,10 +15,11 @@ from dmtl.experiment._defence.bounds import defended, limit_steps
 from dmtl.experiment._defence.budget import infer_budgets
 from dmtl.experiment._defence.powerless import warn_of_powerless
 from dmtl.experiment._defence.screen_checks import advise_defence
+from dmtl.experiment._own_components import explain_knowledge, warn_of_ignored_batches
 from dmtl.experiment._tuning_folds import choose_folds
 from dmtl.experiment.checks import check_run
 from dmtl.experiment.config import Config
-from dmtl.experiment.solvers import with_solver
+from dmtl.experiment.solvers import explain_solver, with_solver
 from dmtl.experiment.specs import Spec, describe_screen, explicit, make, make_screen
 from dmtl.experiment.stages.network import Network
 from dmtl.experiment.termination import with_rounds
@@ -75,7 +76,10 @@ def learning(
     held_out = config.held_out or (HELD_OUT if validates else TUNED_ON if has_split else 0.0)
     config = replace(config, screen=[*pre_screens, screen_spec], held_out=held_out, tune_folds=folds)
     method = limit_steps(method, screen, config, longest, tasks)
+    given_method = method
     method = with_solver(method, screen, topology, byzantine, config, tasks)
+    inferences += explain_solver(given_method, method, config, tasks)
+    inferences += explain_knowledge(one.attack for one in byzantine.values())
     # A graph method cannot be bound to a directed graph. check_run refuses that combination below.
     bound = method.on_graph(info) if isinstance(method, GraphMethod) and not topology.directed else method
     config = with_rounds(config, method, topology, conditions, byzantine, longest)
@@ -83,6 +87,7 @@ def learning(
     if wants_defence and not byzantine and (exposure := bound.exposure()):
         warnings.append(f"despite --screen auto, {config.algorithm['name']!r} {exposure}{advise_defence(config)}")
     warnings += warn_of_powerless(method, byzantine)
+    warnings += warn_of_ignored_batches(method, config, tasks)
     warnings += fold_warnings
     if unfinished := describe_unfinished(method, config):
         warnings.append(unfinished)
