@@ -290,6 +290,8 @@ def simulate(
     following, doubt = describe_following(rank.get for rank in collect_following(nodes, outcome.states, plan.byzantine))
     final_warnings += [doubt] if doubt else []
     warn(final_warnings)
+    if outcome.falling and not states:  # A caller who continues a run piece by piece knows that it is unfinished.
+        log_inferences([outcome.falling.replace("--rounds", "rounds")])
     result = Result(
         models=np.array([state.x for state in outcome.states]),
         history=outcome.history,

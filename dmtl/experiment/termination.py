@@ -39,11 +39,13 @@ __all__ = [
     "FOLD_TRIAL",
     "GAP",
     "HINGE",
+    "NOT_CONVERGED",
     "TRIAL",
     "TRIAL_BESIDE",
     "TRIAL_ROUNDS",
     "agreed_rounds",
     "describe_unconverged",
+    "measure_descent",
     "needed",
     "parse_stop",
     "unreliable",
@@ -83,6 +85,8 @@ ASKED = 64
 """The most ranks that are asked how many rounds they need, because one process may compute that for all."""
 MOVING = 0.02
 """A larger relative change of the loss in the last third counts as not converged. It allows for mini-batch noise."""
+NOT_CONVERGED = "not converged"
+"""The words by which a study recognises such a line in the output of a job."""
 _GAPS = 1e9
 
 
@@ -153,14 +157,24 @@ def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]]) -> str:
     ``losses`` has each honest rank's loss at the start, before the last third and at the end. Each rank counts with its
     relative change, so that one with large losses does not hide the others.
     """
-    changes = [vote(curve[-1] + START * curve[0], curve[-2] + START * curve[0]) for curve in losses]
-    if not changes or (change := abs(sum(changes)) / len(changes)) <= MOVING:
+    if (change := abs(_average_change(losses))) <= MOVING:
         return ""
     or_more = " or more" if change >= VOTE else ""
     return (
-        f"the models have not converged after {rounds} rounds: the training losses still changed by "
+        f"the models have {NOT_CONVERGED} after {rounds} rounds: the training losses still changed by "
         f"{1 - exp(-change):.0%}{or_more} in the last third. Give more, as --rounds {3 * rounds}."
     )
+
+
+def measure_descent(losses: Sequence[Sequence[float]]) -> float:
+    """Return the share by which ``losses``, as above, have still fallen; 0 if they have converged or risen."""
+    change = _average_change(losses)
+    return 1 - exp(change) if change < -MOVING else 0.0
+
+
+def _average_change(losses: Sequence[Sequence[float]]) -> float:
+    changes = [vote(curve[-1] + START * curve[0], curve[-2] + START * curve[0]) for curve in losses]
+    return sum(changes) / len(changes) if changes else 0.0
 
 
 def unreliable(conditions: Conditions, config: Config) -> str:

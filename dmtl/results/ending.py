@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ResultsError
-from dmtl.experiment.termination import describe_unconverged
+from dmtl.experiment.termination import NOT_CONVERGED, describe_unconverged, measure_descent
 from dmtl.formats.host_files import last_run, members
 from dmtl.formats.numbers import NewerFormatError
 from dmtl.results._advice import advise_on_loss
@@ -60,11 +60,13 @@ class Ending(NamedTuple):
     following: str = ""
     """how far their networks followed the neighbours"""
     advice: str = ""
-    """what may help, if the run has lost to learning alone"""
+    """what may help, if the run has not converged or has lost to learning alone"""
     unpersonalised: str = ""
     """the error of the method's own models, in a run that has personalised them"""
     may_be_isolated: bool = False
     """whether a rank has rejected all messages of its last round, so that it may have learnt alone"""
+    falling: str = ""
+    """that the training losses were still falling, where that is no reason for a warning"""
 
     def list_figures(self) -> list[str]:
         """Return the lines with the errors of the run and of what it is compared with."""
@@ -93,18 +95,24 @@ def read_ending(
     dead = _find_unfinished(folder, ranks)
     first, last = (_read_honest(folder, ranks, {*byzantine, *dead}, final) for final in (False, True))
     # A method that has ended by itself says how near it came.
-    whole = bool(last_third) and any(line.get("round") == config.get("rounds") for line in last.values())
-    before = _read_honest(folder, ranks, byzantine, True, last_third) if whole else {}
+    whole = any(line.get("round") == config.get("rounds") for line in last.values())
+    before = _read_honest(folder, ranks, byzantine, True, last_third or 2 * config["rounds"] // 3) if whole else {}
+    since = max((line["round"] for line in before.values() if isinstance(line.get("round"), int)), default=0)
     losses = [{rank: line.get("loss") for rank, line in each.items()} for each in (first, before, last)]
     alone, has_lost = _compare_with_alone(first, last)
-    advice = ""
+    ending = Ending()
+    if judged:
+        ending = judge_losses(config, losses[0], losses[1], losses[2], whole and bool(last_third), since)
+    advice = ending.falling
     if has_lost:
-        advice = advise_on_loss(config, bool(byzantine), first_start(folder).get("defence") not in UNSCREENED)
+        is_screened = first_start(folder).get("defence") not in UNSCREENED
+        # Nothing can be said against a method that has not converged, but no number of rounds replaces a defence.
+        if (byzantine and not is_screened) or not (ending.falling or ending.unconverged):
+            advice = advise_on_loss(config, bool(byzantine), is_screened) or advice
     others = [] if alone else _find_baselines(folder, config)
     error = _describe_error(_collect_errors(last), others, config, ranks, byzantine, dead)
     if successes := [line["backdoor_success"] for line in last.values() if "backdoor_success" in line]:
         error += f"; success of the backdoor: {sum(successes) / len(successes):.1%}"
-    ending = judge_losses(config, losses[0], losses[1], losses[2], whole) if judged else Ending()
     sites = site_warnings(folder, with_dead=False)  # The job itself has named the dead ranks.
     following, doubt = describe_following(line.get for line in last.values())
     return ending._replace(
@@ -131,17 +139,25 @@ def _describe_unpersonalised(last: Mapping[int, Mapping[str, Any]]) -> str:
 
 
 def judge_losses(
-    config: Mapping[str, Any], first: Losses, before: Losses, last: Losses, should_converge: bool
+    config: Mapping[str, Any], first: Losses, before: Losses, last: Losses, should_converge: bool, since: int = 0
 ) -> Ending:
     """Return the warnings on losses at the start, before the last third and at the end.
 
-    ``should_converge``: whether they should have converged in the last third.
+    ``should_converge``: whether they should have converged in the last third, because dmtl has chosen the length of
+    the run. ``since`` is the round of the losses ``before``, or 0 if the run has not reached its last round.
     """
     if risen := describe_rise(config, _align_losses(first, last)):
         return Ending(risen=risen)
-    if not should_converge:
+    losses = _align_losses(first, before, last)
+    if should_converge and not config.get("personalise"):
+        return Ending(unconverged=describe_unconverged(config["rounds"], losses))
+    # A stopping criterion speaks for itself, and the losses of streams and of trials are not comparable.
+    is_comparable = should_converge or not any(map(config.get, ("stop", "stream", "tune")))
+    if not (since and is_comparable and (descent := measure_descent(losses))):
         return Ending()
-    return Ending(unconverged=describe_unconverged(config["rounds"], _align_losses(first, before, last)))
+    models = "before personalising, the models had" if config.get("personalise") else "the models have"
+    falling = f"{models} {NOT_CONVERGED}: the losses fell by {descent:.0%} after round {since}. Try more --rounds."
+    return Ending(falling=falling)
 
 
 def _find_unfinished(folder: Path, ranks: int) -> set[int]:

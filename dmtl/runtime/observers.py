@@ -130,6 +130,8 @@ class Outcome(NamedTuple):
     """whether an edge between honest ranks fell silent, and was still missing at the end"""
     influences: Mapping[int, Influence] = {}
     """what the attack did to each honest rank; empty unless that was measured"""
+    falling: str = ""
+    """the sentence that says that the losses were still falling, where that is no reason for a warning"""
 
     @property
     def stopped(self) -> bool:

@@ -101,6 +101,7 @@ class Runner:
         self._first_losses: dict[int, float] = {}
         self._earlier_losses: dict[int, float] = {}
         """rank -> its loss before the last third of the run"""
+        self._earlier_round = 0
         self._last_losses: dict[int, float] = {}
 
     @property
@@ -376,14 +377,17 @@ class Runner:
                 self.files.folder, plan.topology.size, plan.byzantine, plan.last_third, minimises(plan)
             )
         elif minimises(plan):
-            settings = {key: getattr(plan.config, key) for key in ("stream", "start_from", "rounds")}
-            whole = bool(plan.last_third) and outcome.round == plan.config.rounds
-            ending = judge_losses(settings, self._first_losses, self._earlier_losses, self._last_losses, whole)
+            keys = ("stream", "start_from", "rounds", "personalise", "stop", "tune")
+            settings = {key: getattr(plan.config, key) for key in keys}
+            whole = outcome.round == plan.config.rounds
+            losses = (self._first_losses, self._earlier_losses, self._last_losses)
+            ending = judge_losses(settings, *losses, whole and bool(plan.last_third), whole * self._earlier_round)
         else:
             ending = Ending()
         for text, warning in ending.lines():
             self.tell(text, warning)
-        return outcome._replace(warnings=tuple(self.warnings), unconverged=outcome.unconverged or ending.unconverged)
+        unconverged = outcome.unconverged or ending.unconverged
+        return outcome._replace(warnings=tuple(self.warnings), unconverged=unconverged, falling=ending.falling)
 
     def claim(self) -> None:
         """Take the run folder, if there is one."""
@@ -423,7 +427,8 @@ class Runner:
             if rank not in self.plan.byzantine:
                 self._first_losses.setdefault(rank, float(loss))
                 self._last_losses[rank] = float(loss)
-                if evaluation.round <= self.plan.last_third:
+                if evaluation.round <= (self.plan.last_third or 2 * self.plan.config.rounds // 3):
+                    self._earlier_round = evaluation.round
                     self._earlier_losses[rank] = float(loss)
 
     def save(self, states: States) -> None:

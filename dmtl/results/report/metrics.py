@@ -70,9 +70,10 @@ def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunRep
     moving = {name: share for name, run in ended.items() if (share := _measure_change(run)) > _CONVERGED}
     if moving:
         change = f"up to {max(moving.values()):.0%}" if len(moving) > 1 else f"{max(moving.values()):.0%}"
+        stage = " before personalising" if any(named[name].config.get("personalise") for name in moving) else ""
         warnings.append(
-            f"{join_names(list(moving))} had not converged: the mean training loss still changed by {change} in the "
-            f"last third. Give more --rounds, or leave it out."
+            f"{join_names(list(moving))} had not converged{stage}: the mean training loss still changed by {change} "
+            f"in the last third. Give more --rounds, or leave it out."
         )
     if others:
         settings = ", ".join(key for key in TEST_SETTINGS if any(key in differ for differ in others.values()))
@@ -142,9 +143,10 @@ def describe_rise(config: Mapping[str, Any], losses: Sequence[tuple[float, float
     """Return a warning if training has made the models much worse; else nothing.
 
     ``losses`` are the first and the last training loss of each honest rank. The first says nothing where the rows are a
-    stream, or where the run starts from trained models: it may have good reason to leave them.
+    stream, or where the run starts from trained models: it may have good reason to leave them. The last is not that of
+    the final models where these are personalised.
     """
-    if not losses or config.get("stream") or config.get("start_from") or not _minimises(config):
+    if not losses or any(map(config.get, ("stream", "start_from", "personalise"))) or not _minimises(config):
         return ""
     first, last = (sum(each) / len(losses) for each in zip(*losses, strict=True))
     if not 0 < _RISEN * first < last:
@@ -190,6 +192,8 @@ def _measure_change(run: Run) -> float:
         if len(rounds) == len(loss) > 1:
             losses.append((loss[np.searchsorted(rounds, rounds[-1] * 2 / 3, side="right") - 1], loss[-1]))
     before, after = np.mean(losses, axis=0) if losses else (0.0, 0.0)
+    if run.config.get("personalise") and after > before:  # The last step does not follow a model that drifts away.
+        return 0.0
     return float(abs(after - before) / abs(after)) if after else 0.0
 
 
