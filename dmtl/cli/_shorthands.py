@@ -23,6 +23,8 @@ _COLUMNS = {
     "row_weights": "row_weights",
 }
 """The setting of a table for each option that names columns."""
+_LISTS = ("drop", "categories")
+"""The options that add columns to a list."""
 SHORTHANDS = (*_COLUMNS, "step_size")
 """The parameters of an experiment that are no settings of their own."""
 
@@ -59,34 +61,80 @@ def split_columns(values: Iterable[str]) -> list[str]:
 
 
 def expand_shorthands(settings: Mapping[str, Any], flags: Mapping[str, Any]) -> dict[str, Any]:
-    """Return settings with the ``SHORTHANDS`` among a command's ``flags`` written into their components."""
+    """Return settings with the ``SHORTHANDS`` among a command's ``flags`` written into their components.
+
+    A shorthand ranks as any other flag: it overrides a file, and ``--set`` overrides it. Lists of columns are joined
+    instead. Raises ConfigError if another flag gives the same setting another value.
+    """
     from dmtl.experiment.settings import DEFAULTS, to_spec
 
     expanded = dict(settings)
     if "step_size" in flags:
         method = to_spec("algorithm", settings.get("algorithm", DEFAULTS["algorithm"]), "algorithm")
-        expanded["algorithm"] = method | {"step_size": flags["step_size"]}
+        expanded["algorithm"] = method | _choose_values("algorithm", {"step_size": flags["step_size"]}, method, flags)
     columns = {key: flags[key] for key in _COLUMNS if key in flags}
     if not columns:
         return expanded
     data = to_spec("data", settings.get("data", DEFAULTS["data"]), "data")
     if data["name"] == "file":
-        return expanded | {"data": _name_columns(data, columns)}
+        return expanded | {"data": _name_columns(data, columns, flags)}
     if [*columns] == ["task_column"] and "task" not in flags:  # Without a table, --task can only mean the loss.
-        return expanded | {"task": columns["task_column"]}
-    option = "--" + next(iter(columns)).removesuffix("_column").replace("_", "-")
+        return expanded if _list_assignments("task", flags) else expanded | {"task": columns["task_column"]}
+    option = _spell_option(next(iter(columns)))
     raise ConfigError(
         f"{option} names a column of a table, and the data are {data['name']!r}. "
         f"Give the table by --data FILE, or leave out {option}."
     )
 
 
-def _name_columns(table: Mapping[str, Any], columns: Mapping[str, Any]) -> dict[str, Any]:
+def _name_columns(table: Mapping[str, Any], columns: Mapping[str, Any], flags: Mapping[str, Any]) -> dict[str, Any]:
     """Return the spec of a table with these columns. As in ``fit``, text is encoded and gaps are filled."""
-    spec = {"categories": "onehot", "missing": "shrunk", **table}
+    values = {}
     for key, value in columns.items():
-        if key in ("drop", "categories"):
-            spec[_COLUMNS[key]] = join_names(split_columns([value] if isinstance(value, str) else value))
+        if key in _LISTS:
+            names = split_columns([value] if isinstance(value, str) else value)
+            earlier = name_list(str(table.get(_COLUMNS[key], "")))
+            values[key] = join_names([*dict.fromkeys((*earlier, *names))])
         else:
-            spec[_COLUMNS[key]] = join_names([value]) if key == "target" else value
-    return spec | {"named_task": True} if columns.get("task_column") == "task" else spec
+            values[key] = join_names([value]) if key == "target" else value
+    chosen = _choose_values("data", values, table, flags)
+    spec = {"categories": "onehot", "missing": "shrunk", **table, **chosen}
+    return spec | {"named_task": True} if chosen.get("task") == "task" else spec
+
+
+def _choose_values(
+    component: str, shorthands: Mapping[str, Any], spec: Mapping[str, Any], flags: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the settings that ``shorthands`` give to a component with this ``spec``, except those of ``--set``."""
+    from dmtl.experiment.settings import combine, to_spec
+
+    assignments = _list_assignments(component, flags)
+    assigned = to_spec(component, combine({}, {}, assignments)[component], component) if assignments else {}
+    values = {}
+    for key, value in shorthands.items():
+        setting = _COLUMNS.get(key, key)
+        if setting in assigned:
+            continue
+        if component in flags and key not in _LISTS and not _are_equal(spec.get(setting, value), value):
+            raise ConfigError(
+                f"{_spell_option(key)} is {value}, and --{component} has {setting}={spec[setting]}. "
+                "Give only one of the two."
+            )
+        values[setting] = value
+    return values
+
+
+def _list_assignments(component: str, flags: Mapping[str, Any]) -> list[str]:
+    """Return the values of ``--set`` that change a component or one of its settings."""
+    return [text for text in flags.get("assignments", ()) if re.split("[.=]", text)[0].strip() == component]
+
+
+def _are_equal(first: Any, second: Any) -> bool:
+    try:
+        return str(first) == str(second) or float(first) == float(second)
+    except (TypeError, ValueError):
+        return False
+
+
+def _spell_option(shorthand: str) -> str:
+    return "--" + shorthand.removesuffix("_column").replace("_", "-")
