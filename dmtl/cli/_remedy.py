@@ -2,10 +2,10 @@
 
 Theory of operation
 -------------------
-An error message says what to do: it proposes a name, an option with its value, or leaving something out. These
-proposals are applied to the command as it was typed, and the result is planned. If that is refused for another reason,
-the new message is followed in turn. Only a command whose plan passes all checks is shown, so a misread message costs no
-more than the hint. Nothing is run or written, none of the user's code is loaded, and no check is ever switched off.
+``_proposals`` derives corrections from an error, none of which drops or changes what the user has asked for. They are
+applied to the command as it was typed, and the result is planned. If that is refused for another reason, the new error
+is followed in turn. Only a command whose plan passes all checks is shown, and many refusals have none. Nothing is run
+or written, none of the user's code is loaded, and no check is ever switched off.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from typing import Any
 import click
 
 from dmtl._inputs.advice import command_line, entry_point
-from dmtl.cli._proposals import propose_corrections, propose_omissions
+from dmtl.cli._proposals import propose_corrections
 from dmtl.cli._shorthands import respell_options
 from dmtl.cli.options import Sectioned, reader
 from dmtl.core.errors import ConfigError, DmtlError, ResultsError
@@ -93,12 +93,11 @@ def _refuse_code(place: str) -> None:
 
 
 def _search(command: click.Command, words: list[str], deadline: float, processes: int) -> list[str]:
-    """Return the first accepted arguments of ``dmtl``, with as little left out as possible, or an empty list."""
+    """Return the first accepted arguments of ``dmtl``, with the fewest corrections, or an empty list."""
     corrections = deque([words])
-    omissions = deque[list[str]]()
     tried: list[list[str]] = []
-    while (corrections or omissions) and len(tried) < _MOST_PLANS and process_time() < deadline:
-        candidate = (corrections or omissions).popleft()
+    while corrections and len(tried) < _MOST_PLANS and process_time() < deadline:
+        candidate = corrections.popleft()
         if candidate in tried:
             continue
         tried.append(candidate)
@@ -106,7 +105,6 @@ def _search(command: click.Command, words: list[str], deadline: float, processes
         if error is None:  # If the error came after planning, no plan can show that it is gone.
             return [] if candidate is words else [str(command.name), *candidate]
         corrections.extend(propose_corrections(command, candidate, error))
-        omissions.extend(propose_omissions(candidate, error))
     return []
 
 

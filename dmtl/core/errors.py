@@ -49,6 +49,8 @@ class DmtlError(Exception):
     """
 
     exit_code = 1
+    _unknown_name: tuple[str, tuple[str, ...]] | None = None
+    """The name that was not found and the allowed ones, from which the command line proposes a respelling."""
 
     @property
     def advice(self) -> tuple[tuple[str, object], ...]:
@@ -149,4 +151,6 @@ def unknown(what: str, got: str, allowed: Iterable[str]) -> ConfigError:
 
     near = get_close_matches(got, names, n=1)
     hint = f" Did you mean {near[0]!r}?" if near else ""
-    return ConfigError(f"unknown {what} {got!r}.{hint} Allowed: {', '.join(names) or 'none'}.")
+    error = ConfigError(f"unknown {what} {got!r}.{hint} Allowed: {', '.join(names) or 'none'}.")
+    error._unknown_name = (got, tuple(names))
+    return error

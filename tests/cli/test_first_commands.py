@@ -1,6 +1,7 @@
-"""What a new user guesses either runs, or is refused with a command that runs."""
+"""What a new user guesses either runs, or is refused. A proposed command runs, and keeps what was asked for."""
 
 import shlex
+import tomllib
 from pathlib import Path
 
 import numpy as np
@@ -43,22 +44,14 @@ def test_a_guess_gives_the_settings_that_were_meant(guessed, meant):
         ("run --attack alie", "--attack alie --rounds 3 --byzantine 2"),
         ("run --algorithm laplacain --topology compleet", "--algorithm laplacian --topology complete"),
         ("run --packet-loss 30% --momentum 0.5", "--link drop=0.3 --algorithm diffusion:momentum=0.5"),
-        ("run --algorithm median", "run --rounds 3 --screen median"),
-        ("run --algorithm pdmm --lr 0.1", "--algorithm pdmm --rounds"),
-        ("run --screen krum", "--topology random-regular:d=6"),
-        ("run --screen CenteredClipping", "CenteredClipping:tau="),
-        ("run --screen median:f=2", "--screen median --rounds"),
-        ("run --ranks 2 --byzantine 2", "--byzantine 1"),
-        ("run --data synthetic:tasks=6 --ranks 4", "--tasks 0-3"),
-        ("run --topology random-regular:d=6 --ranks 4", "--ranks 7"),
+        ("run --topology complete --screen median --byz 2", "--screen median --byzantine 2"),
+        ("run --link age=1 --drop-rate 0.1", "--link age=1,drop=0.1"),
+        ("run --no-personalis", "--no-personalise"),
         ("run --test 20% --topolgy star", "--test 0.2 --topology star"),
         ("run t.csv --target effect --task client", "--data t.csv --target effect --task client"),
         ("run --data t.csv --target efect --task client", "--target effect"),
         ("run --data t.csv,target=effect,task=client", "categories=onehot"),
-        ("run --tasks 0-9", "--ranks 10"),
         ("run --algorithm laplacian:lambda=0.1", "laplacian:strength=0.1"),
-        ("run --topology erdos-renyi:p=0.1", "--topology erdos-renyi --rounds"),
-        ("run --partition dirichlet", "--data synthetic:classes=2"),
         ("study --screen average,median --seeds 1 --jobs 1", "--over screen=average,median"),
         ("fit --data t.csv --target effect --task client", "fit t.csv"),
         ("study --over screen=average,medain --seeds 1 --jobs 1", "screen=average,median"),
@@ -71,6 +64,64 @@ def test_a_refusal_ends_with_a_command_that_runs(command, change):
     suggestion = refused.stderr.partition("Try: dmtl ")[2]
     assert change in suggestion, refused.stderr
     assert dmtl(*shlex.split(suggestion)).code == 0
+
+
+@pytest.mark.parametrize(
+    "options",
+    [
+        "--algorithm auto:summaries=false,trust_majority=no",
+        "--algorithm private-coordinate-descent:epsilon=1,clip=auto",
+        "--algorithm dp-diffusion",
+        "--algorithm pdmm --lr 0.1",
+        "--topology complete --byzantine 2 --gar krum",
+        "--topology complete --screen median --scren krum",
+        "--topology ring --screen krum",
+        "--ranks 2 --byzantine 2",
+        "--data t.csv --task client",
+    ],
+)
+def test_no_hint_drops_changes_or_guesses_a_request(options):
+    refused = dmtl("run", "--rounds", "3", *options.split())
+    assert refused.code == 2
+    assert "Try:" not in refused.stderr
+
+
+@pytest.mark.parametrize(
+    ("options", "component", "setting", "value"),
+    [
+        ("--lr 0.1 --set algorithm.step_size=0.5", "algorithm", "step_size", 0.5),
+        ("--lr 0.1 --set algorithm=laplacian:step_size=0.5", "algorithm", "step_size", 0.5),
+        ("--lr 0.1 --set algorithm=laplacian", "algorithm", "step_size", 0.1),
+        ("--lr 0.1 --algorithm diffusion:step_size=1e-1", "algorithm", "step_size", 0.1),
+        ("--lr 0.1 --config c.toml", "algorithm", "step_size", 0.1),
+        (f"{TABLE},drop=ward --drop dose --set data.drop=ward", "data", "drop", "ward"),
+        ("--data t.csv,drop=ward --target effect --task client --drop age,ward", "data", "drop", "ward+age"),
+        ("--data t.csv --target dose --task client --set data.target=effect", "data", "target", "effect"),
+    ],
+)
+def test_a_shorthand_overrides_a_file_and_yields_to_set(options, component, setting, value):
+    Path("c.toml").write_text('algorithm = "diffusion:step_size=0.5"')
+    header, *rows = Path("t.csv").read_text().splitlines()
+    Path("t.csv").write_text("\n".join([f"age,{header}", *(f"{index % 7},{row}" for index, row in enumerate(rows))]))
+    done = dmtl("run", "--print-config", *options.split())
+    assert done.code == 0, done.stderr
+    assert tomllib.loads(done.stdout)[component][setting] == value
+
+
+@pytest.mark.parametrize(
+    ("command", "message"),
+    [
+        ("run --lr 0.1 --algorithm diffusion:step_size=0.5", "--step-size is 0.1, and --algorithm has step_size=0.5"),
+        ("study --lr 0.1 --over algorithm=diffusion:step_size=0.5,diffusion", "--algorithm has step_size=0.5"),
+        (f"run {TABLE} --target dose", "--target is dose, and --data has target=effect"),
+        (f"run {TABLE} --task ward", "--task is ward, and --data has task=client"),
+    ],
+)
+def test_a_shorthand_that_contradicts_another_flag_is_refused(command, message):
+    refused = dmtl(*command.split(), "--rounds", "3")
+    assert refused.code == 2
+    assert message in refused.stderr
+    assert "Try:" not in refused.stderr
 
 
 def test_a_hint_never_loads_the_users_code():

@@ -418,7 +418,9 @@ class Table(NamedTuple):
             way = advise(f"data.{role}", None, "Correct the setting {}.")
         # A table without a header has cells in place of names, so the summary lists none.
         fault = f"{self.place} has no {self.unit} {name!r}."
-        raise TableError(fault + guess + f" It has: {self.held}. " + way, f"{fault} " + way)
+        error = TableError(fault + guess + f" It has: {self.held}. " + way, f"{fault} " + way)
+        error._unknown_name = (name, tuple(self.columns))
+        raise error
 
     def text(self, name: str) -> Text:
         """Return a column as text; raise ConfigError if it holds no names or numbers."""
