@@ -13,13 +13,18 @@ from dmtl.core.lazy import lazy
 COMPONENTS = {
     "data": {
         "chem97": "schools:Chem97",
+        "cifar10": "_images.sources:CIFAR10",
+        "cifar100": "_images.sources:CIFAR100",
         "digits": "digits:Digits",
         "digits-one-vs-rest": "digits:DigitsOneVsRest",
         "exam": "schools:Exam",
+        "fashion-mnist": "_images.sources:FashionMNIST",
         "file": "file:File",
         "hsb82": "schools:Hsb82",
+        "images": "_images.sources:Images",
         "localisation": "localisation:Localisation",
         "mixture": "mixture:Mixture",
+        "mnist": "_images.sources:MNIST",
         "multi-mnist": "multi_mnist:MultiMNIST",
         "produc": "produc:Produc",
         "samples": "samples:Samples",
@@ -58,6 +63,11 @@ COMPONENTS = {
 
 if TYPE_CHECKING:
     from dmtl.data._auto_features import AutoFeatures as AutoFeatures
+    from dmtl.data._images.sources import CIFAR10 as CIFAR10
+    from dmtl.data._images.sources import CIFAR100 as CIFAR100
+    from dmtl.data._images.sources import MNIST as MNIST
+    from dmtl.data._images.sources import FashionMNIST as FashionMNIST
+    from dmtl.data._images.sources import Images as Images
     from dmtl.data._wrong_rows import WrongRows as WrongRows
     from dmtl.data.digits import Digits as Digits
     from dmtl.data.digits import DigitsOneVsRest as DigitsOneVsRest

@@ -29,6 +29,8 @@ __all__ = [
     "RowValues",
     "Shift",
     "check_size",
+    "get_pixel_range",
+    "take_features",
 ]
 
 MOST_NUMBERS = 10**8
@@ -80,6 +82,8 @@ class Pool:
     deciding_tasks: tuple[int, ...] = ()
     """for the intercept and each feature, the fewest tasks that can change what its effect means, through the loss or
     through what a formula learns; 0, or empty for all: no minority can"""
+    image_shape: tuple[int, ...] = ()
+    """the axes of each row as an image, whose pixels share one scale; empty: the rows are no images"""
 
     def take_rows(self, rows: NDArray[np.int64]) -> Pool:
         """Return the pool of these rows, with the same tasks and classes."""
@@ -95,6 +99,16 @@ class Pool:
     def task_count(self) -> int:
         """The number T of natural tasks."""
         return max(len(self.labels), int(self.task.max(initial=-1)) + 1)
+
+
+def get_pixel_range(pool: Pool) -> int:
+    """Return the number by which the pixels of a pool are divided: 255 for bytes, otherwise 1; 0 without images."""
+    return (255 if pool.x.dtype == np.uint8 else 1) if pool.image_shape else 0
+
+
+def take_features(pool: Pool, rows: NDArray[np.int64]) -> Mat:
+    """Return the features of some rows. Those of images are in double precision, and bytes become 0 to 1."""
+    return np.divide(pool.x[rows], get_pixel_range(pool), dtype=np.float64) if pool.image_shape else pool.x[rows]
 
 
 def check_size(name: str, *sides: int) -> None:

@@ -20,6 +20,7 @@ __all__ = [
     "hides_variation",
     "is_disputed",
     "own_scale",
+    "pixel_scale",
     "standardise",
     "statistics",
     "with_targets",
@@ -88,6 +89,16 @@ def common_scale(ranks: Sequence[Statistics], robust: bool = True) -> Scale | No
         varying[((ratios > _OTHER_UNITS) | (ratios < 1 / _OTHER_UNITS)).any(axis=1)] = np.nan
         variance[partly_constant] = _choose_variances(varying[:, partly_constant], variance[partly_constant])
     return Scale(mean, np.sqrt(variance))
+
+
+def pixel_scale(ranks: Sequence[Statistics]) -> Scale | None:
+    """Return the ``common_scale`` of images, whose pixels share one deviation.
+
+    Scaled by its own deviation, a pixel that is nearly always dark would outweigh all others wherever it is not.
+    """
+    with np.errstate(over="ignore", invalid="ignore"):  # False numbers may be infinite.
+        scale = common_scale([Statistics(mean, np.full_like(variance, variance.mean())) for mean, variance in ranks])
+    return scale and scale._replace(deviation=np.full_like(scale.deviation, np.sqrt(np.mean(scale.deviation**2))))
 
 
 def is_disputed(ranks: Sequence[Statistics]) -> bool:

@@ -17,7 +17,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose, streams
 from dmtl.core.types import Mask, Vec
 from dmtl.data._holding_out import hold_out_groups
-from dmtl.data.pool import Dataset, Origin, Pool, RowValues
+from dmtl.data.pool import Dataset, Origin, Pool, RowValues, take_features
 from dmtl.data.sparse import filled_with
 
 __all__ = [
@@ -166,16 +166,17 @@ def groups_of(group: Rows, owner: Rows) -> tuple[Rows, Rows]:
     return order[new], member
 
 
-def divided(pool: Pool, rows: Rows, part: Rows) -> Dataset:
-    """Return the data of one rank from its ``rows`` (m,) and their ``division`` (m,)."""
+def divided(pool: Pool, rows: Rows, part: Rows, test_rows: Rows | None = None) -> Dataset:
+    """Return the data of one rank from its ``rows`` (m,) and their ``division`` (m,), or with other ``test_rows``."""
     task = _single_task(pool, rows)
     count = pool.task_count
     learn = is_training(part)
     train = rows[learn]
     held = rows[part == HELD_OUT]
-    tested = rows[part == TEST]
+    tested = rows[part == TEST] if test_rows is None else test_rows
+    x, held_x, test_x = (take_features(pool, own) for own in (train, held, tested))
     return Dataset(
-        *(pool.x[train], pool.y[train], pool.x[held], pool.y[held], pool.x[tested], pool.y[tested]),
+        *(x, pool.y[train], held_x, pool.y[held], test_x, pool.y[tested]),
         classes=pool.classes,
         label=pool.labels[task] if task is not None and pool.labels else "",
         truth=pool.truth[task].copy() if task is not None and pool.truth is not None else None,
@@ -199,7 +200,7 @@ def divided_together(pool: Pool, rows: Rows, part: Rows) -> Dataset:
     """
     learn = is_training(part)
     chosen = [rows[mask].reshape(len(rows), -1) for mask in (learn, part == HELD_OUT, part == TEST)]
-    arrays: list[Any] = [Batched(table[own]) for own in chosen for table in (pool.x, pool.y)]
+    arrays: list[Any] = [Batched(table) for own in chosen for table in (take_features(pool, own), pool.y[own])]
     half: Any = Batched((part[learn] == SECOND_HALF).reshape(len(rows), -1))
     return replace(Dataset(*arrays), classes=pool.classes, half=half)
 

@@ -106,6 +106,7 @@ ALIASES = (
     Alias("topology", "Watts-Strogatz", "small-world"),
     Alias("topology", "scale-free", "barabasi-albert"),
     Alias("partition", "non-IID", "dirichlet", "The ranks get different shares of each class."),
+    Alias("partition", "pathological", "shards"),
     Alias("task", "MSE squared-error", "least-squares"),
     Alias("task", "cross-entropy", "softmax"),
     Alias("task", "SVM", "hinge"),
@@ -116,7 +117,7 @@ ABSENT = (
     Alias("screen", "Clippedclustering Signguard", "multi-krum"),
     Alias("screen", "FLTrust Zeno", "loss-weighted"),
     Alias("attack", "SignGuardAdversary AttackclippedclusteringAdversary", "line-search"),
-    Alias("data", "MNIST FashionMNIST FEMNIST CIFAR10 CIFAR100", "digits"),
+    Alias("data", "FEMNIST", "mnist"),
 )
 """Well-known names of what dmtl does not have, each with a component of a similar purpose."""
 

@@ -19,7 +19,7 @@ from dmtl.tasks.linear import LinearTask
 
 __all__ = ["NETWORK_LOSSES", "plan_local", "score_alone"]
 
-NETWORK_LOSSES = ("mlp", "torch")
+NETWORK_LOSSES = ("cnn", "mlp", "torch")
 _SAMPLED_RANKS = 100
 _BATCHED_NUMBERS = 500_000
 """Least squares is fitted in batches, for as many more ranks as have this many numbers in their Gram matrices."""

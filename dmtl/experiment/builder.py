@@ -15,11 +15,13 @@ import numpy as np
 
 from dmtl.core._batched.values import BatchError, from_batch
 from dmtl.core.task import TaskSettings
+from dmtl.data.sparse import is_sparse
 from dmtl.experiment._batching import log_fallback
 from dmtl.experiment._caches import BatchedCache
 from dmtl.experiment.datasets import Datasets
 from dmtl.tasks.least_squares import LeastSquares
 from dmtl.tasks.logistic import Logistic
+from dmtl.tasks.rows import RowTask
 from dmtl.tasks.softmax import Softmax
 
 __all__ = ["Builder", "can_change_ridge"]
@@ -37,9 +39,24 @@ class Builder:
         """The results of ``_get_builder``, by held-out fraction, settings and number of ``ranks``."""
         self.ranks: Sequence[int] = ()
         """The ranks that will be requested, in ascending order. If empty, all ranks of this process."""
+        self._test_part: Any = ()
+        """The test rows of the last task, if all ranks are scored on the common test set."""
 
     def task(self, data: Datasets, settings: TaskSettings, rank: int) -> Any:
         """Return the task that ``settings`` build from a rank's data."""
+        task = self._build(data, settings, rank)
+        if data.config.test_set == "common" and isinstance(task, RowTask):
+            self._share_test_rows(task)
+        return task
+
+    def _share_test_rows(self, task: RowTask) -> None:
+        """Let a new task use the last one's test rows if they are equal, so that a process holds them only once."""
+        own = task.parts.test
+        if type(own) is type(self._test_part) and all(map(_equal_values, own, self._test_part)):
+            object.__setattr__(task, "parts", task.parts._replace(test=self._test_part))
+        self._test_part = task.parts.test
+
+    def _build(self, data: Datasets, settings: TaskSettings, rank: int) -> Any:
         linear: Any = settings
         if not can_change_ridge(linear):
             return settings.build(data.dataset(rank))
@@ -89,6 +106,14 @@ def _split_batch(task: Any, count: int) -> list[Any]:
     """Split the task of a batch into the task of each rank."""
     values = from_batch({field.name: getattr(task, field.name) for field in fields(task)}, count)
     return [type(task)(**arguments) for arguments in values]
+
+
+def _equal_values(left: Any, right: Any) -> bool:
+    """Return whether two dense arrays or tensors, either of which may be None, are equal and on the same device."""
+    if left is None or right is None or is_sparse(left) or is_sparse(right):
+        return left is right
+    is_alike = (left.shape, left.dtype, left.device) == (right.shape, right.dtype, right.device)
+    return is_alike and bool((left == right).all())
 
 
 def _equal_bits(left: Any, right: Any) -> bool:

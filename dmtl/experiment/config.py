@@ -214,6 +214,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     inactive_links : {"ignored", "missing"}, default="ignored"
         How a screen treats the links that a time-varying graph has not drawn. With ``"missing"``, as in release 0.8.0,
         they count as missing messages, so a rank that hears few of its neighbours in a round keeps its own model.
+    test_set : {"own", "common"}, default="own"
+        Whether each rank's model is scored on its own test rows, or on those of all ranks together. The latter is the
+        global test error of papers on decentralised learning.
 
     Raises
     ------
@@ -287,6 +290,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     personalise: bool | None = None
     tune_folds: int | None = None
     inactive_links: Literal["ignored", "missing"] = "ignored"
+    test_set: Literal["own", "common"] = "own"
 
     def __post_init__(self) -> None:
         components = translate_components({key: spelled(key, getattr(self, key)) for key in _SPELLED})
@@ -305,6 +309,10 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
                 raise ConfigError(f"{key} is {getattr(self, key)}. It is a share, at least 0 and below 1.")
         if self.tune_folds is not None and not 1 <= self.tune_folds <= 20:
             raise ConfigError(f"tune_folds is {self.tune_folds}. Give 2 to 20 folds, or 1 for a single split.")
+        if self.test_set == "common" and not self.test:
+            raise ConfigError(
+                "test_set is 'common', and test is 0, so there are no test rows. Leave out one of the two."
+            )
         if not self.name or "/" in self.name:
             raise ConfigError(f"name is {self.name!r}. It becomes a folder's name: at least one letter, no '/'.")
 

@@ -39,6 +39,7 @@ from dmtl.data.scale import (
     hides_variation,
     is_disputed,
     own_scale,
+    pixel_scale,
     standardise,
     statistics,
     with_targets,
@@ -275,7 +276,8 @@ class Datasets:
 
     def dataset(self, rank: int) -> Dataset:
         """Return a rank's local data as its task sees them."""
-        data = self._true_data(rank)
+        test_rows = self._common_test_rows if self.config.test_set == "common" else None
+        data = self._standardise(self._raw_data(rank, test_rows), rank)
         if rank in self.byzantine and (poison := self.byzantine[rank].poison):
             if (source := poison.source(rank, len(self.rows))) != rank:
                 data = with_training_rows(data, self._true_data(source))
@@ -283,19 +285,32 @@ class Datasets:
         features = self.agree_on_dictionary() or self.features
         return in_precision(mapped(data, features) if features else data, self.config.dtype)
 
+    @cached_property
+    def _common_test_rows(self) -> NDArray[np.int64]:
+        """The test rows of all ranks, Byzantine ones included, in the order of the pool."""
+        if self.local_rows_only:
+            raise CompatibilityError("the common test set needs the rows of all ranks here. Start it without mpirun.")
+        return np.unique(np.concatenate([rows[self.parts(rank) == TEST] for rank, rows in enumerate(self.rows)]))
+
+    def count_foreign_test_rows(self, rank: int) -> int:
+        """Return how many test rows of other ranks a rank is scored on."""
+        if self.config.test_set != "common":
+            return 0
+        return len(self._common_test_rows) - int(np.count_nonzero(self.parts(rank) == TEST))
+
     def node_batches(self, ranks: Sequence[int]) -> Iterator[tuple[list[int], Dataset]]:
         """Yield groups of these ranks with their ``dataset`` as ``Batched``, without names, truth and origin.
 
         A rank is in no group if its rows need special treatment, or if few other ranks have as many rows.
         """
-        if not (self.config.features or self.features or self.config.start_from):
+        if not (self.config.features or self.features or self.config.start_from or self.config.test_set == "common"):
             plain = [rank for rank in ranks if not (self._poisons(rank) or self._has_repeats(rank))]
             for group, data in self._raw_node_batches(plain):
                 yield group, in_precision(self._standardise(data, group[0]), self.config.dtype)
 
     def _raw_node_batches(self, ranks: Sequence[int], fewest: int = FEWEST) -> Iterator[tuple[list[int], Dataset]]:
         weighted = self.pool.weights is not None or self.pool.exposure is not None
-        if self.shift or weighted or not self.is_complete or is_sparse(self.pool.x):
+        if self.shift or weighted or not self.is_complete or is_sparse(self.pool.x) or self.pool.image_shape:
             return
         for group in _group_by_key(ranks, [len(self.rows[rank]) for rank in ranks], fewest):
             rows = np.array([self.rows[rank] for rank in group])
@@ -318,23 +333,28 @@ class Datasets:
         data = with_targets(data, *self.units(rank, data.y))
         if self.config.start_from:  # The earlier models are valid only on the earlier scale.
             return standardise(data, self._earlier_scale(rank))
-        return data if self.config.standardise == "none" else standardise(data, self._agree_on_scale())
+        if self.config.standardise == "none":
+            return data
+        return standardise(data, self._agree_on_scale() or self._measure_own_scale(data.x))
 
-    def _raw_data(self, rank: int) -> Dataset:
-        data = self.unscaled(rank)
+    def _measure_own_scale(self, x: Mat) -> Scale:
+        return (pixel_scale([statistics(x)]) if self.pool.image_shape else None) or own_scale(x)
+
+    def _raw_data(self, rank: int, test_rows: NDArray[np.int64] | None = None) -> Dataset:
+        data = self.unscaled(rank, test_rows)
         self._agree_on_population()  # A process without gaps must join the collective call too.
         if not self.is_complete and _has_gaps(data):
             data = filled(data, self._filling(rank))
         return self.shift.shifted(data, rank, len(self.rows), self.config.seed) if self.shift else data
 
-    def unscaled(self, rank: int) -> Dataset:
+    def unscaled(self, rank: int, test_rows: NDArray[np.int64] | None = None) -> Dataset:
         """Return a rank's rows as they were read, divided into training, held-out and test rows."""
         if self.own and self.local_rows_only and self.own.process[rank] != self.own.collective.rank:
             raise CompatibilityError(
                 f"the rows of rank {rank} are on that rank alone, and the method or an attack needs them here. "
                 f"Start it without mpirun."
             )
-        return divided(self.pool, self.rows[rank], self.parts(rank))
+        return divided(self.pool, self.rows[rank], self.parts(rank), test_rows)
 
     @cached_property
     def parts(self) -> Callable[[int], NDArray[np.int64]]:
@@ -427,7 +447,7 @@ class Datasets:
     @cached_property
     def is_complete(self) -> bool:
         """Whether no feature is missing."""
-        return not np.isnan(entries(self.pool.x)).any()
+        return self.pool.x.dtype == np.uint8 or not np.isnan(entries(self.pool.x)).any()
 
     def scaling(self, rank: int) -> tuple[Scale, Vec | None]:
         """Return the scale of a rank's features, and the values that replace missing ones; see ``Plan.scaling``."""
@@ -442,7 +462,7 @@ class Datasets:
         if scale:
             return scale, row
         data = self.unscaled(rank)
-        return own_scale((filled(data, row) if row is not None and _has_gaps(data) else data).x), row
+        return self._measure_own_scale((filled(data, row) if row is not None and _has_gaps(data) else data).x), row
 
     def units(self, rank: int, y: Vec | None = None) -> tuple[float, float]:
         """Return the offset and the unit of a rank's targets; see ``Plan.units``.
@@ -464,6 +484,8 @@ class Datasets:
         """Return the scale of the features on which all ranks agree, or None if each rank has its own."""
         if self.config.standardise != "common":
             return None
+        if self.pool.image_shape:
+            return pixel_scale(self._gather_feature_statistics())
         scale = common_scale(self._gather_feature_statistics(), self.config.preprocessing == "robust")
         # Centring would make sparse rows dense, and the intercept makes up for it.
         return scale._replace(mean=np.zeros_like(scale.mean)) if scale and is_sparse(self.pool.x) else scale

@@ -77,6 +77,11 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             help="Share of each rank's rows that is kept for testing; 0 trains on all. Default: 0.3.",
         ),
         click.option(
+            "--test-set",
+            type=click.Choice(["own", "common"]),
+            help="Score each rank on its own test rows, or on the common test set of all ranks. Default: own.",
+        ),
+        click.option(
             "--features",
             metavar="MAP",
             help="Map of the features, for nonlinear models; see 'dmtl list features'. Default: none.",

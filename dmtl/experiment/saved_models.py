@@ -88,6 +88,8 @@ class Facts(msgspec.Struct, frozen=True):
     """whether the tasks have also sent summaries of their rows without gaps"""
     caution: int = 0
     """a value of ``Caution``, where the method has no population that states it"""
+    pixel_range: int = 0
+    """the number by which the integer pixels of new images are divided; 0 if the rows are no images"""
 
 
 class Model(NamedTuple):

@@ -19,6 +19,7 @@ import sys
 import tomllib
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -48,6 +49,8 @@ _OPTIONAL = ("shift", "features", "time_varying", "compressor")
 """The components that the word "none" leaves out."""
 _FLAGS = {"compress": "compressor", "split": "splits"}
 """The settings of those command-line options whose name differs."""
+_IMAGE_SETS = ("images", "mnist", "fashion-mnist", "cifar10", "cifar100")
+"""The data sources that give way to a folder of the same name with the user's tables."""
 _FAULTS = ("attack", "poison")
 
 
@@ -155,7 +158,7 @@ def to_spec(kind: str, given: Any, where: str) -> Spec:
         given = as_component(kind, type(given), type(given).__qualname__)(**values)
     if isinstance(given, BASES[kind]):
         return Given(describe(kind, given), given)
-    return parse(f"file:{given}" if kind == "data" and isinstance(given, str) and _is_file(given) else given, where)
+    return parse(_name_source(given) if kind == "data" and isinstance(given, str) else given, where)
 
 
 def _check_depth(setting: str, value: Any) -> None:
@@ -213,13 +216,19 @@ def _name_fault(fault: Any) -> str:
     return "poison" if isinstance(fault, Poison) else "attack"
 
 
-def _is_file(text: str) -> bool:
-    """Return whether a data source is given as a bare path to a file or folder, perhaps followed by settings."""
-    if text.partition(":")[0].strip() in names("data"):
-        return False
-    from dmtl.data.tables.formats import names_data  # This import loads the table readers.
+def _name_source(text: str) -> str:
+    """Return a data source with its name, if it is a bare path to a file or folder, perhaps followed by settings."""
+    name = text.partition(":")[0].strip()
+    if name in names("data") and not (text in _IMAGE_SETS and Path(text).exists()):
+        return text
+    from dmtl.data._images.layouts import holds_images  # These imports load the table readers.
+    from dmtl.data.tables.formats import names_data
 
-    return names_data(text)
+    if not names_data(text):
+        return text
+    if holds_images(Path(text.partition(",")[0]).expanduser()):
+        return text if text in _IMAGE_SETS[1:] else f"images:{text}"
+    return f"file:{text}"
 
 
 def _assign(raw: dict[str, Any], path: list[str], value: Any) -> None:

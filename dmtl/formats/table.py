@@ -150,7 +150,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "config": {"personalise": None, "tune_folds": None},
     },
     9: {
-        "config": {"inactive_links": "missing"},
+        "config": {"test_set": "own", "inactive_links": "missing"},
         "partition shards": {"keep_order": True},
     },
 }

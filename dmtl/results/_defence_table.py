@@ -33,12 +33,16 @@ class Influence:
     test_rows: int = 0
     error_rates: tuple[float, float] | None = None
     """A classifier's shares of wrong test rows: under the attack, and with the Byzantine ranks silent."""
+    shares_rows: bool = False
+    """Whether all ranks have the same test rows, so that their errors are no independent evidence."""
 
     def as_reported(self) -> Influence:
         """Return the influence on the error that a run prints, which for a classifier is its error rate."""
         if self.error_rates is None:
             return self
-        return Influence(self.shift, "test_error", *self.error_rates, test_rows=self.test_rows)
+        return Influence(
+            self.shift, "test_error", *self.error_rates, test_rows=self.test_rows, shares_rows=self.shares_rows
+        )
 
     @property
     def rise(self) -> float:

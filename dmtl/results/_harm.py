@@ -98,8 +98,9 @@ def _judge_error_rates(mean: Influence, rates: Collection[Influence]) -> str:
 
 def _errs_more(rates: Collection[Influence], level: float) -> bool:
     """Return whether McNemar's test confirms more mistakes, even if the two runs have none in common."""
-    mistakes = sum(one.error * one.test_rows for one in rates)
-    silent_mistakes = sum(one.silent_error * one.test_rows for one in rates)
+    copies = len(rates) if any(one.shares_rows for one in rates) else 1
+    mistakes = sum(one.error * one.test_rows for one in rates) / copies
+    silent_mistakes = sum(one.silent_error * one.test_rows for one in rates) / copies
     return mistakes - silent_mistakes > NormalDist().inv_cdf(1 - level) * sqrt(abs(mistakes + silent_mistakes))
 
 
@@ -111,8 +112,10 @@ def average_influences(influences: Collection[Influence]) -> Influence:
     error = fmean(one.error for one in influences)
     silent_error = fmean(one.silent_error for one in influences)
     shares = [(one.error / (error or 1) + one.silent_error / (silent_error or 1)) / 2 for one in influences]
-    uncertainty = hypot(*(share * one.uncertainty for share, one in zip(shares, influences, strict=True)))
-    rows = sum(one.test_rows for one in influences)
+    uncertainties = [share * one.uncertainty for share, one in zip(shares, influences, strict=True)]
+    shares_rows = any(one.shares_rows for one in influences)
+    uncertainty = sum(uncertainties) if shares_rows else hypot(*uncertainties)
+    rows = sum(one.test_rows for one in influences) // (len(influences) if shares_rows else 1)
     return Influence(0.0, metric, error, silent_error, uncertainty / len(influences), rows)
 
 

@@ -20,7 +20,7 @@ from dmtl.results.baseline import better_baseline, learns_alone
 from dmtl.results.checkpoints import loss_marker
 from dmtl.results.files import LARGEST_EVENTS, first_start, list_events, owner, parse_event, read_settings
 from dmtl.results.report.formatting import name_metric, number
-from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_rise
+from dmtl.results.report.metrics import METRICS, TEST_SETTINGS, describe_rise, get_test_setting
 from dmtl.results.report.reader import read_alone
 
 __all__ = ["Ending", "describe_folder", "judge_losses", "read_ending"]
@@ -212,6 +212,8 @@ def _describe_error(
     noun = "ranks" if honest > 1 else "rank"
     who = f"{known}{honest} honest {noun}" if byzantine else f"{known}{honest} {noun}"
     text = f"mean {name_metric(ours.metric)} of {who}"
+    if config.get("test_set") == "common":
+        text += " on the common test set"
     if learns_alone(config):
         return f"{text}, each alone: {ours}"
     text += f": {ours}"
@@ -232,7 +234,7 @@ def _find_baselines(folder: Path, config: Mapping[str, Any]) -> Iterator[Path]:
             settings = read_settings(path.parent)
         except NewerFormatError:  # A folder beside this one is no reason to fail.
             continue
-        same = all(settings.get(key) == config.get(key) for key in TEST_SETTINGS)
+        same = all(get_test_setting(settings, key) == get_test_setting(config, key) for key in TEST_SETTINGS)
         if same and learns_alone(settings):
             yield path.parent
 

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 
 import numpy as np
 
@@ -117,7 +118,7 @@ class SilentTwin:
             influences = measure_influences(Evaluation(self._backend.nodes, attacked), silent, self._shifts.largest)
             have_ended = silent.of_all(lambda node, state: silent.round == rounds or node.algorithm.done(state.model))
             known = {
-                node.view.rank: influence
+                node.view.rank: replace(influence, shares_rows=self._plan.config.test_set == "common")
                 for node, influence, has_ended in zip(self._nodes, influences, have_ended, strict=True)
                 if has_ended and node.view.rank not in self._plan.byzantine
             }

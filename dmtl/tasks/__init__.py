@@ -9,6 +9,7 @@ from dmtl.core.lazy import lazy
 COMPONENTS = {
     "task": {
         "bearing": "bearing:Bearing",
+        "cnn": "_cnn:CNN",
         "gp-features": "gp_features:GPFeatures",
         "hinge": "hinge:Hinge",
         "least-squares": "least_squares:LeastSquares",
@@ -24,6 +25,7 @@ COMPONENTS = {
 """kind -> command-line name -> module:class"""
 
 if TYPE_CHECKING:
+    from dmtl.tasks._cnn import CNN as CNN
     from dmtl.tasks._negative_binomial import NegativeBinomial as NegativeBinomial
     from dmtl.tasks._poisson import Poisson as Poisson
     from dmtl.tasks.bearing import Bearing as Bearing

@@ -15,7 +15,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import Layer
 from dmtl.core.types import Mat, Vec
 
-__all__ = ["Criterion", "Tensor", "TorchModel", "criterion", "device_of", "threads"]
+__all__ = ["Criterion", "Tensor", "TorchModel", "criterion", "device_of", "import_torch", "threads"]
 
 CHUNK = 256
 """rows that go through a module at once where no gradient is wanted, so that memory does not grow with the data"""
@@ -23,22 +23,23 @@ Tensor = Any
 """torch.Tensor"""
 
 
-def _torch() -> Any:
+def import_torch(task: str = "torch") -> Any:
+    """Return PyTorch; raise ConfigError in the name of the ``task`` if it is not installed."""
     try:
         import torch
     except ImportError as error:
-        raise ConfigError("task 'torch' needs PyTorch: pip install 'dmtl[torch]'.") from error
+        raise ConfigError(f"task {task!r} needs PyTorch: pip install 'dmtl[torch]'.") from error
     return torch
 
 
 def threads(count: int) -> None:
     """Set the number of threads of PyTorch in this process."""
-    _torch().set_num_threads(count)
+    import_torch().set_num_threads(count)
 
 
 def device_of(name: str, local_rank: int = 0) -> str:
     """Return 'cpu', 'cuda:0' .. for a rank by its number on its machine; raise ConfigError if that GPU is missing."""
-    cuda = _torch().cuda
+    cuda = import_torch().cuda
     count = cuda.device_count() if cuda.is_available() else 0
     if name == "cpu" or (name == "auto" and not count):
         return "cpu"
@@ -81,7 +82,7 @@ class Criterion:
 
 def criterion(name: str, own: Callable[[Tensor, Tensor], Tensor] | None) -> Criterion:
     """Return 'cross-entropy', 'mse', or the user's ``own`` function of outputs and targets, a mean over rows."""
-    torch = _torch()
+    torch = import_torch()
     if own is not None:
 
         def rows(scores: Tensor, y: Tensor) -> Tensor:
@@ -104,7 +105,7 @@ class TorchModel:
         ``place`` is its name in error messages. 'features' is among the sizes. ``half``: gradients come from a forward
         pass in bfloat16, where PyTorch thinks that safe.
         """
-        torch = _torch()
+        torch = import_torch()
         self.place, self.made, self.sizes, self.device, self.half = place, made, sizes, device, half
         self.module = self._new(0).to(device)
         self.norms = _norms(self.module)
@@ -123,7 +124,7 @@ class TorchModel:
 
     def _new(self, seed: int) -> Any:
         """Return a module with its own initial parameters, drawn from ``seed``."""
-        torch = _torch()
+        torch = import_torch()
         try:
             known = set(inspect.signature(self.made).parameters)
         except ValueError:  # made in C
@@ -172,7 +173,7 @@ class TorchModel:
 
     def rows(self, x: Mat, y: Vec, whole: bool) -> tuple[Tensor, Tensor]:
         """Return rows and targets on the device, in single precision; ``whole``: targets as whole numbers."""
-        torch = _torch()
+        torch = import_torch()
         kind = torch.long if whole else torch.float32
         return torch.tensor(x, dtype=torch.float32).to(self.device), torch.tensor(y, dtype=kind).to(self.device)
 
@@ -200,7 +201,7 @@ class TorchModel:
 
     def outputs(self, w: Vec, x: Tensor) -> Tensor:
         """Return the module's outputs for some rows at ``w``, in evaluation mode."""
-        torch = _torch()
+        torch = import_torch()
         self._load(w)
         self.module.eval()
         with torch.no_grad(), self._exact():
@@ -210,7 +211,7 @@ class TorchModel:
     def measured(self, w: Vec) -> Vec:
         """Return means and variances of the norms at ``w``, one after the other; none without norms."""
         self._load(w)
-        with _torch().no_grad(), self._exact():
+        with import_torch().no_grad(), self._exact():
             self._normalise(w)
         parts = [each.cpu().numpy() for norm in self.norms for each in (norm.running_mean, norm.running_var)]
         return np.concatenate(parts) if parts else np.zeros(0)
@@ -231,7 +232,7 @@ class TorchModel:
             at = 0
             for norm in self.norms:
                 for each in (norm.running_mean, norm.running_var):
-                    each.copy_(_torch().from_numpy(self.statistics[at : at + len(each)]))
+                    each.copy_(import_torch().from_numpy(self.statistics[at : at + len(each)]))
                     at += len(each)
         elif len(self.reference) > 1:
             for norm in self.norms:
@@ -257,11 +258,15 @@ class TorchModel:
         for w, share in zip(models, shares, strict=True):
             outputs = self.outputs(w, x)
             blend = blend + float(share) * (outputs.softmax(1) if classes and outputs.ndim == 2 else outputs)
-        return blend.clamp(min=_torch().finfo(_torch().float32).tiny).log() if classes and blend.ndim == 2 else blend
+        return (
+            blend.clamp(min=import_torch().finfo(import_torch().float32).tiny).log()
+            if classes and blend.ndim == 2
+            else blend
+        )
 
     def value(self, loss: Criterion, w: Vec, x: Tensor, y: Tensor, seed: int) -> float:
         """Return the loss of some rows at ``w``, with dropout drawn from ``seed``."""
-        torch = _torch()
+        torch = import_torch()
         self._load(w)
         self._set_training(True)
         with torch.no_grad(), self._draw_from(seed), self._exact(), self._autocast():
@@ -275,7 +280,7 @@ class TorchModel:
         With ``seed`` dropout draws. Back-propagation adds to views of the returned vector, so that no gradient is put
         together from parts.
         """
-        torch = _torch()
+        torch = import_torch()
         self._load(w)
         self._set_training(seed is not None)
         total = self.flat * l2
@@ -302,12 +307,12 @@ class TorchModel:
         if self.device == "cpu":
             np.copyto(self.flat.numpy(), w, casting="same_kind")
         else:
-            self.flat.copy_(_torch().from_numpy(np.array(w, np.float32)))
+            self.flat.copy_(import_torch().from_numpy(np.array(w, np.float32)))
 
     @contextmanager
     def _draw_from(self, seed: int | None) -> Iterator[None]:
         """Let PyTorch draw from ``seed`` inside, and restore its random state afterwards."""
-        torch = _torch()
+        torch = import_torch()
         if seed is None:
             yield
             return
@@ -319,7 +324,7 @@ class TorchModel:
 
     def _autocast(self) -> Any:
         """Compute in bfloat16 inside, if that is wanted."""
-        torch = _torch()
+        torch = import_torch()
         return torch.autocast(self.device.partition(":")[0], torch.bfloat16, enabled=self.half)
 
     @contextmanager
@@ -328,7 +333,7 @@ class TorchModel:
         if self.device == "cpu":
             yield
             return
-        with _torch().backends.cudnn.flags(enabled=True, benchmark=False, deterministic=True, allow_tf32=False):
+        with import_torch().backends.cudnn.flags(enabled=True, benchmark=False, deterministic=True, allow_tf32=False):
             yield
 
 
@@ -339,7 +344,7 @@ def _trainable(module: Any) -> dict[str, Any]:
 
 def _norms(module: Any) -> list[Any]:
     """Return the batch norms of a module that keep running statistics."""
-    kind = _torch().nn.modules.batchnorm._BatchNorm
+    kind = import_torch().nn.modules.batchnorm._BatchNorm
     return [each for each in module.modules() if isinstance(each, kind) and each.running_mean is not None]
 
 
@@ -347,7 +352,7 @@ def _refuse(place: str, module: Any, trainable: Mapping[str, Any]) -> None:
     """Raise ConfigError for a module whose state is more than a vector of real numbers."""
     if not trainable:
         raise ConfigError(f"{place} has no parameter that requires a gradient.")
-    odd = next((name for name, each in trainable.items() if each.dtype != _torch().float32), None)
+    odd = next((name for name, each in trainable.items() if each.dtype != import_torch().float32), None)
     if odd:
         raise ConfigError(f"{place} has {odd!r} of {trainable[odd].dtype}, and messages hold real numbers only.")
     known = {id(buffer) for norm in _norms(module) for buffer in norm.buffers()}

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar, Literal
 
 import numpy as np
@@ -15,7 +15,7 @@ from dmtl.core.types import Mat, Vec
 from dmtl.data.pool import Dataset
 from dmtl.places import named
 from dmtl.tasks._classes import labels
-from dmtl.tasks._torch_model import Criterion, TorchModel, criterion, device_of, threads
+from dmtl.tasks._torch_model import Criterion, TorchModel, criterion, device_of, import_torch, threads
 from dmtl.tasks.rows import (
     NetworkTask,
     Part,
@@ -28,7 +28,7 @@ from dmtl.tasks.rows import (
     report,
 )
 
-__all__ = ["Torch", "TorchTask"]
+__all__ = ["Torch", "TorchTask", "build_module_task"]
 
 TRIED = 4
 """rows on which a module is tried before round 0"""
@@ -93,21 +93,8 @@ class Torch(RidgeSettings, Rescalable):
 
     def build(self, data: Dataset) -> TorchTask:
         """Return the task of a rank with these ``data``."""
-        device = device_of(self.device)
-        threads(self.threads)
-        loss = self._criterion(data.classes)
-        parts = prepare("torch", data, False, lambda y: labels(y, data.classes) if data.classes else y)
-        sizes = {"features": data.x.shape[1], "classes": data.classes}
-        half = self.precision == "bfloat16"
-        network = TorchModel(
-            f"module {self.module!r}", named(self.module, "the module of 'torch'"), sizes, device, half
-        )
-        whole = bool(data.classes)
-        train, held_out, test = (Part(*network.rows(part.x, part.y, whole)) for part in parts[:3])
-        network.reference = train.x
-        network.check(loss, train.x[:TRIED], train.y[:TRIED], data.classes)
-        parts = Parts(train, held_out, test, *parts[3:])
-        return TorchTask(self, parts, network, loss, data.classes, _groups=data.split_groups)
+        import_torch()
+        return build_module_task(self, "torch", named(self.module, "the module of 'torch'"), data)
 
     def _criterion(self, classes: int) -> Criterion:
         name = self.loss or ("cross-entropy" if classes else "mse")
@@ -131,6 +118,8 @@ class TorchTask(NetworkTask):
     network: TorchModel
     criterion: Criterion
     classes: int
+    _last_loss: list[Any] = field(default_factory=list, init=False, repr=False)
+    """the rows, the parameters and the result of the last call of ``_mean_loss``"""
 
     @property
     def dim(self) -> int:
@@ -161,6 +150,7 @@ class TorchTask(NetworkTask):
         """Return the task with the means and variances that ``statistics`` returned."""
         self.network.statistics = found
         self.network.forget()
+        self._last_loss.clear()
         return self
 
     def surprise(self, w: Vec) -> tuple[float, float]:
@@ -191,7 +181,11 @@ class TorchTask(NetworkTask):
         return float(self.criterion.mean(outputs, part.y))
 
     def _mean_loss(self, part: Part, w: Vec) -> float:
-        return self._mean(self.network.outputs(w, part.x), part)
+        # An evaluation asks for the training loss twice: by itself, and among the metrics.
+        last = self._last_loss
+        if not (last and last[0] is part and np.array_equal(last[1], w)):
+            last[:] = part, np.array(w), self._mean(self.network.outputs(w, part.x), part)
+        return float(last[2])
 
     def _row_losses(self, part: Part, w: Vec) -> Vec:
         if not len(part.y):
@@ -217,6 +211,23 @@ class TorchTask(NetworkTask):
             square, variance = float(((outputs - y) ** 2).mean()), float(y.var(correction=0))
             metrics |= {"rmse": square**0.5, **({"r2": 1 - square / variance} if variance > 0 else {})}
         return metrics if self.criterion.name == "mse" else {**metrics, "loss": self._mean(outputs, part)}
+
+
+def build_module_task(settings: Torch, name: str, make_module: Callable[..., Any], data: Dataset) -> TorchTask:
+    """Return the task with the module that a class or function makes. Messages call it by its ``name``."""
+    device = device_of(settings.device)
+    threads(settings.threads)
+    loss = settings._criterion(data.classes)
+    parts = prepare(name, data, False, lambda y: labels(y, data.classes) if data.classes else y)
+    sizes = {"features": data.x.shape[1], "classes": data.classes}
+    half = settings.precision == "bfloat16"
+    network = TorchModel(f"module {settings.module or name!r}", make_module, sizes, device, half)
+    whole = bool(data.classes)
+    train, held_out, test = (Part(*network.rows(part.x, part.y, whole)) for part in parts[:3])
+    network.reference = train.x
+    network.check(loss, train.x[:TRIED], train.y[:TRIED], data.classes)
+    parts = Parts(train, held_out, test, *parts[3:])
+    return TorchTask(settings, parts, network, loss, data.classes, _groups=data.split_groups)
 
 
 def _seed(rng: np.random.Generator) -> int:

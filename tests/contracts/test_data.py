@@ -27,6 +27,10 @@ def loaded(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         settings["path"] = str(tmp_path_factory.mktemp("data") / "file.npz")
         x = np.random.default_rng(0).standard_normal((40, 3))
         np.savez(Path(settings["path"]), x=x, y=x @ np.ones(3), task=np.arange(40) % 4)
+    if name in ("images", "mnist", "fashion-mnist", "cifar10", "cifar100"):
+        settings["path"] = str(tmp_path_factory.mktemp("data") / "images.npz")
+        shape = (3, 32, 32) if "cifar" in name else (28, 28)
+        np.savez(Path(settings["path"]), x=np.random.default_rng(0).random((40, *shape)), y=np.arange(40) % 4)
     if name == "samples":
         settings["source"] = f"{__name__}:rows"
     source = find("data", name)(**settings)

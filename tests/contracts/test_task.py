@@ -67,7 +67,8 @@ def needs_more(name):
     return not set(fields) <= set(component.example)
 
 
-BUILT = [name for name in names("task") if not needs_more(name)]
+BUILT = [name for name in names("task") if not needs_more(name) and name != "cnn"]
+"""PyTorch is optional and computes in single precision, so its tasks have tests of their own."""
 CASES = [(name, classes) for name in BUILT for classes in kinds(name)]
 
 

@@ -24,7 +24,8 @@ def test_a_missing_package_is_named_with_the_command_that_installs_it(
     monkeypatch.setattr(optional, "import_module", refuse)
     (tmp_path / "own.csv").write_text("a,y,task\n1,2,3\n")
     errors = []
-    for name in set(names("data")) - {"samples"}:  # the user's own code needs what it needs
+    images = {"images", "mnist", "fashion-mnist", "cifar10", "cifar100"}  # They need files, and no package.
+    for name in set(names("data")) - {"samples", *images}:  # the user's own code needs what it needs
         source = find("data", name)(*[str(tmp_path / "own.csv")] * (name == "file"))
         try:
             source.load(2, 0)

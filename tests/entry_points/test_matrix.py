@@ -190,6 +190,7 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
         "force",
         "ranks",
         "shared_rows",
+        "test_set",
         "tune_folds",
         "personalise",
     }

@@ -43,7 +43,8 @@ def feature_array(table: Table, how: Reading) -> str:
         raise ConfigError(f"{table.place} has no array 'x' or 'X' of features. It has: {table.held}.")
     values = table.columns[name]
     if values.ndim != 2:
-        raise ConfigError(f"{table.at(name)} has {values.ndim} axes; it needs two, rows and features.")
+        advice = " 'dmtl run' reads images, by --data images:FILE." if values.ndim > 2 else ""
+        raise ConfigError(f"{table.at(name)} has {values.ndim} axes; it needs two, rows and features.{advice}")
     if values.dtype.kind not in "biuf":
         raise ConfigError(f"{table.at(name)} holds {values.dtype}, not numbers. Give numbers.")
     FEATURES.check(table.file, values.shape[1])

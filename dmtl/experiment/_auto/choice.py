@@ -24,6 +24,7 @@ from dmtl.experiment.registry import find
 from dmtl.experiment.specs import Given
 from dmtl.experiment.stages.data import GivenTasks
 from dmtl.formats.table import FIRST_FORMAT_WITH_LASTING_PULL, FIRST_FORMAT_WITH_SUMMARIES, FIRST_FORMAT_WITH_TRUST
+from dmtl.tasks._cnn import CNN
 from dmtl.tasks.linear import LinearTask
 from dmtl.tasks.mlp import MLP
 from dmtl.tasks.rows import NetworkTask
@@ -40,7 +41,7 @@ def plan_auto(auto: Auto, draft: Draft) -> Plan:
 
     Networks, and other tasks of the user's own that have no likelihood, get the median pull.
     """
-    if draft.config.task and find("task", draft.config.task["name"]) in (MLP, Torch):
+    if draft.config.task and find("task", draft.config.task["name"]) in (CNN, MLP, Torch):
         return _plan_median_pull(auto, draft, has_rows=True)
     obstacle = _find_obstacle_in_settings(auto, draft.config)
     if not obstacle:

@@ -10,6 +10,7 @@ import numpy as np
 from dmtl.core._inference import Caution, Inference
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Mat, Vec
+from dmtl.data.pool import get_pixel_range
 from dmtl.experiment._checked_run import datasets_of
 from dmtl.experiment._stored_inference import (
     OwnPosterior,
@@ -86,6 +87,7 @@ def _describe_model(
         has_gaps=not data.is_complete,
         has_complete_rows=bool(config.algorithm.get("complete_rows")),
         caution=int(caution),
+        pixel_range=get_pixel_range(plan.pool),
     )
     own, population = _split_inference(plan, rank, inference, len(models[0]))
     complete = _split_inference(plan, rank, inference and inference.complete, len(models[0]))

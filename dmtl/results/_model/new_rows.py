@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from math import prod
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -87,6 +88,7 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
         if how.exposure or (facts.schema and facts.schema.formula):
             table = recode_for_model(frame_table("the frame", frame, how), how)
     try:
+        x = _flatten_images(facts, x)
         rows: Any = compressed(x).astype(np.float64) if hasattr(x, "tocsr") else np.asarray(x, np.float64)
     except (TypeError, ValueError) as error:
         raise ConfigError(f"the rows are no numbers: {error}. Give text as columns of a data frame.") from None
@@ -98,6 +100,14 @@ def read_given(facts: Facts, x: Any, task: str, known_tasks: Sequence[str]) -> N
     tasks = {task: np.arange(rows.shape[0])} if tasks is None else tasks
     new_rows = NewRows(rows, tasks, exposure, lambda row: f"row {row + 1}", notes)
     return with_offset(facts, new_rows, [] if table is None else [table], how)
+
+
+def _flatten_images(facts: Facts, x: Any) -> Any:
+    """Return images as rows on the scale that the run has read them in, and any other features as they are."""
+    if not facts.pixel_range or hasattr(x, "tocsr") or (images := np.asarray(x)).ndim < 2:
+        return x
+    rows = images.reshape(len(images), prod(images.shape[1:]))
+    return rows / facts.pixel_range if rows.dtype.kind in "iu" else rows
 
 
 def _blank_gaps(rows: Mat, schema: Schema, how: Reading) -> Mat:
@@ -181,6 +191,8 @@ def rows_of(facts: Facts, table: Table, how: Reading, notes: list[str]) -> Mat:
     """Return the features (m, p) of a table; raise ConfigError where it does not fit, and add to ``notes``."""
     schema = facts.schema or _infer_schema(facts, table)
     if table.unit == "array":
+        images = {name: _flatten_images(facts, table.columns[name]) for name in ("x", "X") if name in table.columns}
+        table = table._replace(columns={**table.columns, **images})
         return features(table, Schema(width=facts.columns), how, notes)
     if not (facts.columns or schema.columns):
         return np.zeros((max(map(len, table.columns.values()), default=0), 0))

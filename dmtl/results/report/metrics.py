@@ -35,7 +35,7 @@ _CONVERGED = 0.02
 """change of the mean loss in the last third of a run that has converged; mini-batches never come to rest"""
 _RISEN = 2.0
 """times the first mean loss above which a run gets a warning; a smaller rise may be the noise of mini-batches"""
-TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "seed", "ranks", "shared_rows")
+TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "test_set", "seed", "ranks", "shared_rows")
 """settings that two runs must share, or their errors are not of the same tasks and test rows"""
 TRAINING_SETTINGS = ("held_out", "standardise")
 """settings that change what a rank learns from, and not what it is tested on"""
@@ -215,9 +215,14 @@ def _find_differences(one: Run, other: Run, keys: Sequence[str]) -> list[str]:
     return [key for key in keys if _setting(one, key) != _setting(other, key)] if both else []
 
 
+def get_test_setting(config: Mapping[str, Any], key: str) -> Any:
+    """Return a stored setting. Runs from before the choice of a test set were scored on each rank's own."""
+    return config.get(key, "own" if key == "test_set" else None)
+
+
 def _setting(run: Run, key: str) -> Any:
     """Return a setting without empty values and rules of reading, which change no row of a clean table."""
-    value = run.config.get(key)
+    value = get_test_setting(run.config, key)
     if not isinstance(value, Mapping):
         return value
     return {name: one for name, one in value.items() if name not in _READING_RULES and one != ""}

@@ -1,20 +1,19 @@
-"""MNIST and Fashion-MNIST in whatever form the user has them."""
+"""MNIST and Fashion-MNIST for the published studies: checked, and in an order that does not depend on the file."""
 
 from __future__ import annotations
 
-import gzip
 import hashlib
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl._inputs.files import open_regular
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mat, Vec
-from dmtl.study.published._published import Source, reading
+from dmtl.data._images.layouts import read_images
+from dmtl.study.published._published import Source
 
 __all__ = ["FASHION", "MNIST", "Images", "read"]
 
@@ -56,8 +55,8 @@ class Kind(NamedTuple):
 
     def prepare(self, given: Path, out: Path) -> None:
         """Write the images in the order of their digests."""
-        with reading(given, self.where):
-            x, y, test = self._folder(given) if given.is_dir() else _file(given)
+        x, y, test, *_ = read_images(next((given / name for name in self.files if (given / name).exists()), given))
+        test = np.zeros(len(y), np.bool_) if test is None else test
         rows = np.column_stack([x.reshape(len(x), -1), y, test]).astype(np.uint8)
         digests = [hashlib.sha256(row).digest() for row in rows]
         order = sorted(range(len(digests)), key=digests.__getitem__)
@@ -67,40 +66,6 @@ class Kind(NamedTuple):
                 f"{given} has other images or labels than {self.name}: {len(rows)} rows, digest {digest[:12]}."
             )
         np.savez(out, x=rows[order, :-2], y=rows[order, -2], test=rows[order, -1].astype(np.bool_))
-
-    def _folder(self, path: Path) -> tuple[Any, Any, Any]:
-        for name in self.files:
-            if (path / name).exists():
-                return _file(path / name)
-        names = [(f"{part}-images-idx3-ubyte", f"{part}-labels-idx1-ubyte") for part in ("train", "t10k")]
-        return _join_parts([(_idx(path, images), _idx(path, labels)) for images, labels in names])
-
-
-def _file(path: Path) -> tuple[Any, Any, Any]:
-    with open_regular(path) as opened, np.load(opened) as file:
-        if "x_train" in file:
-            return _join_parts([(file[f"x_{part}"], file[f"y_{part}"]) for part in ("train", "test")])
-        return file["X"], file["y"], file["is_test"] if "is_test" in file else np.zeros(len(file["y"]), np.bool_)
-
-
-def _idx(folder: Path, name: str) -> NDArray[np.uint8]:
-    """Read a file in the format IDX: two zeros, the type, the number of dimensions, their lengths, and the bytes."""
-    for path in (folder / name, folder / f"{name}.gz", folder / name.replace("-idx", ".idx")):
-        if path.exists():
-            with open_regular(path) as file:
-                content = file.read()
-            if path.suffix == ".gz":
-                content = gzip.decompress(content)
-            shape = np.frombuffer(content, ">i4", content[3], 4)
-            return np.frombuffer(content, np.uint8, offset=4 + 4 * content[3]).reshape(shape)
-    raise FileNotFoundError(f"there is no {name}")
-
-
-def _join_parts(parts: list[tuple[Any, Any]]) -> tuple[Any, Any, Any]:
-    """Join the training and the test part."""
-    (x, y), (test_x, test_y) = parts
-    test = np.arange(len(y) + len(test_y)) >= len(y)
-    return np.concatenate([x, test_x]), np.concatenate([y, test_y]), test
 
 
 MNIST = Kind(

@@ -6,17 +6,9 @@ from typing import Any
 
 from torch import nn
 
-__all__ = ["four_layers", "lenet", "with_head"]
+from dmtl.tasks._cnn import make_unflatten
 
-Module: Any = nn.Module
-
-
-class Pictures(Module):  # type: ignore[misc]
-    """Rows (m, 784) as pictures (m, 1, 28, 28)."""
-
-    def forward(self, rows: Any) -> Any:
-        """Return a view with the channels last in memory: later layers keep that order, and pool faster in it."""
-        return rows.view(-1, 28, 28, 1).permute(0, 3, 1, 2)
+__all__ = ["lenet", "with_head"]
 
 
 def lenet() -> Any:
@@ -29,20 +21,10 @@ def lenet() -> Any:
     )
 
 
-def four_layers() -> Any:
-    """Return the network of McMahan et al. (AISTATS 2017) at a quarter of its width: 37,610 parameters."""
-    return nn.Sequential(
-        Pictures(),
-        *(nn.Conv2d(1, 8, 5), nn.MaxPool2d(2), nn.ReLU()),
-        *(nn.Conv2d(8, 16, 5), nn.MaxPool2d(2), nn.ReLU(), nn.Flatten()),
-        *(nn.Linear(256, 128), nn.ReLU(), nn.Linear(128, 10)),
-    )
-
-
 def with_head(features: int, classes: int) -> Any:
     """Return a trunk of 21,330 parameters in the modules early, late and top, and a head of 3060."""
     network = nn.Sequential()
-    early = nn.Sequential(Pictures(), nn.Conv2d(1, 10, 5), nn.MaxPool2d(2), nn.ReLU())
+    early = nn.Sequential(make_unflatten((28, 28)), nn.Conv2d(1, 10, 5), nn.MaxPool2d(2), nn.ReLU())
     late = nn.Sequential(nn.Conv2d(10, 20, 5), nn.MaxPool2d(2), nn.ReLU(), nn.Flatten())
     network.add_module("early", early)
     network.add_module("late", late)

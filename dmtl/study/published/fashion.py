@@ -13,7 +13,8 @@ from numpy.typing import NDArray
 from dmtl.api.simulate import simulate
 from dmtl.study.published import _mnist
 from dmtl.study.published._published import Figure, Published, dataset, extended, falling
-from dmtl.tasks.torch import Torch, TorchTask
+from dmtl.tasks._cnn import CNN
+from dmtl.tasks.torch import TorchTask
 
 __all__ = ["CANDIDATES", "STUDY", "owners"]
 
@@ -62,7 +63,7 @@ def _tasks(path: Path, held_out: float) -> list[TorchTask]:
     """Return the tasks of the ranks, each with test rows like its own."""
     data = _mnist.read(path)
     x, y = np.concatenate([data.x, data.test_x]), np.concatenate([data.y, data.test_y])
-    network = Torch(f"{__package__}._networks:four_layers", batch=BATCH)
+    network = CNN(batch=BATCH)
     # The test images are the same for all seeds, so that none of them has helped to choose a setting.
     rng, owner, tasks = np.random.default_rng(0), owners(y, RANKS, ALPHA), []
     for rank in range(RANKS):

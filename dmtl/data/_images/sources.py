@@ -1,0 +1,204 @@
+"""The data sources of images: any path, and the well-known sets by their names."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, ClassVar
+
+import numpy as np
+from numpy.typing import NDArray
+
+from dmtl._inputs.text import name_order
+from dmtl.core.errors import ConfigError
+from dmtl.data._images.layouts import ImageArrays, find_reader, read_images
+from dmtl.data.pool import Data, Pool
+
+__all__ = ["CIFAR10", "CIFAR100", "MNIST", "FashionMNIST", "Images"]
+
+_MOST_CLASSES = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class Images(Data):
+    """Images in a .npz file, or a folder of MNIST, Fashion-MNIST, CIFAR-10 or CIFAR-100.
+
+    A bare path after --data is recognised as images by its content. A folder is that of torchvision or Keras: the four
+    IDX files of MNIST, which may be packed as .gz, or the Python version of CIFAR. CIFAR's pickles are parsed and never
+    unpickled, so no file can run code. The official test images are the test rows.
+
+    A .npz file has x_train, y_train, x_test and y_test, as Keras stores MNIST, or it has x or X and y. The latter may
+    come with the arrays task, group, and test or is_test. Images have the shape (m, height, width), with any channels
+    before or after the last two axes. Targets that are texts or whole numbers are classes, and others are quantities.
+
+    Each image becomes one row, and pixels of the type uint8 are divided by 255. Standardising subtracts the mean image
+    and divides all pixels by one common deviation. For other layouts, use the data source 'samples'.
+    """
+
+    path: str
+    """path of the file or folder"""
+
+    def load(self, ranks: int, seed: int) -> Pool:
+        path = Path(self.path).expanduser()
+        return _make_pool(path, read_images(path))
+
+
+@dataclass(frozen=True, slots=True)
+class _KnownImages(Data):
+    """A data set that torchvision or Keras has stored on this machine."""
+
+    path: str = ""
+
+    _title: ClassVar[str]
+    _names: ClassVar[tuple[str, ...]]
+    """Its names in a folder of data sets."""
+    _torchvision: ClassVar[str]
+    _shape: ClassVar[tuple[int, int]]
+    """The numbers of pixel values and of classes."""
+
+    def load(self, ranks: int, seed: int) -> Pool:
+        given = Path(self.path).expanduser()
+        keras = Path(os.environ.get("KERAS_HOME") or "~/.keras", "datasets")
+        roots = [given] if self.path else [*map(Path, (".", "data", "datasets", "~/data", "~/datasets")), keras]
+        candidates = (root.expanduser() / name for root in roots for name in self._names)
+        path = next((path for path in candidates if find_reader(path)), given if self.path else None)
+        if path is None:
+            raise ConfigError(
+                f"{self._title} is in none of the folders {', '.join(map(str, roots))}, and dmtl downloads nothing. "
+                f'Give its path after --data, or fetch it with torchvision: python -c "import torchvision; '
+                f"torchvision.datasets.{self._torchvision}('data', download=True)\"."
+            )
+        pool = _make_pool(path, read_images(path))
+        if pool.x.shape[1] != self._shape[0] or not 0 < pool.classes <= self._shape[1]:
+            raise ConfigError(
+                f"{str(path)!r} is not {self._title}: it has {pool.classes} classes and images of the shape "
+                f"{pool.image_shape}. To use it anyway, give --data {path}."
+            )
+        return pool
+
+
+@dataclass(frozen=True, slots=True)
+class MNIST(_KnownImages):
+    """MNIST: 60,000 training and 10,000 test images of handwritten digits, 28 x 28 pixels. It is not downloaded.
+
+    The files are those of torchvision or Keras; see 'images'.
+
+    LeCun, Bottou, Bengio and Haffner, "Gradient-based learning applied to document recognition", Proceedings of the
+    IEEE 86(11), 1998.
+    """
+
+    path: str = ""
+    """its file or folder; empty: it is looked for in ., data, datasets, ~/data, ~/datasets and Keras's cache"""
+
+    _title = "MNIST"
+    _names = ("MNIST", "mnist", "mnist.npz", "mnist/mnist.npz")
+    _torchvision = "MNIST"
+    _shape = (784, 10)
+
+
+@dataclass(frozen=True, slots=True)
+class FashionMNIST(_KnownImages):
+    """Fashion-MNIST: 60,000 training and 10,000 test images of clothes, 28 x 28 pixels. It is not downloaded.
+
+    The files are those of torchvision or Keras; see 'images'.
+
+    Xiao, Rasul and Vollgraf, "Fashion-MNIST: a novel image dataset for benchmarking machine learning algorithms",
+    arXiv:1708.07747, 2017.
+    """
+
+    path: str = ""
+    """its file or folder; empty: it is looked for in ., data, datasets, ~/data, ~/datasets and Keras's cache"""
+
+    _title = "Fashion-MNIST"
+    _names = ("FashionMNIST", "fashion-mnist", "fashion_mnist", "fashion_mnist.npz", "fashion_mnist/fashion_mnist.npz")
+    _torchvision = "FashionMNIST"
+    _shape = (784, 10)
+
+
+@dataclass(frozen=True, slots=True)
+class CIFAR10(_KnownImages):
+    """CIFAR-10: 50,000 training and 10,000 test photographs in ten classes, 32 x 32 pixels. It is not downloaded.
+
+    The files are those of torchvision; see 'images'.
+
+    Krizhevsky, "Learning multiple layers of features from tiny images", University of Toronto, 2009.
+    """
+
+    path: str = ""
+    """its file or folder; empty: it is looked for in ., data, datasets, ~/data, ~/datasets and Keras's cache"""
+
+    _title = "CIFAR-10"
+    _names = ("cifar-10-batches-py", "cifar-10-batches-py-target", "cifar10", "CIFAR10")
+    _torchvision = "CIFAR10"
+    _shape = (3072, 10)
+
+
+@dataclass(frozen=True, slots=True)
+class CIFAR100(_KnownImages):
+    """CIFAR-100: 50,000 training and 10,000 test photographs in 100 classes, 32 x 32 pixels. It is not downloaded.
+
+    The files are those of torchvision; see 'images'. The classes are the fine labels.
+
+    Krizhevsky, "Learning multiple layers of features from tiny images", University of Toronto, 2009.
+    """
+
+    path: str = ""
+    """its file or folder; empty: it is looked for in ., data, datasets, ~/data, ~/datasets and Keras's cache"""
+
+    _title = "CIFAR-100"
+    _names = ("cifar-100-python", "cifar-100-python-target", "cifar100", "CIFAR100")
+    _torchvision = "CIFAR100"
+    _shape = (3072, 100)
+
+
+def _make_pool(path: Path, images: ImageArrays) -> Pool:
+    """Return a row for each image. To save memory, bytes stay bytes until a rank takes its rows."""
+    count = len(images.x)
+    x = images.x.reshape(count, -1)
+    if x.dtype.kind in "iu" and x.min() >= 0 and x.max() <= 255:
+        x = x.astype(np.uint8, copy=False)
+    elif x.dtype != np.float32:
+        x = x.astype(np.float64, copy=False)
+    y, kinds = _read_targets(path, images.y)
+    task, labels = (np.zeros(count, np.int64), ()) if images.task is None else _number_values(images.task)
+    is_test = images.test.astype(bool) if images.test is not None and images.test.any() else None
+    size = " x ".join(map(str, images.x.shape[1:]))
+    tested = "" if is_test is None else f", of which {is_test.sum():,} are test images"
+    return Pool(
+        x,
+        y,
+        task,
+        np.arange(count) if images.group is None else _number_values(images.group)[0],
+        classes=len(kinds),
+        labels=labels,
+        test=is_test,
+        kinds=kinds,
+        notes=(f"{str(path)!r} has {count:,} images of {size}{tested}, with {len(kinds) or 'no'} classes",),
+        image_shape=images.x.shape[1:],
+    )
+
+
+def _read_targets(path: Path, targets: NDArray[Any]) -> tuple[NDArray[np.float64], tuple[str, ...]]:
+    """Return the targets and the names of their classes, of which quantities have none."""
+    if targets.dtype.kind == "f":
+        if (targets % 1).any() or np.abs(targets).max() >= _MOST_CLASSES:
+            return targets.astype(np.float64), ()
+        targets = targets.astype(np.int64)
+    numbers, kinds = _number_values(targets)
+    if not 2 <= len(kinds) <= _MOST_CLASSES:
+        raise ConfigError(
+            f"{str(path)!r} has {len(kinds):,} different labels. Give 2 to {_MOST_CLASSES:,} classes, or store "
+            f"quantities as floating-point numbers."
+        )
+    return numbers.astype(np.float64), kinds
+
+
+def _number_values(values: NDArray[Any]) -> tuple[NDArray[np.int64], tuple[str, ...]]:
+    """Return the number of each value among the different ones, and their names in natural order."""
+    different, numbers = np.unique(values, return_inverse=True)
+    names = [value.decode("latin-1") if isinstance(value, bytes) else str(value) for value in different.tolist()]
+    if values.dtype.kind not in "US":
+        return numbers, tuple(names)
+    order = sorted(range(len(names)), key=lambda index: name_order(names[index]))
+    return np.argsort(order)[numbers], tuple(names[index] for index in order)
