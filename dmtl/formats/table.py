@@ -19,6 +19,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_KEPT_CLASSES",
     "FIRST_FORMAT_WITH_LASTING_PULL",
     "FIRST_FORMAT_WITH_LIMITED_WEIGHTS",
+    "FIRST_FORMAT_WITH_MATCHED_CELLS",
     "FIRST_FORMAT_WITH_PERSONALISING",
     "FIRST_FORMAT_WITH_SAMPLES",
     "FIRST_FORMAT_WITH_SCREEN_BY_METHOD",
@@ -74,6 +75,8 @@ FIRST_FORMAT_WITH_LASTING_PULL = 8
 """Before it, 'auto' chose no step size for neural networks, and long training undid what their pull had gained."""
 FIRST_FORMAT_WITH_BOUNDED_SLOPES = 8
 """Before it, the mixed model could give a task wild slopes for rare categories and long-tailed columns."""
+FIRST_FORMAT_WITH_MATCHED_CELLS = 9
+"""Before it, the cells of a study each took their own solver and scored their own honest ranks."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {
