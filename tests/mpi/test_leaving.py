@@ -52,7 +52,7 @@ class Frozen:
             os.kill(os.getpid(), signal.SIGSTOP)
         stalls.LEAST_PATIENCE = 0.0
         stalls.Event = InStep
-        stalls.monotonic = lambda: InStep.looks * stalls.PAUSE
+        stalls.read_waiting_clock = lambda: InStep.looks * stalls.PAUSE
     def loss(self, w, rng=None): return float(w @ w)
     def grad(self, w, rng=None): return 2 * w
     def evaluate(self, w): return {}
@@ -66,7 +66,7 @@ if os.environ.get("OMPI_COMM_WORLD_RANK", os.environ.get("PMI_RANK")) == "1":
     os._exit(1)
 from dmtl.__main__ import main
 from dmtl.runtime.mpi import stalls
-stalls.monotonic = itertools.count(0, stalls.PAUSE / 2).__next__  # A late look cannot skip the warning.
+stalls.read_waiting_clock = itertools.count(0, stalls.PAUSE / 2).__next__  # A late look cannot skip the warning.
 main()
 """
 SLOW_LAUNCHER = """

@@ -17,13 +17,14 @@ from __future__ import annotations
 import logging
 import select
 from collections.abc import Callable, Container, Iterable
-from time import monotonic, sleep
+from time import sleep
 
 import numpy as np
 
 from dmtl._inputs.kinds import Kind, mark
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
+from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links._connector import Connector
 from dmtl.runtime.links.failures import OnLoss, describe_silence, log_stall
 from dmtl.runtime.links.link import Link
@@ -125,7 +126,7 @@ class Edges:
         Of the ranks in ``late`` it takes the message of the round before.
         """
         waiting = {rank for rank in sources if rank in self.links and round >= self.first[rank] + (rank in late)}
-        began = monotonic()
+        began = read_waiting_clock()
         stall = self.stall_warning
         while True:
             for rank in list(waiting):
@@ -135,7 +136,7 @@ class Edges:
                     row = self._mailbox.received[self._rows[rank]]
                     row[...] = np.frombuffer(message, row.dtype).reshape(row.shape)
                     waiting.discard(rank)
-            now = monotonic()
+            now = read_waiting_clock()
             for rank, link in list(self.links.items()):
                 if rank not in self._rows:
                     link.receive()  # It sends no messages, but heartbeats and its end.
@@ -174,9 +175,9 @@ class Edges:
         self._connector.close()  # This comes first, or a caller would wait for an answer.
         for link in self.links.values():
             link.finish()
-        began = monotonic()
+        began = read_waiting_clock()
         while open := [link for link in self.links.values() if not (link.failure or (link.finished and link.flushed))]:
-            if self._patience and monotonic() - began > PATIENCE_WITH_HEARTBEATS * self._patience:
+            if self._patience and read_waiting_clock() - began > PATIENCE_WITH_HEARTBEATS * self._patience:
                 break
             _wait_for(open, [link for link in open if not link.flushed])
             for link in open:
@@ -199,7 +200,7 @@ class Edges:
                 logging.getLogger("dmtl").warning("dmtl: %s", error)
 
     def _heartbeat_if_due(self, chain: int) -> None:
-        if self._patience and (now := monotonic()) > self._next_heartbeat:
+        if self._patience and (now := read_waiting_clock()) > self._next_heartbeat:
             self._next_heartbeat = now + self._patience / 4
             self.heartbeat(chain)
 

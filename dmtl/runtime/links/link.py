@@ -21,6 +21,7 @@ from contextlib import suppress
 from time import monotonic, sleep
 
 from dmtl.runtime.links._cipher import Cipher, encrypted_length
+from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links.failures import DIED, DROPPED
 
 __all__ = ["FORGED", "Keyed", "Link"]
@@ -66,7 +67,7 @@ class Link:
         """why no message will come any more; empty while one may"""
         self.finished = False
         """whether the other end has sent its last message"""
-        self.last_sign = monotonic()
+        self.last_sign = read_waiting_clock()
         """when anything arrived last"""
         self.chain = 0
         """number of waiting ranks behind the neighbour, by its last heartbeat"""
@@ -139,7 +140,7 @@ class Link:
             while len(self._incoming) < self._ahead and not self._closed:
                 received = self._socket.recv(min(_READ, self._ahead))
                 self._incoming += received
-                self.last_sign = monotonic()
+                self.last_sign = read_waiting_clock()
                 if not received:
                     self._closed = DIED
         except BlockingIOError:

@@ -7,7 +7,6 @@ leave at any time by sending another byte, without waiting, and no long message 
 from __future__ import annotations
 
 from collections.abc import Callable
-from time import monotonic
 
 import numpy as np
 from mpi4py import MPI
@@ -17,6 +16,7 @@ from dmtl.core.types import Inbox, Outbox
 from dmtl.experiment.config import Config
 from dmtl.runtime._frames import trim_message
 from dmtl.runtime.groups import Group, TwinExchange
+from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.mpi.requests import Connections
 from dmtl.runtime.mpi.wire import MpiWire
 
@@ -37,7 +37,7 @@ class MpiTwinExchange(TwinExchange):
         self._run = run
         self._poll_run = poll
         self._heartbeat_delay = config.patience / 4
-        self._waits_since = monotonic()
+        self._waits_since = read_waiting_clock()
         self._wire = MpiWire(
             comm, self._view, config.patience, config.stall_warn, lambda *_: None, self._poll, run.first_rank
         )
@@ -45,7 +45,7 @@ class MpiTwinExchange(TwinExchange):
 
     def send(self, outbox: Outbox) -> None:
         """Swap the messages of a round; raise TransportError if the run or its twin lacks a neighbour."""
-        self._waits_since = monotonic()
+        self._waits_since = read_waiting_clock()
         if not self._run.lost:
             self._wire.play(lambda: self._swap(outbox))
         if self._run.lost or self._wire.lost or not all(map(self._agrees, self._heard)):
@@ -70,7 +70,7 @@ class MpiTwinExchange(TwinExchange):
 
     def _poll(self) -> None:
         """Attend to the run during a wait: its neighbours must not take this process for one that hangs."""
-        if monotonic() - self._waits_since > self._heartbeat_delay:
+        if read_waiting_clock() - self._waits_since > self._heartbeat_delay:
             self._run.idle(0)
         else:
             self._poll_run()
@@ -83,7 +83,7 @@ class MpiTwinExchange(TwinExchange):
 
     def close(self) -> None:
         """Receive the last bytes, and free the communicator. All processes must have left."""
-        self._waits_since = monotonic()
+        self._waits_since = read_waiting_clock()
         while not self._wire.lost:
             awaited = {process: byte for process, byte in self._heard.items() if byte[0] != _LEAVES}
             self._wire.collect(awaited)

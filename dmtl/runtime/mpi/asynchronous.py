@@ -30,7 +30,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from os import sched_yield
-from time import monotonic, sleep
+from time import sleep
 from typing import NamedTuple
 
 import numpy as np
@@ -38,6 +38,7 @@ from mpi4py import MPI
 
 from dmtl.core.node import Node
 from dmtl.core.types import Exchange, Inbox, LostEdge, Outbox
+from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links.failures import FLOODS, OnLoss, describe_silence
 from dmtl.runtime.links.pacing import Delay, DelayedSource, Source
 from dmtl.runtime.mpi.remote import Incoming, Outgoing
@@ -221,18 +222,18 @@ class AsynchronousExchange(Exchange):
         sources = dict(zip(self._ranks, self._ends.sources, strict=False))  # A method without messages has none.
         for target in outgoing.values():
             target.finish()
-        progress = dict.fromkeys((*sources, *outgoing), monotonic())
+        progress = dict.fromkeys((*sources, *outgoing), read_waiting_clock())
         # Neighbours still send, and one between machines goes on only when its message is received.
         spare = np.empty_like(self.mailbox.sent)
         while waiting := self._find_unfinished(sources, outgoing):
             for rank, target in outgoing.items():
                 if target.progress():
-                    progress[rank] = monotonic()
+                    progress[rank] = read_waiting_clock()
             for rank, source in sources.items():
                 if source.read(spare):
-                    progress[rank] = monotonic()
+                    progress[rank] = read_waiting_clock()
             for rank in waiting:
-                quiet = monotonic() - progress[rank]
+                quiet = read_waiting_clock() - progress[rank]
                 if quiet > self._patience:
                     self._give_up(rank, describe_silence(quiet))
             self.drain()

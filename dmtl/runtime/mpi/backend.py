@@ -47,7 +47,7 @@ from dmtl.formats.host_files import members
 from dmtl.results._sites import describe_deaths, name_sites
 from dmtl.results.folder import is_first
 from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, Way
-from dmtl.runtime.backend import AgreedError, States
+from dmtl.runtime.backend import AgreedError, Run, States
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.groups import Group, places_of
 from dmtl.runtime.links.arrivals import Arrivals
@@ -100,6 +100,7 @@ class MpiBackend(Connected):
         self._awaited = True
         """whether the next thing that other ranks do with this one is ``gather``"""
         self.can_finalise = True
+        self._have_all_begun = False
         self._save_at = inf
         """when to save without a vote, by a monotonic clock"""
 
@@ -163,6 +164,18 @@ class MpiBackend(Connected):
         from dmtl.runtime.mpi._twin_exchange import MpiTwinExchange
 
         self.twin_exchange = MpiTwinExchange(self.comm, group, self.plan.config, self._connections, self._poll)
+        self._confirm_start()
+
+    def connect(self, run: Run, states: States, stack: ExitStack) -> None:
+        """Open the exchange; collective."""
+        super().connect(run, states, stack)
+        self._confirm_start()
+
+    def _confirm_start(self) -> None:
+        """Spare a rank with fault tolerance from asking all others at its end whether they have begun; collective."""
+        from dmtl.runtime.mpi.shutdown import confirm_start
+
+        self._have_all_begun = fault_tolerant() and confirm_start(self.comm)
 
     def transport(self, states: States, stack: ExitStack, trace: Write | None) -> Exchange:
         """Open the notices and the exchange; collective."""
@@ -331,7 +344,7 @@ class MpiBackend(Connected):
         """Return whether this rank finalises MPI with the others."""
         from dmtl.runtime.mpi.malformed import protocol_attack
         from dmtl.runtime.mpi.notices import Notice, Status
-        from dmtl.runtime.mpi.shutdown import LONGEST, farewell
+        from dmtl.runtime.mpi.shutdown import LONGEST, farewell, finish_together
 
         if self.alone:  # The others may not finish for long.
             return False
@@ -345,7 +358,8 @@ class MpiBackend(Connected):
         patience = 0.0 if attacks else self.plan.config.patience
         if fault_tolerant():
             # A rank that has not begun yet would take this one's end for a death before round 0.
-            begun = notices.others if self.plan.config.asynchronous or not self.reached_by_all(round) else ()
+            have_begun = self._have_all_begun or (not self.plan.config.asynchronous and self.reached_by_all(round))
+            begun = () if have_begun else notices.others
             # The verdict, which the first process tells, needs the last events of all.
             awaited = notices.others if self.first and self.twin_exchange else self._neighbours
             farewell(notices, awaited, patience, exchange, with_lost=attacks, begun=begun)
@@ -353,15 +367,14 @@ class MpiBackend(Connected):
             return False
         if self.plan.config.asynchronous and not lost:
             patience = 0.0  # Others may finish long after this rank.
-        together = farewell(notices, notices.others, patience, exchange, with_lost=True)
-        statuses = {notice.status for notice in (notices.mine, *notices.heard.values())}
-        if together and statuses == {Status.FINISHED}:
+        if finish_together(notices, self._neighbours, patience, exchange):
             if self.twin_exchange:
                 self.twin_exchange.close()
             exchange.close()
             notices.close()
             return True
-        return Status.FAILED in statuses or notices.meet(LONGEST, exchange.drain)  # One that has failed does not come.
+        has_failed = any(notice.status == Status.FAILED for notice in notices.heard.values())
+        return has_failed or notices.meet(LONGEST, exchange.drain)  # One that has failed does not come.
 
     def _report_dead(self) -> None:
         """Tell which neighbours have died, unless another rank has."""

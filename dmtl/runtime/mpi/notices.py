@@ -32,6 +32,7 @@ from typing import NamedTuple
 
 from mpi4py import MPI
 
+from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links.failures import failed_ranks, fault_tolerant
 from dmtl.runtime.mpi.requests import Discard, has_ended
 
@@ -58,7 +59,7 @@ class Status(IntEnum):
     """a signal stops it"""
     FINISHED = 2
     FINISHED_WITH_LOSS = 3
-    """it has given up an edge, so MPI cannot free everything"""
+    """it has given up an edge or a neighbour's last notice, so MPI cannot free everything"""
     FAILED = 4
     """it has left by an exception, inside a round"""
 
@@ -107,6 +108,8 @@ class Notices:
         """rank -> the newest notice to it"""
         self._open: list[MPI.Request] = []
         """requests whose memory MPI may still read"""
+        self._barrier: MPI.Request | None = None
+        self._met_at = inf
 
     def say(self, notice: Notice, ranks: Iterable[int]) -> None:
         """Change this rank's state and tell ``ranks``."""
@@ -149,12 +152,12 @@ class Notices:
 
         ``has_agreed`` is called with a rank that has said something; ``progress`` again and again.
         """
-        since = asked = monotonic()
+        since = asked = read_waiting_clock()
         alive = dict.fromkeys(ranks, since)
         agreed_since: dict[int, float] = {}
         self._tell([rank for rank in alive if self._last_sent.get(rank) != self.mine])
         while True:
-            now = monotonic()
+            now = read_waiting_clock()
             alive.update(dict.fromkeys(self.read() & alive.keys(), now))
             dead = failed_ranks(self._comm) if fault_tolerant() else ()
             agreeing = [rank for rank in alive if rank in self.heard and has_agreed(rank)]
@@ -162,7 +165,8 @@ class Notices:
             # That it has taken the notice may remain unknown, if it has left since.
             over = {rank for rank, when in agreed_since.items() if self._is_taken(rank) or now - when > GRACE}
             waiting = [rank for rank in alive if rank not in over and rank not in dead]
-            if not waiting or now - since > longest:
+            # Ranks that have met answer no more, and a Byzantine rank may have told this one alone to ask them.
+            if not waiting or now - since > longest or now - self._test_meeting() > GRACE:
                 return set(waiting)
             if all(now - alive[rank] > patience for rank in waiting):
                 return set(waiting)
@@ -173,20 +177,32 @@ class Notices:
                 progress()
             sleep(PAUSE if now - since > PAUSE else 0.0)  # The others may still need this core.
 
-    def meet(self, longest: float, progress: Callable[[], None]) -> bool:
+    def meet(self, longest: float, progress: Callable[[], None], until: Callable[[], bool] = lambda: False) -> bool:
         """Take what others still send until all have come here, for ``longest`` seconds; return whether they have.
 
         A rank may have said that it has finished and go on sending, and MPICH cannot finalise with such a backlog.
+        The wait also ends when ``until`` is true, and a later call takes it up again.
         """
-        since = monotonic()
-        barrier = self._comm.Ibarrier()
-        while not has_ended(barrier):
-            if monotonic() - since > longest:
-                return False
+        since = read_waiting_clock()
+        if self._barrier is None:
+            self._barrier = self._comm.Ibarrier()
+        while self._test_meeting() == inf:
             self.read()
+            if until() or read_waiting_clock() - since > longest:
+                return False
             progress()
             sleep(PAUSE)
         return True
+
+    def _test_meeting(self) -> float:
+        """Return when all ranks were first known to have called ``meet``; infinity if they are not."""
+        if self._met_at == inf and self._barrier is not None and has_ended(self._barrier):
+            self._met_at = read_waiting_clock()
+        return self._met_at
+
+    def has_heard_of_loss(self) -> bool:
+        """Return whether any rank, this one included, has said that it has lost a neighbour or has failed."""
+        return any(notice.status > Status.FINISHED for notice in (self.mine, *self.heard.values()))
 
     def dead(self) -> set[int]:
         """Return the ranks that have ended without a word."""

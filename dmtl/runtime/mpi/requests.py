@@ -16,7 +16,7 @@ two tests this rank can look at the clock, at signals and at unexpected messages
 * when MPI reports an error on them: the neighbour is dead, or its message too long;
 * when the neighbour floods;
 * after ``patience`` seconds without a heartbeat, or some multiple of that with heartbeats. A patience of 0 sets no
-  limit; then only the first three apply.
+  limit; then only the first three apply. Time in which this rank was itself suspended does not count.
 
 *Heartbeats.* A rank that hangs makes its neighbours wait, and those make theirs wait. With a plain time-out each of
 them would lose healthy neighbours. So a waiting rank sends heartbeats to its targets. A heartbeat holds the number of
@@ -42,7 +42,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
-from time import monotonic
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -52,6 +51,7 @@ from numpy.typing import NDArray
 from dmtl.core.errors import RevokedError, TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
+from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links.edges import Edges
 from dmtl.runtime.links.failures import (
     DIED,
@@ -85,7 +85,7 @@ HEARTBEAT = 2
 _HEARTBEAT_BYTES = 2
 
 POLLS = 100
-"""Tests of the requests between two looks at the clock."""
+"""Tests of the requests before the first look at the clock."""
 POLL_SECONDS = 0.02
 """Seconds between two looks at the neighbours during a wait."""
 CHECK_ROUNDS = 64
@@ -319,7 +319,7 @@ class Connections:
         # An edge that is given up below is lost from the next round on: this round's message has arrived.
         silent = [row for row, source in enumerate(self._view.sources) if source in self.lost]
         if self.round % CHECK_ROUNDS == 0:
-            self._check_floods(monotonic())
+            self._check_floods(read_waiting_clock())
             if self._poll:
                 self._poll()
         # Last of all, because any call of MPI may still write a part of a message into such a row.
@@ -335,7 +335,7 @@ class Connections:
         """Do during a wait for a TCP edge what is done in one for MPI edges."""
         if self._poll:
             self._poll()
-        now = monotonic()
+        now = read_waiting_clock()
         if self._patience and now > self._next_heartbeat:
             self._next_heartbeat = now + self._patience / 4
             self._send_heartbeats(chain)
@@ -357,7 +357,7 @@ class Connections:
     def _wait_long(self, batch: Batch) -> None:
         """Wait as ``wait`` does, and look at clock and neighbours in between."""
         # Four heartbeats in each patience, so that one that is late costs no edge.
-        self._since = now = monotonic()
+        self._since = now = read_waiting_clock()
         self._next_poll = now + POLL_SECONDS
         self._next_heartbeat = now + self._patience / 4
         self._next_warning = now + self._stall_warning if self._stall_warning else float("inf")
@@ -365,12 +365,11 @@ class Connections:
         self._ahead.clear()
         while True:
             try:
-                for _ in range(POLLS):
-                    if self._match_arrivals(batch) and _test(batch.requests, batch.statuses):
-                        return
+                if self._match_arrivals(batch) and _test(batch.requests, batch.statuses):
+                    return
             except MPI.Exception as error:
                 batch = self._without_failed(batch, error)
-            now = monotonic()
+            now = read_waiting_clock()
             if now >= self._next_poll:
                 self._next_poll = now + POLL_SECONDS
                 batch = self._without_faulty(batch, now)

@@ -16,7 +16,9 @@ ranks tell each other by ``notices`` what they do, and every wait has a bound.
   or has been quiet for too long (``farewell``). Ranks further away do not matter to it, and nobody calls MPI_Finalize,
   which might wait for a dead rank.
 * *The end without fault tolerance.* The launcher takes a process that ends without MPI_Finalize for a failed one and
-  kills the others. So a rank waits for all others, and all finalise together. A dead rank ends the job anyhow.
+  kills the others. So all ranks meet in a barrier, and finalise together (``finish_together``). Only after a loss does
+  each rank ask all others, because a barrier does not say whether it waits for a slow rank or for one that hangs. A
+  dead rank ends the job anyhow.
 
 *Finalize* holds Python's global lock when mpi4py calls it. ``finalize`` does not, so a thread can end the process where
 MPI waits for too long. The process must then end in the ordinary way: MPICH takes leave of its launcher only there.
@@ -37,13 +39,14 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from math import inf
-from threading import TIMEOUT_MAX, Timer
+from threading import Event, Thread
 from typing import NoReturn
 
 from mpi4py import MPI
 
 from dmtl.core.errors import RevokedError
 from dmtl.core.types import Exchange
+from dmtl.runtime.links._clock import LONGEST_GAP, read_waiting_clock
 from dmtl.runtime.links.failures import failed_ranks, fault_tolerant
 from dmtl.runtime.mpi import departure, stalls, watchdog
 from dmtl.runtime.mpi._abort import abort_job
@@ -53,9 +56,11 @@ from dmtl.runtime.signals import SIGNALS
 __all__ = [
     "bring_down",
     "collective_setup",
+    "confirm_start",
     "die_of",
     "farewell",
     "finalize",
+    "finish_together",
     "leave_at_once",
     "majority_signal",
     "revocable",
@@ -107,6 +112,16 @@ def collective_setup(comm: MPI.Intracomm) -> Iterator[None]:
             raise
         comm.Revoke()  # Otherwise ranks that have not seen the error would wait in the collective call.
         watchdog.give_up(dead)
+
+
+def confirm_start(comm: MPI.Intracomm) -> bool:
+    """Return whether all ranks are known to have left ``collective_setup``, which takes any end for a death."""
+    try:
+        with stalls.waiting():
+            comm.Barrier()
+    except MPI.Exception:  # A rank has died or has finished already, and its neighbours will notice either.
+        return False
+    return True
 
 
 def _wait_for_deaths(comm: MPI.Intracomm) -> list[int]:
@@ -174,6 +189,21 @@ def farewell(
     )
 
 
+def finish_together(notices: Notices, neighbours: Iterable[int], patience: float, exchange: Exchange) -> bool:
+    """Wait for the end of all ranks in a job without fault tolerance; return whether all have finished without a loss.
+
+    A rank with a loss tells all others before it enters the barrier, so all that leave the barrier know of it.
+    """
+    if not notices.has_heard_of_loss() and not farewell(notices, neighbours, patience, exchange, with_lost=True):
+        notices.say(notices.mine._replace(status=Status.FINISHED_WITH_LOSS), ())
+    if not notices.has_heard_of_loss():
+        have_met = notices.meet(WAIT_FACTOR * (patience or inf), exchange.drain, until=notices.has_heard_of_loss)
+        if not notices.has_heard_of_loss():
+            return have_met
+    farewell(notices, notices.others, patience, exchange, with_lost=True)
+    return False
+
+
 def die_of(number: int) -> NoReturn:
     """End this process by a signal: fault-tolerant MPI overlooks an exit code above 0, and others would wait."""
     sys.stdout.flush()
@@ -193,15 +223,17 @@ def leave_at_once(code: int) -> None:
 def finalize(code: int, limit: float = LONGEST, warning: str = "") -> None:
     """Finalise MPI with all other ranks; after ``limit`` seconds log the ``warning`` and leave with ``code``."""
 
-    def give_up() -> None:
-        if warning:
-            logging.getLogger("dmtl").warning("dmtl: warning: %s", warning)
-        leave_at_once(code)
+    def watch() -> None:
+        since = read_waiting_clock()
+        while not finalised.wait(min(limit, LONGEST_GAP)):
+            if read_waiting_clock() - since >= limit:
+                if warning:
+                    logging.getLogger("dmtl").warning("dmtl: warning: %s", warning)
+                leave_at_once(code)
 
     watchdog.disarm()
-    timer = Timer(min(limit, TIMEOUT_MAX), give_up)
-    timer.daemon = True
-    timer.start()
+    finalised = Event()
+    Thread(target=watch, daemon=True).start()
     if not MPI.Is_finalized():
         ctypes.CDLL(MPI.__file__).MPI_Finalize()
-    timer.cancel()
+    finalised.set()

@@ -19,10 +19,10 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from math import inf
 from threading import Event, Thread
-from time import monotonic
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from dmtl.core.errors import TransportError
+from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links.failures import name_ranks
 from dmtl.runtime.mpi import watchdog
 from dmtl.runtime.mpi.launchers import launcher, local_rank
@@ -82,7 +82,7 @@ def waiting(starts: bool = False) -> Iterator[None]:
 
 
 def _watch(over: Event, starts: bool) -> None:
-    since = monotonic()
+    since = read_waiting_clock()
     warning = _limits["stall_warn"] or inf
     longest = max(_limits["patience"] or inf, START if starts else LEAST_PATIENCE)
     if starts:
@@ -107,8 +107,8 @@ def _watch(over: Event, starts: bool) -> None:
         return True
 
     while goes_on(1):
-        ends = monotonic() - since > longest
-        if not ends and monotonic() - since < warning:
+        ends = read_waiting_clock() - since > longest
+        if not ends and read_waiting_clock() - since < warning:
             continue
         whom = "other ranks to start MPI" if starts else "other ranks"
         if call:
@@ -116,7 +116,7 @@ def _watch(over: Event, starts: bool) -> None:
             if not goes_on(ANSWERS):
                 return
             whom = name_ranks(missing) if (missing := call.missing()) else ""
-        waited = monotonic() - since
+        waited = read_waiting_clock() - since
         text = f"rank {rank} has waited {waited:.0f} s for {whom or 'other ranks'} before round 0"
         # The rank that can name the missing one may have begun to wait later, or never.
         if ends and (whom or waited > 2 * longest):

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from time import monotonic, sleep
+from time import sleep
 from typing import NamedTuple
 
 import msgspec
 
 from dmtl.core.errors import TransportError
 from dmtl.core.node import Node
+from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.links._connector import LONGEST_PAUSE, Connector
 from dmtl.runtime.links.addresses import is_loopback, machine, source_address
 from dmtl.runtime.links.arrivals import CONNECT, RETURNING, Arrivals
@@ -54,12 +55,12 @@ def meet(node: Node, connector: Connector, first: int) -> dict[int, Edge]:
     book = connector.arrivals.book
     assert book.own
     edges: dict[int, Edge] = {}
-    began = last_success = monotonic()
+    began = last_success = read_waiting_clock()
     # A neighbour that this rank cannot reach tries the addresses of this host one after the other.
     grace = CONNECT * (1 + len(book.own.hosts))
     while missing := book.contacts.keys() - edges.keys():
         connector.refuse_outdated()
-        now = monotonic()
+        now = read_waiting_clock()
         if now - last_success > (grace if missing <= connector.failures.keys() else START):
             other = book.contacts[min(missing)][0]
             raise TransportError(
@@ -138,9 +139,9 @@ def find_running(folder: Path, node: Node, connector: Connector) -> dict[int, Ed
 def _collect_edges(node: Node, connector: Connector, seconds: float) -> dict[int, Edge]:
     """Return the edges of a returning rank once all that it has asked have answered; wait ``seconds`` for a first."""
     edges: dict[int, Edge] = {}
-    deadline = monotonic() + seconds
+    deadline = read_waiting_clock() + seconds
     neighbours = set(connector.arrivals.book.keys)
-    while connector.asking or (not edges and monotonic() < deadline):
+    while connector.asking or (not edges and read_waiting_clock() < deadline):
         for connection in connector.collect(neighbours - edges.keys(), RETURNING):
             edges[connection.neighbour] = Edge(Link(connection.socket, node.message_bytes), connection.first)
         sleep(PAUSE)
