@@ -29,6 +29,7 @@ from dmtl.formats.table import FIRST_FORMAT_WITH_T_TESTS, FORMAT
 from dmtl.results.folder import replacing, writing
 from dmtl.runtime.mpi.watchdog import is_first
 from dmtl.runtime.mpi.world import launcher
+from dmtl.study._common_plans import describe_data, has_common_reference
 from dmtl.study._figures import draw
 from dmtl.study._former_stars import restore_former_stars
 from dmtl.study._plots.sources import arrange_study
@@ -97,8 +98,6 @@ def print_study(
     path = Path(folder)
     number = read_format(path)
     inferences: list[str] = []
-    grid, runs, why = _plan_runs(study, number, dry, mpi, inferences)
-    done = _read_done(path, runs)
     here = launcher()
     first, count = _parse_part(part)
     if not here.size and here.rank and not part:
@@ -107,8 +106,13 @@ def print_study(
     first = first * here.size + here.rank
     count *= here.size
     silent = quiet or here.rank > 0
+    unplanned: dict[str, Mapping[str, Any]] | None = {} if count > 1 and not dry else None
+    grid, runs, why = _plan_runs(study, number, dry, mpi, inferences, unplanned)
+    done = _read_done(path, runs)
     mine = set(list(runs)[first::count])
     todo = {key: raw for key, raw in runs.items() if key in mine and key not in done}
+    for raw in {id(raw): raw for key, raw in (unplanned or {}).items() if key in todo}.values():
+        _try_plan(raw, inferences)
     _say(f"{len(runs)} runs, {len(done)} of them done", silent)
     for sentence in dict.fromkeys(inferences):
         _say(sentence, silent)
@@ -160,12 +164,20 @@ def _add_weakness(done: Mapping[str, Done], key: str, raw: Mapping[str, Any]) ->
 
 
 def _plan_runs(
-    study: Study, number: int, dry: bool, mpi: bool, inferences: list[str]
+    study: Study,
+    number: int,
+    dry: bool,
+    mpi: bool,
+    inferences: list[str],
+    unplanned: dict[str, Mapping[str, Any]] | None = None,
 ) -> tuple[Grid, dict[str, Mapping[str, Any]], list[str]]:
     """Return the grid, the settings of each run by its key, and for a ``dry`` study why others are impossible.
 
     A study of defences also has runs in which each rank learns alone. What is made of open settings and
     of names from papers is added to ``inferences``.
+
+    A part of a study passes ``unplanned``. Combinations are then planned only as far as their references need it, and
+    for each other run it receives the settings that are still to be checked, which are those of the first seed.
     """
     for transport in study.over.get("transport", [study.fixed.get("transport", "auto")]):
         if transport != "auto" and (transport in ("sync", "async")) != mpi:
@@ -178,14 +190,23 @@ def _plan_runs(
     over = dict(study.over)
     suffix = "-mpi" if mpi else ""
     planned = None
+    first_seed: Mapping[str, Any] = {}
+    linear_plans: dict[str, Config] = {}
     has_reference = _needs_reference(study)
     for values, raw in _list_settings(study, number, mpi, inferences):
-        if dry or not values["seed"] or not planned:
+        key = key_of(raw) + suffix
+        first_seed = first_seed if values["seed"] else raw
+        data = describe_data(first_seed)
+        if unplanned is not None and (data in linear_plans or not has_reference):
+            unplanned[key] = first_seed
+            planned = linear_plans.get(data)
+        elif dry or not values["seed"] or not planned:
             planned, reason = _try_plan(raw, inferences)
             if dry and reason:
                 why.append(reason)
                 continue
-        key = key_of(raw) + suffix
+            if planned and has_common_reference(planned):
+                linear_plans[data] = planned
         chosen[f"{key}#{len(chosen)}" if key in runs else key] = values
         runs[key] = raw
         if "byzantine" in over or (has_reference and "screen" not in over):
@@ -209,6 +230,7 @@ def _list_settings(
 ) -> Iterator[tuple[dict[str, Any], dict[str, Any]]]:
     """Yield the chosen values of each run, and all its settings in the format ``number``."""
     ranks = 0
+    ranks_by_data: dict[str, int] = {}
     for values in combinations(study):
         raw = _settings(study, values)
         raw["format"] = min(raw.get("format", number), number)  # Further runs stay comparable with earlier ones.
@@ -217,15 +239,21 @@ def _list_settings(
         if raw.get("byzantine") or {"byzantine", *_THREATS} & study.over.keys():
             raw.setdefault("force", True)
         if has_open_bound(raw):
-            ranks = ranks if values["seed"] else count_ranks(raw)
+            if not values["seed"]:
+                data = describe_data(raw)
+                ranks = ranks_by_data.get(data) or count_ranks(raw)
+                ranks_by_data[data] = ranks
             raw = set_open_bounds(raw, ranks)
             inferences.append(_OPEN_BUDGET)
         yield values, raw
 
 
 def _read_done(folder: Path, runs: Mapping[str, Mapping[str, Any]]) -> dict[str, Done]:
-    """Return those of the ``runs`` that a folder has, except refusals that --force now overrides."""
-    stored = {key: run for key, run in known(folder).items() if key in runs}
+    """Return those of the ``runs`` that a folder has, except refusals that --force now overrides.
+
+    Releases up to 0.8.0 stored an MPI job that could not start, with the first line of the launcher's message.
+    """
+    stored = {key: run for key, run in known(folder).items() if key in runs and not run.why.startswith("-----")}
     return {key: run for key, run in stored.items() if not (runs[key].get("force") and Kind.NEEDS_FORCE in run.kinds)}
 
 

@@ -2,7 +2,7 @@
 
 Theory of operation
 -------------------
-The parent plans every combination first, so that impossible ones cost nothing. Workers start once and take run after
+The parent plans its combinations first, so that impossible ones cost nothing. Workers start once and take run after
 run; a run gets one core and has the bits that ``dmtl run`` gives it. The parent appends the results of each run as one
 line, named by a digest of all its settings. So a study that was killed goes on where it was, and one with a further
 value or seed computes only what is new.
@@ -18,6 +18,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
+from concurrent.futures.process import BrokenProcessPool
 from functools import partial
 from multiprocessing import get_context
 from pathlib import Path
@@ -27,7 +28,7 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dmtl._inputs.kinds import Kind, find_kind, mark
-from dmtl.core.errors import ConfigError, DivergedError
+from dmtl.core.errors import ConfigError, DivergedError, TransportError
 from dmtl.experiment.families import is_variant
 from dmtl.results.folder import json_value, writing
 
@@ -52,6 +53,7 @@ FILE = "runs.jsonl"
 """in the folder of a study: a line for each run"""
 AHEAD = 3
 """runs that wait for each worker"""
+_START_AGAIN = "Start the study again; the runs that are done stay."
 
 
 class Done(NamedTuple):
@@ -147,7 +149,10 @@ def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Don
 
 
 def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Done:
-    """Compute one run as a job of MPI ranks on this machine; some ranks may have no results, as after an attack."""
+    """Compute one run as a job of MPI ranks on this machine; some ranks may have no results, as after an attack.
+
+    Raises TransportError if the job could not start or was killed, which says nothing about the run.
+    """
     from dmtl.experiment.config import load, to_toml
     from dmtl.experiment.plan import plan
     from dmtl.results._following import FOLLOWING_METRICS
@@ -191,7 +196,17 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
         reporting = [row for row in rows if row.keys() >= set(FOLLOWING_METRICS) and not row["byzantine"]]
         following = [{name: row[name] for name in FOLLOWING_METRICS} for row in reporting]
         return Done(key, rows, "", [*warnings, *missed], weakness, following, is_variant=is_variant(method))
-    return Done(key, [], next(iter(errors or lines), f"the job ended with {ended.returncode}"))
+    words = [line.strip() for line in lines if re.search(r"\w", line)]  # Open MPI frames its messages with dashes.
+    reason = next(iter(errors or words), f"the job ended with {ended.returncode}")
+    is_killed = not 0 <= ended.returncode <= 128
+    is_refused = bool(errors) and ended.returncode == ConfigError.exit_code
+    has_traceback = any(line.startswith("dmtl: process ") for line in lines)
+    if is_killed or not (rows or is_refused or has_traceback):
+        raise TransportError(
+            f"the MPI job of a run {'was killed' if is_killed else 'could not start'} (exit code {ended.returncode}): "
+            f"{reason.rstrip('.')}. Check the machine with 'mpirun -n 2 dmtl doctor'. {_START_AGAIN}"
+        )
+    return Done(key, [], reason)
 
 
 def _after(lines: Sequence[str], start: str) -> list[str]:
@@ -266,8 +281,13 @@ def _compute(todo: Mapping[str, Mapping[str, Any]], jobs: int, run: Run) -> Iter
                 if not running:
                     return
                 ended, running = wait(running, return_when=FIRST_COMPLETED)
-                for future in ended:
+                for future in sorted(ended, key=lambda future: future.exception() is not None):  # Results come first.
                     yield future.result()
+        except BrokenProcessPool:
+            raise TransportError(
+                f"a worker process of the study was killed, perhaps for lack of memory, which fewer --jobs than {jobs} "
+                f"would save. {_START_AGAIN}"
+            ) from None
         except BaseException:  # do not wait for runs that nobody wants; without an error 'with' waits for the workers
             workers.shutdown(wait=False, cancel_futures=True)
             raise

@@ -1,0 +1,64 @@
+"""A study under a scheduler: each part plans its own runs, and a fault of the machine is no result."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from subprocess import CompletedProcess
+
+import pytest
+
+from dmtl.cli import study as command
+from dmtl.cli.main import cli
+from dmtl.core.errors import TransportError
+from dmtl.study import runs
+
+OPTIONS = ("study", "--data", "synthetic:rows=20,tasks=4", "--topology", "complete", "--rounds", "3", "--jobs", "1")
+METHODS = "algorithm=" + ",".join(f"laplacian:strength={strength}" for strength in range(1, 7))
+
+
+def start(*arguments: str) -> int:
+    return cli([*OPTIONS, *arguments], standalone_mode=False) or 0
+
+
+@pytest.mark.parametrize("attacks", [(), ("--byzantine", "1", "--over", "attack=sign-flip,silent")])
+def test_a_part_plans_its_own_runs_and_has_the_grid_of_the_whole_study(tmp_path, monkeypatch, attacks):
+    options = ("--over", METHODS, *attacks, "--seeds", "2", "--out")
+    start(*options, str(tmp_path / "whole"))
+    planned = []
+    plan = command.plan
+    monkeypatch.setattr(command, "plan", lambda config: planned.append(config) or plan(config))
+    start(*options, str(tmp_path / "part"), "--part", "9/30")
+    assert len(runs.known(tmp_path / "part")) == 1
+    assert len(planned) == 1 + bool(attacks)  # One more plan tells how ranks learn alone.
+    assert (tmp_path / "part" / "study.json").read_text() == (tmp_path / "whole" / "study.json").read_text()
+
+
+@pytest.mark.parametrize(("code", "fault"), [(14, "could not start"), (137, "was killed")])
+def test_a_job_that_fails_for_the_machine_is_not_stored(tmp_path, monkeypatch, code, fault):
+    message = "------------\nNo components were able to be opened.\n------------\n"
+    monkeypatch.setattr("dmtl.runtime.mpi.local_job.command", lambda ranks, arguments: arguments)
+    monkeypatch.setattr(runs.subprocess, "run", lambda job, **_: CompletedProcess(job, code, "", message))
+    with pytest.raises(TransportError, match=f"{fault} .*No components were able to be opened. .*again"):
+        start("--over", METHODS, "--mpi", "--out", str(tmp_path))
+    assert not runs.known(tmp_path)
+
+
+def test_a_failed_launch_that_an_earlier_release_stored_is_computed(tmp_path):
+    options = ("--over", "algorithm=pdmm", "--seeds", "1", "--out", str(tmp_path))
+    start(*options)
+    (key,) = runs.known(tmp_path)
+    (tmp_path / runs.FILE).write_text(json.dumps({"key": key, "rows": [], "why": "-" * 74}) + "\n")
+    start(*options)
+    assert len(runs.known(tmp_path)[key].rows) == 4
+
+
+def die(key: str, raw: dict) -> None:
+    os.kill(os.getpid(), signal.SIGKILL)
+
+
+def test_a_killed_worker_gives_one_sentence(tmp_path):
+    with pytest.raises(TransportError, match=r"worker process of the study was killed.*--jobs.*again"):
+        list(runs.compute({"key": {}}, tmp_path, 2, run=die))
+    assert not runs.known(tmp_path)
