@@ -20,6 +20,8 @@ class Kind(enum.StrEnum):
     POWERLESS = "powerless"
     UNASKED = "unasked"
     """The method has never called its screen."""
+    UNFINISHED = "unfinished"
+    """The run ends before the rounds that its method has planned."""
     DIED = "died"
     LEFT = "left"
     SILENCE = "silence"
@@ -37,6 +39,7 @@ _RELEASED_WORDS = {
     Kind.POWERLESS: "the attack has no way to act",
     Kind.UNASKED: "the screen had no effect",
     Kind.NEEDS_FORCE: r".* To run it anyway, add --force\.$",
+    Kind.UNFINISHED: r"\S+ is finished after \d+ rounds",
     Kind.DIED: "died$",
     Kind.LEFT: "has left",
     Kind.SILENCE: "did not answer|has given up the edge",
