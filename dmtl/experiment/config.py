@@ -217,6 +217,9 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     test_set : {"own", "common"}, default="own"
         Whether each rank's model is scored on its own test rows, or on those of all ranks together. The latter is the
         global test error of papers on decentralised learning.
+    truthful_scales : bool, default=False
+        Whether attackers describe their rows truthfully when ranks agree on a common scale. By default they claim the
+        most extreme numbers. A study whose cells have different attackers turns it on, so that all share one scale.
 
     Raises
     ------
@@ -291,6 +294,7 @@ class Config(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=Tr
     tune_folds: int | None = None
     inactive_links: Literal["ignored", "missing"] = "ignored"
     test_set: Literal["own", "common"] = "own"
+    truthful_scales: bool = False
 
     def __post_init__(self) -> None:
         components = translate_components({key: spelled(key, getattr(self, key)) for key in _SPELLED})

@@ -202,7 +202,7 @@ class Datasets:
 
     def _report_marginals(self, rank: int) -> Mat:
         data = self._true_data(rank)  # An attacker, too, must join the collective calls for the scale.
-        if self.attacks(rank) or not self.may_disclose(rank):
+        if self._falsifies_scales(rank) or not self.may_disclose(rank):
             return make_empty_report(data.x.shape[1])
         # With the held-out rows, the trials of --tune and the final run get dictionaries of the same size.
         rows = np.vstack((data.x, data.held_x))
@@ -223,6 +223,9 @@ class Datasets:
     def attacks(self, rank: int) -> bool:
         """Return whether a rank has an attack; before round 0 it claims the most extreme numbers."""
         return rank in self.byzantine and self.byzantine[rank].attack is not None
+
+    def _falsifies_scales(self, rank: int) -> bool:
+        return self.attacks(rank) and not self.config.truthful_scales
 
     def label(self, rank: int) -> str:
         """Return the name of a rank's task."""
@@ -435,7 +438,7 @@ class Datasets:
     @once
     def _gather_known_values(self) -> list[KnownValues]:
         def describe(rank: int) -> KnownValues:
-            if self.attacks(rank):
+            if self._falsifies_scales(rank):
                 return KnownValues(*np.full((3, self.pool.x.shape[1]), np.inf))
             known = self._describe_known(rank)
             if not self._gate.active:
@@ -549,7 +552,7 @@ class Datasets:
         """Return a function that gathers the statistics of ``count`` columns, of each rank its ``measured`` ones."""
 
         def describe(rank: int) -> Statistics:
-            if self.attacks(rank):
+            if self._falsifies_scales(rank):
                 return Statistics(*np.full((2, count), np.inf))
             disclosed = measured(rank) & self.may_disclose(rank)
             return local(rank) if disclosed is True else Statistics(*np.where(disclosed, local(rank), np.nan))

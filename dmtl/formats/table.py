@@ -153,7 +153,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "config": {"personalise": None, "tune_folds": None},
     },
     9: {
-        "config": {"test_set": "own", "inactive_links": "missing"},
+        "config": {"test_set": "own", "inactive_links": "missing", "truthful_scales": False},
         "partition shards": {"keep_order": True},
     },
 }

@@ -191,6 +191,7 @@ def test_every_setting_is_part_of_the_plan_or_a_declared_feature():
         "ranks",
         "shared_rows",
         "test_set",
+        "truthful_scales",
         "tune_folds",
         "personalise",
     }
