@@ -26,6 +26,7 @@ import struct
 import subprocess
 import sys
 from pathlib import Path
+from threading import Thread
 from time import monotonic
 
 ADDRESSES = {"anna": "10.0.0.1", "bert": "10.0.0.2", "carl": "10.0.0.3"}
@@ -105,7 +106,7 @@ def is_blocked(packet: bytes, carried: int) -> bool:
 
 
 def forward(devices: dict[bytes, int], delay: float, loss: float, until: int) -> None:
-    """Forward packets between devices, by IPv4 address, until the process behind ``until`` has ended."""
+    """Forward packets between devices, by IPv4 address, until the descriptor ``until`` can be read."""
     draw, number, lost = random.Random(0), 0, 0
     in_flight: list[tuple[float, int, int, bytes]] = []
     while True:
@@ -145,7 +146,9 @@ def main(delay: float, loss: float, command: list[str]) -> int:
     }
     inside = [*_ENTER.split(), next(iter(pids.values())), f"--wd={Path.cwd()}", *command]
     running = subprocess.Popen(inside, env={**os.environ, **settings})
-    forward(devices, delay, loss, os.pidfd_open(running.pid))
+    ended, alive = os.pipe()
+    Thread(target=lambda: (running.wait(), os.close(alive)), daemon=True).start()
+    forward(devices, delay, loss, ended)
     return running.wait()
 
 

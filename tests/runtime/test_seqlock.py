@@ -151,8 +151,11 @@ def test_a_writer_that_finishes_repeats_its_last_message_or_silence():
     assert (out == 5).all()
 
 
-@pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="this system has no handles for processes")
-def test_a_reader_notices_that_the_writers_process_was_killed():
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux lets a process watch others")
+@pytest.mark.parametrize("has_handles", [True, False])
+def test_a_reader_notices_that_the_writers_process_was_killed(monkeypatch, has_handles):
+    if not has_handles:
+        monkeypatch.delattr(os, "pidfd_open", raising=False)
     segment = np.zeros(segment_size(1, SHAPE, np.float64), np.uint8)
     Writer(segment, 1, SHAPE, np.float64, no_fence)
     process = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
@@ -160,6 +163,8 @@ def test_a_reader_notices_that_the_writers_process_was_killed():
     reader = Reader(segment, 0, SHAPE, np.float64, no_fence)
     assert not reader.failure()
     process.kill()
+    os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)  # It remains as a zombie.
+    assert reader.failure() == "died"
     process.communicate(timeout=60)
     assert reader.failure() == "died"
 

@@ -22,7 +22,6 @@ __all__ = [
     "describe_silence",
     "failed_ranks",
     "fault_tolerant",
-    "handle_of",
     "log_stall",
     "name_ranks",
     "pid_space",
@@ -64,15 +63,6 @@ def failed_ranks(comm: MPI.Intracomm) -> list[int]:
         members.Free()
     failed.Free()
     return ranks
-
-
-def handle_of(pid: int) -> int | None:
-    """Return a file descriptor that can be read once a process of this machine has ended, even if its number is used
-    again; None where there is none."""
-    try:
-        return os.pidfd_open(pid)
-    except (AttributeError, OSError, ValueError, OverflowError):
-        return None  # This is not Linux, or the number is none of this name space.
 
 
 def pid_space() -> int:

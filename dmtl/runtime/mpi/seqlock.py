@@ -22,7 +22,6 @@ costs nothing, and all that a round asks of MPI is a memory barrier.
 from __future__ import annotations
 
 import os
-import select
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
@@ -32,7 +31,8 @@ from numpy.typing import DTypeLike, NDArray
 from dmtl.core.errors import TransportError
 from dmtl.core.mailbox import silence
 from dmtl.core.types import Block, Mat
-from dmtl.runtime.links.failures import DIED, handle_of, pid_space
+from dmtl.runtime.links._processes import watch_process
+from dmtl.runtime.links.failures import DIED, pid_space
 
 if TYPE_CHECKING:
     from mpi4py import MPI
@@ -102,10 +102,8 @@ class Reader:
     ) -> None:
         """``index``: which row is for this reader, where the writer has one per target."""
         self._header = segment[:HEADER].view(np.int64).data
-        self._process = select.poll()
         same_space = self._header[_PID_SPACE] == pid_space()  # Otherwise the number means another process, or none.
-        if same_space and (handle := handle_of(self._header[_PID])) is not None:
-            self._process.register(handle, select.POLLIN)
+        self._process = watch_process(self._header[_PID]) if same_space else None
         self.seen = 0
         """the number of the message that was read last"""
         self.finished = False
@@ -142,7 +140,7 @@ class Reader:
         """Return why no message will come any more, as far as is known; empty while one may."""
         if self._malformed:
             return "laid out its memory in another way"
-        return DIED if self._process.poll(0) else ""
+        return DIED if self._process and self._process.has_ended() else ""
 
 
 class SharedMemory:

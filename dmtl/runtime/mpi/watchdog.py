@@ -21,14 +21,14 @@ from __future__ import annotations
 
 import logging
 import os
-import select
 from collections.abc import Iterable
 from pathlib import Path
 from threading import Event, Thread
 from typing import NoReturn
 
 from dmtl.core.errors import TransportError
-from dmtl.runtime.links.failures import fault_tolerant, handle_of, name_ranks
+from dmtl.runtime.links._processes import ProcessWatch, watch_process
+from dmtl.runtime.links.failures import fault_tolerant, name_ranks
 from dmtl.runtime.mpi.launchers import parent_of, program_of, variables_of
 
 __all__ = ["Siblings", "arm", "disarm", "give_up", "is_first"]
@@ -102,9 +102,8 @@ class Siblings:
         while self._launcher and _rank(variables_of(self._launcher), self._job) is not None:
             self._launcher = parent_of(self._launcher)
         self._program = program_of(self._launcher)
-        self._seen: dict[int, int] = {}
-        """handle of a process -> its rank"""
-        self._ends = select.poll()
+        self._seen: dict[ProcessWatch, int] = {}
+        """process -> its rank"""
         self._others: set[int] = set()
         """processes that need no other look"""
         self._looks = 0
@@ -116,7 +115,7 @@ class Siblings:
             return set()
         if len(self._seen) < self._number:
             self._looks = 0 if self._find() else self._looks + 1
-        gone = {self._seen[handle] for handle, _ in self._ends.poll(0)}
+        gone = {rank for process, rank in self._seen.items() if process.has_ended()}
         if not gone and self._looks >= LOOKS:
             # The numbers of ranks on other machines are unknown here.
             return self._all - set(self._seen.values()) if len(self._all) == self._number else {-1}
@@ -124,8 +123,8 @@ class Siblings:
 
     def close(self) -> None:
         """Close the handles."""
-        for handle in self._seen:
-            os.close(handle)
+        for process in self._seen:
+            process.close()
 
     def _find(self) -> bool:
         """Look for new children of the launcher; return whether there are any, or one is about to become a rank."""
@@ -139,9 +138,8 @@ class Siblings:
                     has_new = True  # Its own program has not begun yet.
                     continue
                 rank = _rank(variables, self._job)
-                if rank is not None and (handle := handle_of(pid)) is not None:
-                    self._seen[handle] = rank
-                    self._ends.register(handle, select.POLLIN)
+                if rank is not None and (process := watch_process(pid)):
+                    self._seen[process] = rank
                     has_new = True
             self._others.add(pid)
         return has_new
