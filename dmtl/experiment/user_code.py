@@ -131,13 +131,11 @@ def _make_settings_class(task: type[Any], path: str) -> type[Any]:
     def build(self: Any, data: Any) -> Any:
         return adopted_task(task(data, **{field: getattr(self, field) for field, _, _ in fields}))
 
-    namespace = {
-        "build": build,
-        "__doc__": task.__doc__,
-        "__qualname__": task.__qualname__,
-        "__module__": task.__module__,
-    }
-    return dataclasses.make_dataclass(task.__name__, fields, bases=(TaskSettings,), namespace=namespace, frozen=True)
+    namespace = {"build": build, "__doc__": task.__doc__, "__qualname__": task.__qualname__}
+    cls = dataclasses.make_dataclass(task.__name__, fields, bases=(TaskSettings,), namespace=namespace, frozen=True)
+    # A run names its task and finds its source by the module. From Python 3.12 on, one in the namespace is replaced.
+    cls.__module__ = task.__module__
+    return cls
 
 
 def _make_field(parameter: inspect.Parameter, hints: Mapping[str, Any], path: str) -> tuple[str, Any, Any]:
