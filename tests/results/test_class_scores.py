@@ -33,7 +33,8 @@ def test_the_calibration_of_parts_adds_up_to_the_curve_of_all_rows():
     parts = [score_classes(probabilities[rows], labels[rows]).calibration for rows in (slice(40), slice(40, None))]
     pooled = pool_calibration(parts)
     predicted, observed, rows = np.transpose(pooled.curve)
-    np.testing.assert_allclose([observed, predicted], calibration.calibration_curve(labels, shares, n_bins=10))
+    expected = calibration.calibration_curve(labels, shares, n_bins=10, strategy="uniform")
+    np.testing.assert_allclose([observed, predicted], expected)
     assert pooled.error == pytest.approx(np.abs(predicted - observed) @ rows / 300)
 
 
