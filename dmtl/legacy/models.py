@@ -41,7 +41,7 @@ def model_files(folder: Path, rank: int | None = None) -> Mapping[int, bytes]:
         planned = plan(load({**stored, "force": True}))
     except ConfigError as error:
         raise ResultsError(f"{needs}: start in the folder in which it was started ({error})") from error
-    if (digest := first_start(folder).get("identity")) and not has_data(planned, digest):
+    if (digest := first_start(folder).get("identity")) and not has_data(planned, digest, folder):
         raise ResultsError(f"{needs}, and these have changed. Bring back the files that it read.")
     return {one: _model_file(planned, Saved(folder), one, member) for one, member in ended.items()}
 

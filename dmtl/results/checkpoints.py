@@ -370,9 +370,14 @@ def _check_origin(folder: Path, node: Node, arrays: Mapping[str, Any], plan: Pla
 def _identities(folder: Path, plan: Plan) -> Iterator[str]:
     """Yield the digests under which a run has saved its states: a component may have gained a setting since."""
     yield plan.run_identity
-    yield run_identity_as_stored(plan, saved_settings(folder))
+    settings = saved_settings(folder)
+    yield run_identity_as_stored(plan, settings, plan.exact_identity)
     for log in list_ranks(folder).values():
-        yield from (event["run"] for event in read_events(log)[0] if event["event"] == "start" and "run" in event)
+        for start in (event for event in read_events(log)[0] if event["event"] == "start"):
+            if "run" in start:
+                yield start["run"]
+            elif has_data(plan, inputs := str(start.get("identity")), folder):  # Another processor has hashed them.
+                yield run_identity_as_stored(plan, settings, inputs)
 
 
 def saved_settings(folder: Path) -> dict[str, Any]:
@@ -417,5 +422,5 @@ def check_identity(folder: Path, plan: Plan) -> None:
 
     All ranks began with the same, so the first of their events is enough: each rank of a resumed run comes here.
     """
-    if (stored := first_start(folder).get("identity")) and not has_data(plan, stored):
+    if (stored := first_start(folder).get("identity")) and not has_data(plan, stored, folder):
         raise ResultsError(f"--resume {folder}: data or graph are not those of that run. Bring back the files it read.")

@@ -16,6 +16,7 @@ import numpy as np
 import pytest
 
 import dmtl as package
+from dmtl.data.synthetic import Synthetic
 from dmtl.experiment.config import Config, digest, load, to_toml
 from dmtl.experiment.registry import BUILTIN
 from dmtl.experiment.specs import make
@@ -47,6 +48,8 @@ FIRST = "ef2b844"
 RELEASES = sorted(path.name.removesuffix(".tar.xz") for path in STORED.glob("*.tar.xz"))
 LATER = [release for release in RELEASES if release != FIRST]
 CORRECTED = {(FIRST, "default-step"), (FIRST, "trace-norm")}
+OTHER_PROCESSOR = 1e-13
+"""The stored checkpoints have the rounding errors of the processor that computed them."""
 
 
 @cache
@@ -93,6 +96,16 @@ def contents(folder: str) -> dict[Path, bytes]:
 
 def assert_models(folder: str, wanted: list, tolerance: float = 1e-8) -> None:
     np.testing.assert_allclose(models(Path(folder)), wanted, rtol=0, atol=tolerance * np.abs(wanted).max())
+
+
+def resume_copy(folder: str, rounds: str) -> list:
+    """Return the models that a stored run reaches when it resumes once, and leave the run as it was."""
+    shutil.copytree(folder, "untouched")
+    ran("run", "-q", "--resume", folder, "--rounds", rounds)
+    reached = models(Path(folder))
+    shutil.rmtree(folder)
+    Path("untouched").rename(folder)
+    return reached
 
 
 def test_every_release_has_all_runs():
@@ -163,9 +176,11 @@ def test_a_run_resumes_twice_and_keeps_its_format(enter, release):
     enter(release, "own-file")
     number = format_of(tomllib.loads(Path("own-file/config.toml").read_text()))
     ran("run", "-q", "--config", "own-file/config.toml", "--out", "again", "--rounds", "40")
+    at_once = resume_copy("own-file", "40")
     ran("run", "-q", "--resume", "own-file", "--rounds", "30", "--no-timeline")
     ran("run", "-q", "--resume", "own-file", "--rounds", "40")
-    assert models(Path("own-file")) == models(Path("again"))
+    assert models(Path("own-file")) == at_once
+    assert_models("again", at_once, OTHER_PROCESSOR)
     assert tomllib.loads(Path("own-file/config.toml").read_text())["format"] == number
 
 
@@ -176,11 +191,33 @@ def test_changed_data_are_still_noticed(enter, release):
     assert "data or graph are not those of that run" in dmtl("run", "--resume", "own-file").stderr
 
 
+@pytest.mark.parametrize("release", [FIRST, "71b63e5"])
+@pytest.mark.parametrize(("change", "code"), [("rounding", 0), ("targets", 5), ("graph", 5)])
+def test_generated_data_of_the_first_formats_may_differ_by_rounding_only(enter, monkeypatch, release, change, code):
+    enter(release, "diffusion")
+    draw_tasks = Synthetic.draw_tasks
+
+    def draw_elsewhere(*arguments):
+        pool = draw_tasks(*arguments)
+        return dataclasses.replace(pool, y=pool.y + (1e-7 if change == "targets" else 1e-15))
+
+    monkeypatch.setattr(Synthetic, "draw_tasks", draw_elsewhere)
+    if change == "graph":
+        graph = json.loads(Path("diffusion/graph.json").read_text())
+        Path("diffusion/graph.json").write_text(json.dumps({**graph, "edges": graph["edges"][1:]}))
+    done = dmtl("run", "-q", "--resume", "diffusion")
+    assert (done.code, "data or graph are not those of that run" in done.stderr) == (code, bool(code))
+    if not code:
+        assert_models("diffusion", known(release)["runs"]["diffusion"])
+        ran("run", "-q", "--resume", "diffusion", "--rounds", "30")
+
+
 @pytest.mark.parametrize("release", RELEASES)
 def test_a_finished_run_is_reported_and_its_models_are_used(enter, release):
     enter(release, "finished")
     before = contents("finished")
-    assert json.loads(dmtl("report", "--json", "finished").stdout)["runs"][0]["error"] == known(release)["error"]
+    error = json.loads(dmtl("report", "--json", "finished").stdout)["runs"][0]["error"]
+    assert error == pytest.approx(known(release)["error"], rel=1e-15, abs=0)  # Python 3.12 rounds sums differently.
     ran("watch", "--once", "finished")
     ran("predict", "finished", "--data", "sites.csv")
     trained = package.load("finished")
@@ -283,11 +320,14 @@ def test_stored_runs_resume_when_a_component_gains_settings(enter, monkeypatch, 
     enter(release, "own-file")
     ran("run", "-q", "--config", "own-file/config.toml", "--out", "today", "--rounds", "14")
     ran("run", "-q", "--config", "own-file/config.toml", "--out", "whole", "--rounds", "40")
+    at_once = resume_copy("own-file", "40")
     for setting, rounds in (("one", "30"), ("another", "40")):
         add_setting(monkeypatch, "algorithm", "laplacian", setting, 1.0)
         for folder in ("own-file", "today"):
             ran("run", "-q", "--resume", folder, "--rounds", rounds)
-    assert models(Path("own-file")) == models(Path("today")) == models(Path("whole"))
+    assert models(Path("own-file")) == at_once
+    assert models(Path("today")) == models(Path("whole"))
+    assert_models("whole", at_once, OTHER_PROCESSOR)
     assert "that run has algorithm" in dmtl("run", "--resume", "today", "--set", "algorithm.one=2").stderr
 
 

@@ -3,26 +3,76 @@
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Mapping
+from math import isclose
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import numpy as np
 
+from dmtl._inputs.files import read_text
 from dmtl.experiment.config import identity, load
 from dmtl.experiment.plan import Plan
+from dmtl.experiment.rough import rough_text
 from dmtl.experiment.user_code import files
 from dmtl.network.topology import as_networkx
+from dmtl.results.files import list_ranks, read_events
 
 __all__ = ["has_data", "run_identity_as_stored"]
 
+_GENERATORS = ("synthetic", "mixture", "localisation")
+"""The data sets of formats 1 and 2 whose numbers are computed, so that their last bits depend on the processor."""
 
-def has_data(plan: Plan, stored: str) -> bool:
-    """Return whether ``stored`` is the digest of a plan's data and graph, in the format of its settings or today's."""
-    if stored == plan.data_identity:
+
+def has_data(plan: Plan, stored: str, folder: Path | None = None) -> bool:
+    """Return whether ``stored`` is the digest of a plan's data and graph, in the format of its settings or today's.
+
+    Formats 1 and 2 hash every bit, which another processor cannot repeat for generated data. These are recognised by
+    the other files in the run's ``folder``.
+    """
+    if stored in (plan.data_identity, plan.exact_identity):
         return True
-    return stored == plan.exact_identity or (plan.config.format == 1 and stored in _digests_of_format_1(plan))
+    if plan.config.format == 1 and stored in _digests_of_format_1(plan):
+        return True
+    return bool(folder and _may_differ_by_rounding(plan) and _has_graph(plan, folder) and _has_errors(plan, folder))
+
+
+def _may_differ_by_rounding(plan: Plan) -> bool:
+    """Return whether a plan has the exact digest of generated targets, and no file but the graph's enters it."""
+    config = plan.config
+    has_files = (config.time_varying or {}).get("path") or files(msgspec.to_builtins(config))
+    return config.format in (1, 2) and config.data["name"] in _GENERATORS and not (plan.pool.classes or has_files)
+
+
+def _has_graph(plan: Plan, folder: Path) -> bool:
+    """Return whether a run has stored the links of this plan, with their attributes."""
+
+    def describe(graph: Mapping[str, Any]) -> list[str]:
+        return sorted(rough_text(json.dumps(edge, sort_keys=True, default=str)) for edge in graph["edges"])
+
+    try:
+        return describe(json.loads(read_text(folder / "graph.json"))) == describe(plan.topology.node_links)
+    except (OSError, ValueError, KeyError, TypeError, RecursionError):
+        return False
+
+
+def _has_errors(plan: Plan, folder: Path) -> bool:
+    """Return whether the ranks of this process begin with the loss and the test error that a run has recorded."""
+    logs = list_ranks(folder)
+    matches = []
+    for rank in logs.keys() & plan.held:
+        first = next((event for event in read_events(logs[rank])[0] if event["event"] == "round"), {})
+        if first.get("round") != 0:
+            continue
+        node = plan.node(rank)
+        model = node.start().x
+        errors = {**node.task.evaluate(model), "loss": node.task.loss(model)}
+        tolerance = float(np.finfo(node.dtype).eps) ** (2 / 3)
+        for name in {"loss", "test_rmse"} & errors.keys() & first.keys():
+            matches.append(isinstance(first[name], float) and isclose(errors[name], first[name], rel_tol=tolerance))
+    return bool(matches) and all(matches)
 
 
 def _digests_of_format_1(plan: Plan) -> set[str]:
@@ -42,7 +92,7 @@ def _digests_of_format_1(plan: Plan) -> set[str]:
     return digests
 
 
-def run_identity_as_stored(plan: Plan, stored: Mapping[str, Any]) -> str:
-    """Return ``Plan.run_identity`` as it was when its components had only the ``stored`` settings."""
+def run_identity_as_stored(plan: Plan, stored: Mapping[str, Any], inputs: str) -> str:
+    """Return ``Plan.run_identity`` as it was with only the ``stored`` settings, and that digest of the ``inputs``."""
     settings = {**identity(load(stored)), "rounds": 0, "eval_every": 0, "ranks": plan.topology.size}
-    return hashlib.sha256(msgspec.json.encode((settings, plan.exact_identity), order="deterministic")).hexdigest()
+    return hashlib.sha256(msgspec.json.encode((settings, inputs), order="deterministic")).hexdigest()

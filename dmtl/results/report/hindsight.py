@@ -89,7 +89,7 @@ def _rebuild_tasks(run: Run, rows: dict[int, int]) -> list[Linear]:
 
     plan = make_plan(load({**run.config, "force": True}), run.size)
     known = {str(rank.start.get("identity")) for rank in run.ranks if rank.start.get("identity")}
-    if not all(has_data(plan, stored) for stored in known):
+    if not all(has_data(plan, stored, run.folder) for stored in known):
         raise ValueError("they differ from those of the run")
     bound: Any = plan.task
     names = {field.name for field in fields(bound)}
