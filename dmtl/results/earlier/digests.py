@@ -69,7 +69,7 @@ def _has_errors(plan: Plan, folder: Path) -> bool:
         node = plan.node(rank)
         model = node.start().x
         errors = {**node.task.evaluate(model), "loss": node.task.loss(model)}
-        tolerance = float(np.finfo(node.dtype).eps) ** (2 / 3)
+        tolerance = float(np.finfo(model.dtype).eps) ** (2 / 3)
         for name in {"loss", "test_rmse"} & errors.keys() & first.keys():
             matches.append(isinstance(first[name], float) and isclose(errors[name], first[name], rel_tol=tolerance))
     return bool(matches) and all(matches)
