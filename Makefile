@@ -6,6 +6,7 @@
 # make test-all  run all three
 # make durations measure the tests, and renew the list of the longer ones
 # make test-mpis run the tests of real ranks with MPICH, Intel MPI, Open MPI 4.1 and the lowest versions
+# make matrix    run 'make test' and './run_mpi.sh' with Python 3.11 to 3.14 and two BLAS kernels
 # make check     run the linter, the formatter and the type checker, as CI does
 # make format    apply the linter's and the formatter's changes
 # make docs      build the documentation site into build/site
@@ -20,7 +21,7 @@ PYTEST := $(BIN)/python -m pytest --numprocesses auto --dist worksteal
 QUICK_TESTS := tests/core tests/experiment tests/test_layers.py tests/runtime/test_node_batches.py
 unexport PYTHONDONTWRITEBYTECODE # with it each rank of each test would compile all modules
 
-.PHONY: help setup quick test test-long test-slow test-all durations test-mpis check format docs dist release bench clean
+.PHONY: help setup quick test test-long test-slow test-all durations test-mpis matrix check format docs dist release bench clean
 
 help:
 	@sed -n 's/^# //p' Makefile
@@ -53,6 +54,9 @@ durations: setup
 test-mpis: setup
 	.ci/mpis $(MPIS)
 
+matrix:
+	.ci/matrix $(PYTHONS)
+
 check: setup
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
@@ -79,7 +83,7 @@ dist:
 ## 1. Choose the number by the rules of Semantic Versioning. Set `__version__` in
 ##    `dmtl/__init__.py`, its only place, and name the release in CHANGELOG.md.
 ## 2. `make release` adds its public surface and small stored runs to `tests/releases/`; commit them. `make test-all`
-##    passes, on Python 3.11 and on the newest one.
+##    and `make matrix` pass.
 ## 3. `make docs` passes. Read the pages that have changed in a browser.
 ## 4. `make dist` builds the wheel and the source archive, checks both, and runs the wheel in an empty environment.
 ## 5. Tag the commit `vVERSION` and push the tag.

@@ -11,7 +11,7 @@ usage() {
     cat <<'END'
 Usage: ./run_mpi.sh [-n PROCESSES] [OPTIONS OF 'dmtl run']
 
-Run dmtl under MPI. Only Python 3.11 is required: everything else is installed into .venv first.
+Run dmtl under MPI. Only Python 3.11 or later is required: everything else is installed into .venv first.
 
   ./run_mpi.sh                   the demonstration on ten ranks, with a report
   ./run_mpi.sh OPTIONS           'dmtl run OPTIONS' on MPI ranks
@@ -37,7 +37,7 @@ END
 
 find_python() {
     local candidate
-    for candidate in "${PYTHON:-}" python3 python3.13 python3.12 python3.11; do
+    for candidate in "${PYTHON:-}" python3 python3.14 python3.13 python3.12 python3.11; do
         [ -n "$candidate" ] || continue
         if "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; then
             echo "$candidate"

@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.13"]
+        python: ["3.11", "3.14"]
     container:
       image: python:${{ matrix.python }}-bookworm
       options: --privileged # tests make network namespaces
@@ -47,3 +47,18 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: make test-mpis MPIS=${{ matrix.environment }}
+  pythons:
+    runs-on: ubuntu-latest
+    timeout-minutes: 40
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.12", "3.13"] # the first job has the oldest and the newest
+    container:
+      image: python:${{ matrix.python }}-bookworm
+      options: --privileged # tests make network namespaces
+    env:
+      CI: "1"
+    steps:
+      - uses: actions/checkout@v4
+      - run: make test
