@@ -1,4 +1,4 @@
-"""Options that are other ways to write a setting: synonyms, the columns of a table, and the step size."""
+"""Options that are other ways to write a setting: synonyms, the columns of a table, and the steps of a method."""
 
 from __future__ import annotations
 
@@ -23,9 +23,12 @@ _COLUMNS = {
     "row_weights": "row_weights",
 }
 """The setting of a table for each option that names columns."""
+_SETTINGS = {**_COLUMNS, "local_steps": "steps"}
+_OTHER_STEPS = ("dinuzzo", "frank-wolfe")
+"""The methods whose setting ``steps`` is no number of local steps."""
 _LISTS = ("drop", "categories")
 """The options that add columns to a list."""
-SHORTHANDS = (*_COLUMNS, "step_size")
+SHORTHANDS = (*_COLUMNS, "step_size", "lr_decay", "local_steps")
 """The parameters of an experiment that are no settings of their own."""
 
 
@@ -72,6 +75,10 @@ def expand_shorthands(settings: Mapping[str, Any], flags: Mapping[str, Any]) -> 
     if "step_size" in flags:
         method = to_spec("algorithm", settings.get("algorithm", DEFAULTS["algorithm"]), "algorithm")
         expanded["algorithm"] = method | _choose_values("algorithm", {"step_size": flags["step_size"]}, method, flags)
+    if "local_steps" in flags or "lr_decay" in flags:
+        method = to_spec("algorithm", expanded.get("algorithm", DEFAULTS["algorithm"]), "algorithm")
+        method = _set_local_steps(method, flags) if "local_steps" in flags else method
+        expanded["algorithm"] = _decay_step_size(method, flags["lr_decay"]) if "lr_decay" in flags else method
     columns = {key: flags[key] for key in _COLUMNS if key in flags}
     if not columns:
         return expanded
@@ -85,6 +92,37 @@ def expand_shorthands(settings: Mapping[str, Any], flags: Mapping[str, Any]) -> 
         f"{option} names a column of a table, and the data are {data['name']!r}. "
         f"Give the table by --data FILE, or leave out {option}."
     )
+
+
+def _set_local_steps(method: dict[str, Any], flags: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the spec of a method with --local-steps as its number of gradient steps between two exchanges."""
+    from dmtl.experiment._translation import translate
+    from dmtl.experiment.specs import settings
+
+    name = translate("algorithm", method)["name"]
+    if name in _OTHER_STEPS or "steps" not in settings("algorithm", name):
+        raise ConfigError(
+            f"--local-steps is {flags['local_steps']}, and {method['name']!r} has no setting for the steps of a round. "
+            f"Use --algorithm fedavg-gossip, which is diffusion with local steps."
+        )
+    return method | _choose_values("algorithm", {"local_steps": flags["local_steps"]}, method, flags)
+
+
+def _decay_step_size(method: dict[str, Any], factor: Any) -> dict[str, Any]:
+    """Return the spec of a method whose constant step size is multiplied by a ``factor`` in each round."""
+    try:
+        is_factor = 0 < float(factor) <= 1
+    except (TypeError, ValueError):
+        is_factor = False
+    if not is_factor:
+        raise ConfigError(f"--lr-decay is {factor}. Give a factor for each round, above 0 and at most 1, such as 0.99.")
+    try:
+        return method | {"step_size": f"{float(method['step_size'])}*{float(factor)}^t"}
+    except (KeyError, TypeError, ValueError):
+        raise ConfigError(
+            f"--lr-decay needs a constant step size to begin with. Add one, as in --lr 0.1, or give the whole "
+            f"schedule: --lr '0.1*{factor}^t'."
+        ) from None
 
 
 def _name_columns(table: Mapping[str, Any], columns: Mapping[str, Any], flags: Mapping[str, Any]) -> dict[str, Any]:
@@ -112,7 +150,7 @@ def _choose_values(
     assigned = to_spec(component, combine({}, {}, assignments)[component], component) if assignments else {}
     values = {}
     for key, value in shorthands.items():
-        setting = _COLUMNS.get(key, key)
+        setting = _SETTINGS.get(key, key)
         if setting in assigned:
             continue
         if component in flags and key not in _LISTS and not _are_equal(spec.get(setting, value), value):

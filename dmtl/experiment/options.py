@@ -131,6 +131,17 @@ OPTIONS: dict[str, list[Callable[..., Any]]] = {
             "--step-size", metavar="SIZE", help="Step size of a gradient method; also --lr. Default: from the data."
         ),
         click.option(
+            "--lr-decay",
+            metavar="FACTOR",
+            help="Multiply the step size by this in each round, as --lr '0.1*0.99^t' does.",
+        ),
+        click.option(
+            "--local-steps",
+            type=int,
+            metavar="STEPS",
+            help="Gradient steps in a round of a method such as fedavg-gossip.",
+        ),
+        click.option(
             "--tune",
             metavar="[SETTING,...]",
             is_flag=False,
