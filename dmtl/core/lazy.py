@@ -11,7 +11,13 @@ from collections.abc import Callable, Iterable, Mapping
 from importlib import import_module
 from typing import Any
 
-__all__ = ["lazy"]
+__all__ = ["is_instance_of", "lazy"]
+
+
+def is_instance_of(value: object, path: str) -> bool:
+    """Return whether a value is of the class ``module:name``, which has no instances unless its module is loaded."""
+    module, _, name = path.partition(":")
+    return module in sys.modules and isinstance(value, getattr(sys.modules[module], name))
 
 
 def lazy(

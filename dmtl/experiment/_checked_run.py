@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -29,8 +29,6 @@ from dmtl.data.scale import Scale
 from dmtl.experiment._caches import once
 from dmtl.experiment._hashes import hash_inputs, hash_job, hash_run
 from dmtl.experiment._rank_tasks import RankTasks, TaskCache
-from dmtl.experiment._tuning_folds import make_fold_builder
-from dmtl.experiment._tuning_grid import Indices, TuningGrid
 from dmtl.experiment.builder import Builder
 from dmtl.experiment.config import Config
 from dmtl.experiment.datasets import Datasets
@@ -47,6 +45,9 @@ from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
 from dmtl.tasks.rows import Rescalable
+
+if TYPE_CHECKING:
+    from dmtl.experiment._tuning_grid import Indices, TuningGrid
 
 __all__ = ["Plan", "choose_rounds", "datasets_of", "hash_data", "tasks_of", "vary"]
 
@@ -455,6 +456,8 @@ class Plan:
         node.rule.algorithm = node.algorithm  # The rule keeps what it has noted of the method, and so mixes as before.
 
     def _make_tuned_node(self, rank: int) -> Node:
+        from dmtl.experiment._tuning_folds import make_fold_builder
+
         has_folds = self._grid.folds > 1
         build_fold = make_fold_builder(self._final._data.dataset(rank), self.config, rank) if has_folds else None
 
@@ -473,6 +476,8 @@ class Plan:
 
     @cached_property
     def _grid(self) -> TuningGrid:
+        from dmtl.experiment._tuning_grid import TuningGrid  # It loads most penalties, which only --tune needs.
+
         return TuningGrid(self.config, self.method, self.algorithm, self.task, self.screen, bool(self.byzantine))
 
     @cached_property

@@ -20,7 +20,6 @@ from dmtl.core.channel import Channel
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen, View
-from dmtl.experiment._tuning_folds import choose_trial_solver
 from dmtl.experiment.checks import on_rank
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import GAP, TRIAL_ROUNDS, parse_stop
@@ -97,6 +96,8 @@ class NodeFactory:
         key = id(method), method.message_shape(task), stochastic, trial  # This factory keeps the id valid.
         if key not in self._with_stopping:
             if trial and (self.config.tune_folds or 1) > 1 and not stochastic:
+                from dmtl.experiment._tuning_folds import choose_trial_solver  # It loads most penalties.
+
                 method = choose_trial_solver(method)
             stopping = self._add_stopping(method, method.message_shape(task), stochastic)
             # One candidate that barely converges must not use up the rounds of all others.

@@ -12,21 +12,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from math import ceil, exp, isfinite, nan
+from typing import Any
 
 import msgspec
 import numpy as np
 
-from dmtl.algorithms.common.solvers import Accelerable
+from dmtl.algorithms.common.solvers import Accelerable, Formed
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
 from dmtl.algorithms.consensus.question import VOTE, vote
 from dmtl.algorithms.consensus.typical import largest_typical
 from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.regularised._precision import Coupled
-from dmtl.algorithms.regularised.forms import Formed
-from dmtl.algorithms.regularised.frank_wolfe import FrankWolfe
-from dmtl.algorithms.regularised.mocha import MOCHA
 from dmtl.algorithms.wrappers.until import SETTLED, STALLED, START, Goal, steps_alone
 from dmtl.core.errors import ConfigError
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.random import Purpose, stream
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Method, Needs
@@ -99,7 +98,9 @@ def with_rounds(
     """
     stop = config.stop or (FAST if isinstance(method, Accelerable) and method.accelerated else DEFAULT)
     # A rank that works little or rarely has steady scores long before it has learnt.
-    works_fully = not isinstance(method, MOCHA) or (method.passes >= 1 and method.least is None and not method.drop)
+    settings: Any = method
+    is_mocha = is_instance_of(method, "dmtl.algorithms.regularised.mocha:MOCHA")
+    works_fully = not is_mocha or (settings.passes >= 1 and settings.least is None and not settings.drop)
     if isinstance(method, Coupled) and works_fully and (config.task or {}).get("name") == "hinge":
         stop = config.stop or HINGE
     if config.rounds:
@@ -116,7 +117,8 @@ def with_rounds(
     )
     if not (config.stop or (trusted and not config.asynchronous)):
         return msgspec.structs.replace(config, rounds=FIXED)
-    averages_per_step = method.power_steps if config.tune and isinstance(method, FrankWolfe) else 1
+    is_frank_wolfe = is_instance_of(method, "dmtl.algorithms.regularised.frank_wolfe:FrankWolfe")
+    averages_per_step = settings.power_steps if config.tune and is_frank_wolfe else 1
     most = MOST + STEPS * averages_per_step * topology.size * (Needs.STATIC in method.needs)
     return msgspec.structs.replace(
         config, rounds=most * (TUNED * (config.tune_folds or 1) if config.tune else 1), stop=stop

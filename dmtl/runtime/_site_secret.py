@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 
 from dmtl.core.types import Needs
-from dmtl.experiment._auto.mixed_setup import SITE_SECRET
 from dmtl.experiment.plan import Plan
 
 __all__ = ["choose_noise_key"]
@@ -18,6 +17,8 @@ def choose_noise_key(plan: Plan, is_simulated: bool, resumes: bool) -> tuple[byt
     """Return the argument of ``draw_noise_from`` for this process, and a warning or an empty string."""
     if Needs.CLIPPING not in plan.algorithm.needs:
         return None, ""
+    from dmtl.experiment._auto.mixed_setup import SITE_SECRET  # Other runs need not load the mixed model.
+
     secret = os.environb.get(SITE_SECRET.encode(), b"")
     if len(secret) >= _SHORTEST:
         return secret, ""

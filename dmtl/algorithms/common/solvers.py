@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import ClassVar, Literal, get_args
+from dataclasses import replace
+from typing import Any, ClassVar, Literal, Self, cast, get_args
 
 from dmtl.core.errors import unknown
 from dmtl.core.types import Algorithm, Method, S, Task, Vec, View
 
-__all__ = ["Accelerable", "Accelerated", "Solver", "check_solver"]
+__all__ = ["Accelerable", "Accelerated", "Formed", "Solver", "check_solver"]
 
 Solver = Literal["auto", "fast", "gradient"]
 """fast: by the task's proximal map or Hessian, where it has one; gradient: by gradients alone.
@@ -28,6 +29,26 @@ class Accelerable(Method):
     def accelerated(self) -> bool:
         """Whether its settings ask for the faster solver; a task that cannot serve it still gets gradient steps."""
         return self.solver == "fast"
+
+
+class Formed(Accelerable):
+    """A method with several forms, of which the replicated one has a faster solver."""
+
+    __slots__ = ()
+
+    form: str
+    forms: ClassVar[tuple[str, ...]] = ("replicated", "lifted")
+
+    def for_unreliable_links(self) -> Self:
+        """Return the asynchronous form in place of the replicated one, if the method has it."""
+        if self.form == "replicated" and "asynchronous" in self.forms:
+            return cast(Self, replace(cast(Any, self), form="asynchronous"))
+        return self
+
+    @property
+    def accelerated(self) -> bool:
+        """Whether it is the replicated form, by ADMM."""
+        return self.solver == "fast" and self.form == "replicated"
 
 
 class Accelerated(Algorithm[S]):

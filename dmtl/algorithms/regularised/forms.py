@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
-from typing import Any, ClassVar, Literal, Self, cast
+from typing import Any, Literal
 
-from dmtl.algorithms.common.solvers import Accelerable, Solver
+from dmtl.algorithms.common.solvers import Formed, Solver
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.lifts.lifted import NEEDS as LIFTED
 from dmtl.algorithms.lifts.lifted import Lifted
@@ -27,26 +26,6 @@ Form = Literal["replicated", "lifted"]
 
 _ENGINE = "nids"
 """default engine of the lifted form"""
-
-
-class Formed(Accelerable):
-    """A method with several forms, of which the replicated one has a faster solver."""
-
-    __slots__ = ()
-
-    form: str
-    forms: ClassVar[tuple[str, ...]] = ("replicated", "lifted")
-
-    def for_unreliable_links(self) -> Self:
-        """Return the asynchronous form in place of the replicated one, if the method has it."""
-        if self.form == "replicated" and "asynchronous" in self.forms:
-            return cast(Self, replace(cast(Any, self), form="asynchronous"))
-        return self
-
-    @property
-    def accelerated(self) -> bool:
-        """Whether it is the replicated form, by ADMM."""
-        return self.solver == "fast" and self.form == "replicated"
 
 
 def check_form(

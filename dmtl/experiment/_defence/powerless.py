@@ -9,14 +9,16 @@ from dmtl.algorithms._auto.mixed.method import MixedModel
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.regularised._screened.method import is_screened
-from dmtl.attacks.forge import Forge
 from dmtl.attacks.silent import Silent
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.types import Method
 from dmtl.experiment.stages.network import Byzantine
 
 __all__ = ["find_powerless", "warn_of_powerless"]
 
 """The beginning of the warning. Studies store it, and recognise such runs by it."""
+
+_FORGE = "dmtl.attacks.forge:Forge"
 
 
 def find_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> dict[int, str]:
@@ -29,7 +31,7 @@ def find_powerless(method: Method, byzantine: Mapping[int, Byzantine]) -> dict[i
             reasons[rank] = "summaries are sealed, so an attack on messages is only silence"
         elif attack and not (poison or isinstance(method, MixedModel) or attack._alters_messages):
             reasons[rank] = "the attack forges summaries, and this method sends none"
-        elif attack and attack._alters_messages and is_screened(method) and not isinstance(attack, Forge):
+        elif attack and attack._alters_messages and is_screened(method) and not is_instance_of(attack, _FORGE):
             reasons[rank] = "models are signed, so an attack on messages is only silence"
     return reasons
 

@@ -16,7 +16,6 @@ from dmtl.experiment._defence.budget import infer_budgets
 from dmtl.experiment._defence.powerless import warn_of_powerless
 from dmtl.experiment._defence.screen_checks import advise_defence
 from dmtl.experiment._own_components import explain_knowledge, warn_of_ignored_batches
-from dmtl.experiment._tuning_folds import choose_folds
 from dmtl.experiment.checks import check_run
 from dmtl.experiment.config import Config
 from dmtl.experiment.solvers import explain_solver, with_solver
@@ -71,7 +70,12 @@ def learning(
     validates = can_validate if tasks else judges or method.holds_out
     screen = make_screen([*pre_screens, screen_spec])
     method = defended(method, screen, topology, byzantine, replace(config, screen=[*pre_screens, screen_spec]))
-    folds, fold_warnings = choose_folds(config, method, info, bool(byzantine), screen)
+    folds = None
+    fold_warnings: list[str] = []
+    if config.tune:
+        from dmtl.experiment._tuning_folds import choose_folds  # It loads most penalties.
+
+        folds, fold_warnings = choose_folds(config, method, info, bool(byzantine), screen)
     has_split = config.tune and (folds or 1) == 1
     held_out = config.held_out or (HELD_OUT if validates else TUNED_ON if has_split else 0.0)
     config = replace(config, screen=[*pre_screens, screen_spec], held_out=held_out, tune_folds=folds)
