@@ -23,8 +23,7 @@ from dmtl.results._new_folder import with_new_folder
 from dmtl.runtime.backend import AgreedError, Backend, minimises
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.links.arrivals import RANK_ASSIGNMENT
-from dmtl.runtime.local.backend import Local
+from dmtl.runtime.links.addresses import RANK_ASSIGNMENT
 from dmtl.runtime.local.forked import Forked, processes_for
 from dmtl.runtime.memory import keep_pages
 from dmtl.runtime.mpi.backend import MpiBackend
@@ -122,6 +121,8 @@ def start(settings: Settings, quiet: bool = False, resume: str = "", suggest: Ca
     else:
         transport = raw.get("transport")
         if not (is_rank(transport) or transport in ("sync", "async")):
+            from dmtl.runtime.local.backend import Local
+
             plan = plan_for_runner(load(settings()))
             processes = processes_for(plan)
             return _run(plan, Forked(processes) if processes > 1 else Local(), quiet, resume, default_method)
@@ -151,7 +152,7 @@ def _read_once(settings: Settings) -> tuple[Mapping[str, Any], Settings]:
 
 
 def _run(plan: Plan, backend: Backend, quiet: bool, resume: str, default_method: bool) -> int:
-    if isinstance(backend, Local | Forked | MpiBackend):  # The sites of 'dmtl launch' share no disk to choose by.
+    if isinstance(backend, MpiBackend) or not isinstance(backend, Connected):  # Sites share no disk to choose by.
         plan = with_new_folder(plan)
     files = RunFiles(plan, Path(resume) if resume else None)
     console = Console(plan, backend, quiet, default_method)

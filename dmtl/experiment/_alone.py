@@ -7,7 +7,6 @@ from contextlib import suppress
 
 import numpy as np
 
-from dmtl.algorithms._auto.networks._median_pull import MedianPull
 from dmtl.algorithms.coupled.local import Local
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.node import Node
@@ -32,6 +31,8 @@ def plan_local(local: Local, draft: Draft) -> Plan:
     if local.best and (draft.config.stream or is_network or loss == "hinge"):
         raise CompatibilityError("'local' has best=true, which is not for streams, networks or hinge. Leave it out.")
     if is_network and local == Local() and not draft.config.stream:
+        from dmtl.algorithms._auto.networks._median_pull import MedianPull  # Only networks need that package.
+
         return draft.assemble(Local(steps=MedianPull().steps, optimizer="adam"))
     return draft.assemble(local)
 

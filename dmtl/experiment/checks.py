@@ -14,7 +14,6 @@ from typing import Any
 import numpy as np
 
 from dmtl._inputs.kinds import Kind, mark
-from dmtl.algorithms._auto.networks._median_pull import MedianPull
 from dmtl.algorithms.consensus.graph_info import CentralMethod
 from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.wrappers.certified import Certified, CertifiedStop
@@ -53,7 +52,7 @@ from dmtl.experiment.config import Config
 from dmtl.experiment.registry import methods_without, tasks_that_are
 from dmtl.experiment.termination import GAP, parse_stop, unreliable
 from dmtl.experiment.user_code import is_place
-from dmtl.experiment.wrappers import bare, private_layers, trains_private_layers
+from dmtl.experiment.wrappers import bare, is_median_pull, private_layers, trains_private_layers
 from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology
@@ -241,7 +240,7 @@ def _check_private(method: Method, config: Config) -> None:
 
 def _check_stream(method: Method, config: Config) -> None:
     name = config.algorithm["name"]
-    if isinstance(method, MedianPull) and method.hold_out:
+    if is_median_pull(method) and method.hold_out:
         raise CompatibilityError(
             f"{name!r} keeps some rows out of its training, and --stream trains on each row once. "
             f"Use {name}:checks=true,step_size=0.001, or leave out --stream."

@@ -6,17 +6,17 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
 from dmtl.algorithms.consensus.question import Reach
 from dmtl.algorithms.consensus.typical import largest_typical
 from dmtl.algorithms.wrappers.until import FIRST, SETTLED, Until
-from dmtl.attacks._teaching import Backdoor
 from dmtl.attacks.omniscient import Knowledge, informed, parts
 from dmtl.core._batched.values import RankSet
 from dmtl.core._classifier import Classifier
 from dmtl.core.channel import Channel
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.node import Node
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, Needs, Screen, View
@@ -28,6 +28,9 @@ from dmtl.network.conditions import Conditions
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.screens.average import Average
 from dmtl.screens.compiled import use_sums
+
+if TYPE_CHECKING:
+    from dmtl.attacks._teaching import Backdoor
 
 __all__ = ["NodeFactory", "common_smoothness", "lipschitz"]
 
@@ -181,7 +184,8 @@ class NodeFactory:
     def _backdoor(self) -> Backdoor | None:
         """The first attack that plants a backdoor, whose success every rank reports."""
         attacks = (part for attack in self.byzantine.values() for part in parts(attack))
-        return next((attack for attack in attacks if isinstance(attack, Backdoor)), None)
+        backdoors = (attack for attack in attacks if is_instance_of(attack, "dmtl.attacks._teaching:Backdoor"))
+        return cast("Backdoor | None", next(backdoors, None))
 
     @cached_property
     def _rushing(self) -> frozenset[int]:

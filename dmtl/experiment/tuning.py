@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import fields, is_dataclass, replace
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
 from dmtl.algorithms.common.solvers import Accelerated
 from dmtl.algorithms.regularised._screened.method import is_screened
-from dmtl.algorithms.wrappers.swept import Swept
 from dmtl.algorithms.wrappers.tuned import Path
 from dmtl.algorithms.wrappers.until import Until
-from dmtl.algorithms.wrappers.voted import Voted
 from dmtl.core._component import Component
 from dmtl.core.errors import ConfigError, DmtlError, unknown
 from dmtl.core.strengths import Scaled, is_relative
@@ -22,6 +20,9 @@ from dmtl.core.types import Method
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.specs import convert_setting
 from dmtl.formats.table import FIRST_FORMAT_WITH_TUNING_FOLDS
+
+if TYPE_CHECKING:
+    from dmtl.algorithms.wrappers.voted import Voted
 
 __all__ = ["AUTO", "HELD_OUT", "Candidates", "candidates", "keep_defence", "swept"]
 
@@ -125,6 +126,8 @@ def swept(method: Voted, text: str, task: Task) -> Voted:
         or not method.reach.diameter
     ):
         return method
+    from dmtl.algorithms.wrappers.swept import Swept  # Every plan loads this module, and few tune.
+
     return Swept(**{field.name: getattr(method, field.name) for field in fields(method)})
 
 

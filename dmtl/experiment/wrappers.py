@@ -5,25 +5,29 @@ Each wrapper is an algorithm whose state contains the inner method's, so neither
 
 from __future__ import annotations
 
-from typing import Any
+from typing import TYPE_CHECKING, Any, TypeGuard
 
-from dmtl.algorithms._auto.networks._median_pull import MedianPull
-from dmtl.algorithms._auto.networks._validated_pull import ValidatedPull
 from dmtl.algorithms.consensus.graph_info import GraphInfo
 from dmtl.algorithms.wrappers.certified import CertifiedStop
 from dmtl.algorithms.wrappers.personal import Personal, starting
 from dmtl.algorithms.wrappers.streamed import Streamed
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task
 from dmtl.core.types import Method
 from dmtl.experiment.config import Config
 from dmtl.experiment.termination import GAP, parse_stop
 
-__all__ = ["as_shared", "bare", "private_layers", "trains_private_layers", "wrapped"]
+if TYPE_CHECKING:
+    from dmtl.algorithms._auto.networks._median_pull import MedianPull
+
+__all__ = ["as_shared", "bare", "is_median_pull", "private_layers", "trains_private_layers", "wrapped"]
 
 
 def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
     """Apply the wrappers that the configuration asks for, from the inside out: private layers, stream, stop."""
     if trains_private_layers(method) and (method.hold_out or config.private):
+        from dmtl.algorithms._auto.networks._validated_pull import ValidatedPull  # Only networks need that package.
+
         method = ValidatedPull(method, private_layers(config) if config.private else ())
     elif config.private:
         method = Personal(method, private_layers(config))
@@ -34,9 +38,14 @@ def wrapped(method: Any, config: Config, info: GraphInfo) -> Any:
     return method
 
 
+def is_median_pull(method: object) -> TypeGuard[MedianPull]:
+    """Return whether a method is 'median-pull', without loading it."""
+    return is_instance_of(method, "dmtl.algorithms._auto.networks._median_pull:MedianPull")
+
+
 def trains_private_layers(method: object) -> bool:
     """Return whether a method is a 'median-pull' that trains private layers together with the shared ones."""
-    return isinstance(method, MedianPull) and (method.hold_out > 0 or method.trust_majority is not None)
+    return is_median_pull(method) and (method.hold_out > 0 or method.trust_majority is not None)
 
 
 def bare(algorithm: Method) -> Method:

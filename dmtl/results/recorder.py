@@ -12,7 +12,6 @@ import msgspec
 import numpy as np
 
 from dmtl._inputs.kinds import BEYOND_GUARANTEE, find_kind
-from dmtl.algorithms.wrappers._search_record import list_searches
 from dmtl.core.message_status import WORDS, worded
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Needs, Vec
@@ -202,6 +201,8 @@ def finish_all(
         seconds = perf_counter() - recorder._began
         results = _bound(recorder._node, state) | _score_test_rows(recorder._plan, recorder._node, state)
         if recorder._plan.config.tune:
+            from dmtl.algorithms.wrappers._search_record import list_searches
+
             results["tuning"] = msgspec.to_builtins(list_searches(recorder._node.algorithm, state.model))
         if influence := influences.get(state.view.rank):
             results["influence"] = asdict(influence)

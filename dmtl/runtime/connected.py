@@ -9,7 +9,7 @@ from contextlib import ExitStack, nullcontext
 from dataclasses import replace
 from math import inf
 from time import monotonic
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from dmtl import __version__
 from dmtl.core.errors import CompatibilityError, DmtlError
@@ -26,12 +26,14 @@ from dmtl.runtime.abilities import Feature, Way, check, has
 from dmtl.runtime.backend import Backend, Run, States
 from dmtl.runtime.groups import Group, GroupState, places_of
 from dmtl.runtime.links.addresses import address_of, machine
-from dmtl.runtime.links.arrivals import Arrivals
-from dmtl.runtime.links.pacing import PacedExchange
-from dmtl.runtime.links.timing import TimedExchange, Timing
-from dmtl.runtime.links.trace import TracedExchange, Write
 from dmtl.runtime.memory import keep_pages
 from dmtl.screens.compiled import order_of_sums
+
+if TYPE_CHECKING:
+    from dmtl.runtime.links.arrivals import Arrivals
+    from dmtl.runtime.links.pacing import PacedExchange
+    from dmtl.runtime.links.timing import Timing
+    from dmtl.runtime.links.trace import Write
 
 __all__ = ["Connected", "Planner"]
 
@@ -199,14 +201,20 @@ class Connected(Backend):
             )
         self.exchange = self.transport(states, stack, trace.write if trace else None)
         if trace:
+            from dmtl.runtime.links.trace import TracedExchange
+
             size = None if isinstance(unit, Group) and unit.message_bytes else unit.message_bytes
             self.exchange = TracedExchange(self.exchange, unit.view, size, trace.write)
         if self.plan.conditions.timed or config.seconds:
+            from dmtl.runtime.links.pacing import PacedExchange
+
             # A method without messages waits for no other rank.
             view = unit.view if unit.message_shape[0] else unit.view._replace(sources=())
             self._pacing = PacedExchange(self.exchange, view, self.plan.conditions, self.stop, config.seconds)
             self.exchange = self._pacing
         if config.timeline:
+            from dmtl.runtime.links.timing import TimedExchange, Timing
+
             self._timing = Timing([*self.nodes])
             self.exchange = TimedExchange(self.exchange, self._timing)
 

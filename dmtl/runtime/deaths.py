@@ -7,7 +7,7 @@ neighbours then miss them and do the same, so no rank keeps a model that a missi
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from dmtl.algorithms.wrappers.regrouped import Regrouped, State, call_census
 from dmtl.core.node import Node
@@ -15,13 +15,9 @@ from dmtl.experiment.plan import Plan
 from dmtl.experiment.recovery import handling, regroup, rounds_needed, steps_left
 from dmtl.runtime._node_batches import round_of
 from dmtl.runtime.backend import Backend, Run, States
+from dmtl.runtime.connected import Connected
 from dmtl.runtime.links.failures import name_ranks
-from dmtl.runtime.local.backend import Local
-from dmtl.runtime.local.forked import Forked
 from dmtl.runtime.run_files import RunFiles
-
-if TYPE_CHECKING:
-    from dmtl.runtime.connected import Connected
 
 __all__ = ["Deaths"]
 
@@ -35,7 +31,7 @@ class Deaths:
         self._files = files
         self._handling = handling(plan, backend.nodes[0])
         # No rank of a simulation dies, but it may resume a run in which one has.
-        exposed = not isinstance(backend, Local | Forked) or bool(files and files.resume)
+        exposed = isinstance(backend, Connected) or bool(files and files.resume)
         self._regroups = exposed and self._handling.regroups
         self.stops = ""
         """the loss at which this process stops; empty: none"""

@@ -39,7 +39,6 @@ from dmtl.runtime.abilities import NO_FOLDER, ONE_PROCESS, VIRTUAL_CLOCK, Way, c
 from dmtl.runtime.backend import Backend, States, minimises
 from dmtl.runtime.deaths import Deaths
 from dmtl.runtime.evaluation import Evaluation
-from dmtl.runtime.local.backend import Local
 from dmtl.runtime.observers import History, Message, Observer, Outcome, Reason
 from dmtl.runtime.progress import ProgressBar
 from dmtl.runtime.run_files import RunFiles
@@ -80,7 +79,11 @@ class Runner:
         by ``measures_attack``, which doubles its work.
         """
         self.plan = plan
-        self.backend = backend or Local()
+        if backend is None:
+            from dmtl.runtime.local.backend import Local
+
+            backend = Local()
+        self.backend = backend
         self.files = files
         self.states: States = states or ()
         self.warnings: list[str] = []

@@ -146,7 +146,7 @@ def discard_unexpected_messages(comm) -> None:
 def give_up_a_neighbour_that_does_not_answer(comm) -> None:
     """A rank that waits for itself, on a clock that advances whenever it is read, so that no other process matters."""
     clock = count(0, 0.0625)
-    requests.monotonic = lambda: next(clock)
+    requests.read_waiting_clock = lambda: next(clock)
     view = SimpleNamespace(rank=0, sources=(0,), targets=())
     # The third neighbour claims a chain of five waiting ranks, which counts as one: there are no more ranks.
     for heartbeat, seconds in ((b"", 4), (b"\0\0", 32), (b"\5\0", 36)):
@@ -174,7 +174,7 @@ def give_up_a_neighbour_that_does_not_answer(comm) -> None:
         assert printed.getvalue().splitlines() == [
             f"dmtl: rank 0 has waited {s} s for rank 0 in round 5." for s in after
         ]
-    requests.monotonic = monotonic
+    requests.read_waiting_clock = monotonic
 
 
 def receive_within_bounds(comm) -> None:

@@ -30,7 +30,7 @@ class FairClock:
         self._ticks = np.frombuffer(mmap.mmap(descriptor, 8 * comm.size), np.int64)
         self._rank = comm.rank
         os.close(descriptor)
-        requests.monotonic = asynchronous.monotonic = self.now
+        requests.read_waiting_clock = asynchronous.read_waiting_clock = self.now
         atexit.register(self.stop)
         signal.signal(signal.SIGALRM, self._tick)
         signal.siginterrupt(signal.SIGALRM, False)

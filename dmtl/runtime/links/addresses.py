@@ -13,8 +13,20 @@ from pathlib import Path
 
 from dmtl.core.errors import ConfigError, TransportError
 
-__all__ = ["ALL", "AUTO", "address_of", "interfaces", "is_loopback", "machine", "open_port", "source_address"]
+__all__ = [
+    "ALL",
+    "AUTO",
+    "RANK_ASSIGNMENT",
+    "address_of",
+    "interfaces",
+    "is_loopback",
+    "machine",
+    "open_port",
+    "source_address",
+]
 
+RANK_ASSIGNMENT = "DMTL_SEAT"
+"""Environment variable that tells a rank its place in a network without MPI."""
 AUTO = "auto"
 ALL = "all"
 """values of the setting ``interface`` that name none"""

@@ -42,13 +42,12 @@ from time import monotonic
 from typing import NamedTuple
 
 from dmtl.core.errors import TransportError
+from dmtl.runtime.links.addresses import RANK_ASSIGNMENT
 from dmtl.runtime.links.contacts import AddressBook, Contact
 from dmtl.runtime.links.link import Keyed
 
 __all__ = ["RANK_ASSIGNMENT", "RETURNING", "Arrival", "Arrivals", "EarlierReleaseError", "Reached", "reach"]
 
-RANK_ASSIGNMENT = "DMTL_SEAT"
-"""Environment variable that tells a rank its place in a network without MPI."""
 MOST = 64
 """Connections that may be open without having said hello."""
 EACH = 2

@@ -50,10 +50,7 @@ from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, Way
 from dmtl.runtime.backend import AgreedError, Run, States
 from dmtl.runtime.connected import Connected
 from dmtl.runtime.groups import Group, places_of
-from dmtl.runtime.links.arrivals import Arrivals
-from dmtl.runtime.links.contacts import listen
 from dmtl.runtime.links.failures import DIED, FLOODS, fault_tolerant
-from dmtl.runtime.links.trace import TracedComm, Write
 from dmtl.runtime.mpi import departure, stalls, watchdog
 from dmtl.runtime.mpi._guest import duplicate
 from dmtl.runtime.mpi.collective import ElsewhereError, MpiCollective
@@ -62,6 +59,9 @@ from dmtl.runtime.mpi.world import local_rank, world
 
 if TYPE_CHECKING:
     from mpi4py.MPI import Intracomm
+
+    from dmtl.runtime.links.arrivals import Arrivals
+    from dmtl.runtime.links.trace import Write
 
 __all__ = ["MpiBackend"]
 
@@ -185,7 +185,11 @@ class MpiBackend(Connected):
 
         with collective_setup(self.comm):
             self.notices = Notices(self.comm)  # This precedes the exchange, which calls ``_poll``.
-        comm = cast("Intracomm", TracedComm(self.comm, trace)) if trace else self.comm
+        comm = self.comm
+        if trace:
+            from dmtl.runtime.links.trace import TracedComm
+
+            comm = cast("Intracomm", TracedComm(comm, trace))
         config = self.plan.config
         conditions = self.plan.conditions
         node = cast(Node, self.unit)
@@ -226,10 +230,12 @@ class MpiBackend(Connected):
 
     def _open_port(self, stack: ExitStack) -> Arrivals | None:
         """Open a port for neighbours that return or join, unless none may; ``stack`` closes it. Collective."""
-        from dmtl.runtime.mpi._introductions import exchange_contacts
-
         if self.address is None or not (self.admits and self.run.writes):
             return None
+        from dmtl.runtime.links.arrivals import Arrivals
+        from dmtl.runtime.links.contacts import listen
+        from dmtl.runtime.mpi._introductions import exchange_contacts
+
         listener, contact = listen(self.address)
         stack.enter_context(listener)
         book = exchange_contacts(self.comm, replace(contact, in_mpi_job=True), sorted(self._neighbours))

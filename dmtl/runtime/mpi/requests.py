@@ -42,7 +42,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 from mpi4py import MPI
@@ -52,7 +52,6 @@ from dmtl.core.errors import RevokedError, TransportError
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.types import LostEdge, View
 from dmtl.runtime.links._clock import read_waiting_clock
-from dmtl.runtime.links.edges import Edges
 from dmtl.runtime.links.failures import (
     DIED,
     FLOODS,
@@ -63,6 +62,9 @@ from dmtl.runtime.links.failures import (
     fault_tolerant,
     log_stall,
 )
+
+if TYPE_CHECKING:
+    from dmtl.runtime.links.edges import Edges
 
 __all__ = [
     "CHECK_ROUNDS",

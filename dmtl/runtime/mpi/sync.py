@@ -25,6 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from typing import TYPE_CHECKING
 
 import numpy as np
 from mpi4py import MPI
@@ -34,15 +35,15 @@ from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Inbox, Outbox
 from dmtl.runtime._frames import trim_message
-from dmtl.runtime.links._connector import Connector
-from dmtl.runtime.links.arrivals import Arrivals
-from dmtl.runtime.links.edges import Edges
 from dmtl.runtime.links.failures import OnLoss
 from dmtl.runtime.mpi.malformed import MalformedExchange, protocol_attack
 from dmtl.runtime.mpi.neighbours import NeighbourExchange
 from dmtl.runtime.mpi.requests import CHECK_ROUNDS, Connections, batch_of, start
 from dmtl.runtime.mpi.shutdown import collective_setup, revocable
 from dmtl.runtime.mpi.world import guard
+
+if TYPE_CHECKING:
+    from dmtl.runtime.links.arrivals import Arrivals
 
 __all__ = ["NeighbourExchange", "RushingExchange", "SynchronousExchange", "connect"]
 
@@ -95,6 +96,9 @@ def connect(
         poll=poll,
     )
     if arrivals:
+        from dmtl.runtime.links._connector import Connector  # A job without ports needs nothing of TCP.
+        from dmtl.runtime.links.edges import Edges
+
         connector = Connector(arrivals, patience)
         connections.tcp = Edges(node.view, mailbox, connector, patience, on_loss, on_return, connections.idle)
     if is_framed:
