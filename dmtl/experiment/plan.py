@@ -34,14 +34,14 @@ from dmtl.experiment._planners import find_planner
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
+from dmtl.experiment.stages._seating import check_unnamed
 from dmtl.experiment.stages.data import NATURAL, Rows, given_rows, read_rows, with_scales
 from dmtl.experiment.stages.method import learning
 from dmtl.experiment.stages.network import Byzantine, broadcast_links, fixed_size, graph_of, network_on
 from dmtl.experiment.tuning import keep_defence
 from dmtl.formats.table import FIRST_FORMAT_WITH_SHARED_ROWS
 from dmtl.network.conditions import ANY_TIME
-from dmtl.network.generators.common import GraphGenerator
-from dmtl.network.generators.given import GivenGraph
+from dmtl.network.generators.common import GraphGenerator, renumber
 from dmtl.network.weights import Graph
 
 __all__ = ["Byzantine", "Draft", "Plan", "plan", "plan_for_runner"]
@@ -214,11 +214,15 @@ def _run_stages(
         shared_graph = broadcast_links(generator, size, graph_config, collective) if collective else None
         return graph_of(generator, size, graph_config) if shared_graph is None else shared_graph
 
-    has_names = bool(given_generator.graph_file) or isinstance(given_generator, GivenGraph)
-    data = given_rows(config, tasks) if tasks else read_rows(config, method, ranks, make_graph, has_names, collective)
-    network = network_on(make_graph(len(data.rows)), *choose_generator(len(data.rows)))
+    if tasks:
+        check_unnamed(given_generator)
+        data = given_rows(config, tasks)
+    else:
+        data = read_rows(config, method, ranks, make_graph, given_generator, collective)
+    graph = make_graph(len(data.rows))
+    network = network_on(renumber(graph, data.nodes) if data.nodes else graph, *choose_generator(len(data.rows)))
     check_honest_rank(network.config)
-    explanations = [*dict.fromkeys([*list_explanations(config), *list_explanations(network.config)])]
+    explanations = [*dict.fromkeys([*list_explanations(config), *list_explanations(network.config), *data.notes])]
     features = optional("features", config.features)
     has_dictionary = isinstance(features, AutoFeatures)
     if has_dictionary and config.standardise == "none":

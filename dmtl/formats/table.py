@@ -155,6 +155,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     9: {
         "config": {"test_set": "own", "inactive_links": "missing", "truthful_scales": False},
         "partition shards": {"keep_order": True},
+        "topology file": {"by_names": False},
     },
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""

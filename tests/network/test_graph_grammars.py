@@ -5,7 +5,7 @@ import json
 import pytest
 
 from dmtl.core.errors import ConfigError
-from dmtl.experiment.stages.data import _match_nodes
+from dmtl.experiment.stages._seating import Seating
 from dmtl.network.generators.files import File
 from tests.network.test_graph_files import links
 
@@ -98,9 +98,10 @@ def test_the_advised_setting_settles_a_doubt(text, settings, tmp_path):
 def test_tasks_are_seated_by_whichever_attribute_has_their_names(tmp_path):
     nodes = [{"id": name * 2, "name": name, "label": name.upper()} for name in "bca"]
     (tmp_path / "g.json").write_text(json.dumps({"nodes": nodes, "links": []}))
-    graph = File(str(tmp_path / "g.json")).graph(None, 0)
+    file = File(str(tmp_path / "g.json"))
+    seating = Seating(file, lambda ranks: file.graph(ranks, 0), 0, has_own_tasks=True)
     for tasks in ("a b c", "A B C", "aa bb cc"):
-        assert _match_nodes(tasks.split(), graph, True) == [1, 2, 0]
+        assert seating.seat(tasks.split(), 3, ()).order == [1, 2, 0]
 
 
 def test_runs_of_format_7_keep_their_graph(tmp_path):

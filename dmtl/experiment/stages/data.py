@@ -26,9 +26,11 @@ from dmtl.experiment._earlier_run import EarlierRun
 from dmtl.experiment.config import Config
 from dmtl.experiment.placement import placed
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
+from dmtl.experiment.stages._seating import Seating, Seats, check_unnamed, list_codes
 from dmtl.experiment.user_code import is_place
 from dmtl.formats.table import FIRST_FORMAT_WITH_TASK_DIGESTS
-from dmtl.network.weights import Graph, Links, links_of
+from dmtl.network.generators.common import GraphGenerator
+from dmtl.network.weights import Graph, links_of
 from dmtl.tasks._row_values import check_support
 from dmtl.tasks.rows import Rescalable
 
@@ -60,6 +62,9 @@ class Rows(NamedTuple):
     warnings: list[str]
     own: OwnRanks | None = None
     local_rows_only: bool = False
+    nodes: Sequence[int] = ()
+    """The node of each rank, where ranks have come with their own rows in another order than that of the nodes."""
+    notes: Sequence[str] = ()
 
 
 class GivenTasks(TaskSettings):
@@ -92,27 +97,25 @@ def read_rows(
     method: Method,
     ranks: int,
     graph: Callable[[int], Graph],
-    named: bool,
+    generator: GraphGenerator,
     collective: Collective | None,
 ) -> Rows:
     """Read the rows of this process, assign them to ranks, and choose the loss.
 
     With ``ranks`` 0 there is a rank for each task, or 8 ranks if the rows are divided in another way. ``graph`` makes
-    the graph for a number of ranks. With ``named``, any names of its nodes must be those of the tasks. ``collective``
-    connects the processes of a job.
+    the graph of the ``generator`` for a number of ranks. ``collective`` connects the processes of a job.
     """
     data: Data = make("data", config.data)
     earlier = EarlierRun(config.start_from) if config.start_from and config.preprocessing == "robust" else None
     source = _adapt(data, config, earlier)
-
-    def order_tasks(labels: Sequence[str]) -> list[int]:
-        return _match_nodes(labels, graph(len(labels)), named and data.own)
+    seating = Seating(generator, graph, config.seed, data.own)
+    seats = Seats([])
+    nodes: list[int] = []
 
     def arrange(names: tuple[str, ...]) -> list[str]:
         labels = [names[number] for number in chosen(config.tasks, names, len(names))] if config.tasks else [*names]
         labels = [label for label in labels if not (collective and label in collective.empty_tasks)]
-        check_count(len(labels), ranks)
-        return [labels[number] for number in order_tasks(labels)]
+        return [labels[number] for number in seating.seat(labels, ranks, None).order]
 
     def assign_ranks(collective: Collective, rows: Sequence[int]) -> OwnRanks:
         return OwnRanks(collective, placed(config, rows, lambda: links_of(graph(ranks)), collective))
@@ -131,7 +134,9 @@ def read_rows(
             own.assume(ROWS, "")  # Their last bits depend on the processor, so they get a rough hash.
         else:
             pool = source.load_ranks(own, arrange)
-            _check_order(pool.labels, order_tasks(pool.labels))
+            seats = seating.seat(pool.labels, len(pool.labels), list_codes(pool)) if pool.labels else seats
+            if seats.order != sorted(seats.order):  # The rows cannot move to other ranks, so the nodes do.
+                nodes = np.argsort(seats.order).tolist()
         partition = make("partition", NATURAL)
         by_task = np.argsort(pool.task, kind="stable")
         starts = np.searchsorted(pool.task[by_task], np.arange(ranks + 1)).tolist()
@@ -141,12 +146,13 @@ def read_rows(
         counts_rows = config.stream or config.algorithm["name"] == "fednova-gossip"
         longest = max(own.ask("number of rows", lambda rank: len(rows[rank]), int)) if counts_rows else 0
     else:
-        pool, partition, rows = _divide(
-            source.load(ranks or _DEFAULT_RANKS, config.seed), data, config, ranks, order_tasks
-        )
+        whole = source.load(ranks or _DEFAULT_RANKS, config.seed)
+        pool, partition, rows, seats = _divide(whole, data, config, ranks, seating)
         ranks = len(rows)
         longest = max(map(len, rows))
         own = own or (assign_ranks(collective, [*map(len, rows)]) if collective else None)
+    if not seats.order:
+        check_unnamed(generator)
     pool = earlier.order_features(pool) if earlier else pool
     task = make("task", config.task or {"name": _default_loss(pool)})
     check_support(describe("task", task)["name"], task, pool, bool(config.stream))
@@ -154,12 +160,12 @@ def read_rows(
         pool = replace(pool, x=dense(pool.x, reason))
     components = {"data": data, "partition": partition, "task": task}
     settings = {kind: explicit(kind, component, getattr(config, kind)) for kind, component in components.items()}
-    warnings: list[str] = []
+    warnings = [*seats.warnings]
     if config.test:
         local = own if local_rows_only else None
         warnings += _warn_of_untested_ranks(pool, rows, local, settings["partition"] == NATURAL)
         warnings += _warn_of_unlearnt_classes(pool, rows, local)
-    return Rows({**settings}, pool, rows, task, longest, warnings, own, local_rows_only)
+    return Rows({**settings}, pool, rows, task, longest, warnings, own, local_rows_only, nodes, seats.notes)
 
 
 def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
@@ -172,18 +178,10 @@ def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
     return read_for_loss(data, config.task["name"]) if config.task else data
 
 
-def _check_order(labels: Sequence[str], order: list[int]) -> None:
-    if order != sorted(order):
-        raise ConfigError(
-            f"rank 0 has the rows of {labels[0]!r}, and node 0 of the graph is {labels[order[0]]!r}. "
-            f"Start the ranks in the order of the graph's nodes."
-        )
-
-
 def _divide(
-    pool: Pool, data: Data, config: Config, ranks: int, order_tasks: Callable[[Sequence[str]], list[int]]
-) -> tuple[Pool, Partition, list[NDArray[np.int64]]]:
-    """Return the chosen tasks of a pool in the order of the nodes, its partition, and the rows of each rank."""
+    pool: Pool, data: Data, config: Config, ranks: int, seating: Seating
+) -> tuple[Pool, Partition, list[NDArray[np.int64]], Seats]:
+    """Return the chosen tasks in the order of the nodes, the partition, the rows of each rank, and the seats."""
     pool = choose_tasks(pool, config.tasks) if config.tasks else pool
     if pool.undivided and not config.partition:
         raise ConfigError(pool.undivided)
@@ -191,13 +189,15 @@ def _divide(
     if isinstance(data, File) and len(pool.labels) == 1 and not config.partition and ranks != 1:
         spec, note = _partition_single_task(pool, config, ranks)
         pool = replace(pool, notes=(note, *pool.notes))
+    seats = Seats([])
     if spec == NATURAL:
         ranks = ranks or pool.task_count
-        check_count(pool.task_count, ranks)
         if pool.labels and not getattr(data, "by_type", False):
-            pool = reordered(pool, order_tasks(pool.labels))
+            seats = seating.seat(pool.labels, ranks, list_codes(pool))
+            pool = reordered(pool, seats.order)
+        check_count(pool.task_count, ranks)
     partition = make("partition", spec)
-    return pool, partition, partition.assign(pool, ranks or _DEFAULT_RANKS, config.seed)
+    return pool, partition, partition.assign(pool, ranks or _DEFAULT_RANKS, config.seed), seats
 
 
 def _partition_single_task(pool: Pool, config: Config, ranks: int) -> tuple[Spec, str]:
@@ -312,27 +312,3 @@ def _warn_of_unlearnt_classes(pool: Pool, rows: list[NDArray[np.int64]], own: Ow
             rank_count = "1 rank" if ranks == 1 else f"{ranks} ranks"
             warnings.append(f"class {name!r} is in the test rows of {rank_count} and in nobody's training rows.")
     return warnings
-
-
-def _match_nodes(labels: Sequence[str], graph: Graph, strict: bool) -> list[int]:
-    """Return the index of the task on each node. Tasks are matched by name if the graph names the same tasks.
-
-    Raises ConfigError if some names are the same and others are not, or with ``strict`` if none is.
-    """
-    names = [] if isinstance(graph, Links) else [str(graph.nodes[at].get("label", at)) for at in range(len(graph))]
-    if not isinstance(graph, Links) and set(names) != set(labels):
-        # A file may name its nodes by several attributes.
-        for aliases in graph.graph.get("aliases", ()):
-            if sorted(aliases) == sorted(labels):
-                return [labels.index(name) for name in aliases]
-    if len(names) == len(set(names)) == len(labels) and not all(map(str.isdecimal, names)):
-        if set(names) == set(labels):
-            return [labels.index(name) for name in names]
-        if strict or set(names) & set(labels):
-            only_in_graph = min(set(names) - set(labels))
-            only_in_data = min(set(labels) - set(names))
-            raise ConfigError(
-                f"graph and data name different tasks: only the graph has {only_in_graph!r}, and only the data have "
-                f"{only_in_data!r}. Use the same names, or number the nodes."
-            )
-    return list(range(len(labels)))

@@ -23,6 +23,7 @@ from dmtl.network._cuts import find_worst_cut
 from dmtl.network.conditions import Conditions, parse_joins, parse_link, parse_slow, parse_split
 from dmtl.network.generators.common import GraphGenerator, RuleGraph, check_connected
 from dmtl.network.generators.drawn import choose_defaults
+from dmtl.network.generators.given import GivenGraph
 from dmtl.network.time_varying.changing_graph import ChangingGraph
 from dmtl.network.topology import Topology, as_networkx
 from dmtl.network.weights import Graph, Links, as_text, linked, links_of, suited
@@ -119,6 +120,8 @@ def graph_of(generator: GraphGenerator, ranks: int, config: Config) -> Graph:
     if generator.graph_file:
         fix = "If its links go both ways, give directed=false." if graph.is_directed() else "Add links to the file."
         check_connected(graph, f"'file:{generator.graph_file}'", fix)
+    if isinstance(generator, GivenGraph):
+        check_connected(graph, "the graph", "Add links between them.")
     check_connected(graph, f"topology {config.topology['name']!r}")
     return graph
 
@@ -155,6 +158,11 @@ def _warn_of_edge_weights(graph: Graph, weights: str) -> list[str]:
     """Warn if the edge weights probably mean something else than couplings: mixing weights, or counts."""
     if isinstance(graph, Links):
         return []
+    if column := graph.graph.get("unused_column"):
+        return [
+            f"the column {column[:60]!r} of the graph's file is not used, so all links couple their tasks equally. "
+            "If its numbers are the strengths of the coupling, call it weight; otherwise give file:PATH,weighted=false."
+        ]
     if graph.graph.get("mixing") and not is_place(weights):
         return [
             f"the graph's file is a mixing matrix, but its numbers are not used for mixing: they only couple tasks, as "

@@ -7,9 +7,9 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from dmtl._inputs.cells import NUMBERS, Kind, kind_of
-from dmtl._inputs.text import folded
+from dmtl._inputs.text import folded, tidy
 
-__all__ = ["REAL", "Line", "check_names", "check_spellings", "list_lines", "strip_comment"]
+__all__ = ["REAL", "Ends", "Line", "check_names", "check_spellings", "list_lines", "strip_comment"]
 
 REAL = r"[+-]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)?"
 """A number as programs write it."""
@@ -27,6 +27,15 @@ class Line(NamedTuple):
     def refuse(self, expected: str) -> ValueError:
         """Return the error for a line that does not fit the grammar."""
         return ValueError(f"line {self.number}, {self.text[:80]!r}, is not {expected}")
+
+
+class Ends(NamedTuple):
+    """What shows that the cells of a table are the ends of links, and no lists of neighbours."""
+
+    sources: Sequence[str] = ()
+    """The first end of each link."""
+    are_named: bool = False
+    """Whether a header calls two columns source and target, or the like."""
 
 
 def list_lines(text: str, comment_signs: str) -> Iterator[Line]:
@@ -60,19 +69,24 @@ def check_spellings(nodes: Collection[str]) -> None:
             raise ValueError(f"the nodes {spelt[folded(node)]!r} and {node!r} differ only in case or blanks")
 
 
-def check_names(nodes: Collection[str], heads: Sequence[str], text: str) -> None:
+def check_names(nodes: Collection[str], heads: Sequence[str], text: str, ends: Ends | None = None) -> None:
     """Raise ValueError for a node that is rather punctuation, a gap or several nodes, or whose lines were skipped.
 
     ``heads`` are the first cells of the rows. A cell can only list neighbours if each node begins one row.
     """
     distinct_heads = {*heads}
     words = [node for node in nodes if kind_of(node) not in NUMBERS]
+    ends = ends or Ends()
+    sources = {*ends.sources}
+    quoted = {tidy(cell) for cell in re.findall(r'"([^"]*)"', text)}
+    # Lists of neighbours have one line for each node, and no list in the place of that node.
+    single_names = quoted if len(sources) < len(ends.sources) else quoted & sources
     for node in nodes:
         parts = re.findall(r"""[^\s,;:|'"\[\]{}()]+""", node)
         may_be_list = len(parts) > 1 and len(distinct_heads) == len(heads) and node not in distinct_heads
         pieces = re.split(r"\s*[,;|]\s*|: ", node)
-        has_separator = len(pieces) > 1 and any(piece in nodes for piece in pieces)
-        if has_separator or (may_be_list and all(part in nodes for part in parts)):
+        has_separator = len(pieces) > 1 and (all if ends.are_named else any)(piece in nodes for piece in pieces)
+        if node not in single_names and (has_separator or (may_be_list and all(part in nodes for part in parts))):
             raise ValueError(f"{node[:60]!r} may be one node or several; give form=links or form=neighbours")
         if _PUNCTUATION.search(node):
             raise ValueError(f"{node[:60]!r} is no name of a node; a line has only names, with one kind of separator")

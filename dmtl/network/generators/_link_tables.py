@@ -9,7 +9,7 @@ import csv
 import re
 from collections.abc import Iterator, Sequence
 from itertools import chain, islice
-from typing import Any
+from typing import Any, NamedTuple
 
 import networkx as nx
 import numpy as np
@@ -18,7 +18,7 @@ from dmtl._inputs.cells import GAPS, NUMBERS, Kind, kind_of, plain
 from dmtl._inputs.files import CELL, NODES
 from dmtl._inputs.text import folded, tidy
 from dmtl.core.types import Mat
-from dmtl.network.generators._lines import check_names, check_spellings, strip_comment
+from dmtl.network.generators._lines import Ends, check_names, check_spellings, strip_comment
 from dmtl.network.generators._link_doubts import (
     check_bare_rows,
     check_header,
@@ -31,6 +31,7 @@ from dmtl.network.generators._link_doubts import (
 )
 from dmtl.network.generators._margins import Choices, Rows, counts_up, without_margins
 from dmtl.network.generators._matrix_market import ASK_DIRECTION, from_matrix_market, has_banner
+from dmtl.network.generators._r_names import are_r_defaults, spell_as_r
 
 __all__ = ["SOURCES", "TARGETS", "from_rows", "from_text"]
 
@@ -42,6 +43,8 @@ WEIGHTS = frozenset(("weight", "weights", "w", "strength", "coupling"))
 _INDEX = re.compile(r"|unnamed0|index|idx|no|nr|row|edge|link|key")
 _UNUSED = re.compile(r"|key|index|type|label|name|year|date|day|time|timestamp|colou?r|group|class|kind|edge|link")
 """names of a third column that holds no weights"""
+_COUPLING = re.compile(r".*(weight|strength|coupling|similarit|affinit).*|value|wt|[vx]?\d*|unnamed\d+")
+"""The names of a third column that holds weights, among them those that programs give to a column without a name."""
 _LINE = re.compile(r"^(?![^\S\n]*(?:[#%]|```|$)).+", re.MULTILINE)
 """one that is not empty and no comment"""
 _EITHER = "it may be a matrix or a list of links; give form=matrix or form=links"
@@ -99,7 +102,7 @@ def from_text(source: str, text: str, choices: Choices) -> Any:
     CELL.check(source, max((len(cell) for row in rows for cell in row), default=0))
     graph = from_rows(source, rows, choices, separator)
     if choices.strict and is_form_open and "mixing" not in graph.graph:  # Only a matrix has this attribute.
-        check_names(graph, [row[0] for row in rows if row], text)
+        check_names(graph, [row[0] for row in rows if row], text, graph.graph["ends"])
     return graph
 
 
@@ -137,7 +140,11 @@ def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") ->
             check_matrix(rows)
         if choices.strict and choices.directed is None:
             _check_equal_weights(*matrix)
-        return _from_matrix(*matrix, choices.directed)
+        graph = _from_matrix(*matrix, choices.directed)
+        if choices.by_names and are_r_defaults(matrix[0]):
+            nx.set_node_attributes(graph, {name: name[1:] for name in graph}, "label")
+            graph.graph["aliases"] = [{name: name for name in graph}]
+        return graph
     if choices.form == "matrix":
         raise ValueError("a matrix is square, with the same names above and before its numbers or none")
     graph = nx.DiGraph() if choices.directed else nx.Graph()
@@ -145,7 +152,7 @@ def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") ->
         check_not_mutual(rows)
     listed = without_margins(rows, choices) if choices.revised else rows
     try:
-        links = _links(listed, separator, choices)
+        links, has_named_ends, unused_column = _links(listed, separator, choices)
     except ValueError:
         _check_no_matrix(rows, choices)
         raise
@@ -156,6 +163,8 @@ def from_rows(source: str, rows: Rows, choices: Choices, separator: str = "") ->
         graph.graph["doubt"] = f"its first line {','.join(listed[0])} is a link, unless you give header=true"
     elif choices.header is None and _header(listed) == 0 and SOURCES.isdisjoint(map(_word, listed[0])):
         graph.graph["doubt"] = f"its line {','.join(listed[0])[:80]} is a header, unless you give header=false"
+    graph.graph["ends"] = Ends([link[0] for link in links], has_named_ends)
+    graph.graph["unused_column"] = unused_column
     ends = dict.fromkeys(node for link in links for node in link[:2])
     NODES.check(source, len(ends))
     check_spellings(ends)
@@ -214,11 +223,14 @@ def _matrix(rows: Rows, separator: str, choices: Choices) -> tuple[list[str], Ma
     """Return the names of the nodes and the matrix, if the table is one."""
     if not rows or abs(len(rows) - len(rows[0])) > 1:
         return None
+    rows = _spell_out_r_cells(rows) if choices.by_names else rows
     head, side = rows[0], [row[0] for row in rows[1:]]
     spelt = {folded(name): name for name in side}
     above = head[:-1] if not head[-1] else head[1:]  # R leaves out the corner
     above = [name if name in side else spelt.get(folded(name), name) for name in above]
     inner = _square([row[1:] for row in rows[1:]], separator)
+    if choices.by_names and inner is not None and not counts_up(side, 0, 1):
+        above = _name_r_columns(above, side, choices.form == "matrix" or _is_no_list(inner))
     corner = not (head[0] and head[-1] and kind_of(head[0]) in NUMBERS)  # else 0 1 2 / 1 0 5 / 2 5 0 would have names
     is_asked = choices.form == "matrix"
     if (
@@ -250,6 +262,29 @@ def _matrix(rows: Rows, separator: str, choices: Choices) -> tuple[list[str], Ma
         if choices.revised and len(names) == 2:
             raise ValueError(_EITHER)
     return None
+
+
+def _spell_out_r_cells(rows: Rows) -> Rows:
+    """Return a table with numbers for the cells of a logical matrix, and with 0 for a diagonal of NA."""
+    numbers = {"TRUE": "1", "FALSE": "0", "True": "1", "False": "0"}
+    inner = {cell for row in rows[1:] for cell in row[1:]}
+    if inner <= {*numbers, "NA"}:
+        rows = [[numbers.get(cell, cell) for cell in row] for row in rows]
+    size = min(len(rows), len(rows[0])) - 1
+    if size > 1 and all(rows[-back][-back] == "NA" for back in range(1, size + 1)):
+        rows = [[*row] for row in rows]
+        size += rows[-size - 1][-size - 1] == "NA"  # The matrix may lack the names of its rows or columns.
+        for back in range(1, size + 1):
+            rows[-back][-back] = "0"
+    return rows
+
+
+def _name_r_columns(above: list[str], side: list[str], is_matrix: bool) -> list[str]:
+    """Return the names of the rows for columns that R has respelt or numbered, and other names as they are."""
+    originals = {spell_as_r(name): name for name in side}
+    if originals.keys() == {*above}:
+        return [originals[name] for name in above]
+    return side if is_matrix and are_r_defaults(above) else above
 
 
 def _check_no_matrix(rows: Rows, choices: Choices) -> None:
@@ -327,13 +362,31 @@ def _word(name: str) -> str:
     return re.sub(r"[\W_]", "", name.lower()).removesuffix("id")
 
 
-def _links(rows: Rows, separator: str, choices: Choices) -> list[tuple[str, str, str]]:
-    """Return the two nodes and the weight of each link; the weight is empty if there is none."""
+class _Links(NamedTuple):
+    """The content of a list of links."""
+
+    links: list[tuple[str, str, str]]
+    """The two nodes and the weight of each link; the weight is empty if there is none."""
+    has_named_ends: bool
+    unused_column: str
+    """The name of a third column of numbers, if that name is not one of weights."""
+
+
+def _links(rows: Rows, separator: str, choices: Choices) -> _Links:
+    """Return the links of a table that is no matrix."""
     top = _header(rows) if choices.header is None else 0 if choices.header else None
     body = rows if top is None else rows[top + 1 :]
     source, target, weight = (0, 1, 2) if top is None else _columns(rows[top], body)
     if top is not None and "weight" in (_word(rows[top][source]), _word(rows[top][target])):
         raise ValueError("it has weights and one column of nodes, and a link needs two")
+    header = [] if top is None else rows[top]
+    has_named_ends = bool(header) and _word(header[source]) in SOURCES - {"node1"} and _word(header[target]) in TARGETS
+    unused_column = ""
+    if choices.by_names and header and weight >= 0:
+        word = _word(header[weight])
+        if not (word in WEIGHTS or _COUPLING.fullmatch(word)):
+            unused_column = header[weight]
+            weight = -1
     if choices.strict and top is not None:
         _check_columns(rows[top], body, (source, target), choices)
         if not rows[top][-1] and len(rows[top]) == 3 and rows[top][0].isdecimal():
@@ -359,7 +412,7 @@ def _links(rows: Rows, separator: str, choices: Choices) -> list[tuple[str, str,
         same = {node: node if node.isascii() and node.isdigit() else str(int(float(node))) for node in ends}
         links = [(same[u], same[v], w) for u, v, w in links]
     weights = _numbers([w for _, _, w in links], separator)
-    return [(u, v, w) for (u, v, _), w in zip(links, weights, strict=True)]
+    return _Links([(u, v, w) for (u, v, _), w in zip(links, weights, strict=True)], has_named_ends, unused_column)
 
 
 def _check_columns(header: Sequence[str], body: Rows, ends: tuple[int, int], choices: Choices) -> None:

@@ -24,6 +24,7 @@ class Choices(NamedTuple):
     has_index: bool | None = None
     revised: bool = True
     strict: bool = True
+    by_names: bool = True
 
 
 def without_margins(rows: Rows, choices: Choices) -> Rows:

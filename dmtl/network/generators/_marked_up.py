@@ -13,6 +13,7 @@ import networkx as nx
 
 from dmtl._inputs.files import NESTING, NODES, check_nesting
 from dmtl.network.generators._margins import Choices
+from dmtl.network.generators.common import are_counted
 
 __all__ = ["check_declared", "choose_names", "from_gexf", "from_gml", "from_graphml"]
 
@@ -41,11 +42,11 @@ def from_gml(source: str, text: str, choices: Choices) -> Any:
             depth += (token == "[") - (token == "]")
     graph = nx.parse_gml([line.encode("ascii", "xmlcharrefreplace").decode() for line in kept], label=None)
     if choices.strict:
-        choose_names(graph)
+        choose_names(graph, choices)
     return graph
 
 
-def choose_names(graph: Any) -> None:
+def choose_names(graph: Any, choices: Choices) -> None:
     """Label the nodes by an attribute such as "name", if their labels or identifiers only count them.
 
     All other ways to name the nodes are kept as the graph's "aliases", since the tasks may go by any of them.
@@ -58,11 +59,9 @@ def choose_names(graph: Any) -> None:
     only_count = any(numbers == {*map(str, range(start, start + len(graph)))} for start in (0, 1))
     chosen = namings[0] if namings and only_count else labels
     nx.set_node_attributes(graph, chosen, "label")
-    identifiers = (
-        [{node: node for node in graph}]
-        if all(isinstance(node, str) and not node.isdecimal() for node in graph)
-        else []
-    )
+    are_words = all(isinstance(node, str) and not node.isdecimal() for node in graph)
+    are_names = are_words or (choices.by_names and not are_counted([*map(str, graph)]))
+    identifiers = [{node: str(node) for node in graph}] if are_names else []
     graph.graph["aliases"] = [names for names in (labels, *namings, *identifiers) if names != chosen]
 
 
@@ -133,7 +132,7 @@ def from_graphml(source: str, text: str, choices: Choices) -> Any:
     if "<!-- Created by igraph -->" in text:  # It writes the numbers of its vertices as n0, n1 and so on.
         for node, attributes in graph.nodes(data=True):
             attributes.setdefault("label", node.removeprefix("n"))
-    choose_names(graph)
+    choose_names(graph, choices)
     return graph
 
 
@@ -156,5 +155,5 @@ def from_gexf(source: str, text: str, choices: Choices) -> Any:
     graph = nx.read_gexf(BytesIO(ElementTree.tostring(root)))
     if choices.strict:
         _check_elements(root, graph)
-        choose_names(graph)
+        choose_names(graph, choices)
     return graph

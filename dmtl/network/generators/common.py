@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, combinations, islice
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
@@ -17,7 +18,20 @@ from dmtl.network.weights import Links, linked
 if TYPE_CHECKING:
     import networkx as nx
 
-__all__ = ["MOST_RANKS", "Edges", "GraphGenerator", "RuleGraph", "check_connected", "clique", "from_edges", "size"]
+__all__ = [
+    "MOST_RANKS",
+    "Edges",
+    "GraphGenerator",
+    "RuleGraph",
+    "are_counted",
+    "check_connected",
+    "clique",
+    "from_edges",
+    "list_node_names",
+    "order_labels",
+    "renumber",
+    "size",
+]
 
 Edges = Iterable[tuple[int, int]]
 
@@ -115,13 +129,43 @@ def check_connected(graph: nx.Graph | nx.DiGraph, where: str, fix: str = "Add ed
     parts = sorted(sorted(part) for part in find(graph))
     if len(parts) > 1:
         kind = "strongly connected" if graph.is_directed() else "connected"
-        listed = ", ".join(map(_abbreviate, parts[:4])) + (" and more" if len(parts) > 4 else "")
+        names = list_node_names(graph)
+        listed = ", ".join(_abbreviate([names[rank] for rank in part]) for part in parts[:4])
+        listed += " and more" if len(parts) > 4 else ""
         raise ConfigError(f"{where} is not {kind}: it has {len(parts)} components, {listed}. {fix}")
 
 
-def _abbreviate(part: list[int]) -> str:
-    ranks = part if len(part) <= 6 else [*part[:4], "...", part[-1]]
-    return "{" + ", ".join(map(str, ranks)) + "}"
+def _abbreviate(names: list[str]) -> str:
+    return "{" + ", ".join(names if len(names) <= 6 else [*names[:4], "...", names[-1]]) + "}"
+
+
+def list_node_names(graph: nx.Graph | nx.DiGraph) -> list[str]:
+    """Return the name of each rank's node, which is the rank itself unless the node has a label."""
+    return [str(graph.nodes[rank].get("label", rank)) for rank in range(len(graph))]
+
+
+def are_counted(names: Sequence[str]) -> bool:
+    """Return whether n names are the numbers from 0 to n - 1 or from 1 to n, in any order."""
+    numbers = {name.lstrip("0") or "0" for name in names}
+    return any(numbers == {*map(str, range(start, start + len(names)))} for start in (0, 1))
+
+
+def order_labels(labels: Mapping[Any, str]) -> dict[Any, str]:
+    """Return the labels of nodes in the order of their ranks: ascending if all are whole numbers, else as given."""
+    are_whole = all(re.fullmatch(r"-?\d{1,18}", label) for label in labels.values())
+    return dict(sorted(labels.items(), key=lambda item: int(item[1])) if are_whole else labels)
+
+
+def renumber(graph: nx.Graph | nx.DiGraph, nodes: Sequence[Any]) -> nx.Graph | nx.DiGraph:
+    """Return a copy of a graph in which these nodes are the ranks 0 .. n-1, with all attributes."""
+    ranks = {node: rank for rank, node in enumerate(nodes)}
+    copy = type(graph)()
+    copy.graph.update(graph.graph)
+    if aliases := graph.graph.get("aliases"):
+        copy.graph["aliases"] = [[names[node] for node in nodes] for names in aliases]
+    copy.add_nodes_from((rank, graph.nodes[node]) for node, rank in ranks.items())
+    copy.add_edges_from((ranks[u], ranks[v], attributes) for u, v, attributes in graph.edges(data=True))
+    return copy
 
 
 def clique(start: int, stop: int) -> Iterator[tuple[int, int]]:

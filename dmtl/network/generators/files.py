@@ -24,7 +24,7 @@ from dmtl.network.generators._margins import Choices
 from dmtl.network.generators._marked_up import check_declared, choose_names, from_gexf, from_gml, from_graphml
 from dmtl.network.generators._neighbour_lists import from_neighbour_rows, from_neighbours
 from dmtl.network.generators._pajek import from_pajek
-from dmtl.network.generators.common import GraphGenerator
+from dmtl.network.generators.common import GraphGenerator, order_labels
 
 __all__ = ["File", "bundled", "bundled_sources"]
 
@@ -40,8 +40,9 @@ class File(GraphGenerator):
     also those of a mixing matrix, which a run then says. Lines that begin with # or % are comments. Files may be
     packed: .gz. Lists are undirected unless ``directed`` says otherwise. A line that does not fit its form is refused.
     Ranks follow the labels if all are whole numbers, else the order in the file; the attribute "label" or "name" names
-    a node. If the tasks of the user's data have the same names, each task sits on its node. Self-loops are dropped,
-    and of a repeated link the first is kept. The "weight" of a link couples two tasks; it is finite and above 0.
+    a node. Each task of the user's data sits on the node of its name or number; nodes 0 .. n-1 or 1 .. n that are not
+    these take the tasks in their order. Self-loops are dropped, and of a repeated link the first is kept. The "weight"
+    of a link couples two tasks; it is finite and above 0. A column with a name such as distance_km is no weight.
     Reference: Himsolt, GML, 1997; Brandes et al., GraphML progress report, Graph Drawing, 2001.
     """
 
@@ -63,6 +64,8 @@ class File(GraphGenerator):
     """false reads as formats 1 to 6 did, which took row numbers and a header of numbers for nodes"""
     strict: bool = True
     """false reads as formats 1 to 7 did, which guessed at lines that do not fit, and ignored the attribute name"""
+    by_names: bool = True
+    """false reads as formats 1 to 8 did: tasks take numbered nodes in their order, and any third column is a weight"""
 
     @property
     def graph_file(self) -> str:
@@ -71,7 +74,9 @@ class File(GraphGenerator):
 
     def graph(self, ranks: int | None, seed: int) -> nx.Graph | nx.DiGraph:
         strict = self.strict and self.revised and not self.guessed
-        choices = Choices(self.directed, self.form, self.header, self.index, self.revised, strict)
+        choices = Choices(
+            self.directed, self.form, self.header, self.index, self.revised, strict, strict and self.by_names
+        )
         raw = _read(_locate(self.path), choices, self.guessed)
         graph = _number_nodes(raw, self.path, self.weighted, str if self.guessed else tidy)
         if self.directed is False and graph.is_directed():
@@ -79,6 +84,8 @@ class File(GraphGenerator):
         n = len(graph)
         if self.graph_file:
             graph.graph["as_read"] = _describe(self.path, graph, raw.graph.get("doubt", ""))
+        if self.weighted and (column := raw.graph.get("unused_column")):
+            graph.graph["unused_column"] = column
         if ranks not in (None, n):
             raise ConfigError(
                 f"'file:{self.path}' has {n} nodes, got {ranks} ranks. Give --ranks {n} or another graph."
@@ -178,7 +185,7 @@ def _number_nodes(raw: Any, path: str, weighted: bool, clean: Callable[[str], st
     graph.graph["source"] = clean(str(raw.graph.get("source", "")))
     if weighted and raw.graph.get("mixing"):
         graph.graph["mixing"] = True
-    labels = _order_labels({node: clean(str(data.get("label", node))) for node, data in raw.nodes(data=True)})
+    labels = order_labels({node: clean(str(data.get("label", node))) for node, data in raw.nodes(data=True)})
     rank = {node: i for i, node in enumerate(labels)}
     graph.add_nodes_from((rank[node], {"label": label}) for node, label in labels.items())
     if aliases := raw.graph.get("aliases"):
@@ -188,11 +195,6 @@ def _number_nodes(raw: Any, path: str, weighted: bool, clean: Callable[[str], st
             weight = _weight(data, f"'file:{path}': the link {u} - {v}") if weighted else {}
             graph.add_edge(rank[u], rank[v], **weight)
     return graph
-
-
-def _order_labels(labels: dict[Any, str]) -> dict[Any, str]:
-    whole = all(re.fullmatch(r"-?\d{1,18}", label) for label in labels.values())
-    return dict(sorted(labels.items(), key=lambda item: int(item[1]))) if whole else labels
 
 
 def _weight(data: Mapping[str, Any], where: str) -> dict[str, float]:
@@ -237,11 +239,12 @@ def _json(source: str, text: str, choices: Choices) -> Any:
         for link in data["edges" if "edges" in data else "links"]
     ]
     graph = nx.node_link_graph(data | {"edges": links}, edges="edges")
-    graph.graph.pop("aliases", None)
+    for key in ("aliases", "unused_column"):  # These are set by the readers alone.
+        graph.graph.pop(key, None)
     if choices.strict:
         declared = [repr(node.get("id", number)) for number, node in enumerate(data["nodes"])]
         check_declared(declared, [repr(link[end]) for link in links for end in ("source", "target")])
-        choose_names(graph)
+        choose_names(graph, choices)
     return graph
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from numbers import Real
 from typing import TYPE_CHECKING
 
+from dmtl._inputs.text import list_some
 from dmtl.core.errors import ConfigError
-from dmtl.network.generators.common import GraphGenerator
+from dmtl.network.generators.common import GraphGenerator, are_counted, list_node_names, order_labels, renumber
 from dmtl.network.weights import links_of
 
 if TYPE_CHECKING:
@@ -15,14 +17,21 @@ __all__ = ["GivenGraph"]
 
 
 class GivenGraph(GraphGenerator):
-    """A graph whose nodes are 0 .. n-1, or all names: these become ranks in their order, and name the tasks."""
+    """A graph whose nodes are the ranks 0 .. n-1, or the names or numbers of tasks.
+
+    As in a file, whole numbers become ranks in ascending order, and other names in the order of the graph.
+    """
 
     def __init__(self, graph: nx.Graph | nx.DiGraph) -> None:
-        """Raise ConfigError for other nodes."""
-        import networkx as nx
-
-        if len(graph) and all(isinstance(node, str) and not node.isdecimal() for node in graph):
-            graph = nx.convert_node_labels_to_integers(graph, label_attribute="label")
+        """Raise ConfigError for nodes that are neither texts nor numbers."""
+        self._has_task_numbers = False
+        if set(graph) != set(range(len(graph))) and all(isinstance(node, str | Real) for node in graph):
+            labels = order_labels({node: _spell(node) for node in graph})
+            is_numbered = any(isinstance(node, Real) or node.isdecimal() for node in graph)
+            self._has_task_numbers = is_numbered and not are_counted([*labels.values()])
+            graph = renumber(graph, [*labels])
+            for rank, label in enumerate(labels.values()):
+                graph.nodes[rank]["label"] = label
         links_of(graph)
         self._graph = graph
 
@@ -32,3 +41,16 @@ class GivenGraph(GraphGenerator):
                 f"the graph has {len(self._graph)} nodes and there are {ranks} tasks. Give one task per node."
             )
         return self._graph
+
+    def check_order(self) -> None:
+        """Raise ConfigError if it is open which node each of several tasks without names should get."""
+        if self._has_task_numbers:
+            raise ConfigError(
+                f"the graph has the nodes {list_some(list_node_names(self._graph), 4)}, and the tasks have no names to "
+                f"match. Number the nodes from 0 to {len(self._graph) - 1} in the order of the tasks."
+            )
+
+
+def _spell(node: str | Real) -> str:
+    """Return the name of a node. pandas turns whole numbers into floats when it reads them beside weights."""
+    return str(node) if isinstance(node, str) else str(node).removesuffix(".0")

@@ -1,0 +1,19 @@
+"""The names that R gives to the columns of a table."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+__all__ = ["are_r_defaults", "spell_as_r"]
+
+
+def spell_as_r(name: str) -> str:
+    """Return a name as R's ``make.names`` spells it: 104 becomes X104, and New York becomes New.York."""
+    prefix = "" if re.match(r"[^\W\d_]|\.(?!\d)", name) else "X"
+    return prefix + re.sub(r"[^\w.]", ".", name)
+
+
+def are_r_defaults(names: Sequence[str]) -> bool:
+    """Return whether these are V1, V2, ... or X1, X2, ..., which R writes above columns that have no names."""
+    return any(all(name == f"{letter}{number}" for number, name in enumerate(names, 1)) for letter in "VX")
