@@ -135,6 +135,9 @@ class File(Data):
     by_codes: bool = True
     """false reads as formats 1 to 7 did: value labels replace their codes where all have one, the class 01 is 1, and
     encoding and text do not apply to binary files"""
+    labelled: Literal["categories", "numbers"] = "categories"
+    """what a column of Stata or SPSS holds if all its values have text labels and it is not declared a scale; such
+    features are categories only with categories=onehot"""
 
     def __post_init__(self) -> None:
         if not re.fullmatch(r"[\t -!#-~\x01]?", _SEPARATORS.get(self.separator, self.separator)):
@@ -225,6 +228,7 @@ class File(Data):
             revised=self.revised and rules.has_schema,
             bare_gaps=self.revised,
             by_codes=self.by_codes and rules.has_schema,
+            labelled=self.labelled,
         )
         return read_by_formula(how, parse_formula(self.formula)) if self.formula else how
 

@@ -156,6 +156,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "config": {"test_set": "own", "inactive_links": "missing", "truthful_scales": False},
         "partition shards": {"keep_order": True},
         "topology file": {"by_names": False},
+        "data file": {"labelled": "numbers"},
     },
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""

@@ -1,4 +1,4 @@
-"""Value labels name things and never change a fit, and a model reads new rows as it read its own."""
+"""Value labels name things and make categories of fully labelled columns; a model reads new rows as its own."""
 
 import numpy as np
 import pytest
@@ -6,7 +6,8 @@ import pytest
 import dmtl
 from dmtl.core.errors import ConfigError
 from dmtl.data._frame import Frame
-from dmtl.data.file import File, continue_schema
+from dmtl.data.file import File, continue_schema, read_for_loss
+from dmtl.experiment.config import load as load_config
 from tests.data.test_dialects import own_pools
 from tests.data.test_meanings import load, predict
 from tests.support.commands import dmtl as run_command
@@ -77,6 +78,7 @@ def test_labels_change_no_number_that_a_method_gets(suffix, seed, tmp_path):
     table = draw_table(seed)
     options = {"variable_measure": {"arm": "nominal", "pain": "scale"} if seed > 5 else {}}
     settings = SETTINGS | [{}, {"text": "arm"}, {"formula": "y ~ x * C(arm) + scale(pain) + I(arm > 1)"}][seed % 3]
+    settings["labelled"] = "numbers"
     pools = []
     for name, labels in (("plain", None), ("labelled", draw_labels(table, seed))):
         whole = File(str(write(table, tmp_path / f"{name}{suffix}", labels, **options)), **settings)
@@ -94,7 +96,8 @@ def test_labels_change_no_number_that_a_method_gets(suffix, seed, tmp_path):
 def test_labels_change_no_effect_and_no_prediction(seed, tmp_path):
     table = draw_table(seed)
     paths = [write(table, tmp_path / "plain.dta"), write(table, tmp_path / "labelled.dta", draw_labels(table, seed))]
-    plain, labelled = (fit(path, "y", "site", categories=["arm"], out=path.with_suffix("")) for path in paths)
+    options = {"categories": ["arm"], "assignments": ["data.labelled=numbers"]}
+    plain, labelled = (fit(path, "y", "site", out=path.with_suffix(""), **options) for path in paths)
     np.testing.assert_array_equal(labelled.effects["estimate"], plain.effects["estimate"])
     method = "probabilities" if plain.classes else "predict"
     np.testing.assert_array_equal(getattr(labelled, method)(table), getattr(plain, method)(table))
@@ -109,7 +112,8 @@ def test_labels_name_tasks_levels_and_classes_in_the_order_of_their_codes(tmp_pa
     pool = load(path, text="arm")
     assert (pool.labels, pool.kinds) == (tuple(LABELS["site"].values()), ("survived", "died"))
     assert pool.features == ("x", "arm=placebo", "arm=N/A", "arm=high", "pain")
-    assert any("read as numbers: 'arm', 'pain'" in note for note in load(path).notes)
+    assert any("read as numbers: 'pain'" in note for note in load(path).notes)
+    assert any("read as categories: 'arm'" in note for note in load(path).notes)
     for level in ("'high'", "10"):
         assert load(path, formula=f"y ~ relevel(arm, {level})").features == ("arm=placebo", "arm=N/A")
     np.testing.assert_array_equal(load(path, formula="y ~ I(arm == 'high')").x[:, 0], table.arm == 10)
@@ -119,6 +123,66 @@ def test_labels_name_tasks_levels_and_classes_in_the_order_of_their_codes(tmp_pa
     for source in (File(str(path), **SETTINGS), *frames):
         continued = continue_schema(source, pool.schema, pool.kinds).load(0, 0)
         assert (continued.labels, list_numbers(continued)) == (pool.labels, list_numbers(pool))
+
+
+OPINIONS = {-2: "never", -1: "rarely", 0: "at times", 2: "often", 10: "always"}
+
+
+def draw_opinions():
+    """Return rows with an opinion, which the second site has not asked for."""
+    table = draw_table(0)[["site", "x", "y"]]
+    return table.assign(opinion=np.where(table.site == 2, np.nan, np.repeat([*OPINIONS], 30)))
+
+
+@pytest.mark.parametrize("suffix", [".dta", ".sav"])
+def test_a_fully_labelled_feature_holds_categories_in_the_order_of_its_codes(suffix, tmp_path):
+    table = draw_opinions()
+    whole = write(table, tmp_path / f"all{suffix}", {"opinion": OPINIONS})
+    sites = write_sites(table, tmp_path / "sites", suffix, {"opinion": OPINIONS})
+    write(table[table.site == 2].drop(columns="site"), sites / f"2{suffix}")
+    for path in (whole, sites):
+        source = File(str(path), **SETTINGS)
+        pool = source.load(0, 0)
+        assert pool.features == ("x", *(f"opinion={label}" for label in OPINIONS.values()))
+        assert all(own.schema == pool.schema for own in own_pools(source, [0, 1, 0, 1, 0]))
+    model = fit(whole, "y", "site", out=tmp_path / "model")
+    for rows in (table, table.assign(opinion=table.opinion.map(OPINIONS))):
+        np.testing.assert_allclose(model.predict(rows), predict(tmp_path / "model", whole), atol=1e-6)
+
+
+def test_a_labelled_feature_holds_numbers_unless_all_sites_have_words_for_all_values(tmp_path):
+    table = draw_opinions()
+    labels = {"opinion": OPINIONS}
+    sites = write_sites(table, tmp_path / "sites", ".dta", labels)
+    write(table[table.site == 1].drop(columns="site").replace({"opinion": {10: 7}}), sites / "1.dta", labels)
+    digits = write(table, tmp_path / "digits.dta", {"opinion": OPINIONS | {2: "2"}})
+    scale = write(table, tmp_path / "scale.sav", labels, variable_measure={"opinion": "scale"})
+    for path in (sites, digits, scale):
+        assert load(path).features == ("x", "opinion")
+    assert len(load(sites, gaps="7").features) == 6
+
+
+@pytest.mark.parametrize("term", ["I(opinion)", "scale(opinion)", "I(opinion > 0)", "poly(opinion, 2)"])
+def test_a_formula_computes_with_the_codes_of_categories(term, tmp_path):
+    table = draw_opinions()
+    paths = [write(table, tmp_path / "plain.dta"), write(table, tmp_path / "labelled.dta", {"opinion": OPINIONS})]
+    plain, labelled = (load(path, formula=f"y ~ {term}") for path in paths)
+    np.testing.assert_array_equal(labelled.x, plain.x)
+
+
+def test_a_fully_labelled_target_has_classes_unless_numbers_are_asked_for(tmp_path):
+    kinds = {code: f"kind {letter}" for code, letter in enumerate("zyxwvutsrqpo", 1)}
+    path = write(draw_table(0).assign(y=np.arange(150) % 12 + 1), tmp_path / "t.dta", {"y": kinds})
+    source = File(str(path), target_kind="scales", **SETTINGS)
+    assert source.load(0, 0).kinds == tuple(kinds.values())
+    assert read_for_loss(source, "least-squares").load(0, 0).classes == 0
+    assert load(path, target_kind="numbers").classes == 0
+
+
+def test_a_run_of_format_8_keeps_labelled_codes_as_numbers(tmp_path):
+    path = write(draw_opinions(), tmp_path / "t.dta", {"opinion": OPINIONS})
+    settings = {"data": {"name": "file", "path": str(path), **SETTINGS}, "format": 8}
+    assert dmtl.plan(load_config(settings)).pool.features == ("x", "opinion")
 
 
 def test_the_declared_measure_of_most_files_decides_the_kind(tmp_path):

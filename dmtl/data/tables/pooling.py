@@ -51,7 +51,7 @@ def pooled(sources: Sources, how: Reading, asked: Asked, least: int = 1, tasks: 
     if y.classes and any(table.has_text_target for table in tables):
         schema = msgspec.structs.replace(schema, has_text_classes=True)
     if not how.stored:
-        notes += describe_labels(schema, bool(y.classes), how)
+        notes += describe_labels(schema, agreement.labelled, bool(y.classes), how)
         schema, classes = name_classes(schema, how.targets, y.classes)
         if classes != y.classes:
             y = y._replace(classes=classes, notes=[*y.notes[:-1], describe_classes(how, classes, len(classes))])

@@ -15,6 +15,7 @@ in it names that cell when it makes its features.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping, Sequence
+from math import inf
 from types import MappingProxyType
 from typing import NamedTuple
 
@@ -31,11 +32,11 @@ from dmtl.data.tables._categories import (
     group_is_feature,
     may_be_text,
 )
-from dmtl.data.tables._labels.agreement import Declarations, declare, merge_codebooks
+from dmtl.data.tables._labels.agreement import Declarations, declare, find_labelled_columns, merge_codebooks
 from dmtl.data.tables._marks import assign_marks, marks_by_separator, proven_marks, with_marks
 from dmtl.data.tables._notes import describe_schema, list_names
 from dmtl.data.tables._sources import Sources
-from dmtl.data.tables.columns import Seen, seen
+from dmtl.data.tables.columns import Seen, likeness, seen
 from dmtl.data.tables.features import feature_array
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import NONE, Reading, Table, Text, shown
@@ -77,6 +78,8 @@ class Agreed(NamedTuple):
     """As in ``Pool``, for what a formula learns."""
     odd_tasks: int = 0
     """The number of tasks without which the target would have two values."""
+    labelled: Collection[str] = ()
+    """The columns of codes that hold categories because every value has a label."""
 
 
 def agreed(sources: Sources, tables: list[Table], how: Reading, again: Callable[[Reading], list[Table]]) -> Agreed:
@@ -91,6 +94,7 @@ def agreed(sources: Sources, tables: list[Table], how: Reading, again: Callable[
     _check_alike(surveys, empty, how)
     _check_named(surveys, tables, how)
     notes = _gather_notes(surveys)
+    labelled: list[str] = []
     if how.stored:
         categories = how.stored.categories
         notes += _describe_new_columns(surveys[0], schema, how.stored)
@@ -100,17 +104,21 @@ def agreed(sources: Sources, tables: list[Table], how: Reading, again: Callable[
         declarations = [survey.declarations or Declarations(number=survey.number) for survey in surveys]
         codebooks = merge_codebooks(declarations, how, notes)
         schema = msgspec.structs.replace(schema, codebooks=codebooks)
-        counts |= _count_as_categories(schema, counts) if how.onehot else {}
+        labelled = find_labelled_columns(declarations, [survey.columns for survey in surveys], codebooks)
+        labelled = [name for name in labelled if not counts[name].texts]
+        counts |= _count_as_categories(schema, counts, labelled) if how.onehot else {}
         coded = [name for name in schema.columns if (how.onehot or name in how.text) and may_be_text(counts[name], how)]
         textual = [*coded, *(name for name in how.targets if counts[name].texts)]
         tables = _align_tables(tables, surveys[0].columns, textual, how, again)
         categories = agree_on_categories(sources, tables, coded, counts, how)
+        for name in categories.keys() & labelled:
+            categories[name] = tuple(sorted(categories[name], key=_order_code))
         for name, rows in count_pooled_rows(sources, tables, categories, counts, how).items():
             notes.append(f"rows whose {name!r} is too rare to leave its site, so that all its features are 0: {rows}")
     schema = msgspec.structs.replace(schema, categories=categories, codebooks=codebooks)
     schema, tables = _agree_on_marks(schema, tables, surveys, counts, how)
     column_notes = [*describe_schema(schema, counts, empty, how)]
-    return Agreed(schema, tables, counts, [*notes, *column_notes], column_notes)
+    return Agreed(schema, tables, counts, [*notes, *column_notes], column_notes, labelled=labelled)
 
 
 def _ask_surveys(sources: Sources, tables: Sequence[Table], how: Reading) -> list[_Survey]:
@@ -164,14 +172,20 @@ def _sum_counts(surveys: Sequence[_Survey]) -> dict[str, Seen]:
     return totals
 
 
-def _count_as_categories(schema: Schema, counts: Mapping[str, Seen]) -> dict[str, Seen]:
-    """Return the counts of the features whose whole numbers the files declare to be nominal or ordinal."""
-    names = [name for name in schema.columns if schema.get_codebook(name).measure in ("nominal", "ordinal")]
+def _count_as_categories(schema: Schema, counts: Mapping[str, Seen], labelled: Collection[str]) -> dict[str, Seen]:
+    """Return the counts of the features that are ``labelled``, or whose whole numbers are nominal or ordinal."""
+    declared = {name for name, book in schema.codebooks.items() if book.measure in ("nominal", "ordinal")}
     return {
         name: Seen(texts=counts[name].numbers, gaps=counts[name].gaps, declared=True)
-        for name in names
-        if not (counts[name].fractions or counts[name].texts)
+        for name in schema.columns
+        if name in labelled or (name in declared and not (counts[name].fractions or counts[name].texts))
     }
+
+
+def _order_code(code: str) -> float:
+    """Return a key that sorts codes by their numbers, and last what another rank has wrongly sent as a code."""
+    number = likeness(code)
+    return number if isinstance(number, float) else inf
 
 
 def _choose_columns(surveys: Sequence[_Survey], counts: Mapping[str, Seen], how: Reading) -> tuple[Schema, list[str]]:

@@ -252,6 +252,7 @@ class Reading(NamedTuple):
     bare_gaps: bool = True
     """whether NA without quotation marks is a gap in a file that quotes its texts"""
     by_codes: bool = True
+    labelled: str = "categories"
     model: Schema | None = None
     """the schema of the model for which the rows are read, to predict or to continue its run"""
     model_names: Mapping[str, Collection[str]] = MappingProxyType({})

@@ -11,6 +11,7 @@ import numpy as np
 from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import kind_of, plain
 from dmtl._inputs.text import visible
+from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.types import Mask, Vec
 from dmtl.data._disclosure import SharedError, TableError
 from dmtl.data.tables._categories import are_quantities, may_be_text
@@ -108,6 +109,9 @@ class _TargetReader:
         self._sources = sources
         self._tables = agreement.tables
         self._how = how
+        is_open = not (asked.numbers or how.loss in ("least-squares", *COUNT_LOSSES))
+        if is_open and all(name in agreement.labelled and not agreement.counts[name].fractions for name in how.targets):
+            asked = asked._replace(kind="classes")
         self._asked = asked
         self._counts = [agreement.counts[name] for name in how.targets]
         self._is_padded = how.by_codes and any(count.padded for count in self._counts)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 import numpy as np
@@ -15,10 +15,19 @@ from dmtl._inputs.text import folded, tidy, visible
 from dmtl.data._disclosure import Gate, SharedError
 from dmtl.data.tables._labels.codebook import Codebook, MissingCodes
 from dmtl.data.tables._notes import list_names
+from dmtl.data.tables.columns import Seen, as_names
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import Reading, Table, shown
 
-__all__ = ["Declarations", "declare", "describe_labels", "merge_codebooks", "name_categories", "name_classes"]
+__all__ = [
+    "Declarations",
+    "declare",
+    "describe_labels",
+    "find_labelled_columns",
+    "merge_codebooks",
+    "name_categories",
+    "name_classes",
+]
 
 
 class Declarations(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -29,6 +38,8 @@ class Declarations(msgspec.Struct, frozen=True, omit_defaults=True):
     number: int = 0
     """The number of its file, which several processes may share."""
     source_name: str = ""
+    labelled: tuple[str, ...] = ()
+    """The columns in which every value has a label that is no number."""
 
 
 def declare(table: Table, names: Sequence[str], source_name: str, gate: Gate, how: Reading) -> Declarations:
@@ -45,7 +56,27 @@ def declare(table: Table, names: Sequence[str], source_name: str, gate: Gate, ho
             codebooks[name] = replace(book, labels=labels, levels=tuple(used))
     if how.task in table.columns and table.get_codebook(how.task).labels:
         codebooks[how.task] = table.codebooks[how.task]
-    return Declarations(codebooks, tuple(table.sites(how).values), table.number, source_name)
+    labelled = tuple(name for name in names if how.labelled == "categories" and _has_only_words(table, name, how))
+    return Declarations(codebooks, tuple(table.sites(how).values), table.number, source_name, labelled)
+
+
+def _has_only_words(table: Table, name: str, how: Reading) -> bool:
+    """Return whether every value of a column has a label that is no number."""
+    words = {code for code, label in table.get_codebook(name).labels.items() if kind_of(label) not in NUMBERS}
+    return bool(words) and words.issuperset(filter(None, as_names(table, name, how).values))
+
+
+def find_labelled_columns(
+    answers: Sequence[Declarations], counts: Sequence[Mapping[str, Seen]], codebooks: Mapping[str, Codebook]
+) -> list[str]:
+    """Return the columns that hold categories by their labels; ``counts`` has the cells of each table that answers."""
+
+    def is_labelled(name: str) -> bool:
+        tables = zip(answers, counts, strict=True)
+        votes = [name in answer.labelled for answer, cells in tables if not cells.get(name, Seen()).is_empty]
+        return bool(votes) and all(votes)
+
+    return [name for name, book in codebooks.items() if book.measure != "scale" and is_labelled(name)]
 
 
 def merge_codebooks(answers: Sequence[Declarations], how: Reading, notes: list[str]) -> dict[str, Codebook]:
@@ -163,9 +194,14 @@ def _name_levels(name: str, codes: Sequence[str], book: Codebook) -> tuple[str, 
     return tuple(book.name_codes(codes).values())
 
 
-def describe_labels(schema: Schema, has_classes: bool, how: Reading) -> Iterator[str]:
-    """Yield notes on labelled columns that are read as numbers, which the user may not expect."""
+def describe_labels(schema: Schema, labelled: Collection[str], has_classes: bool, how: Reading) -> Iterator[str]:
+    """Yield notes on how columns with labels are read; those that are ``labelled`` have one for every value."""
     books = schema.codebooks
+    declared = {*how.text, *(how.formula.declared if how.formula else ())}
+    declared.update(name for name, book in books.items() if book.measure)
+    if inferred := [name for name in schema.categories if name in labelled and name not in declared]:
+        as_numbers = advise("data.labelled", "numbers", "; {} reads their codes as numbers")
+        yield f"columns whose values all have labels are read as categories: {list_names(inferred)}" + as_numbers
     features = [name for name in schema.columns if name in books]
     numeric = [name for name in features if name not in schema.categories and books[name].labels]
     if numeric:
