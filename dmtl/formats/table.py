@@ -157,6 +157,7 @@ SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
         "partition shards": {"keep_order": True},
         "topology file": {"by_names": False},
         "data file": {"labelled": "numbers"},
+        "algorithm shared-subspace": {"settles": False},
     },
 }
 """format that added them -> 'config' or 'KIND NAME' of a component -> setting -> its value in all earlier formats"""
