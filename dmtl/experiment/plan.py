@@ -28,6 +28,8 @@ from dmtl.experiment._checked_run import Plan, choose_rounds, tasks_of, vary
 from dmtl.experiment._defence.auto_screen import Judging, follows_method, is_auto
 from dmtl.experiment._defence.bounds import ends_personalised, void_bounds
 from dmtl.experiment._defence.choice import choose_defence
+from dmtl.experiment._evaluations import space_evaluations
+from dmtl.experiment._images import with_cnn_defaults, with_image_shape
 from dmtl.experiment._inferences import check_honest_rank, list_explanations, with_default_attack
 from dmtl.experiment._personalising import PERSONALISING_NOTE, choose_personalising
 from dmtl.experiment._planners import find_planner
@@ -161,7 +163,7 @@ def _make_plan(
         tuning_rounds, training_rounds = choose_rounds(run)
         final_config = msgspec.structs.replace(final_config, rounds=tuning_rounds + training_rounds)
         last_third = tuning_rounds + 2 * training_rounds // 3
-    eval_every = final_config.every
+    eval_every = config.eval_every or space_evaluations(run, final_config)
     if run.topology.size >= CROWD and not (config.eval_every or tasks):
         eval_every *= 5
     final_config = msgspec.structs.replace(final_config, eval_every=eval_every)
@@ -220,6 +222,7 @@ def _run_stages(
     else:
         data = read_rows(config, method, ranks, make_graph, given_generator, collective)
     graph = make_graph(len(data.rows))
+    data = with_image_shape(data, config)
     network = network_on(renumber(graph, data.nodes) if data.nodes else graph, *choose_generator(len(data.rows)))
     check_honest_rank(network.config)
     explanations = [*dict.fromkeys([*list_explanations(config), *list_explanations(network.config), *data.notes])]
@@ -243,6 +246,7 @@ def _run_stages(
         chosen_config = staged_config
         if chosen is not method:
             chosen_config = msgspec.structs.replace(staged_config, algorithm=describe("algorithm", chosen))
+        chosen_config, chosen = with_cnn_defaults(chosen_config, chosen, data)
         learner = learning(chosen_config, chosen, network, data.longest, tasks, screen)
         return Plan(
             config=with_scales(learner.config, data.pool, data.task, learner.method._learns_alone),

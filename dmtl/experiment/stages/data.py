@@ -44,7 +44,7 @@ _FEW_NUMBERS = 2**16
 """So many are generated sooner than the processes could tell each other about theirs."""
 _ROW_SETTINGS = (
     *("data", "task", "partition", "tasks", "test", "held_out", "standardise", "targets", "shift", "features"),
-    *("tune", "start_from"),
+    *("tune", "start_from", "test_set"),
 )
 """The settings that need access to rows, which tasks built by the user do not give."""
 
@@ -163,7 +163,8 @@ def read_rows(
     warnings = [*seats.warnings]
     if config.test:
         local = own if local_rows_only else None
-        warnings += _warn_of_untested_ranks(pool, rows, local, settings["partition"] == NATURAL)
+        untested = _warn_of_untested_ranks(pool, rows, local, settings["partition"] == NATURAL)
+        warnings += untested if config.test_set == "own" else []
         warnings += _warn_of_unlearnt_classes(pool, rows, local)
     return Rows({**settings}, pool, rows, task, longest, warnings, own, local_rows_only, nodes, seats.notes)
 
@@ -225,7 +226,7 @@ def _default_loss(pool: Pool) -> str:
 def with_scales(config: Config, pool: Pool, task: TaskSettings, alone: bool) -> Config:
     """Replace ``auto`` in the scaling of features and targets. ``alone`` is true if the ranks do not cooperate."""
     # A ridge chosen by the evidence gains from the common scale, so a fair baseline gets that scale too.
-    own = alone and not isinstance(getattr(task, "l2", 0.0), str)
+    own = alone and not (isinstance(getattr(task, "l2", 0.0), str) or pool.image_shape)
     features = ("own" if own else "common") if config.standardise == "auto" else config.standardise
     targets = "none" if pool.classes else config.targets
     name = describe("task", task)["name"]
@@ -264,6 +265,8 @@ def _can_read_separately(config: Config) -> bool:
     """Return whether the settings let each process do with its own rows."""
     attacks = [optional("attack", group.attack) for group in config.byzantine]
     poisons = [optional("poison", group.poison) for group in config.byzantine]
+    if config.test_set == "common":
+        return False
     # An omniscient attack, or a poison that copies another rank's rows, needs all rows in its process.
     omniscient = any(isinstance(part, Omniscient) for attack in attacks if attack for part in parts(attack))
     copying = any(type(poison).source is not Poison.source for poison in poisons if poison)
