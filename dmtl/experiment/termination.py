@@ -159,7 +159,7 @@ def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]]) -> str:
     ``losses`` has each honest rank's loss at the start, before the last third and at the end. Each rank counts with its
     relative change, so that one with large losses does not hide the others.
     """
-    if (change := abs(_average_change(losses))) <= MOVING:
+    if (change := abs(_average_change(losses, START))) <= MOVING:
         return ""
     or_more = " or more" if change >= VOTE else ""
     return (
@@ -169,13 +169,17 @@ def describe_unconverged(rounds: int, losses: Sequence[Sequence[float]]) -> str:
 
 
 def measure_descent(losses: Sequence[Sequence[float]]) -> float:
-    """Return the share by which ``losses``, as above, have still fallen; 0 if they have converged or risen."""
-    change = _average_change(losses)
+    """Return the share by which ``losses``, as above, have still fallen; 0 if they have converged or risen.
+
+    Targets with a large level make the first loss hundreds of times the last, and ``START`` of it would hide a slow
+    descent. So a loss counts as vanished only if its root is below that share of the first root.
+    """
+    change = _average_change(losses, START**2)
     return 1 - exp(change) if change < -MOVING else 0.0
 
 
-def _average_change(losses: Sequence[Sequence[float]]) -> float:
-    changes = [vote(curve[-1] + START * curve[0], curve[-2] + START * curve[0]) for curve in losses]
+def _average_change(losses: Sequence[Sequence[float]], floor: float) -> float:
+    changes = [vote(curve[-1] + floor * curve[0], curve[-2] + floor * curve[0]) for curve in losses]
     return sum(changes) / len(changes) if changes else 0.0
 
 

@@ -6,7 +6,7 @@ import networkx as nx
 import pytest
 
 from dmtl import simulate
-from dmtl.experiment.termination import FIXED
+from dmtl.experiment.termination import FIXED, measure_descent
 from tests.algorithms.test_default_steps import least_squares
 from tests.support.commands import dmtl
 
@@ -57,3 +57,8 @@ def test_warnings_judge_the_personalised_models(tmp_path, monkeypatch):
     for option in ("--personalise", "--no-personalise"):
         said = dmtl("run", *attacked.split(), option, "--out", option[2:]).stderr + dmtl("report", option[2:]).stderr
         assert ("untrained" in said) == (option == "--no-personalise")
+
+
+def test_measure_descent_sees_a_slow_fall_far_below_the_first_loss():
+    assert measure_descent([(4.0, 0.010, 0.009)]) == pytest.approx(0.1, abs=0.005)
+    assert measure_descent([(4.0, 1e-8, 1e-12)]) == measure_descent([(4.0, 0.009, 0.010)]) == 0
