@@ -25,20 +25,24 @@ from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError, unknown
 from dmtl.experiment.config import Config, load
 from dmtl.experiment.plan import plan
 from dmtl.experiment.registry import look_up_alias, names
-from dmtl.formats.table import FIRST_FORMAT_WITH_T_TESTS, FORMAT
+from dmtl.formats.table import FIRST_FORMAT_WITH_MATCHED_CELLS, FIRST_FORMAT_WITH_T_TESTS, FORMAT
 from dmtl.results.folder import replacing, writing
 from dmtl.runtime.mpi.watchdog import is_first
 from dmtl.runtime.mpi.world import launcher
 from dmtl.study._common_plans import describe_data, has_common_reference
+from dmtl.study._comparison import Outline, keep_varied, outline_config
 from dmtl.study._figures import draw
 from dmtl.study._former_stars import restore_former_stars
 from dmtl.study._plots.sources import arrange_study
 from dmtl.study._references import count_ranks, has_open_bound, make_reference, set_open_bounds
-from dmtl.study._results import GRID, Grid, Ranks, Result, read_format, read_grid
+from dmtl.study._results import GRID, OWN, Grid, Ranks, Result, read_format, read_grid
+from dmtl.study._scored_ranks import score_common_ranks
+from dmtl.study._shared_scale import TRUTHFUL_SCALES, needs_truthful_scales
+from dmtl.study._shared_solver import choose_solvers, describe_solvers, set_solver
 from dmtl.study.grid import Study, combinations, name_setting, parse_over, read_study
 from dmtl.study.page import write_page
 from dmtl.study.runs import FILE, Done, compute, estimate, key_of, known, name_weakness, run_on_mpi, run_once, shown
-from dmtl.study.statistics import METHOD, Layout, Table, check_layout, summarise
+from dmtl.study.statistics import METHOD, Layout, Table, check_layout, describe_comparison, summarise
 from dmtl.study.tables import formatted
 
 __all__ = ["count_runs", "free_cores", "is_study", "print_study", "report_study", "start_study", "study_of"]
@@ -146,6 +150,7 @@ def print_study(
     for clause in grid.describe_following(done):
         _say(clause, quiet)
     _warn(done.values(), quiet)
+    _warn_of_unmatched(path, grid, quiet)
     _say(f"results are in {path / TABLE}; see: dmtl report {path}", quiet)
     _conclude(path, grid, grid.list_results(done), quiet)
 
@@ -193,7 +198,16 @@ def _plan_runs(
     first_seed: Mapping[str, Any] = {}
     linear_plans: dict[str, Config] = {}
     has_reference = _needs_reference(study)
-    for values, raw in _list_settings(study, number, mpi, inferences):
+    cells = list(_list_settings(study, number, mpi, inferences))
+    matched = [raw for values, raw in cells if not values["seed"] and number >= FIRST_FORMAT_WITH_MATCHED_CELLS]
+    solvers = choose_solvers(matched)
+    scales = {"truthful_scales": True} if needs_truthful_scales(matched) else {}
+    notes = describe_solvers(solvers) + [TRUTHFUL_SCALES] * bool(scales)
+    asked: dict[str, Outline] = {}
+    outline: Outline = {}
+    for values, given in cells:
+        raw = set_solver(given, solvers) | scales
+        outline = outline if values["seed"] else outline_config(load(_settings(study, values)))
         key = key_of(raw) + suffix
         first_seed = first_seed if values["seed"] else raw
         data = describe_data(first_seed)
@@ -207,7 +221,9 @@ def _plan_runs(
                 continue
             if planned and has_common_reference(planned):
                 linear_plans[data] = planned
-        chosen[f"{key}#{len(chosen)}" if key in runs else key] = values
+        name = f"{key}#{len(chosen)}" if key in runs else key
+        chosen[name] = values
+        asked[name] = outline
         runs[key] = raw
         if "byzantine" in over or (has_reference and "screen" not in over):
             # The line of the method needs a name, also if the study has only one.
@@ -216,7 +232,7 @@ def _plan_runs(
             alone = make_reference(raw, planned)
             references[key] = key_of(alone) + suffix
             runs[references[key]] = alone
-    return Grid(over, chosen, references, runs), runs, why
+    return Grid(over, chosen, references, runs, keep_varied(asked), notes), runs, why
 
 
 def _needs_reference(study: Study) -> bool:
@@ -275,8 +291,22 @@ def _conclude(folder: Path, grid: Grid, results: Sequence[Result], quiet: bool) 
 def _make_table(folder: Path, grid: Grid, results: Sequence[Result], layout: Layout) -> Table:
     if layout.metric == "accuracy":
         results = [one._replace(ranks=_add_accuracy(one.ranks), alone=_add_accuracy(one.alone)) for one in results]
-    table = summarise(results, grid.over, _choose_layout(grid, layout))
-    return restore_former_stars(table, results) if read_format(folder) < FIRST_FORMAT_WITH_T_TESTS else table
+    number = read_format(folder)
+    table = summarise(results, grid.over, _choose_layout(grid, layout), number >= FIRST_FORMAT_WITH_MATCHED_CELLS)
+    table = table._replace(notes=[*grid.notes, *table.notes])
+    return restore_former_stars(table, results) if number < FIRST_FORMAT_WITH_T_TESTS else table
+
+
+def _warn_of_unmatched(folder: Path, grid: Grid, quiet: bool) -> None:
+    """Warn if an earlier release began a study in which one method has several cells."""
+    methods = [_split_pair(value)[0] for value in grid.over.get("algorithm", ())]
+    has_several = len(set(methods)) < len(methods) or grid.over.keys() - {"algorithm", "data"}
+    if has_several and read_format(folder) < FIRST_FORMAT_WITH_MATCHED_CELLS:
+        _say(
+            "warning: an earlier release began this study, so its cells may differ in their solver, rounds and scored "
+            "ranks without saying so. Repeat it with another --out.",
+            quiet,
+        )
 
 
 def _write_paper(folder: Path, table: Table, results: Sequence[Result], quiet: bool) -> None:
@@ -357,7 +387,9 @@ def report_study(
             opening = None
             with suppress(ConfigError):  # Without a common metric the page lets its reader choose.
                 opening = _make_table(path, grid, results, layout)
-            write_page(results, grid.over, page, request.write_all(sources, page.parent), opening)
+            scored = score_common_ranks(results) if read_format(path) >= FIRST_FORMAT_WITH_MATCHED_CELLS else results
+            notes = [*grid.notes, *describe_comparison(results, scored)]
+            write_page(scored, grid.over, page, request.write_all(sources, page.parent), opening, notes)
             print(f"page: {page}")
         if has_plot or not figure:
             return
@@ -368,15 +400,17 @@ def report_study(
     for clause in grid.describe_following(runs):
         _say(clause, False)
     _warn(done, False)
+    _warn_of_unmatched(path, grid, False)
     if figure:
         draw(table, Path(figure), width or 1, results)
 
 
 def _add_accuracy(ranks: Ranks) -> Ranks:
-    return {
-        rank: metrics if (error := metrics.get("test_error")) is None else {**metrics, "accuracy": 1 - error}
-        for rank, metrics in ranks.items()
-    }
+    def derive(metrics: Mapping[str, float | None]) -> dict[str, float]:
+        errors = {prefix: metrics.get(f"{prefix}test_error") for prefix in ("", OWN)}
+        return {f"{prefix}accuracy": 1 - error for prefix, error in errors.items() if error is not None}
+
+    return {rank: {**metrics, **derive(metrics)} for rank, metrics in ranks.items()}
 
 
 def _choose_layout(grid: Grid, given: Layout) -> Layout:

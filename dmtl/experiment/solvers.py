@@ -22,7 +22,7 @@ from dmtl.experiment.config import Config
 from dmtl.network.conditions import Conditions, parse_link
 from dmtl.network.topology import Topology
 
-__all__ = ["explain_solver", "has_batches", "is_slowed", "with_solver"]
+__all__ = ["allows_fast_solver", "explain_solver", "has_batches", "is_slowed", "with_solver"]
 
 M = TypeVar("M", bound=Method)
 
@@ -50,11 +50,17 @@ def with_solver(
     return cast(M, fast if fast.accelerated and not unsound else replace(fast, solver="gradient"))
 
 
+def allows_fast_solver(method: Method) -> bool:
+    """Return whether a method has a fast solver, and none of its own settings rules that out."""
+    if not isinstance(method, Accelerable) or method.solver == "gradient":
+        return False
+    return bool(replace(cast(Any, method), solver="fast").accelerated)
+
+
 def is_slowed(given: Method, planned: Method) -> bool:
     """Return whether the circumstances of a run have taken from a method the fast solver that its settings allow."""
-    if not (isinstance(given, Accelerable) and isinstance(planned, Accelerable)) or is_screened(planned):
-        return False
-    return given.solver != "gradient" and replace(cast(Any, given), solver="fast").accelerated > planned.accelerated
+    is_plain = isinstance(planned, Accelerable) and not (planned.accelerated or is_screened(planned))
+    return is_plain and allows_fast_solver(given)
 
 
 def explain_solver(given: Method, planned: Method, config: Config, tasks: Sequence[Task]) -> list[str]:

@@ -30,7 +30,7 @@ from dmtl.results.report.formatting import number, shorten
 from dmtl.results.report.lettering import literal
 from dmtl.study._results import Result
 from dmtl.study.statistics import ALONE, METHOD, Cell, Row, Table, places
-from dmtl.study.tables import BEYOND, compares_data, describe_others, describe_shortfall
+from dmtl.study.tables import BEYOND, PERSONALISED, UNCONVERGED, compares_data, describe_others, describe_shortfall
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -40,6 +40,7 @@ __all__ = ["draw"]
 
 _MARKERS = "osD^vPX"
 """Seven markers go with eight colours, so that 56 lines differ, and neighbours differ in grey as well."""
+_PERSONALISED = " (personalised)"
 _CEILING = 100
 """Errors of more than so many times a typical one are off the scale: they would flatten all other lines."""
 
@@ -74,9 +75,16 @@ def _compose_caption(table: Table) -> str:
         notes.append("A bar joins mean places whose difference may be chance (Nemenyi's test).")
     if any(cell.beyond for cell in table.cells.values()):
         notes.append(f"Ringed: {BEYOND}.")
+    names = {position: " ".join(filter(None, (*position[0], position[1]))) for position in table.cells}
+    if unconverged := [names[position] for position, cell in table.cells.items() if cell.unconverged]:
+        notes.append(
+            f"{UNCONVERGED.capitalize()}: {'all' if len(unconverged) == len(names) else ', '.join(unconverged)}."
+        )
+    if own := [f"{names[key]} [{number(cell.own)}]" for key, cell in table.cells.items() if cell.own is not None]:
+        notes.append(f"{PERSONALISED.capitalize()}: {', '.join(own)}.")
     incomplete = [
-        f"{' '.join(filter(None, (*row, column)))} ({shortfall})"
-        for (row, column), cell in table.cells.items()
+        f"{names[position]} ({shortfall})"
+        for position, cell in table.cells.items()
         if (shortfall := describe_shortfall(cell, table.seeds))
     ]
     if incomplete:
@@ -89,7 +97,9 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
     layout = table.layout
     names = layout.group_of(layout.rows)
     panels = [*dict.fromkeys(map(layout.group_of, table.rows))]
+    personalised = {_name_line(layout.rows, row) for row in _list_personalised(table)}
     labels = {row: _name_line(layout.rows, row) for row in table.rows}
+    labels = {row: label + _PERSONALISED * (label in personalised) for row, label in labels.items()}
     lines = [label for label in dict.fromkeys(labels.values()) if label != ALONE]
     titles = [
         ", ".join(value if name == "topology" else f"{name} {value}" for name, value in zip(names, panel, strict=True))
@@ -122,6 +132,12 @@ def _draw_curves(table: Table, width: float, results: Sequence[Result]) -> Figur
             axes.set_ylabel(_name_metric(table))
     add_legend(figure)
     return figure
+
+
+def _list_personalised(table: Table) -> set[Row]:
+    """Return the rows in which all cells with a figure are personalised. The caption names single cells."""
+    plain = {row for (row, _), cell in table.cells.items() if cell.own is None and np.isfinite(cell.mean)}
+    return {row for (row, _), cell in table.cells.items() if cell.own is not None} - plain
 
 
 def _find_ceiling(table: Table) -> float:
@@ -201,7 +217,11 @@ def _draw_points(table: Table, width: float) -> Figure:
         axes.set_xlim(left=max(0, axes.get_xlim()[0]))
     for index in range(0, len(table.rows), 2):
         axes.axhspan(index - 0.5, index + 0.5, color="0.95", zorder=0, linewidth=0)
-    labels = [shorten(", ".join(filter(None, row)), int(9 * width)) for row in table.rows]
+    personalised = _list_personalised(table)
+    labels = [
+        shorten(", ".join(filter(None, row)), int(9 * width)) + _PERSONALISED * (row in personalised)
+        for row in table.rows
+    ]
     axes.set_yticks(range(len(labels)), [*map(literal, labels)])
     axes.set(xlabel=_name_metric(table), ylim=(len(table.rows) - 0.4, -0.6))
     axes.grid(axis="x", alpha=0.3)

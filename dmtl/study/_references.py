@@ -21,7 +21,7 @@ __all__ = ["count_ranks", "has_open_bound", "make_reference", "set_open_bounds"]
 
 _COOPERATION = (
     *("byzantine", "screen", "compressor", "tune", "held_out", "private", "stop", "personalise"),
-    *("time_varying", "link", "splits", "join", "slow", "pace", "max_age", "seconds"),
+    *("time_varying", "link", "splits", "join", "slow", "pace", "max_age", "seconds", "truthful_scales"),
 )
 """The settings that say how ranks cooperate, which the reference of learning alone does not take over."""
 

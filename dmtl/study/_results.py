@@ -13,14 +13,17 @@ from dmtl.formats.numbers import checked
 from dmtl.formats.table import FORMAT
 from dmtl.results._following import describe_following
 from dmtl.results.folder import replacing, writing
+from dmtl.study._comparison import NO_OUTLINE, Outline
 from dmtl.study.runs import Done
 
-__all__ = ["COSTS", "GRID", "Grid", "Ranks", "Result", "read_format", "read_grid"]
+__all__ = ["COSTS", "GRID", "OWN", "Grid", "Ranks", "Result", "read_format", "read_grid"]
 
 GRID = "study.json"
 """The file that says what a study compares."""
 COSTS = ("rounds", "bytes")
 """The metrics that are not compared with learning alone."""
+OWN = "method_"
+"""What a test metric is prefixed with for the models of the method, in a run that has personalised them."""
 _FACTS = ("rank", "task", "byzantine", "seconds")
 """What a run stores about a rank beside its metrics."""
 _RENAMED = {"byzantine": "is_byzantine", "task": "task_name", "rounds": "rounds_run"}
@@ -51,6 +54,18 @@ class Result(NamedTuple):
     """Whether it was refused, or ended with another error than divergence."""
     is_variant: bool = False
     """Whether its penalty ran as the screened variant."""
+    tasks: tuple[tuple[int, str], ...] = ()
+    """All its ranks with the names of their tasks."""
+    unconverged: bool = False
+    asked: Outline = NO_OUTLINE
+    """The settings that the user has stated for it, as far as they vary."""
+    taken: Outline = NO_OUTLINE
+    """The settings of its plan. Releases up to 0.8.0 did not store them."""
+
+    @property
+    def is_personalised(self) -> bool:
+        """Whether a last step has replaced the models of its method."""
+        return any(name.startswith(OWN) for metrics in self.ranks.values() for name in metrics)
 
 
 class Grid(NamedTuple):
@@ -67,6 +82,10 @@ class Grid(NamedTuple):
     """For the key of a run, that of the run in which the same ranks learn alone."""
     settings: Mapping[str, Mapping[str, Any]] = {}
     """All settings of each run, by its key. Releases up to 0.6.0 did not store them."""
+    asked: Mapping[str, Outline] = {}
+    """What the user has stated for each of the ``runs``, as far as it varies."""
+    notes: Sequence[str] = ()
+    """Sentences on what the study has set for its runs."""
 
     def relabel(self, labels: Mapping[str, str]) -> Grid:
         """Return the grid with other names for the values of its settings."""
@@ -89,15 +108,17 @@ class Grid(NamedTuple):
             {**values, **{renamed.get(name, name): value for name, value in row.items()}}
             | {f"alone_{name}": value for name, value in alone.get(row["rank"], {}).items() if name not in COSTS}
             | ({"beyond_guarantee": _is_beyond(run)} if has_marks else {})
-            for values, run, alone in self._match(done)
+            for _, values, run, alone in self._match(done)
             for row in run.rows
         ]
 
     def list_results(self, done: Mapping[str, Done]) -> list[Result]:
         """Return the runs that have ended, diverged or failed, in the order of the study."""
         results = []
-        for values, run, alone in self._match(done):
+        for combination, values, run, alone in self._match(done):
             honest = _list_honest(run)
+            # A diverged run has no rows, but its reference has the same tasks.
+            rows = run.rows or (done[self.references[run.key]].rows if alone else [])
             results.append(
                 Result(
                     settings={name: values[name] for name in self.over},
@@ -110,6 +131,10 @@ class Grid(NamedTuple):
                     key=run.key,
                     is_variant=run.is_variant,
                     failed=not honest and Kind.DIVERGED not in run.kinds,
+                    tasks=tuple(sorted((row["rank"], row.get("task", "")) for row in rows)),
+                    unconverged=run.unconverged,
+                    asked=self.asked.get(combination, {}),
+                    taken=run.taken,
                 )
             )
         return results
@@ -117,20 +142,20 @@ class Grid(NamedTuple):
     def describe_following(self, done: Mapping[str, Done]) -> list[str]:
         """Return a clause for each combination whose networks report how far they have followed their neighbours."""
         ranks_of: dict[str, list[Mapping[str, float]]] = {}
-        for values, run, _ in self._match(done):
+        for _, values, run, _ in self._match(done):
             if run.following:
                 label = ", ".join([*(f"{name}={values[name]}" for name in self.over), "all seeds"])
                 ranks_of.setdefault(label, []).extend(run.following)
         return [f"{label}: {describe_following(rank.get for rank in ranks)[0]}" for label, ranks in ranks_of.items()]
 
-    def _match(self, done: Mapping[str, Done]) -> list[tuple[Mapping[str, Any], Done, Ranks]]:
-        """Return the values, the run and the reference of each combination that is done."""
+    def _match(self, done: Mapping[str, Done]) -> list[tuple[str, Mapping[str, Any], Done, Ranks]]:
+        """Return the name, the values, the run and the reference of each combination that is done."""
         matched = []
         for name, values in self.runs.items():
             key = name.partition("#")[0]
             if key in done:
                 reference = done.get(self.references.get(key, ""))
-                matched.append((values, done[key], _list_honest(reference) if reference else {}))
+                matched.append((name, values, done[key], _list_honest(reference) if reference else {}))
         return matched
 
 
@@ -139,7 +164,8 @@ def read_grid(folder: Path) -> Grid:
     read_format(folder)
     try:
         stored = json.loads((folder / GRID).read_text(encoding="utf-8"))
-        return Grid(stored["over"], stored["runs"], stored.get("references", {}), stored.get("settings", {}))
+        later = {name: stored[name] for name in Grid._field_defaults if name in stored}
+        return Grid(stored["over"], stored["runs"], stored.get("references", {}), **later)
     except (OSError, ValueError, KeyError, TypeError) as error:
         raise ResultsError(f"{folder} has no readable {GRID}. Start the study again; what is done stays.") from error
 

@@ -28,8 +28,12 @@ def write_page(
     path: Path,
     pictures: Sequence[Picture] = (),
     table: Table | None = None,
+    notes: Sequence[str] = (),
 ) -> None:
-    """Write a page that opens with the ``table``, and makes others from the mean and the worst rank of each run."""
+    """Write a page that opens with the ``table``, and makes others from the mean and the worst rank of each run.
+
+    The ``notes`` on the whole study stand below those.
+    """
     from scipy.stats import t
 
     names = sorted(
@@ -40,6 +44,7 @@ def write_page(
             "seed": result.seed,
             "over": result.settings,
             "beyond": result.beyond,
+            "unconverged": result.unconverged,
             "diverged": not (result.ranks or result.failed),
             "failed": result.failed,
             "metrics": {name: _combine(result, Layout((), metric=name)) for name in names},
@@ -48,7 +53,9 @@ def write_page(
         for result in results
     ]
     quantiles = t.ppf((1 + LEVEL) / 2, np.arange(1, MOST_SEEDS)).tolist()
-    data = json.dumps(json_value({"over": over, "runs": entries, "metrics": names, "quantiles": quantiles}))
+    data = json.dumps(
+        json_value({"over": over, "runs": entries, "metrics": names, "quantiles": quantiles, "notes": notes})
+    )
     # A value such as </script> must not end the data.
     text = TEMPLATE.read_text(encoding="utf-8").replace("DATA", data.replace("<", "\\u003c"), 1)
     text = text.replace("FIGURES", "\n".join(picture.as_html() for picture in pictures), 1)

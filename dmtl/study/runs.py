@@ -31,6 +31,7 @@ from dmtl._inputs.kinds import Kind, find_kind, mark
 from dmtl.core.errors import ConfigError, DivergedError, TransportError
 from dmtl.experiment.families import is_variant
 from dmtl.results.folder import json_value, writing
+from dmtl.study._comparison import NO_OUTLINE, Outline, outline_config, outline_run
 
 if TYPE_CHECKING:
     from dmtl.experiment.plan import Plan
@@ -74,6 +75,10 @@ class Done(NamedTuple):
     """Whether the ``weakness`` is about the whole run. Releases up to 0.7.0 checked only single rounds."""
     is_variant: bool = False
     """Whether its penalty ran as the screened variant."""
+    unconverged: bool = False
+    """Whether it has said that more rounds would give other models. Releases up to 0.8.0 did not record that."""
+    taken: Outline = NO_OUTLINE
+    """The settings of its plan, with the rounds that it took. Those releases did not record these either."""
 
     @property
     def kinds(self) -> list[Kind]:
@@ -145,7 +150,9 @@ def run_once(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Don
     following = collect_following(last.nodes, last.states, plan.byzantine)
     _, doubt = describe_following(rank.get for rank in following)
     warnings = [*dict.fromkeys(filter(None, [*outcome.warnings, outcome.unconverged, doubt]))]
-    return Done(key, rows, "", warnings, weakness, following, is_variant=is_variant(plan.config.algorithm))
+    done = Done(key, rows, "", warnings, weakness, following, is_variant=is_variant(plan.config.algorithm))
+    unconverged = bool(outcome.unconverged or outcome.falling) or Kind.UNFINISHED in done.kinds
+    return done._replace(unconverged=unconverged, taken=outline_run(plan, last.nodes, outcome.round))
 
 
 def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> Done:
@@ -155,6 +162,7 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
     """
     from dmtl.experiment.config import load, to_toml
     from dmtl.experiment.plan import plan
+    from dmtl.experiment.termination import NOT_CONVERGED
     from dmtl.results._following import FOLLOWING_METRICS
     from dmtl.results.files import list_ranks, read_events
     from dmtl.results.report.reader import read_run
@@ -184,7 +192,7 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
                 rows.append({**facts, **numbers})
             elif events and events[0].get("byzantine"):  # It still counts in the share of Byzantine ranks.
                 rows.append({"rank": rank, "task": events[0].get("label", ""), "byzantine": True})
-        method = read_run(out).config.get("algorithm", {}) if rows else {}
+        stored = read_run(out).config if rows else {}
         if study and rows:
             read_course(read_run(out)).write(study, key)
     lines = re.sub(r"\n {6}", " ", ended.stderr).splitlines()  # The last lines of a run are folded.
@@ -195,7 +203,11 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
         missed = [line for line in _after(lines, "dmtl: ") if line.startswith("did not terminate")]
         reporting = [row for row in rows if row.keys() >= set(FOLLOWING_METRICS) and not row["byzantine"]]
         following = [{name: row[name] for name in FOLLOWING_METRICS} for row in reporting]
-        return Done(key, rows, "", [*warnings, *missed], weakness, following, is_variant=is_variant(method))
+        planned = load(stored)
+        done = Done(key, rows, "", [*warnings, *missed], weakness, following, is_variant=is_variant(planned.algorithm))
+        unconverged = bool(missed) or any(NOT_CONVERGED in line for line in lines) or Kind.UNFINISHED in done.kinds
+        rounds = max(row.get("rounds", 0) for row in rows)
+        return done._replace(unconverged=unconverged, taken=outline_config(planned, rounds=rounds))
     words = [line.strip() for line in lines if re.search(r"\w", line)]  # Open MPI frames its messages with dashes.
     reason = next(iter(errors or words), f"the job ended with {ended.returncode}")
     is_killed = not 0 <= ended.returncode <= 128

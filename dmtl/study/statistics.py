@@ -16,7 +16,9 @@ from numpy.typing import ArrayLike
 
 from dmtl.core.errors import ConfigError
 from dmtl.results.report.metrics import METRICS
-from dmtl.study._results import COSTS, Ranks, Result
+from dmtl.study._comparison import Planned, describe_differences, describe_test_set
+from dmtl.study._results import COSTS, OWN, Ranks, Result
+from dmtl.study._scored_ranks import describe_scored_ranks, score_common_ranks
 
 __all__ = [
     "ALONE",
@@ -29,6 +31,7 @@ __all__ = [
     "Table",
     "check_layout",
     "combine_ranks",
+    "describe_comparison",
     "find_sign",
     "interval",
     "measured",
@@ -70,6 +73,10 @@ class Cell(NamedTuple):
     """the number of its runs that have failed; if all have, the mean is NaN"""
     runs: int = 0
     """the number of its runs, the failed ones included"""
+    unconverged: bool = False
+    """whether one of its runs had not converged"""
+    own: float | None = None
+    """the mean with the method's own models, if its runs have personalised them"""
 
 
 class Layout(NamedTuple):
@@ -88,6 +95,10 @@ class Layout(NamedTuple):
     """The setting of whose values each cell shows the worst."""
     worst_rank: bool = False
     """Whether a run counts by its worst honest rank, and not by their mean."""
+
+    def includes(self, result: Result) -> bool:
+        """Return whether a run has the values to which the table is restricted."""
+        return all(result.settings[name] in values for name, values in self.where.items())
 
     def locate(self, settings: Mapping[str, str]) -> tuple[Row, str]:
         """Return the row and the column of the runs with these settings."""
@@ -118,6 +129,8 @@ class Table(NamedTuple):
     """whether the best cells were tested over ranks, as before format 5"""
     variants: Sequence[str] = ()
     """the methods that ran as their screened variant"""
+    notes: Sequence[str] = ()
+    """sentences on the scored ranks, and on all in which the cells differ beside their labels"""
 
     @property
     def averaged(self) -> dict[str, Sequence[str]]:
@@ -125,14 +138,52 @@ class Table(NamedTuple):
         return {name: values for name, values in self.others.items() if len(values) > 1 and name != self.layout.worst}
 
 
-def summarise(results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
+def summarise(
+    results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout, same_ranks: bool = True
+) -> Table:
     """Return the table of the ``results`` of a study that varies the settings ``over``.
+
+    With ``same_ranks`` its cells score the same ranks where they can, and otherwise all honest ranks of each run.
 
     Raises ConfigError for a setting or value that the study does not have, a metric that some runs lack, or a table
     without a cell.
     """
     check_layout(layout, over, with_reference=any(result.alone for result in results))
-    chosen = [one for one in results if all(one.settings[name] in values for name, values in layout.where.items())]
+    partners = {tuple({**one.settings, **layout.against}.values()) for one in results if layout.includes(one)}
+    compared = [one for one in results if layout.includes(one) or tuple(one.settings.values()) in partners]
+    scored = score_common_ranks(compared) if same_ranks else compared
+    table = _tabulate(scored, over, layout)
+    layout = table.layout
+    notes = describe_comparison(compared, scored)
+    personalised = {layout.locate(one.settings) for one in scored if one.is_personalised and layout.includes(one)}
+    if personalised and OWN + layout.metric in measured(scored):
+        own = _tabulate([_undo_personalising(result) for result in scored], over, layout).cells
+        marked = {
+            position: table.cells[position]._replace(own=own[position].mean) for position in personalised & {*own}
+        }
+        table = table._replace(cells={**table.cells, **marked})
+    elif personalised and layout.metric not in COSTS:
+        notes.append(f"Where runs personalise their models, {layout.metric} is that before personalising.")
+    return table._replace(notes=notes)
+
+
+def describe_comparison(results: Sequence[Result], scored: Sequence[Result]) -> list[str]:
+    """Return sentences on the ranks that are ``scored``, and on the differences between the plans of the runs."""
+    plans = [Planned(one.settings, one.seed, one.asked, one.taken) for one in results if one.taken]
+    return [*describe_test_set(plans), *describe_scored_ranks(results, scored), *describe_differences(plans)]
+
+
+def _undo_personalising(result: Result) -> Result:
+    """Return the result with the test metrics of the method's own models."""
+    ranks = {
+        rank: {**metrics, **{name.removeprefix(OWN): value for name, value in metrics.items() if name.startswith(OWN)}}
+        for rank, metrics in result.ranks.items()
+    }
+    return result._replace(ranks=ranks)
+
+
+def _tabulate(results: Sequence[Result], over: Mapping[str, Sequence[str]], layout: Layout) -> Table:
+    chosen = [result for result in results if layout.includes(result)]
     names = sorted(measured(chosen))
     is_metric_given = bool(layout.metric)
     layout = layout._replace(metric=layout.metric or next((name for name in METRICS if name in names), "loss"))
@@ -214,8 +265,10 @@ def _compute_cells(
             cells[best] = cells[best]._replace(best=True)
     counts = Counter(layout.locate(result.settings) for result in results)
     beyond = {layout.locate(result.settings) for result in results if result.beyond}
+    unconverged = {layout.locate(result.settings) for result in results if result.unconverged}
     for position, cell in cells.items():
-        cells[position] = cell._replace(beyond=position in beyond, failed=failures[position], runs=counts[position])
+        marked = cell._replace(beyond=position in beyond, unconverged=position in unconverged)
+        cells[position] = marked._replace(failed=failures[position], runs=counts[position])
     return cells, partial
 
 

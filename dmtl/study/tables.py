@@ -9,7 +9,8 @@ from collections.abc import Callable, Mapping, Sequence
 from html import escape
 from io import StringIO
 from itertools import product
-from math import isinf, isnan
+from math import isinf, isnan, nan
+from textwrap import wrap
 from types import MappingProxyType
 
 from dmtl._inputs import text as texts
@@ -21,6 +22,8 @@ from dmtl.study.statistics import ALONE, Cell, Table, places
 __all__ = [
     "BEYOND",
     "FORMATS",
+    "PERSONALISED",
+    "UNCONVERGED",
     "aligned",
     "compares_data",
     "describe_others",
@@ -33,6 +36,12 @@ __all__ = [
 
 BEYOND = "beyond the guarantee of the screen or method"
 """What the mark of a cell means."""
+UNCONVERGED = "not converged in at least one of the runs"
+PERSONALISED = "personalised by a last step; in brackets, the method's own models"
+_FOOTNOTE_WIDTH = 64
+"""The letters in a line of a footnote in LaTeX, which then fits into a column of a paper."""
+_CELL_WIDTH = 18
+"""The letters that each column of a wider table allows."""
 
 
 def formatted(table: Table, form: str) -> str:
@@ -65,6 +74,10 @@ def legend(table: Table, escaped: Callable[[str], str] = texts.visible) -> str:
         sentences.append("failed: runs that were refused or ended with an error. A mean of the others may flatter.")
     if any(cell.beyond for cell in table.cells.values()):
         sentences.append(f"(!): {BEYOND} in at least one of the runs.")
+    if any(cell.unconverged for cell in table.cells.values()):
+        sentences.append(f"(u): {UNCONVERGED}.")
+    if any(cell.own is not None for cell in table.cells.values()):
+        sentences.append(escaped(f"[ ]: {PERSONALISED}."))
     if any(cell.best for cell in table.cells.values()):
         shared = " and ".join(layout.group_of(layout.rows))
         rivals = f" with the same {escaped(shared)}" if shared else ""
@@ -76,7 +89,7 @@ def legend(table: Table, escaped: Callable[[str], str] = texts.visible) -> str:
 
 
 def describe_others(table: Table) -> list[str]:
-    """Return sentences on the settings that make neither rows nor columns, and on attacks that test nothing."""
+    """Return sentences on the settings that make neither rows nor columns, and on all else that is not shown."""
     layout = table.layout
     sentences = []
     if layout.against:
@@ -93,7 +106,7 @@ def describe_others(table: Table) -> list[str]:
         sentences.append(f"Screened variant of the penalty, not its paper's estimator: {'; '.join(table.variants)}.")
     if table.untested:
         sentences.append(f"The attack had no way to act on {', '.join(table.untested)}, and tested no defence.")
-    return sentences
+    return [*sentences, *table.notes]
 
 
 def describe_shortfall(cell: Cell, seeds: int) -> str:
@@ -130,9 +143,12 @@ def aligned(lines: Sequence[Sequence[str]], names: int = 1) -> str:
 
 
 def _lines(
-    table: Table, cell: Callable[[Cell], str], escaped: Callable[[str], str], mark: str = " (!)"
+    table: Table, cell: Callable[[Cell], str], escaped: Callable[[str], str], marks: tuple[str, str] = (" (!)", " (u)")
 ) -> list[list[str]]:
-    """Return the head and the rows, with their names ``escaped``, and a ``mark`` on cells beyond a guarantee."""
+    """Return the head and the rows, with their names ``escaped``.
+
+    The ``marks`` are those of cells beyond a guarantee and of cells that have not converged.
+    """
 
     def show(value: Cell | None) -> str:
         if value is None:
@@ -140,8 +156,10 @@ def _lines(
         if value.failed and not value.seeds:
             return "failed"
         text = "diverged" if isinf(value.mean) else cell(value)
+        if value.own is not None and not isinf(value.mean):
+            text += f" [{cell(Cell(value.own, nan))}]"
         shortfall = describe_shortfall(value, table.seeds)
-        return text + f" ({shortfall})" * bool(shortfall) + mark * value.beyond
+        return text + f" ({shortfall})" * bool(shortfall) + marks[0] * value.beyond + marks[1] * value.unconverged
 
     head = [*table.layout.rows, *(column or table.layout.metric for column in table.columns)]
     rows = [[*map(escaped, row), *(show(table.cells.get((row, one))) for one in table.columns)] for row in table.rows]
@@ -181,12 +199,19 @@ def _latex(table: Table) -> str:
         text = re.sub(r"e([+-]\d+)", lambda match: rf" \cdot 10^{{{int(match[1])}}}", _plain(entry, r"\pm"))
         return rf"$\mathbf{{{text}}}$" if entry.best else f"${text}$"
 
-    head, *rows = _lines(table, cell, texts.latex, r"\,\dag{}")
+    head, *rows = _lines(table, cell, texts.latex, (r"\,\dag{}", r"\,\ddag{}"))
     columns = "l" * len(table.layout.rows) + "r" * len(table.columns)
     body = " \\\\\n".join(" & ".join(line) for line in rows)
     # The legend is a comment, which no reader sees.
-    footnotes = [f"Averaged over {texts.latex(name)}." for name in table.averaged]
+    width = max(_FOOTNOTE_WIDTH, _CELL_WIDTH * len(columns))
+    footnotes = [
+        texts.latex(line)
+        for text in describe_others(table)
+        for line in wrap(text, width, break_long_words=False, break_on_hyphens=False)
+    ]
     footnotes += [f"\\dag{{}} {BEYOND}"] * any(entry.beyond for entry in table.cells.values())
+    footnotes += [f"\\ddag{{}} {UNCONVERGED}"] * any(entry.unconverged for entry in table.cells.values())
+    footnotes += [f"[\\,] {PERSONALISED}"] * any(entry.own is not None for entry in table.cells.values())
     note = "".join(f"\\multicolumn{{{len(columns)}}}{{l}}{{\\footnotesize {text}}} \\\\\n" for text in footnotes)
     return (
         f"% {legend(table, texts.latex)}\n\\begin{{tabular}}{{{columns}}}\n\\toprule\n"
@@ -199,6 +224,8 @@ def _list_cells(table: Table) -> list[dict[str, str | float]]:
     layout = table.layout
     has_marks = any(cell.beyond for cell in table.cells.values())
     has_gaps = any(describe_shortfall(cell, table.seeds) for cell in table.cells.values())
+    has_unconverged = any(cell.unconverged for cell in table.cells.values())
+    has_personalised = any(cell.own is not None for cell in table.cells.values())
     records = []
     for row, column in product(table.rows, table.columns):
         if cell := table.cells.get((row, column)):
@@ -208,6 +235,10 @@ def _list_cells(table: Table) -> list[dict[str, str | float]]:
             record |= {f"worst_{layout.worst}": cell.worst} if layout.worst else {}
             record |= {"beyond_guarantee": int(cell.beyond)} if has_marks else {}
             record |= {"seeds": cell.seeds, "failed": cell.failed} if has_gaps else {}
+            record |= {"unconverged": int(cell.unconverged)} if has_unconverged else {}
+            if has_personalised:
+                own = cell.mean if cell.own is None else cell.own
+                record |= {"personalised": int(cell.own is not None), "method_mean": own}
             records.append(record)
     return records
 

@@ -151,7 +151,9 @@ def test_every_format_marks_the_cells_beyond_a_guarantee_and_no_others(capsys, f
     for form, mark in (("text", "(!)"), ("markdown", "(!)"), ("latex", r"\dag{}")):
         printed = "\n".join(line for line in report(f"--format {form}").splitlines() if not line.startswith("%"))
         assert printed.count(mark) == 2  # the cell and its explanation
-        assert re.search(rf"b=1.*\d.*\d(\$\\,| ){re.escape(mark)}[ |\\]*$", printed, re.MULTILINE)
+        assert re.search(
+            rf"b=1.*\d.*\d(\$\\,| ){re.escape(mark)}( \(u\)|\\,\\ddag{{}})?[ |\\]*$", printed, re.MULTILINE
+        )
         assert "beyond the guarantee" in " ".join(printed.split())
     report("--html")
     page = json.loads(re.search(r'json">(.*)</script>', Path("study", "study.html").read_text())[1])
@@ -200,7 +202,7 @@ def test_reports_and_tables_show_the_success_of_a_backdoor(capsys, figures):
         command(f"report study --metric backdoor_success --json {options}")
         (cell,) = json.loads(capsys.readouterr().out)["cells"]
         assert (cell["byzantine"], cell["mean"]) == ("1", pytest.approx(expected))
-    command(f"run {given} --byzantine 1 -q --out run")
+    command(f"run {given} --byzantine 1 --set truthful_scales=true -q --out run")
     command("report run")
     assert f"success of the backdoor is {np.mean(successes):.1%}" in " ".join(capsys.readouterr().out.split())
 

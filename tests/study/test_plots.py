@@ -244,7 +244,7 @@ def test_the_options_of_a_study_are_not_ignored_in_silence():
     assert "--where had no effect" in call("report run --where topology=ring")
     assert "is a study" in call("report run study", 5)
     latex = call("report study --rows algorithm --columns test --format latex")
-    assert r"\footnotesize Averaged over topology." in latex
+    assert r"\footnotesize Averaged over topology: ring; star." in latex
 
 
 def test_lines_are_named_by_the_settings_in_which_they_differ():

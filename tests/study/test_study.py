@@ -75,7 +75,7 @@ def test_a_study_has_the_results_of_its_runs_and_after_a_kill_computes_only_the_
     assert len(rows) == 2 * 2 * 2 * 4
     settings = ["--data", "synthetic:rows=20,tasks=4", "--rounds", "12", "--topology", "complete", "--byzantine", "1"]
     more = ["--algorithm", "diffusion", "--attack", "sign-flip", "--seed", "1", "--out", str(tmp_path / "run"), "-q"]
-    assert command("run", *settings, *more) == 0
+    assert command("run", *settings, *more, "--set", "truthful_scales=true") == 0
     alone = [read_events(path)[0] for path in list_ranks(tmp_path / "run").values()]
     same = [row for row in rows if (row["algorithm"], row["attack"], row["seed"]) == ("diffusion", "sign-flip", "1")]
     ends = [[event for event in events if event["event"] == "round"][-1]["test_rmse"] for events in alone]

@@ -100,6 +100,7 @@ def draw_plot(
         for remark in sorted({source.remark for source in sources} - {""}):
             if names := [_name_line(key) for key in courses if any(source.remark == remark for source in lines[key])]:
                 notes.append(f"{list_some([*map(repr, names)], 3)}: {remark}.")
+        notes += dict.fromkeys(note for source in sources for note in source.notes)
         notes += omissions
         files = {suffix: render(figure, suffix) for suffix in suffixes}
     table = StringIO()

@@ -30,7 +30,7 @@ from dmtl.runtime.runner import Runner
 from dmtl.study._plots.course import CURVES, Course, CourseLog, DisagreementLog, load_course, read_course
 from dmtl.study._plots.objective import CONVEX, Objective
 from dmtl.study._results import Grid, Result
-from dmtl.study.statistics import METHOD, Layout
+from dmtl.study.statistics import METHOD, Layout, describe_comparison
 
 _WITHOUT_FILES = {"checkpoint_every": 0, "timeline": False, "trace": False, "force": True}
 
@@ -53,6 +53,9 @@ class Source:
     alone: Mapping[str, float] = field(default_factory=dict)
     """The mean test metrics of its honest ranks when each learns alone, where these are known."""
     is_variant: bool = False
+    is_personalised: bool = False
+    notes: Sequence[str] = ()
+    """Sentences on all in which the runs of its study differ beside their labels."""
 
     @property
     def remark(self) -> str:
@@ -62,6 +65,7 @@ class Source:
         remarks = {
             "the attack had no way to act": self.powerless,
             "the penalty is its screened variant": self.is_variant,
+            "the final models are personalised by a last step": self.is_personalised,
         }
         return " and ".join(remark for remark, applies in remarks.items() if applies)
 
@@ -144,9 +148,9 @@ def arrange_runs(runs: Sequence[Run], names: Sequence[str]) -> list[Source]:
         seed = run.config.get("seed", 0)
         alone = _average_test_metrics([rank.alone for rank in run.honest])
         variant = is_variant(run.config.get("algorithm", {}))
-        sources.append(
-            Source("", line, seed, run.config, losses, beyond, powerless, read_course(run), None, alone, variant)
-        )
+        source = Source("", line, seed, run.config, losses, beyond, powerless, read_course(run), None, alone, variant)
+        source.is_personalised = bool(run.config.get("personalise"))
+        sources.append(source)
     return sources
 
 
@@ -171,9 +175,12 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
             value if value[:1].isalpha() and value != "none" else f"{name} {value}" for name, value in values.items()
         )
 
+    chosen = [result for result in results if layout.includes(result)]
+    # A stored curve is the mean over all honest ranks of its run.
+    notes = [*grid.notes, *describe_comparison(chosen, chosen)]
     sources = []
     for result in results:
-        if all(result.settings[name] in values for name, values in layout.where.items()):
+        if layout.includes(result):
             panel = describe(result, [name for name in grid.over if name not in rows and len(grid.over[name]) > 1])
             losses = [metrics.get("loss") for _, metrics in sorted(result.ranks.items())]
             settings = grid.settings.get(result.key, {})
@@ -192,6 +199,8 @@ def arrange_study(folder: Path, grid: Grid, results: Sequence[Result], layout: L
                     home,
                     _average_test_metrics([*result.alone.values()] if result.ranks else []),
                     result.is_variant,
+                    result.is_personalised,
+                    notes,
                 )
             )
     return sources

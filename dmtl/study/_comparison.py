@@ -1,0 +1,210 @@
+"""Compare the resolved plans of a study's runs, and name the differences that the labels of its cells do not.
+
+Theory of operation
+-------------------
+A run stores an *outline* of its plan: every setting as text, under the component that owns it. The study stores the
+same outline of what the user asked for, as far as that varies. A setting is reported if two runs with the same seed
+and the same owner have different values. The report leaves out the runs whose value the user has stated, because their
+label says it. Nothing here knows what a setting means, so one that the planner newly chooses is named without new code.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from itertools import combinations
+from typing import Any, NamedTuple
+
+import msgspec
+
+from dmtl.algorithms.wrappers.wrapped import Wrapped
+from dmtl.core.node import Node
+from dmtl.experiment.config import Config
+from dmtl.experiment.families import name_method
+from dmtl.experiment.plan import Plan
+from dmtl.experiment.specs import settings
+from dmtl.results.report.reader import spec_text
+
+__all__ = [
+    "NO_OUTLINE",
+    "Outline",
+    "Planned",
+    "describe_differences",
+    "describe_test_set",
+    "keep_varied",
+    "outline_config",
+    "outline_run",
+]
+
+Outline = Mapping[str, Mapping[str, str]]
+"""The settings of a run as text, by their owner, such as "screen median", and their name."""
+NO_OUTLINE: Outline = {}
+Labels = Mapping[str, str]
+"""The values of the settings that a study varies."""
+_Cell = tuple[tuple[str, str], ...]
+"""Labels, or some of them, as pairs of a name and a value."""
+
+_OR = ", or "
+_RUN = ""
+"""The owner of the settings that belong to no component."""
+_ATTACKERS = "byzantine the Byzantine ranks"
+_ABSENT = "none"
+_UNCOMPARED = ("name", "out", "seed", "format", "force", "eval_every", "personalise")
+"""These change no model, or pair the runs, or have a mark of their own in each cell."""
+_MOST_VALUES = 4
+"""Of more numbers than these, a sentence gives only the smallest and the largest."""
+
+
+class Planned(NamedTuple):
+    """One run of a comparison."""
+
+    labels: Labels
+    seed: int
+    asked: Outline
+    taken: Outline
+
+
+def outline_config(config: Config, **measured: Any) -> dict[str, dict[str, str]]:
+    """Return the outline of a configuration. What was ``measured`` in the run replaces the setting of that name."""
+    plain = msgspec.to_builtins(config) | measured
+    outline: dict[str, dict[str, str]] = {_RUN: {}}
+
+    def add_components(owner: str, key: str, components: Sequence[tuple[str, Mapping[str, Any]]]) -> None:
+        outline.setdefault(owner, {})[key] = "+".join(spec["name"] for _, spec in components) or _ABSENT
+        for kind, spec in components:
+            own = outline.setdefault(f"{kind} {name_method(spec)}", {})
+            for name, value in spec.items():
+                if name != "name":  # A value without a name is that of the first setting.
+                    own[name or next(iter(settings(kind, spec["name"])), "")] = _spell(value)
+
+    *pre_screens, screen = plain.pop("screen")
+    add_components(_RUN, "screen", [*(("pre-screen", spec) for spec in pre_screens), ("screen", screen)])
+    if groups := [group for group in plain.pop("byzantine") if group["ranks"] or group["count"]]:
+        for kind in ("attack", "poison"):
+            add_components(_ATTACKERS, kind, [(kind, group[kind]) for group in groups if group[kind]])
+    for key, value in plain.items():
+        if isinstance(value, Mapping):
+            add_components(_RUN, key, [(key.replace("_", "-"), value)])
+        elif key not in _UNCOMPARED:
+            outline[_RUN][key] = _spell(value)
+    return outline
+
+
+def outline_run(plan: Plan, nodes: Sequence[Node], rounds: int) -> Outline:
+    """Return the outline of a run that has taken so many ``rounds``, with the step size on which its ranks agreed."""
+    outline = outline_config(plan.config, rounds=rounds)
+    steps = []
+    for node in nodes:
+        method = node.algorithm
+        while isinstance(method, Wrapped):
+            method = method.inner
+        if method.common_step and isinstance(method.step_size, float):
+            steps.append(method.step_size)
+    if steps:  # A rank whose loss is too steep for the common step takes a shorter one.
+        outline[f"algorithm {name_method(plan.config.algorithm)}"]["step_size"] = _spell(max(steps))
+    return outline
+
+
+def describe_test_set(runs: Sequence[Planned]) -> list[str]:
+    """Return a sentence if the ranks of all runs are tested on the same rows. A mixture is named as a difference."""
+    is_common = {run.taken[_RUN].get("test_set") for run in runs} == {"common"}
+    return ["Every rank is tested on the common test set, which holds the test rows of all ranks."] * is_common
+
+
+def keep_varied(outlines: Mapping[str, Outline]) -> dict[str, Outline]:
+    """Return the outlines without the settings that all of them have with the same value."""
+    entries = [
+        {(owner, *item) for owner, own in outline.items() for item in own.items()} for outline in outlines.values()
+    ]
+    common = set.intersection(*entries) if entries else set()
+    return {
+        name: {
+            owner: varied
+            for owner, own in outline.items()
+            if (varied := {key: value for key, value in own.items() if (owner, key, value) not in common})
+        }
+        for name, outline in outlines.items()
+    }
+
+
+def describe_differences(runs: Sequence[Planned]) -> list[str]:
+    """Return a sentence for each setting in which the plans of the runs differ without the user having said so."""
+    sentences = []
+    names = dict.fromkeys((owner, key) for run in runs for owner, own in run.taken.items() for key in own)
+    for owner, key in names:
+        values = [(run, run.taken[owner].get(key, _ABSENT)) for run in runs if owner in run.taken]
+        if len({(run.seed, value) for run, value in values}) == len({run.seed for run, _ in values}):
+            continue
+        unstated = [(run.labels, value) for run, value in values if run.asked.get(owner, {}).get(key) != value]
+        if unstated:
+            setting = f"{key} of {owner.partition(' ')[2]}" if owner else key
+            stated = [run.labels for run, value in values if run.asked.get(owner, {}).get(key) == value]
+            sentences.append(f"Cells differ in {setting}: {_describe_values(unstated, stated)}.")
+    return sentences
+
+
+def _spell(value: Any) -> str:
+    """Return a value as text that is the same whether it was read from a command line or comes from a component."""
+    if isinstance(value, Mapping) and "name" in value:
+        return spec_text(value)
+    if isinstance(value, list | tuple):
+        return ",".join(map(_spell, value)) or _ABSENT
+    text = str(value) or _ABSENT
+    if text.lower() in ("true", "false", "none"):
+        return text.lower()
+    number = _read_number(text)
+    if number is None:
+        return text
+    return str(int(number)) if number.is_integer() else f"{number:.4g}"
+
+
+def _read_number(text: str) -> float | None:
+    try:
+        return float(text)
+    except ValueError:
+        return None
+
+
+def _describe_values(values: Sequence[tuple[Labels, str]], stated: Sequence[Labels]) -> str:
+    """Return which runs have which value. Those whose value is ``stated`` only have to be told from the others."""
+    by_cell = defaultdict[_Cell, set[str]](set)
+    for labels, value in values:
+        by_cell[tuple(labels.items())].add(value)
+    texts = {cell: _join_values(own) for cell, own in by_cell.items()}
+    everything = {tuple(labels.items()): "" for labels in stated} | texts
+    if len(set(texts.values())) > _MOST_VALUES and all(_read_number(value) is not None for _, value in values):
+        ends = [choose(values, key=lambda pair: float(pair[1])) for choose in (min, max)]
+        low, high = (f"{value} for {_name_cells([tuple(labels.items())], everything)}" for labels, value in ends)
+        return f"from {low}, to {high}"
+    groups = defaultdict[str, list[_Cell]](list)
+    for cell, text in texts.items():
+        groups[text].append(cell)
+    scope = ""
+    if stated and len(groups) > 1:  # If one label sets all these runs apart, it is said once.
+        apart = _name_cells([*texts], {cell: str(cell in texts) for cell in everything})
+        if _OR not in apart:
+            scope = f"with {apart}, "
+            everything = texts
+    names = {text: _name_cells(cells, everything) for text, cells in groups.items()}
+    longest = max(names, key=lambda text: len(names[text]))
+    has_rest = everything == texts and len(names) > 1 and _OR in names[longest]
+    clauses = [f"{text} for {name}" for text, name in names.items() if not (has_rest and text == longest)]
+    return scope + "; ".join(clauses + [f"otherwise {longest}"] * has_rest)
+
+
+def _join_values(values: set[str]) -> str:
+    """Return the values that one combination has on its seeds."""
+    if len(values) > 1 and None not in map(_read_number, values):
+        return f"{min(values, key=float)} to {max(values, key=float)}"
+    return " or ".join(sorted(values))
+
+
+def _name_cells(chosen: Sequence[_Cell], texts: Mapping[_Cell, str]) -> str:
+    """Return few and short sets of labels that cover the ``chosen`` cells, and none that has another text."""
+    rivals = [set(cell) for cell, text in texts.items() if text != texts[chosen[0]]]
+    parts: list[_Cell] = []
+    for cell in chosen:
+        if not any(set(part) <= set(cell) for part in parts):
+            subsets = (part for count in range(1, len(cell)) for part in combinations(cell, count))
+            parts.append(next((part for part in subsets if not any(set(part) <= rival for rival in rivals)), cell))
+    return _OR.join(" and ".join(f"{name}={value}" for name, value in part) for part in parts)

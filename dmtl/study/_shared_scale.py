@@ -1,0 +1,29 @@
+"""One scale of the data for all cells.
+
+Before round 0 an attacker claims extreme means and variances. The medians on which ranks agree then stay within the
+range of the honest ranks, but they move, and with them every ridge, step size and coupling. That changes errors in
+either direction, also those of a method that reads no message, and would pass for the effect of the named attack.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from dmtl.experiment.config import load
+
+__all__ = ["TRUTHFUL_SCALES", "needs_truthful_scales"]
+
+TRUTHFUL_SCALES = "Attackers report the scale of their data truthfully, so that it is the same in all cells."
+
+
+def needs_truthful_scales(cells: Iterable[Mapping[str, Any]]) -> bool:
+    """Return whether the cells have different attackers, and the user has not said what these report."""
+    attackers = set()
+    for raw in cells:
+        if "truthful_scales" in raw:
+            return False
+        # A group with neither attack nor poison gets the default attack.
+        groups = [group for group in load(raw).byzantine if group.attack or not group.poison]
+        attackers.add(tuple((group.count, group.ranks) for group in groups))
+    return len(attackers) > 1

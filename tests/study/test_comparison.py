@@ -1,0 +1,174 @@
+"""A table names all in which its cells differ, scores the same ranks, and marks what its figures hide."""
+
+from __future__ import annotations
+
+import csv
+import json
+import shlex
+from io import StringIO
+from itertools import product
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from dmtl.cli.main import cli
+from dmtl.experiment.config import Config
+from dmtl.study._comparison import Planned, describe_differences, keep_varied, outline_config
+from dmtl.study._results import Result
+from dmtl.study.runs import known
+from dmtl.study.statistics import Layout, summarise
+
+STUDY = "study --data synthetic:rows=20,features=4 --ranks 6 --topology complete --seeds 1 --jobs 1 -q --out study"
+
+
+@pytest.fixture
+def command(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+
+    def run(line: str) -> str:
+        capsys.readouterr()
+        assert not cli.main(shlex.split(line), standalone_mode=False)
+        return capsys.readouterr().out
+
+    return run
+
+
+def compare(axis: str, cells: dict[str, tuple[dict, dict]]) -> list[str]:
+    """Return the differences between cells that have been asked for some settings, and have taken others."""
+    asked = keep_varied({label: outline_config(Config(**given)) for label, (given, _) in cells.items()})
+    taken = {label: outline_config(Config(**given | chosen)) for label, (given, chosen) in cells.items()}
+    return describe_differences([Planned({axis: label}, 0, asked[label], taken[label]) for label in cells])
+
+
+def test_differences_name_any_setting_that_the_planner_has_chosen():
+    cells = {"a": ({}, {"algorithm": "pdmm"}), "b": ({}, {"algorithm": {"name": "pdmm", "unheard_of": 3}, "test": 0.5})}
+    assert compare("x", cells) == [
+        "Cells differ in test: 0.3 for x=a; 0.5 for x=b.",
+        "Cells differ in unheard_of of pdmm: none for x=a; 3 for x=b.",
+    ]
+
+
+def test_differences_leave_out_what_the_labels_say():
+    screens = {
+        "first": ({"screen": "trimmed-mean:2"}, {"screen": [{"name": "trimmed-mean", "b": 2}]}),
+        "second": ({"screen": "trimmed-mean:b=3.0"}, {"screen": [{"name": "trimmed-mean", "b": 3}]}),
+        "other": ({"screen": "cs-plus"}, {"screen": [{"name": "cs-plus", "b": 1}]}),
+    }
+    assert compare("screen", screens) == []
+    screens["auto"] = ({"screen": "auto"}, {"screen": "median"})
+    assert compare("screen", screens) == ["Cells differ in screen: median for screen=auto."]
+
+
+def test_differences_between_seeds_are_none_between_cells():
+    runs = [Planned({"x": label}, seed, {}, {"": {"rounds": str(seed)}}) for label in "ab" for seed in (1, 2)]
+    assert describe_differences(runs) == []
+
+
+def test_differences_give_the_range_of_many_numbers():
+    runs = [Planned({"x": str(x), "y": y}, 0, {}, {"": {"rounds": str(5 * x)}}) for x in range(1, 9) for y in "ab"]
+    assert describe_differences(runs) == ["Cells differ in rounds: from 5 for x=1, to 40 for x=8."]
+
+
+def test_differences_name_cells_by_few_labels():
+    runs = []
+    for screen, graph, attackers in product(("auto", "median"), ("ring", "star"), "012"):
+        taken = "median" if screen == "median" or graph == "ring" or attackers == "2" else "krum"
+        labels = {"screen": screen, "topology": graph, "byzantine": attackers}
+        runs.append(Planned(labels, 0, {"": {"screen": screen}}, {"": {"screen": taken}}))
+    assert describe_differences(runs) == [
+        "Cells differ in screen: with screen=auto, median for topology=ring, or byzantine=2; otherwise krum."
+    ]
+
+
+def tabulate(placements: dict[str, set[int]], **layout):
+    """Return the table of runs in which the error of a rank is its number."""
+    tasks = tuple((rank, "") for rank in range(5))
+    results = []
+    for label, attackers in placements.items():
+        ranks = {rank: {"test_rmse": float(rank)} for rank in range(5) if rank not in attackers}
+        results.append(Result({"byzantine": label}, 0, ranks, {}, 0.0, tasks=tasks))
+    table = summarise(results, {"byzantine": [*placements]}, Layout(("byzantine",), **layout))
+    return [table.cells[row, ""].mean for row in table.rows], " ".join(table.notes)
+
+
+def test_nested_placements_score_the_ranks_that_are_always_honest():
+    nested = {"0": set(), "1": {4}, "2": {3, 4}}
+    assert tabulate(nested) == ([1, 1, 1], "All cells score the 3 of 5 ranks that are honest in each of them.")
+    assert tabulate(nested, where={"byzantine": ["0"]}) == ([2], "")
+
+
+def test_other_placements_are_named():
+    means, notes = tabulate({"0": set(), "first": {0}, "last": {4}})
+    assert means == [2, 2.5, 1.5]
+    assert "Cells score different ranks" in notes
+
+
+def test_every_form_of_a_table_names_the_differences(command):
+    command(f"{STUDY} --algorithm laplacian --attack gaussian --screen trimmed-mean --over byzantine=0,2")
+    rounds = {run.taken[""]["rounds"] for run in known(Path("study")).values() if "algorithm laplacian" in run.taken}
+    assert len(rounds) == 2
+    command("report study --html")
+    latex = [line.partition(r"\footnotesize")[2] for line in Path("study/table.tex").read_text().splitlines()[1:]]
+    forms = [" ".join(line.removesuffix(r"} \\") for line in latex), Path("study/study.html").read_text()]
+    forms += [command(f"report study --format {form}") for form in ("text", "markdown", "csv", "json")]
+    if Path("study/figure.png").exists():
+        forms += [Path("study/figure.txt").read_text()]
+    for form in forms:
+        words = " ".join(form.split())
+        assert all(f"{count} for byzantine=" in words for count in rounds)
+        assert "b of trimmed-mean: 1 for byzantine=0; 2 for byzantine=2" in words
+        assert "laplacian has solver=gradient" in words
+        assert "the 4 of 6 ranks" in words
+        assert "scale of their data truthfully" in words
+
+
+def test_a_named_solver_stays_and_its_loss_is_named(command):
+    command(f"{STUDY} --rounds 3 --algorithm laplacian:solver=fast --over screen=average,median")
+    legend = json.loads(command("report study --json"))["legend"]
+    assert "solver of laplacian: fast for screen=average; gradient for screen=median" in legend
+
+
+def test_personalised_cells_show_the_error_of_the_method(command):
+    command(f"{STUDY} --rounds 20 --algorithm diffusion --screen median --over personalise=false,true")
+    plain, personalised = csv.DictReader(StringIO(command("report study --format csv")))
+    assert (plain["personalised"], personalised["personalised"]) == ("0", "1")
+    assert personalised["method_mean"] == plain["mean"] != personalised["mean"]
+    for form in ("text", "markdown", "latex"):
+        table = command(f"report study --format {form}").replace("$", "")
+        assert table.count(f"[{float(plain['mean']):.3f}]") == 1
+        assert "personalised by a last step" in " ".join(table.split())
+
+
+@pytest.mark.parametrize(
+    ("options", "marks"),
+    [
+        ("--algorithm laplacian:step_size=0.02 --over rounds=15,600", [1, 0]),
+        ("--algorithm laplacian --stop settled=0.01% --over rounds=3,600", [1, 0]),
+        ("--algorithm auto --over rounds=1,0", [1, 0]),
+    ],
+)
+def test_cells_say_that_they_have_not_converged(command, options, marks):
+    command(f"{STUDY} {options}")
+    assert [cell["unconverged"] for cell in json.loads(command("report study --json"))["cells"]] == marks
+    assert command("report study").count("(u)") == 2  # the cell and its explanation
+    assert command("report study --format latex").count(r"\ddag{}") == 2
+
+
+def test_a_study_of_an_earlier_format_keeps_its_solvers_and_its_ranks(command, capsys):
+    Path("study").mkdir()
+    Path("study/study.json").write_text(json.dumps({"format": 8}))
+    command(f"{STUDY} --rounds 5 --algorithm laplacian --attack gaussian --over byzantine=0,2")
+    unattacked, attacked = (run for run in known(Path("study")).values() if "algorithm laplacian" in run.taken)
+    assert [run.taken["algorithm laplacian"]["solver"] for run in (unattacked, attacked)] == ["fast", "gradient"]
+    assert not cli.main(["report", "study", "--json"], standalone_mode=False)
+    printed = capsys.readouterr()
+    assert json.loads(printed.out)["cells"][0]["mean"] == pytest.approx(
+        np.mean([row["test_rmse"] for row in unattacked.rows])
+    )
+    assert "Repeat it with another --out" in printed.err
+
+
+def test_a_table_names_the_common_test_set(command):
+    command(f"{STUDY} --rounds 2 --set test_set=common --over algorithm=diffusion,pdmm")
+    assert "common test set" in json.loads(command("report study --json"))["legend"]
