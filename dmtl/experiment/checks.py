@@ -403,10 +403,11 @@ def _check_abilities(algorithm: Algorithm[Any], task: Task, rank: int, config: C
             f"{name!r} works on the dual, with one ridge for all parameters, and l2=auto leaves intercepts free. "
             f"Give l2 a number, or choose one with --tune."
         )
-    if method.needs_held_out and not task.held_out_rows:
+    # If the run holds out rows, only a rank that is too small lacks them, and it must not stop the others.
+    if method.needs_held_out and not (task.held_out_rows or config.held_out):
         raise CompatibilityError(
             f"{name!r} with score=held-out judges neighbours on held-out rows, and rank {rank} has none. "
-            f"Hold some out: --held-out 0.3, or leave out score."
+            f"Give each task held-out rows, or leave out score."
         )
     if isinstance(algorithm, CertifiedStop) and (lack := algorithm.lacks(task)):
         raise CompatibilityError(f"rank {rank} has no certificate for --stop, which needs {lack}. Or leave out --stop.")

@@ -15,6 +15,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_BEST_ALONE",
     "FIRST_FORMAT_WITH_BOUNDED_SLOPES",
     "FIRST_FORMAT_WITH_FILLED_PLACES",
+    "FIRST_FORMAT_WITH_HELD_OUT_SCORES",
     "FIRST_FORMAT_WITH_HONEST_RANK",
     "FIRST_FORMAT_WITH_KEPT_CLASSES",
     "FIRST_FORMAT_WITH_LASTING_PULL",
@@ -77,6 +78,8 @@ FIRST_FORMAT_WITH_BOUNDED_SLOPES = 8
 """Before it, the mixed model could give a task wild slopes for rare categories and long-tailed columns."""
 FIRST_FORMAT_WITH_MATCHED_CELLS = 9
 """Before it, the cells of a study each took their own solver and scored their own honest ranks."""
+FIRST_FORMAT_WITH_HELD_OUT_SCORES = 9
+"""Before it, 'resilient-mtl' scored on the training rows of a fixed table, unless its settings said otherwise."""
 
 SETTINGS: Mapping[int, Mapping[str, Mapping[str, Any]]] = {
     2: {

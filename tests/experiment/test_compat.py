@@ -63,7 +63,6 @@ REFUSED = [
     # method and task
     ({**LABELS, "algorithm": "pdmm", "task": "hinge"}, "pdmm rank Hinge logistic diffusion"),
     ({**LABELS, "algorithm": "diffusion", "task": "hinge"}, "Hinge diffusion:step_size=0.1"),
-    ({"algorithm": "resilient-mtl:score=held-out"}, "resilient-mtl --held-out"),
     # screen, graph and task
     ({"screen": "trimmed-mean:b=3"}, "trimmed-mean b=3 7 rank 0 5 complete --force"),
     ({"screen": "smea:f=5", "ranks": 30}, "smea f=5 18 29 --force"),

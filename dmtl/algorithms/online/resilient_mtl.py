@@ -62,11 +62,11 @@ class ResilientMTL(Algorithm[State]):
     code scores on the very batch to which the local model was just fitted (score=paper; here the neighbours' messages
     are a round older than the local model). The local model then looks too good, no neighbour is kept, and the rank
     learns without cooperation. Here local and received models are scored on equal terms, as they were received.
-    score=held-out uses the task's held-out rows; without a stream and without mini-batches every batch has all rows,
-    and this is the right score. 'distance-f' judges by A, and the authors' code by the last hundred samples. The
-    evaluated model is psi, because w has not yet learnt from xi: without cooperation this is stochastic gradient
-    descent. Accumulated figures are means of all messages until gamma is the larger share, which limits the weight of
-    the first message.
+    Without a stream no batch is fresh, so a run that names no score takes score=held-out, and says so. It holds out
+    30 % of the training rows unless --held-out says otherwise; a rank that is too small for that scores on its batch.
+    'distance-f' judges by A, and the authors' code by the last hundred samples. The evaluated model is psi, because w
+    has not yet learnt from xi: without cooperation this is stochastic gradient descent. Accumulated figures are means
+    of all messages until gamma is the larger share, which limits the weight of the first message.
     Warm-up: a neighbour is not used before ``warm_up`` of its messages have been scored. Halfway, its figures and the
     local ones start again; otherwise an attack would profit from early rounds, in which no model was fitted yet.
     Guards: a neighbour with a small A could send a single model with a loss up to 1 / gamma times the local one.
@@ -76,7 +76,7 @@ class ResilientMTL(Algorithm[State]):
     behind. 0 turns off either guard.
     A loss that is not finite counts as 1e300. If the local one is not finite, no neighbour is used and no figure
     changes. The figures of a neighbour without a message stay as they are; late messages are scored like others.
-    Directions in which the local loss is flat are not bounded.
+    Directions in which the local loss is flat are not bounded, so a run has no guarantee unless it personalises.
     The default step size is safe on features of any scale, because it is a limit.
 
     Message: psi, f = 1. Memory: a mean (d,) for each neighbour. Cost: a loss for each neighbour and one gradient.
@@ -126,6 +126,11 @@ class ResilientMTL(Algorithm[State]):
     def needs_held_out(self) -> bool:
         """Whether it judges on held-out rows."""
         return self.score == "held-out" and self._judges
+
+    @property
+    def holds_out(self) -> bool:  # type: ignore[override]
+        """Whether a run holds out rows for it."""
+        return self.needs_held_out
 
     @property
     def least_rounds(self) -> int:
@@ -206,7 +211,7 @@ class ResilientMTL(Algorithm[State]):
         if not self._judges:
             return np.zeros(len(models))
         with np.errstate(all="ignore"):  # a malicious model may overflow
-            if self.score == "held-out":
+            if self.score == "held-out" and task.held_out_rows:
                 losses: Vec = task.held_out_losses(models).mean(axis=1, dtype=np.float64)
             else:
                 losses = task.losses(models, view.batch()).astype(np.float64)

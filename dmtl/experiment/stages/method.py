@@ -62,6 +62,11 @@ def learning(
     can_validate = all(task.held_out_rows for task in tasks)
     info = describe_graph(config, network)
     chain, inferences = infer_budgets(config, method, network, info)
+    if config.algorithm["name"] == "resilient-mtl":
+        from dmtl.experiment._fixed_rows import choose_scores  # It loads that method.
+
+        method, score_notes = choose_scores(method, config, tasks)
+        inferences += score_notes
     config = replace(config, screen=chain)
     *pre_screens, screen_spec = config.screen
     wants_defence = is_auto(config)
