@@ -29,9 +29,11 @@ def plan_run(method, attack="", **settings):
 
 @cache
 def measure_error(method, attack="", screen="average"):
+    """Return the larger error of the final models and of those before personalising, which can hide a failed screen."""
     plan = plan_run(method, attack, screen=screen, eval_every=1000)
-    outcome = Runner(plan, None, [], progress=False, history=True).run(judge=False)
-    return np.mean(outcome.history["test_rmse"][-1, HONEST])
+    history = Runner(plan, None, [], progress=False, history=True).run(judge=False).history
+    metrics = ["test_rmse", "method_test_rmse"] if plan.config.personalise else ["test_rmse"]
+    return np.max([np.mean(history[metric][-1, HONEST]) for metric in metrics])
 
 
 @pytest.mark.parametrize("method", METHODS)
