@@ -24,7 +24,7 @@ from typing import Any, NamedTuple, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from dmtl.core.loop import Stop, run
+from dmtl.core.loop import Stop, play_round, run
 from dmtl.core.mailbox import Mailbox
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Block, Exchange, Outbox, View
@@ -37,7 +37,7 @@ from dmtl.runtime._node_batches import round_of
 from dmtl.runtime.board import ALL, Board, Reader
 from dmtl.runtime.simulated import LocalRound, have_terminated
 
-__all__ = ["Group", "GroupState", "Places", "TwinExchange", "places_of"]
+__all__ = ["Group", "GroupState", "Places", "SingleRank", "TwinExchange", "places_of"]
 
 States = Sequence[NodeState]
 Record = Callable[[States], None]
@@ -199,6 +199,23 @@ class Group:
             border = _Border(self, exchange) if exchange and (self.into or self.out) else None
             self._network = LocalRound(self.nodes, dict(zip(self.nodes, states, strict=True)), border)
         return self._network.play(states)
+
+
+class SingleRank(Group):
+    """The silent twin's group in a job with a process for each rank. Its messages are those of its node."""
+
+    def __init__(self, node: Node) -> None:
+        self._node = node
+        self.view = node.view
+
+    def mailbox(self) -> Mailbox:
+        """Return the buffers of the node."""
+        return self._node.mailbox()
+
+    def advance(self, states: States, exchange: Exchange | None) -> States:
+        """Return the state after one round."""
+        assert exchange is not None
+        return [play_round(self._node, exchange, states[0])]
 
 
 class _Border:

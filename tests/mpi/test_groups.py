@@ -62,8 +62,15 @@ def test_the_times_of_all_phases_fill_the_run_without_overlap(shared_job, tmp_pa
 
 @pytest.mark.parametrize(
     ("processes", "ranks", "options"),
-    [(4, 4, RUNS["rushing"]), (2, 20, RUNS["stop"]), (3, 3, AUTO), (2, 120, AUTO)],
-    ids=["rushing", "stop", "auto", "auto-joint"],
+    [
+        (4, 4, RUNS["rushing"]),
+        (2, 20, RUNS["stop"]),
+        (3, 3, AUTO),
+        (2, 120, AUTO),
+        (4, 4, RUNS["poison"]),
+        (4, 4, RUNS["directed"]),
+    ],
+    ids=["rushing", "stop", "auto", "auto-joint", "by-edge", "directed"],
 )
 def test_a_job_has_the_verdict_of_the_simulator(processes, ranks, options, shared_job, tmp_path):
     options = [*SMALL, "--ranks", str(ranks), "--topology", "exponential", "--byzantine", "1,2", *options]

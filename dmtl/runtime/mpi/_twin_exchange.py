@@ -6,16 +6,16 @@ leave at any time by sending another byte, without waiting, and no long message 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import numpy as np
 from mpi4py import MPI
 
 from dmtl.core.errors import TransportError
-from dmtl.core.types import Inbox, Outbox
+from dmtl.core.types import Block, Inbox, Outbox
 from dmtl.experiment.config import Config
 from dmtl.runtime._frames import trim_message
-from dmtl.runtime.groups import Group, TwinExchange
+from dmtl.runtime.groups import Group, SingleRank, TwinExchange
 from dmtl.runtime.links._clock import read_waiting_clock
 from dmtl.runtime.mpi.requests import Connections
 from dmtl.runtime.mpi.wire import MpiWire
@@ -34,6 +34,7 @@ class MpiTwinExchange(TwinExchange):
     ) -> None:
         self._view = group.view._replace(round=run.round)
         self._mailbox = group.mailbox()
+        self._is_framed = not isinstance(group, SingleRank)
         self._run = run
         self._poll_run = poll
         self._heartbeat_delay = config.patience / 4
@@ -52,14 +53,22 @@ class MpiTwinExchange(TwinExchange):
             raise TransportError("the silent twin has lost a neighbour.")
 
     def _swap(self, outbox: Outbox) -> None:
-        assert outbox.edges is not None
         self._wire.post([*self._heard], np.array([self.has_run_ended], np.uint8))
         self._wire.collect(self._heard, flush=False)
-        for target, message in zip(self._view.targets, outbox.edges, strict=True):
+        for target, message in zip(self._view.targets, self._list_messages(outbox), strict=True):
             if self._agrees(target):
-                self._wire.post([target], trim_message(message))
+                self._wire.post([target], message)
         rooms = zip(self._view.sources, self._mailbox.received, strict=True)
         self._wire.collect({source: room for source, room in rooms if self._agrees(source)})
+
+    def _list_messages(self, outbox: Outbox) -> Sequence[Block]:
+        """Return the message for each target."""
+        if self._is_framed:
+            assert outbox.edges is not None
+            return [*map(trim_message, outbox.edges)]
+        per_edge = self._mailbox.post(outbox)
+        self._mailbox.clear()
+        return [*self._mailbox.edges] if per_edge else [self._mailbox.sent] * len(self._view.targets)
 
     def _agrees(self, process: int) -> bool:
         return bool(self._heard[process][0] == self.has_run_ended)

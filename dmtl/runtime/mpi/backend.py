@@ -49,7 +49,7 @@ from dmtl.results.folder import is_first
 from dmtl.runtime.abilities import MPI, SEVERAL_TASKS, WITHOUT_ULFM, Way
 from dmtl.runtime.backend import AgreedError, Run, States
 from dmtl.runtime.connected import Connected
-from dmtl.runtime.groups import Group, places_of
+from dmtl.runtime.groups import Group, SingleRank, places_of
 from dmtl.runtime.links.failures import DIED, FLOODS, fault_tolerant
 from dmtl.runtime.mpi import departure, stalls, watchdog
 from dmtl.runtime.mpi._guest import duplicate
@@ -157,6 +157,8 @@ class MpiBackend(Connected):
 
     def group_twin(self, twin: Plan, nodes: Sequence[Node]) -> Group:
         """Return the group of the silent twin's nodes in this process; collective."""
+        if isinstance(self.unit, Node):
+            return SingleRank(nodes[0])
         return Group(nodes, places_of(twin, self.comm.size, twin.seat), self.comm.rank)
 
     def connect_twin(self, group: Group) -> None:

@@ -16,7 +16,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Sequence
 from math import ceil
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import numpy as np
 from numpy.typing import NDArray
@@ -84,7 +84,9 @@ class MpiCollective(Collective):
         starts = np.concatenate(([0], np.cumsum(lengths)[:-1]))
         with collective_setup(self._comm):
             self._comm.Allgatherv(np.frombuffer(fact, np.uint8), (received, (lengths.tolist(), starts.tolist())))
-        return [received[start : start + length].tobytes() for start, length in zip(starts, lengths, strict=True)]
+        view = received.data.toreadonly()  # Copies would double the memory that a large job needs here.
+        answers = [view[start : start + length] for start, length in zip(starts, lengths, strict=True)]
+        return cast("list[bytes]", answers) if lengths.min() > SHORT else [*map(bytes, answers)]
 
     def deliver(self, topic: str, messages: Sequence[bytes]) -> Sequence[bytes | bytearray]:
         """Return the message of each rank for this one; raise ElsewhereError if a rank has failed."""
