@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 import numpy as np
@@ -32,6 +32,10 @@ T = TypeVar("T")
 ROWS = "rows"
 """topic of the hashes of the rows"""
 _SAME = "Start all ranks with the same command."
+if TYPE_CHECKING:
+    _VIEW = bytes
+else:
+    _VIEW = memoryview  # It is decoded without a copy, so the answers of thousands of ranks are in memory only once.
 
 
 class Collective(ABC):
@@ -58,7 +62,7 @@ class Collective(ABC):
         topics = ", ".join(facts)
         if len(facts) == 1:
             return {topics: self.exchange(topics, facts[topics])}
-        answers = _decode_answers(topics, self.exchange(topics, msgspec.msgpack.encode(facts)), dict[str, bytes])
+        answers = _decode_answers(topics, self.exchange(topics, msgspec.msgpack.encode(facts)), dict[str, _VIEW])
         return {topic: [answer.get(topic, b"") for answer in answers] for topic in facts}
 
     def ask(self, topic: str, fact: Callable[[], T], kind: type[T]) -> list[T]:
@@ -124,7 +128,7 @@ class OwnRanks:
             facts = {topic: self._unsent[topic]} | self._unsent  # An error names the first topic.
             self._unsent = {}
             for name, answers in self._collective.exchange_all(facts).items():
-                self._known[name] = self._order_by_rank(_decode_answers(name, answers, list[bytes]))
+                self._known[name] = self._order_by_rank(_decode_answers(name, answers, list[_VIEW]))
         return _decode_answers(topic, self._known[topic], kind)
 
     def _order_by_rank(self, by_process: Sequence[Sequence[bytes]]) -> list[bytes]:
@@ -138,8 +142,8 @@ class OwnRanks:
         self.send_ahead(topic, lambda rank: _encode_numbers(fact(rank)))
 
     def ask_numbers(self, topic: str, fact: Callable[[int], Sequence[Vec]]) -> list[list[Vec]]:
-        """Return arrays of all ranks, as many and as long on each; raise ConfigError for others."""
-        answers = self.ask(topic, lambda rank: _encode_numbers(fact(rank)), list[bytes])
+        """Return read-only arrays of all ranks, as many and as long on each; raise ConfigError for others."""
+        answers = self.ask(topic, lambda rank: _encode_numbers(fact(rank)), list[_VIEW])
         own = self.ranks[0]
         lengths = [[len(part) for part in answer] for answer in answers]
         for other, their_lengths in enumerate(lengths):
@@ -148,7 +152,7 @@ class OwnRanks:
                     f"ranks {other} and {own} differ in the size of their {topic.partition(',')[0]}. Give all ranks "
                     f"data with the same columns and classes."
                 )
-        return [[np.frombuffer(part, np.float64).copy() for part in answer] for answer in answers]
+        return [[np.frombuffer(part, np.float64) for part in answer] for answer in answers]
 
     @property
     def collective(self) -> Collective:

@@ -26,6 +26,8 @@ __all__ = [
     "with_targets",
 ]
 
+_BLOCK_NUMBERS = 2**18
+"""numbers of all ranks that are sorted at once; those of all features would take several times their own memory"""
 _ROUNDING = 1e-10
 """deviations below this share of the mean are those of a constant feature"""
 _DISPUTED = 100.0
@@ -73,21 +75,32 @@ def common_scale(ranks: Sequence[Statistics], robust: bool = True) -> Scale | No
 
     Ours: the two medians in place of the moments of all rows, which a single Byzantine rank can move at will.
     """
-    means = np.array([rank.mean for rank in ranks], np.float64)
-    mean = np.where(np.isnan(means).all(axis=0), 0.0, _middles(means)[0])
-    if not np.isfinite(mean).all():
-        return None
-    variances = _variances_around(ranks, mean)
-    varying = np.where((variances > 0) & np.isfinite(variances), variances, np.nan)
-    median = _middles(variances)[0]
-    variance = np.where(median > 0, median, np.nan_to_num(_middles(varying)[0], nan=1.0))
-    if not np.isfinite(variance).all():
-        return None
-    partly_constant = (variances == 0).any(axis=0)
-    if robust and partly_constant.any():
-        ratios = varying[:, ~partly_constant] / variance[~partly_constant]
-        varying[((ratios > _OTHER_UNITS) | (ratios < 1 / _OTHER_UNITS)).any(axis=1)] = np.nan
-        variance[partly_constant] = _choose_variances(varying[:, partly_constant], variance[partly_constant])
+    width = len(ranks[0].mean)
+    step = max(1, _BLOCK_NUMBERS // len(ranks))
+    blocks = [slice(start, start + step) for start in range(0, width, step)]
+    mean, variance = np.empty((2, width))
+    partly_constant = np.empty(width, np.bool_)
+    has_other_units = np.zeros(len(ranks), np.bool_)
+    for block in blocks:
+        means, own_variances = _stack(ranks, block)
+        mean[block] = np.where(np.isnan(means).all(axis=0), 0.0, _middles(means)[0])
+        if not np.isfinite(mean[block]).all():
+            return None
+        variances = _add_offsets(means, own_variances, mean[block])
+        varying = _keep_varying(variances)
+        median = _middles(variances)[0]
+        variance[block] = np.where(median > 0, median, np.nan_to_num(_middles(varying)[0], nan=1.0))
+        if not np.isfinite(variance[block]).all():
+            return None
+        partly_constant[block] = (variances == 0).any(axis=0)
+        with np.errstate(over="ignore"):  # False numbers may be huge.
+            ratios = (varying / variance[block])[:, ~partly_constant[block]]
+        has_other_units |= ((ratios > _OTHER_UNITS) | (ratios < 1 / _OTHER_UNITS)).any(axis=1)
+    for block in blocks if robust else ():
+        if (columns := partly_constant[block]).any():
+            votes = _keep_varying(_add_offsets(*_stack(ranks, block), mean[block]))[:, columns]
+            votes[has_other_units] = np.nan
+            variance[block][columns] = _choose_variances(votes, variance[block][columns])
     return Scale(mean, np.sqrt(variance))
 
 
@@ -97,7 +110,9 @@ def pixel_scale(ranks: Sequence[Statistics]) -> Scale | None:
     Scaled by its own deviation, a pixel that is nearly always dark would outweigh all others wherever it is not.
     """
     with np.errstate(over="ignore", invalid="ignore"):  # False numbers may be infinite.
-        scale = common_scale([Statistics(mean, np.full_like(variance, variance.mean())) for mean, variance in ranks])
+        # The copy is aligned in memory, so that its mean has the same bits wherever it was received.
+        shared = [Statistics(mean, np.broadcast_to(variance.copy().mean(), mean.shape)) for mean, variance in ranks]
+        scale = common_scale(shared)
     return scale and scale._replace(deviation=np.full_like(scale.deviation, np.sqrt(np.mean(scale.deviation**2))))
 
 
@@ -138,9 +153,23 @@ def deviation_ratios(ranks: Sequence[Statistics], scale: Scale) -> Mat:
 
 def _variances_around(ranks: Sequence[Statistics], mean: Vec) -> Mat:
     """Return (n, p) the variance of each rank's features around a common mean; NaN where the rank tells nothing."""
-    means = np.array([rank.mean for rank in ranks], np.float64)
+    return _add_offsets(*_stack(ranks, slice(None)), mean)
+
+
+def _stack(ranks: Sequence[Statistics], columns: slice) -> tuple[Mat, Mat]:
+    """Return the means and the variances of some features, with a row for each rank."""
+    means = np.array([rank.mean[columns] for rank in ranks], np.float64)
+    return means, np.array([rank.variance[columns] for rank in ranks], np.float64)
+
+
+def _keep_varying(variances: Mat) -> Mat:
+    return np.where((variances > 0) & np.isfinite(variances), variances, np.nan)
+
+
+def _add_offsets(means: Mat, own_variances: Mat, mean: Vec) -> Mat:
+    """Return variances (n, p) around a common ``mean``, from those around the ranks' own ``means``."""
     with np.errstate(invalid="ignore", over="ignore"):  # false numbers may be infinite
-        variances: Mat = np.array([rank.variance for rank in ranks], np.float64) + (means - mean) ** 2
+        variances: Mat = own_variances + (means - mean) ** 2
     variances[variances <= (_ROUNDING * mean) ** 2] = 0.0
     return variances
 

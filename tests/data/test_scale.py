@@ -99,3 +99,16 @@ def test_a_column_on_another_scale_is_named_with_its_task_and_stored_runs_keep_t
         "the column 'drug' is on another scale in 'e' than in the other tasks. Check its units."
     ]
     assert plan(load({**settings, "format": 3})).scaling(0)[0].deviation == pytest.approx(1e-6 * 3**-0.5)
+
+
+@pytest.mark.parametrize("robust", [False, True])
+def test_the_scale_does_not_depend_on_how_many_features_are_sorted_at_once(monkeypatch, robust):
+    rng = np.random.default_rng(1)
+    tables = rng.normal(size=(9, 6, 7))
+    tables[:6, :, [1, 5]] = 0.0
+    tables[7:] *= 1e6  # Their ordinary columns show the other units, and these lie in other blocks.
+    reports = [*map(statistics, tables)]
+    whole = common_scale(reports, robust)
+    assert (whole.deviation[[1, 5]] < 10).all() == robust
+    monkeypatch.setattr("dmtl.data.scale._BLOCK_NUMBERS", 9)
+    np.testing.assert_array_equal(common_scale(reports, robust), whole)
