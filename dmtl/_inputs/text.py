@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 __all__ = [
@@ -12,11 +12,13 @@ __all__ = [
     "csv_cell",
     "folded",
     "latex",
+    "list_names",
     "list_some",
     "markdown",
     "name_list",
     "name_order",
     "natural",
+    "shown",
     "tidy",
     "visible",
 ]
@@ -49,6 +51,16 @@ def list_some(names: Sequence[object], most: int) -> str:
     """Return the first ``most`` names for a sentence, and how many more there are."""
     listed = ", ".join(map(str, names[:most]))
     return f"{listed} and {len(names) - most:,} more" if len(names) > most else listed
+
+
+def shown(cell: str) -> str:
+    """Return a cell for a message."""
+    return repr(cell if len(cell) <= 60 else f"{cell[:57]}...")
+
+
+def list_names(names: Iterable[str], most: int = 10) -> str:
+    """Return the first of some names for a message, and how many more there are."""
+    return list_some([*map(shown, names)], most)
 
 
 def visible(text: str) -> str:

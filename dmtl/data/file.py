@@ -29,7 +29,7 @@ from dmtl.data.tables.survey import Sources
 from dmtl.data.tables.table import NONE, Reading, Rules, Table
 from dmtl.data.tables.targets import Asked
 
-__all__ = ["File", "continue_schema", "read_for_loss"]
+__all__ = ["File", "continue_schema", "keep_stored_type", "read_for_loss"]
 
 _SEPARATORS = {"comma": ",", "semicolon": ";", "tab": "\t", "\\t": "\t", "space": " "}
 
@@ -267,6 +267,13 @@ def read_for_loss(source: File, loss: str) -> Data:
     """Return a source for the loss that a setting names. The targets of a loss of counts are never classes."""
     asked = source._asked._replace(kind="numbers") if loss in COUNT_LOSSES and source._auto_kind else source._asked
     return _Adapted(source, source.reading._replace(loss=loss), asked)
+
+
+def keep_stored_type(source: Data) -> Data | None:
+    """Return a source whose arrays of features keep the type of their file; None if it reads in a way of its own."""
+    if type(source) is File:
+        source = _Adapted(source, source.reading, source._asked)
+    return replace(source, how=source.how._replace(keeps_type=True)) if isinstance(source, _Adapted) else None
 
 
 def continue_schema(source: File, schema: Schema, classes: tuple[str, ...]) -> Data:

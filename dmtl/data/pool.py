@@ -84,6 +84,8 @@ class Pool:
     through what a formula learns; 0, or empty for all: no minority can"""
     image_shape: tuple[int, ...] = ()
     """the axes of each row as an image, whose pixels share one scale; empty: the rows are no images"""
+    whole_hash: str = ""
+    """the rough hash of all ranks' rows, if a process has computed it and then kept only its own"""
 
     def take_rows(self, rows: NDArray[np.int64]) -> Pool:
         """Return the pool of these rows, with the same tasks and classes."""

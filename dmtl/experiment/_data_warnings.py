@@ -7,12 +7,12 @@ from collections.abc import Sequence
 import numpy as np
 
 from dmtl._inputs.advice import advise
+from dmtl._inputs.text import list_names
 from dmtl.core.types import Mask
 from dmtl.data._gaps import KnownValues
 from dmtl.data.pool import Pool
 from dmtl.data.scale import Scale, Statistics, deviation_ratios
 from dmtl.data.sparse import is_sparse
-from dmtl.data.tables._notes import list_names
 
 __all__ = ["column_name", "warn_of_gaps", "warn_of_scales"]
 

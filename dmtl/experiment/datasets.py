@@ -18,6 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
+from dmtl._inputs.text import list_names
 from dmtl.core._batched.groups import FEWEST
 from dmtl.core._batched.values import each, from_batch, number
 from dmtl.core.errors import CompatibilityError, ConfigError
@@ -59,7 +60,6 @@ from dmtl.data.split import (
     is_training,
     with_training_rows,
 )
-from dmtl.data.tables._notes import list_names
 from dmtl.experiment._caches import BatchedCache, once
 from dmtl.experiment._data_warnings import column_name, warn_of_gaps, warn_of_scales
 from dmtl.experiment._earlier_run import EarlierRun
@@ -105,7 +105,9 @@ class Datasets:
 
         The answer of a rank with too few rows is blanked; see ``Gate.blank``.
         """
-        return self._gather_later(topic, statistic)()
+        answers = self._gather_later(topic, statistic)()
+        # Received arrays lie anywhere in a message, and sums of unaligned numbers can have other last bits.
+        return [[*map(np.array, answer)] for answer in answers] if self.own else answers
 
     def _gather_later(self, topic: str, statistic: Callable[[int], Sequence[Vec]]) -> _Gather:
         """Return a function that does ``allgather``. Between processes, the answers travel with the next question."""
@@ -234,6 +236,8 @@ class Datasets:
     @once
     def hash_roughly(self) -> str:
         """Return a hash of all rows that ignores their last bits. It is collective if the others are elsewhere."""
+        if self.pool.whole_hash:
+            return self.pool.whole_hash
         if self.own and self.local_rows_only:
             return rough_tasks(self.pool, self.own)
         return rough_rows(self.pool, self.rows)
@@ -270,6 +274,11 @@ class Datasets:
     def ranks(self) -> Sequence[int]:
         """The ranks of this process, in ascending order."""
         return self.own.ranks if self.own else range(len(self.rows))
+
+    @cached_property
+    def _known_ranks(self) -> set[int]:
+        """The ranks whose rows are in the pool. The process of an omniscient attacker has more than its own."""
+        return {*self.ranks, *(rank for rank, rows in enumerate(self.rows) if len(rows))}
 
     @cached_property
     def block(self) -> int:
@@ -352,7 +361,7 @@ class Datasets:
 
     def unscaled(self, rank: int, test_rows: NDArray[np.int64] | None = None) -> Dataset:
         """Return a rank's rows as they were read, divided into training, held-out and test rows."""
-        if self.own and self.local_rows_only and self.own.process[rank] != self.own.collective.rank:
+        if self.local_rows_only and rank not in self._known_ranks:
             raise CompatibilityError(
                 f"the rows of rank {rank} are on that rank alone, and the method or an attack needs them here. "
                 f"Start it without mpirun."
@@ -398,7 +407,7 @@ class Datasets:
     @cached_property
     def _fillings(self) -> dict[int, Vec]:
         """The result of ``_filling`` for each rank whose rows are here, with NaN where a column has no value."""
-        ranks = self.ranks if self.local_rows_only else range(len(self.rows))
+        ranks = sorted(self._known_ranks)
         known = KnownValues(*map(np.array, zip(*map(self._describe_known, ranks), strict=True)))
         if population := self._agree_on_population():
             # The mean of too few values would put them into the file of the model.

@@ -36,6 +36,7 @@ from dmtl.experiment._planners import find_planner
 from dmtl.experiment._task_level import warn_of_task_level_columns
 from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.specs import Spec, describe, explicit, make, optional
+from dmtl.experiment.stages._own_rows import keep_own_rows
 from dmtl.experiment.stages._seating import check_unnamed
 from dmtl.experiment.stages.data import NATURAL, Rows, given_rows, read_rows, with_scales
 from dmtl.experiment.stages.method import learning
@@ -235,6 +236,7 @@ def _run_stages(
     several_tasks = changes["partition"] == NATURAL and data.pool.task_count > 1
     shared_rows, division_warnings = _choose_division(config, data) if not tasks else (None, [])
     staged_config = msgspec.structs.replace(network.config, **changes, shared_rows=shared_rows)
+    data = keep_own_rows(data, staged_config, method, network.byzantine)
     feature_map = features.drawn(data.pool.x.shape[1], config.seed) if features and not has_dictionary else None
     width = feature_map(np.zeros((1, data.pool.x.shape[1]))).shape[1] if feature_map else data.pool.x.shape[1]
     personalises = choose_personalising(staged_config, method, tasks, width, several_tasks and is_auto(config))

@@ -12,9 +12,8 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Any, TypeVar, cast
 
-from dmtl.algorithms.common.solvers import Accelerable
+from dmtl.algorithms.common.solvers import Accelerable, Formed
 from dmtl.algorithms.regularised._screened.method import is_screened
-from dmtl.algorithms.regularised.forms import Formed
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.task import Curved, Proximable, Task
 from dmtl.core.types import Method, Screen

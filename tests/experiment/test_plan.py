@@ -218,3 +218,41 @@ def test_given_tasks_refuse_what_needs_their_rows(sites, setting):
     planned = plan(load(sites))
     with pytest.raises(CompatibilityError, match=f"{[*setting][-1]} needs the rows"):
         plan(load(setting), tasks=[planned.node(rank).task for rank in planned.held])
+
+
+@pytest.fixture
+def arrays(tmp_path):
+    rng = np.random.default_rng(0)
+    pixels = rng.integers(0, 256, (120, 2, 2), np.uint8)
+    rows = {"y": rng.integers(0, 3, 120), "task": np.arange(120) % 4}
+    np.savez(tmp_path / "images.npz", X=pixels, **rows)
+    np.savez(tmp_path / "bytes.npz", X=pixels.reshape(-1, 4), **rows)
+    np.savez(tmp_path / "floats.npz", X=rng.standard_normal((120, 4), np.float32), **rows)
+    return tmp_path
+
+
+@pytest.mark.parametrize(
+    ("data", "processes", "more", "with_all_rows"),
+    [
+        ("file:{}/bytes.npz", 4, {"partition": "iid"}, ()),
+        ("file:{}/floats.npz", 2, {"partition": "dirichlet", "byzantine": {1: "sign-flip"}}, ()),
+        ("images:{}/images.npz", 4, {"partition": "shards"}, ()),
+        ("synthetic:tasks=3", 4, {"partition": "iid"}, ()),
+        ("file:{}/bytes.npz", 4, {"byzantine": {2: "hug"}}, (2,)),
+        ("file:{}/bytes.npz", 2, {"partition": "iid", "test_set": "common"}, (0, 1)),
+    ],
+)
+def test_a_process_keeps_only_the_rows_that_it_needs_of_those_it_has_divided(
+    arrays, data, processes, more, with_all_rows
+):
+    settings = {"data": data.format(arrays), "ranks": 4, "algorithm": "laplacian", "topology": "complete", "rounds": 6}
+    config = load(settings | more)
+    alone = plan(config)
+    shares = together(config, processes)
+    for process, (planned, _, _) in enumerate(shares):
+        needed = alone.held if process in with_all_rows else planned.held
+        assert len(planned.pool.y) == sum(len(alone.rows[rank]) for rank in needed)
+        assert (planned.pool.x.dtype, planned.pool.task_count) == (alone.pool.x.dtype, alone.pool.task_count)
+        assert (planned.run_identity, planned.warnings) == (alone.run_identity, alone.warnings)
+    expected = models([alone.node(rank) for rank in alone.held])
+    np.testing.assert_array_equal(models([node for _, nodes, _ in shares for node in nodes]), expected)

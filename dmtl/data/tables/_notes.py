@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import NUMBERS, kind_of
-from dmtl._inputs.text import list_some
+from dmtl._inputs.text import list_names
 from dmtl.data.tables._categories import CODES
 from dmtl.data.tables.columns import Seen
 from dmtl.data.tables.schema import Schema
 from dmtl.data.tables.table import IDENTIFIER, Reading, shown
 
 __all__ = ["describe_schema", "list_names"]
-
-
-def list_names(names: Iterable[str], most: int = 10) -> str:
-    """Return the first of some names for a message, and how many more there are."""
-    return list_some([*map(shown, names)], most)
 
 
 def describe_schema(schema: Schema, counts: Mapping[str, Seen], empty: Sequence[str], how: Reading) -> Iterator[str]:

@@ -115,7 +115,9 @@ def read_cells(table: Table, schema: Schema, how: Reading, notes: list[str]) -> 
 
 def _array(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Mat:
     name = feature_array(table, how)
-    x = table.columns[name].astype(np.float64, copy=False)
+    x = table.columns[name]
+    if is_sparse(x) or how.gaps or not how.keeps_type or x.itemsize >= np.dtype(np.float64).itemsize:
+        x = x.astype(np.float64, copy=False)
     if is_sparse(x):
         if x.shape[1] > schema.width:
             notes.append(f"{table.at(name)} has features from number {schema.width} on, unknown to the run: left out")
@@ -125,7 +127,8 @@ def _array(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Mat:
         raise ConfigError(f"{table.at(name)} has {x.shape[1]} features. Give {schema.width}, those of the run.")
     else:
         x = np.ascontiguousarray(without_gaps(x, how))
-    bad = np.isinf(entries(x)) if how.fill else ~np.isfinite(entries(x))
+    numbers = entries(x) if x.dtype.kind == "f" else np.zeros(0)  # Whole numbers are finite.
+    bad = np.isinf(numbers) if how.fill else ~np.isfinite(numbers)
     if bad.any():
         at = int(bad.argmax())
         if is_sparse(x):
@@ -134,7 +137,7 @@ def _array(table: Table, schema: Schema, how: Reading, notes: list[str]) -> Mat:
         else:
             row, column = divmod(at, schema.width)
         raise _not_finite(table, f"{name}[:, {column}]", row, str(entries(x).flat[at]), np.isnan(entries(x).flat[at]))
-    rows: Mat = compressed(x) if schema.sparse else x
+    rows: Mat = compressed(x.astype(np.float64, copy=False)) if schema.sparse else x
     return rows
 
 

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from dmtl._inputs.advice import advise
 from dmtl._inputs.cells import Kind, kind_of
-from dmtl._inputs.text import folded, tidy, visible
+from dmtl._inputs.text import folded, shown, tidy, visible
 from dmtl.core.errors import ConfigError
 from dmtl.core.types import Mask
 from dmtl.data._disclosure import TableError
@@ -253,6 +253,8 @@ class Reading(NamedTuple):
     """whether NA without quotation marks is a gap in a file that quotes its texts"""
     by_codes: bool = True
     labelled: str = "categories"
+    keeps_type: bool = False
+    """whether a dense array of features keeps its type, because the caller converts only some of its rows"""
     model: Schema | None = None
     """the schema of the model for which the rows are read, to predict or to continue its run"""
     model_names: Mapping[str, Collection[str]] = MappingProxyType({})
@@ -492,11 +494,6 @@ def matched(names: Collection[str], wanted: Iterable[str]) -> dict[str, str]:
         if name and name not in asked:
             spare.setdefault(name_key(name), []).append(name)
     return {spare[key][0]: name for name in missing if len(spare.get(key := name_key(name), ())) == 1}
-
-
-def shown(cell: str) -> str:
-    """Return a cell for a message."""
-    return repr(cell if len(cell) <= 60 else f"{cell[:57]}...")
 
 
 def unreadable(source: str, error: BaseException, way: str) -> ConfigError:

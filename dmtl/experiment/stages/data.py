@@ -10,18 +10,18 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl._inputs.text import list_names
 from dmtl.attacks.omniscient import Omniscient, parts
 from dmtl.core.errors import CompatibilityError, ConfigError
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Needs
 from dmtl.data.collective import ROWS, Collective, OwnRanks
-from dmtl.data.file import File, continue_schema, read_for_loss
 from dmtl.data.partition import check_count
 from dmtl.data.pool import Data, Partition, Poison, Pool
 from dmtl.data.sparse import dense, is_sparse
 from dmtl.data.split import choose_tasks, chosen, reordered
 from dmtl.data.synthetic import Synthetic
-from dmtl.data.tables._notes import list_names
 from dmtl.experiment._earlier_run import EarlierRun
 from dmtl.experiment.config import Config
 from dmtl.experiment.placement import placed
@@ -38,6 +38,7 @@ __all__ = ["NATURAL", "GivenTasks", "Rows", "given_rows", "read_rows", "with_sca
 
 NATURAL = {"name": "natural"}
 """The partition that gives each rank one task."""
+_FILE = "dmtl.data.file:File"
 _DEFAULT_RANKS = 8
 """The number of ranks if neither the settings nor the tasks of the data decide it."""
 _FEW_NUMBERS = 2**16
@@ -65,6 +66,8 @@ class Rows(NamedTuple):
     nodes: Sequence[int] = ()
     """The node of each rank, where ranks have come with their own rows in another order than that of the nodes."""
     notes: Sequence[str] = ()
+    has_stored_type: bool = False
+    """Whether the features may still have the type of their file. ``keep_own_rows`` converts them."""
 
 
 class GivenTasks(TaskSettings):
@@ -127,6 +130,7 @@ def read_rows(
     # The numbers of rows are unknown until they are read, so all ranks count as equally large.
     own = assign_ranks(collective, [1] * ranks) if collective and is_separable else None
     local_rows_only = bool(own and (own.one_each or is_generated or type(data).load_ranks is not Data.load_ranks))
+    has_stored_type = False
     if own and local_rows_only:
         if is_generated:
             pool = cast(Synthetic, data).draw_tasks(own.ranks, ranks, config.seed)
@@ -146,7 +150,9 @@ def read_rows(
         counts_rows = config.stream or config.algorithm["name"] == "fednova-gossip"
         longest = max(own.ask("number of rows", lambda rank: len(rows[rank]), int)) if counts_rows else 0
     else:
-        whole = source.load(ranks or _DEFAULT_RANKS, config.seed)
+        narrow_source = _keep_stored_type(source, data, config) if collective else None
+        has_stored_type = narrow_source is not None
+        whole = (narrow_source or source).load(ranks or _DEFAULT_RANKS, config.seed)
         pool, partition, rows, seats = _divide(whole, data, config, ranks, seating)
         ranks = len(rows)
         longest = max(map(len, rows))
@@ -166,17 +172,34 @@ def read_rows(
         untested = _warn_of_untested_ranks(pool, rows, local, settings["partition"] == NATURAL)
         warnings += untested if config.test_set == "own" else []
         warnings += _warn_of_unlearnt_classes(pool, rows, local)
-    return Rows({**settings}, pool, rows, task, longest, warnings, own, local_rows_only, nodes, seats.notes)
+    return Rows(
+        {**settings}, pool, rows, task, longest, warnings, own, local_rows_only, nodes, seats.notes, has_stored_type
+    )
 
 
 def _adapt(data: Data, config: Config, earlier: EarlierRun | None) -> Data:
     """Return the source with what the run knows of it: the schema of an earlier run, or the loss."""
+    if not is_instance_of(data, _FILE):
+        return data
+    from dmtl.data.file import File, continue_schema, read_for_loss  # It loads the readers of all formats.
+
     # A subclass that loads rows in a way of its own keeps that way.
     if not (isinstance(data, File) and (type(data).load, type(data).load_ranks) == (File.load, File.load_ranks)):
         return data
     if earlier and earlier.schema and data.reading.rules.has_schema:
         return continue_schema(data, earlier.schema, earlier.classes)
     return read_for_loss(data, config.task["name"]) if config.task else data
+
+
+def _keep_stored_type(source: Data, data: Data, config: Config) -> Data | None:
+    """Return a source that saves memory until the rows are divided, if there is one."""
+    # A partition of the user's own may compute with the features.
+    is_built_in = type(make("partition", config.partition or NATURAL)).__module__.startswith("dmtl.")
+    if not (is_built_in and is_instance_of(data, _FILE)):
+        return None
+    from dmtl.data.file import keep_stored_type
+
+    return keep_stored_type(source)
 
 
 def _divide(
@@ -187,7 +210,7 @@ def _divide(
     if pool.undivided and not config.partition:
         raise ConfigError(pool.undivided)
     spec = config.partition or (NATURAL if pool.task_count > 1 else {"name": "iid"})
-    if isinstance(data, File) and len(pool.labels) == 1 and not config.partition and ranks != 1:
+    if is_instance_of(data, _FILE) and len(pool.labels) == 1 and not config.partition and ranks != 1:
         spec, note = _partition_single_task(pool, config, ranks)
         pool = replace(pool, notes=(note, *pool.notes))
     seats = Seats([])

@@ -1,0 +1,75 @@
+"""Lets each process of a job forget the rows of the others, after it has read all rows in order to divide them.
+
+A partition depends on the targets and groups of all rows, so every process reads the whole source. Afterwards the job
+goes on as if each process had read only its own rows. Until then an array of features keeps the type in which it is
+stored, which for pixels takes an eighth of the memory.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import replace
+
+import numpy as np
+
+from dmtl.algorithms.consensus.graph_info import CentralMethod
+from dmtl.attacks.omniscient import Omniscient, parts
+from dmtl.core.types import Method
+from dmtl.data.collective import ROWS
+from dmtl.data.pool import Poison, Pool
+from dmtl.data.sparse import entries
+from dmtl.experiment.config import Config
+from dmtl.experiment.rough import rough_rows
+from dmtl.experiment.specs import make
+from dmtl.experiment.stages.data import NATURAL, Rows
+from dmtl.experiment.stages.network import Byzantine
+from dmtl.formats.table import FIRST_FORMAT_WITH_TASK_DIGESTS
+
+__all__ = ["keep_own_rows"]
+
+
+def keep_own_rows(data: Rows, config: Config, method: Method, byzantine: Mapping[int, Byzantine]) -> Rows:
+    """Return the rows that this process needs, in double precision. ``config`` has the settings of the data stage.
+
+    The process of a Byzantine rank that uses the rows of other ranks keeps all.
+    """
+    own = data.own
+    knowing_ranks = {rank for rank, faults in byzantine.items() if _uses_other_rows(faults)}
+    is_divided = config.partition != NATURAL or bool(knowing_ranks)
+    if not own or data.local_rows_only or not is_divided or _needs_all_rows(data, config, method):
+        return data._replace(pool=_widen(data.pool, data))
+    pool = data.pool
+    rows = data.rows
+    if knowing_ranks.isdisjoint(own.ranks):
+        kept = np.sort(np.concatenate([rows[rank] for rank in own.ranks]))
+        pool = pool.take_rows(kept)
+        rows = [np.arange(0)] * len(rows)
+        for rank in own.ranks:
+            rows[rank] = np.searchsorted(kept, data.rows[rank])
+    pool = _widen(pool, data)
+    source = make("data", config.data)
+    if not (source.own or source.splits):
+        own.assume(ROWS, "")
+        pool = replace(pool, whole_hash=rough_rows(data.pool, data.rows))
+    vars(pool)["task_count"] = data.pool.task_count  # Tasks without names cannot be counted from some of the rows.
+    own.has_whole_table = True
+    return data._replace(pool=pool, rows=rows, local_rows_only=True)
+
+
+def _uses_other_rows(faults: Byzantine) -> bool:
+    is_omniscient = any(isinstance(part, Omniscient) for part in parts(faults.attack))
+    return is_omniscient or bool(faults.poison and type(faults.poison).source is not Poison.source)
+
+
+def _needs_all_rows(data: Rows, config: Config, method: Method) -> bool:
+    """Return whether honest ranks need the rows of others. All processes come to the same answer."""
+    if isinstance(method, CentralMethod) or config.shared_rows or config.test_set == "common":
+        return True
+    if config.format < FIRST_FORMAT_WITH_TASK_DIGESTS or (data.own and data.own.collective.size == 1):
+        return True
+    # Processes with only their own rows fill gaps together only if the source has declared that it may have some.
+    return not data.pool.missing and data.pool.x.dtype.kind == "f" and bool(np.isnan(entries(data.pool.x)).any())
+
+
+def _widen(pool: Pool, data: Rows) -> Pool:
+    return replace(pool, x=pool.x.astype(np.float64)) if data.has_stored_type and pool.x.dtype != np.float64 else pool
