@@ -17,9 +17,9 @@ from numpy.typing import NDArray
 from dmtl._mixed import screen
 from dmtl._mixed.camps import SMALLEST_CAMP, Fitted, differ_in_degree, find_camp
 from dmtl._mixed.classical import estimate_classical
+from dmtl._mixed.common_slopes import NO_COMMON_SLOPES, fit_common_slopes, measure_flattening, measure_stakes
 from dmtl._mixed.dispersion import estimate_dispersion
 from dmtl._mixed.groups import Strata, measure_strata
-from dmtl._mixed.long_tails import find_long_tails, find_safe_sizes, measure_flattening
 from dmtl._mixed.population import MANY_PARAMETERS, MOST_ITERATIONS, WIDTHS, Scales, estimate_population
 from dmtl._mixed.summary import LARGEST_NUMBER, ROUNDING, Design, PseudoRows, Tasks, stack_tasks
 from dmtl._mixed.units import Units, find_other_units
@@ -38,7 +38,6 @@ LATENT_VARIANCE = 3.0
 """Stands for the variance of the targets where these are classes or counts."""
 TANGLED = 0.01
 """The share of a column's variance that others must leave, below which its slope needs ten times the usual size."""
-NO_TAIL_LIMITS = np.array([[LARGEST_NUMBER], [0.0]])
 
 
 class Prior(NamedTuple):
@@ -64,8 +63,8 @@ class Prior(NamedTuple):
     """(d,) How large each slope may be where a task's rows cannot see it; see ``unseen``."""
     reaches: Vec = np.full(1, LARGEST_NUMBER)
     """(d,) How far each column's values reach from the typical one; see ``unseen``."""
-    tail_limits: Mat = NO_TAIL_LIMITS
-    """(2, p) The safe size of the slope of each long-tailed column, and its discount; see ``long_tails``."""
+    common_slopes: Mat = NO_COMMON_SLOPES
+    """(3, p) The common slope of each column, its stakes, and the evidence of flattening; see ``common_slopes``."""
     column_variances: Vec = np.zeros(1)
     """(p,) How much each feature usually varies within a task."""
 
@@ -150,7 +149,7 @@ class Fit:
             self.dispersion,
             attested_sizes=self._attested_sizes,
             reaches=self._reaches,
-            tail_limits=self._tail_limits,
+            common_slopes=self._common_slopes,
             column_variances=self._column_variances,
         )
 
@@ -172,18 +171,18 @@ class Fit:
         )
 
     @cached_property
-    def _tail_limits(self) -> Mat:
+    def _common_slopes(self) -> Mat:
         design = self.design
         # Probabilities and mapped features are bounded, and a user who names the random slopes has chosen the model.
         is_bounded = design.family in ("bernoulli", "categorical") or design.groups
         if is_bounded or design.random is not None or not design.has_intercept:
-            return NO_TAIL_LIMITS
-        has_tail = find_long_tails(self.given_columns, self.tasks.rows)
-        if not has_tail.any():
-            return np.repeat(NO_TAIL_LIMITS, len(has_tail), axis=1)
-        sizes = find_safe_sizes(self.tasks, self.units, self.estimate, self.to_model, design)
-        discounts = measure_flattening(self.given_columns.variances[self.used], self.estimate, has_tail)
-        return np.array([np.where(has_tail, sizes, LARGEST_NUMBER), discounts])
+            return NO_COMMON_SLOPES
+        stakes = measure_stakes(self.given_columns, self.tasks.rows, design)
+        if not stakes.any():
+            return np.repeat(NO_COMMON_SLOPES, len(stakes), axis=1)
+        slopes = fit_common_slopes(self.tasks, self.units, self.to_model, design)
+        log_factors = measure_flattening(self.given_columns.variances[self.used], self.estimate, stakes > 0)
+        return np.array([slopes, stakes, log_factors])
 
     def _refit_without(self, task: int) -> Fit:
         """Return the fit of the other tasks where a few share many features, and otherwise this one.

@@ -11,8 +11,9 @@ import numpy as np
 
 from dmtl._mixed.alone import FREE_LEVEL, Alone, fit_ridges
 from dmtl._mixed.alone_by_laplace import average_own_models
+from dmtl._mixed.common_slopes import NO_COMMON_SLOPES
 from dmtl._mixed.dispersion import report_counts
-from dmtl._mixed.fit import NO_TAIL_LIMITS, Prior
+from dmtl._mixed.fit import Prior
 from dmtl._mixed.groups import GroupedRows
 from dmtl._mixed.likelihoods import class_contrasts, expand
 from dmtl._mixed.own_model import OwnModel, moderate
@@ -156,7 +157,7 @@ def fit_own_tasks(
     tasks = [task.with_dispersion(dispersion) for task in tasks]
     rows = [task.pseudo_rows or cast(Observations, task.rows) for task in tasks]
     if not is_last:
-        priors = [prior._replace(tail_limits=NO_TAIL_LIMITS) for prior in priors]
+        priors = [prior._replace(common_slopes=NO_COMMON_SLOPES) for prior in priors]
         rows = [own._replace(is_dispersion_given=True) if isinstance(own, Observations) else own for own in rows]
     # Where few summaries have arrived, those who dropped the others may be too many of them.
     is_cut_off = arrived_share < ENOUGH_ARRIVED

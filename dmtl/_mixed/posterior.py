@@ -13,15 +13,15 @@ from typing import cast
 import numpy as np
 
 from dmtl._mixed.alone import Alone, stack_alone
+from dmtl._mixed.common_slopes import move_to_common_slopes
 from dmtl._mixed.evidence import measure_support, weigh_candidates
 from dmtl._mixed.fit import WIDTHS, Prior
 from dmtl._mixed.likelihoods import expand
 from dmtl._mixed.limits import measure_extrapolation, measure_reliability, shorten_moves
-from dmtl._mixed.long_tails import flatten_slopes
 from dmtl._mixed.own_least_squares import NOISE_STEPS, cooperate, learn_alone
 from dmtl._mixed.own_model import OwnModel, cooperate_by_laplace, learn_alone_by_laplace, moderate
 from dmtl._mixed.screen import describe_columns
-from dmtl._mixed.summary import LARGEST_NUMBER, Design, PseudoRows, split_into_batches, stack_tasks
+from dmtl._mixed.summary import Design, PseudoRows, split_into_batches, stack_tasks
 from dmtl._mixed.unseen import compute_allowances, find_unseen_space
 from dmtl.core._observations import Observations
 from dmtl.core.arrays import Block, Mat, Vec
@@ -140,13 +140,17 @@ def _fit_batch(
         limited = shorten_moves(limited, support, alone, squared_errors, design)
         moves = np.where(is_free[:, :, None], free_moves, start + limited)
     model = anchors + (shares[:, :, None] * moves).sum(axis=1)
-    if is_trusting and priors[0].has_majority and (priors[0].tail_limits[0] < LARGEST_NUMBER).any():
-        model = flatten_slopes(model, compute_curvatures(model, noise), alone, alone_variances, priors[0].tail_limits)
     covariances = condition(prior_covariances[likeliest], model, noise)
+    means = np.array([prior.mean for prior in priors])
+    common_slopes = priors[0].common_slopes
+    if is_trusting and priors[0].has_majority and common_slopes.any():
+        move = move_to_common_slopes(model, covariances, alone, alone_covariances, row_counts, means, common_slopes)
+        model = model + move
+        covariances = covariances + move[:, :, None] * move[:, None, :]  # Intervals allow for either slope.
     if design.family == "bernoulli" and not design.is_classical:
         model = moderate(own_rows, model[0], covariances[0])[None]
     if may_be_alone and offers:  # Where a slope was not taken from the others, intervals allow for theirs too.
-        doubts = unseen.project((np.array([prior.mean for prior in priors]) - model)[:, None])[:, 0]
+        doubts = unseen.project((means - model)[:, None])[:, 0]
         covariances = covariances + doubts[:, :, None] * doubts[:, None, :]
     for index, prior in enumerate(priors):
         best = int(log_evidence[index, may_be_alone:].argmax()) if offers else 0

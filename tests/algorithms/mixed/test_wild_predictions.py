@@ -8,8 +8,11 @@ import pytest
 from scipy.linalg import null_space
 
 import dmtl
+from dmtl._mixed.alone import Alone
+from dmtl._mixed.common_slopes import measure_stakes, move_to_common_slopes
 from dmtl._mixed.fit import WIDTH_COUNTS, Prior
 from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
+from dmtl._mixed.screen import Columns
 from dmtl._mixed.summary import Design
 from dmtl.data import Dataset
 from tests.support.mixed import build, draw_rows
@@ -70,11 +73,46 @@ def test_sites_with_one_arm_get_the_effect_when_no_site_has_both():
     np.testing.assert_allclose(effects, 6, atol=0.7)
 
 
-@pytest.mark.parametrize("name", ["crime", "melanoma", "farms"])
-def test_real_tables_with_skewed_columns_are_predicted_nearly_as_well_as_by_the_random_intercept_of_lme4(name):
+@pytest.mark.parametrize(("name", "seed"), [("crime", 13), ("crime", 21), ("melanoma", 13), ("farms", 13)])
+def test_real_tables_with_skewed_columns_are_predicted_nearly_as_well_as_by_the_random_intercept_of_lme4(name, seed):
     from benchmarks.accuracy.against_lme4 import fit_dmtl, load_lme4_errors
 
-    assert fit_dmtl(name, 13) < 1.25 * load_lme4_errors(name, 13)[0]
+    assert fit_dmtl(name, seed) < 1.25 * load_lme4_errors(name, seed)[0]
+
+
+def move_slope(slope, common, stakes, alone_slope=0.0, alone_variance=100.0, variance=1e12):
+    """Return the slope and the intercept of a task whose column has the mean 3, after the move to the common slope."""
+    alone = Alone(np.array([[alone_slope, 0.0]]), np.ones((1, 2)), np.array([[3.0]]), np.array([[True]]))
+    shape = np.array([[[1.0, -3.0], [-3.0, 10.0]]])
+    model = np.array([[slope, 0.0]])
+    offer = np.array([[common], [stakes], [0.0]])
+    return (
+        model
+        + move_to_common_slopes(model, variance * shape, alone, alone_variance * shape, np.array([9]), model, offer)
+    )[0]
+
+
+@pytest.mark.parametrize("stakes", [0.5, 3.0, 600.0])
+def test_a_plausible_common_slope_minimises_the_error_weighted_by_the_stakes_and_keeps_the_mean_score(stakes):
+    slope, intercept = move_slope(2.0, 0.5, stakes)
+    assert slope == pytest.approx((2.0 + stakes * 0.5) / (1 + stakes))
+    assert 3 * slope + intercept == pytest.approx(3 * 2.0)
+
+
+@pytest.mark.parametrize("common", [-1e30, -1.0, 0.0, 1.0, 1e30])
+@pytest.mark.parametrize("error", [0.01, 0.5, 1.5])
+def test_a_false_common_slope_neither_steepens_a_slope_nor_takes_it_a_standard_error_below_learning_alone(
+    common, error
+):
+    slope, _ = move_slope(2.0, common, 625.0, alone_slope=1.9, alone_variance=error**2)
+    assert 1.9 - error * min(1, 2 * error / 1.9) - 1e-9 <= slope <= 2.0
+
+
+def test_a_fifth_of_the_tasks_cannot_give_a_long_tail_to_a_column_that_has_none():
+    variances = np.random.default_rng(0).chisquare(19, (40, 1))
+    variances[:8] *= np.geomspace(10, 1e12, 8)[:, None]
+    rows = np.full(40, 20.0)
+    assert not measure_stakes(Columns(np.zeros((40, 1)), variances, rows), rows, Design("gaussian", 2, 1, True)).any()
 
 
 @pytest.mark.parametrize("units", [1, 1000])

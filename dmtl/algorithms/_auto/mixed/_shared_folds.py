@@ -32,8 +32,8 @@ from dmtl.network.weights import Links
 
 __all__ = ["SharedFolds"]
 
-_VECTORS = 6
-"""Of a prior: the mean, the attested sizes, the reaches, two tail limits and the variances of the columns."""
+_VECTORS = 7
+"""Of a prior: the mean, the attested sizes, the reaches, three for common slopes, and the columns' variances."""
 _OTHER_BYTES = 256
 """Room for all of a prior but these vectors and its two covariances."""
 
