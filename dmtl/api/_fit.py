@@ -16,6 +16,7 @@ from dmtl.experiment._defence.cut_warnings import warn_of_cuts
 from dmtl.experiment._inferences import log_inferences
 from dmtl.experiment.plan import Plan
 from dmtl.results._defence import judge_events
+from dmtl.results._model._wild_counts import WILD_COUNTS
 from dmtl.results._model.effects import NOT_CONVERGED
 from dmtl.results._model.flagged import describe_flagged
 from dmtl.results._model.trained import Trained, attach_record
@@ -190,6 +191,7 @@ def fit(
     if fitted.plan.byzantine:
         trained.defence = judge_events(fitted.plan, events, summary)
     warn([*describe_flagged(summary), *([] if summary.converged else [NOT_CONVERGED])])
+    warn([note for note in summary.notes if note.startswith(WILD_COUNTS)])
     return trained
 
 

@@ -13,7 +13,7 @@ from dmtl.core.types import Mat, Task, Vec
 from dmtl.data.sparse import is_sparse, moments
 from dmtl.experiment.saved_models import Model
 
-__all__ = ["describe_extrapolation", "record_training_moments"]
+__all__ = ["describe_extrapolation", "record_training_moments", "use_scale_of_run"]
 
 FAR = 8
 """Standard deviations of a column, in the task or on the scale of the run if that is wider."""
@@ -31,6 +31,13 @@ def record_training_moments(model: Model, task: Task) -> Model:
     means = means.round()
     deviations = model.deviation * np.sqrt(np.maximum(variances, 1.0)).round()
     return model._replace(training_moments=np.array([model.mean + model.deviation * means, deviations]))
+
+
+def use_scale_of_run(model: Model) -> Model:
+    """Return the model for a task without rows, whose new rows are compared with those of the whole run."""
+    if model.training_moments is None:
+        return model
+    return model._replace(training_moments=np.array([model.mean, model.deviation]))
 
 
 def describe_extrapolation(
@@ -56,9 +63,11 @@ def describe_extrapolation(
             largest_distance = distances[cell]
             column = columns[cell]
             name = repr(model.facts.features[column]) if model.facts.features else f"feature {column}"
+            is_new = task not in ("", model.facts.label) and model.facts.ranks > 1
+            reference = "the tasks of the run" if is_new else f"task {model.facts.label!r}"
             farthest = (
                 f"In {describe_row(int(own[indices[cell]]))}, {name} is {values[cell]:.6g}, which is over {FAR} "
-                f"standard deviations from its mean in task {model.facts.label!r}"
+                f"standard deviations from its mean in {reference}"
             )
     if not count:
         return []

@@ -8,6 +8,7 @@ import numpy as np
 
 from dmtl.experiment._stored_inference import OwnPosterior, Population
 from dmtl.experiment.saved_models import Model
+from dmtl.results._model._extrapolation import use_scale_of_run
 
 __all__ = ["best_informed", "population_model", "typical_model"]
 
@@ -36,7 +37,7 @@ def population_model(model: Model, population: Population) -> Model:
     noise = population.noise * (1 + population.dispersion)
     own = OwnPosterior(population.mean_covariance + population.between, noise, dof)
     filling = None if model.filling is None else model.mean
-    model = model._replace(training_moments=None)
+    model = use_scale_of_run(model)
     return model._replace(models=population.mean[None], shares=np.ones(1), filling=filling, own=own, complete_own=None)
 
 
@@ -50,6 +51,5 @@ def typical_model(models: Mapping[str, Model]) -> Model | None:
     if 2 * len(models) <= first.facts.ranks or np.ptp(scales, axis=0).any():
         return None
     filling = None if first.filling is None else first.mean
-    return first._replace(
-        models=np.median([model.models for model in honest], axis=0), filling=filling, own=None, training_moments=None
-    )
+    medians = np.median([model.models for model in honest], axis=0)
+    return use_scale_of_run(first)._replace(models=medians, filling=filling, own=None)

@@ -19,6 +19,7 @@ from dmtl.core.node import Node, NodeState
 from dmtl.experiment._row_subsets import true_targets
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.saved_models import Model
+from dmtl.results._model._wild_counts import describe_wild_counts
 from dmtl.results._model.class_scores import score_classes
 from dmtl.results._model.fit_record import FitRecord, TaskRecord, digest_model
 from dmtl.results._model.intervals import conformity_scores
@@ -54,15 +55,18 @@ def describe_fit(plan: Plan, nodes: Sequence[Node], states: Sequence[NodeState])
     models = {}
     tasks = {}
     validated: dict[str, NodeState] = {}
+    wild_counts: list[str] = []
     for node, state in zip(nodes, states, strict=True):
         if model := model_of(plan, node, state):
             label = model.facts.label
             models[label] = model
             tasks[label] = TaskRecord(digest_model(model), calibration=_calibrate(plan, node, state))
             validated[label] = state
+            wild_counts += describe_wild_counts(model, node.task)
     held_out = _predict_folds(plan.algorithm, validated) if isinstance(plan.algorithm, Gossip) else {}
     # A method of str would return a plain text, without the advice that each entry point spells in its own way.
-    notes = (store(note if note.endswith(".") else note + ".") for note in (*plan.pool.notes, *plan.notes))
+    sentences = (*dict.fromkeys(wild_counts), *plan.pool.notes, *plan.notes)
+    notes = (store(note if note.endswith(".") else note + ".") for note in sentences)
     record = FitRecord(notes=tuple(notes), tasks=tasks)
     folds = plan.config.algorithm.get("validation_folds", 0) if held_out else 0
     return Described(models, add_scores(record, held_out, folds, has_counts(plan)) if folds else record)

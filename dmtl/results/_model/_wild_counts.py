@@ -1,0 +1,53 @@
+"""The warning about a model of counts that predicts its own training rows wildly.
+
+The usual cause is a size, such as a number of pupils, that enters as it is. Counts grow in proportion to it, and the
+model lets them grow exponentially. The text has no figures, so that all processes of a job write the same one.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+from scipy.sparse import coo_array
+
+from dmtl._inputs.advice import advise
+from dmtl.core._observations import COUNT_LOSSES
+from dmtl.core.likelihood import Likelihood
+from dmtl.core.types import Task
+from dmtl.experiment.saved_models import Model
+
+__all__ = ["WILD_COUNTS", "describe_wild_counts"]
+
+_FACTOR = 4
+WILD_COUNTS = (
+    f"The model predicts over {_FACTOR} times a task's largest count for some of that task's own training rows"
+)
+"""How each such note begins."""
+
+
+def describe_wild_counts(model: Model, task: Task) -> list[str]:
+    """Return a note that names the column, if a single one makes the prediction for a row of the ``task`` wild."""
+    facts = model.facts
+    is_linear = isinstance(task, Likelihood) and not facts.mapping and len(model.models) == 1
+    if facts.task.get("name") not in COUNT_LOSSES or not is_linear or facts.byzantine or not facts.features:
+        return []
+    rows = task._observations(keeps_sparse=True)
+    parameters = model.models[0].astype(np.float64)
+    if rows is None or not rows.weights.any() or rows.x.shape[1] != len(parameters):
+        return []
+    scores = np.where(rows.weights > 0, rows.x @ parameters + rows.offsets, -np.inf)
+    row = int(scores.argmax())
+    limit = np.log(_FACTOR * (rows.y.max() + 1))
+    if scores[row] <= limit:
+        return []
+    values = coo_array(rows.x[[row]]).toarray()[0, : facts.columns]
+    cells = model.mean + model.deviation * values
+    is_indicator = np.isclose(cells, 0, atol=1e-5) | np.isclose(cells, 1)
+    terms = np.where(is_indicator, 0.0, parameters[: facts.columns] * values)
+    column = int(terms.argmax())
+    if terms[column] < np.log(_FACTOR):  # A task with few rows may have low counts by chance.
+        return []
+    name = facts.features[column]
+    return [
+        f"{WILD_COUNTS}, because of extreme values of {name!r}. Fit the logarithm of that column instead. If it is a "
+        "size to which the counts are proportional, make it the exposure with " + advise("data.exposure", name) + "."
+    ]
