@@ -33,7 +33,7 @@ from dmtl.core.types import Algorithm, Mask, Method, Needs, Screen
 from dmtl.data.pool import Dataset
 from dmtl.experiment.builder import can_change_ridge
 from dmtl.experiment.config import Config, true_format
-from dmtl.formats.table import FIRST_FORMAT_WITH_TUNING_FOLDS
+from dmtl.formats.table import FIRST_FORMAT_WITH_RARE_EVENTS, FIRST_FORMAT_WITH_TUNING_FOLDS
 
 __all__ = ["assign_folds", "choose_folds", "choose_trial_solver", "make_fold_builder"]
 
@@ -96,10 +96,14 @@ def choose_trial_solver(algorithm: Algorithm[Any]) -> Algorithm[Any]:
     return algorithm
 
 
-def assign_folds(data: Dataset, folds: int, rng: np.random.Generator, stratified: bool = True) -> NDArray[np.int64]:
+def assign_folds(
+    data: Dataset, folds: int, rng: np.random.Generator, stratified: bool = True, keeps_classes: bool = False
+) -> NDArray[np.int64]:
     """Return the fold (m,) in which each training row is held out.
 
-    Groups stay whole. One without which a fold would lack a class, or have no rows, is in no fold and gets -1.
+    Groups stay whole. One without which a fold would have no rows is in no fold and gets -1. The only event of a task
+    is held out like any other row, since nothing else shows what it costs to rule events out. Earlier formats have
+    ``keeps_classes``, and never hold out the last row of a class.
     """
     rows = len(data.y)
     groups = np.arange(rows) if data.split_groups is None else data.split_groups
@@ -110,6 +114,7 @@ def assign_folds(data: Dataset, folds: int, rng: np.random.Generator, stratified
         order = order[labels[first_rows[order]].argsort(kind="stable")]
     assigned: NDArray[np.int64] = order.argsort()[members] % folds
     has_weight = np.ones(rows, bool) if data.weights is None else data.weights.train > 0
+    labels = labels if keeps_classes else np.zeros(rows)
     for label in np.unique(labels[has_weight]):
         in_class = has_weight & (labels == label)
         if not np.ptp(assigned[in_class]):
@@ -122,7 +127,8 @@ def make_fold_builder(data: Dataset, config: Config, rank: int) -> Callable[[Tas
     # Tasks with the same rows hold out the same ones, or each would learn its held-out noise from the others.
     is_shared = config.shared_rows == "together"
     rng = stream(config.seed, Purpose.PARTITION, 0 if is_shared else rank, 1)
-    assigned = assign_folds(data, config.tune_folds or 1, rng, stratified=not is_shared)
+    keeps_classes = true_format(config) < FIRST_FORMAT_WITH_RARE_EVENTS
+    assigned = assign_folds(data, config.tune_folds or 1, rng, not is_shared, keeps_classes)
 
     @cache
     def build(settings: Any, fold: int) -> Any:

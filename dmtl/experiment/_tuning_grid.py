@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import product
+from math import log
 from typing import Any
 
 import msgspec
@@ -19,14 +20,16 @@ from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.regularised._alternating import Alternating
 from dmtl.algorithms.wrappers.tuned import Choice, Tuned
 from dmtl.algorithms.wrappers.voted import Voted
+from dmtl.core._observations import COUNT_LOSSES
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.node import Node
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Algorithm, Method, Needs, Screen
 from dmtl.experiment._tuning_folds import choose_trial_solver
-from dmtl.experiment.config import Config
+from dmtl.experiment.config import Config, true_format
 from dmtl.experiment.termination import ADMM_TRIAL, FOLD_TRIAL, HINGE, TRIAL, TRIAL_BESIDE
 from dmtl.experiment.tuning import Candidates, candidates, swept
+from dmtl.formats.table import FIRST_FORMAT_WITH_RARE_EVENTS
 from dmtl.screens.compiled import use_sums
 
 __all__ = ["Indices", "TuningGrid"]
@@ -54,6 +57,12 @@ class TuningGrid:
     def folds(self) -> int:
         """The number of folds; 1 for a single split."""
         return self.config.tune_folds or 1
+
+    @property
+    def _loss_unit(self) -> float:
+        """The loss of tossing a coin, for classes and counts; see ``Voted``."""
+        has_unit = (self.config.task or {}).get("name") in ("logistic", "softmax", "hinge", *COUNT_LOSSES)
+        return log(2) if has_unit and true_format(self.config) >= FIRST_FORMAT_WITH_RARE_EVENTS else 0.0
 
     @cached_property
     def _candidates(self) -> Candidates:
@@ -143,7 +152,9 @@ class TuningGrid:
         method: Algorithm[Any]
         if self._robust:
             rounds = 0 if self.config.stop else self.config.rounds
-            voted = Voted(*arguments, self.rounds_per_trial, rounds, self.folds, is_padded=is_padded)
+            voted = Voted(
+                *arguments, self.rounds_per_trial, rounds, self.folds, is_padded=is_padded, unit=self._loss_unit
+            )
             method = swept(voted, self.config.tune, node.task)
         else:
             method = Tuned(*arguments, is_padded=is_padded)

@@ -22,6 +22,7 @@ __all__ = [
     "FIRST_FORMAT_WITH_LIMITED_WEIGHTS",
     "FIRST_FORMAT_WITH_MATCHED_CELLS",
     "FIRST_FORMAT_WITH_PERSONALISING",
+    "FIRST_FORMAT_WITH_RARE_EVENTS",
     "FIRST_FORMAT_WITH_SAMPLES",
     "FIRST_FORMAT_WITH_SCREEN_BY_METHOD",
     "FIRST_FORMAT_WITH_SELECTION",
@@ -74,8 +75,10 @@ FIRST_FORMAT_WITH_FILLED_PLACES = 8
 """Before it, a screen took each neighbour without a valid message for an attacker."""
 FIRST_FORMAT_WITH_LASTING_PULL = 8
 """Before it, 'auto' chose no step size for neural networks, and long training undid what their pull had gained."""
-FIRST_FORMAT_WITH_BOUNDED_SLOPES = 8
-"""Before it, the mixed model could give a task wild slopes for rare categories and long-tailed columns."""
+FIRST_FORMAT_WITH_BOUNDED_SLOPES = 9
+"""Before it, the mixed model could give a task wild slopes for long-tailed columns, or for rare categories."""
+FIRST_FORMAT_WITH_RARE_EVENTS = 9
+"""Before it, tasks without an event could decide the vote of ``--tune``, and a task's only event was never held out."""
 FIRST_FORMAT_WITH_MATCHED_CELLS = 9
 """Before it, the cells of a study each took their own solver and scored their own honest ranks."""
 FIRST_FORMAT_WITH_HELD_OUT_SCORES = 9

@@ -138,12 +138,12 @@ def test_a_stored_run_resumes_and_repeats_to_the_models_of_its_release_or_says_w
         assert all(len(text.splitlines()) == 1 and "format 1" in text for text in said)
     else:
         has_other_effects = (release, name) == ("0.4.0", "mixed")
-        is_corrected = name == "mixed" and release in ("0.4.0", "0.5.0", "0.6.0", "0.7.0")
+        is_corrected = name == "mixed" and release in ("0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
         expected = [has_other_effects or None, is_corrected or None]
         assert [("corrected estimator" in text) if text else None for text in said] == expected
         wanted = known(release)["runs"][name]
         if is_corrected:  # It must reach the models of a new run on the same rows, with the caution of its release.
-            caution = "" if release == "0.7.0" else ":trust_majority=false"
+            caution = "" if release in ("0.7.0", "0.8.0") else ":trust_majority=false"
             ran("run", "-q", *f"{MIXED_RUNS[name]}{caution}".split(), "--out", "new")
             corrected = models(Path("new"))
             assert np.linalg.norm(np.subtract(corrected, wanted)) < 0.05 * np.linalg.norm(wanted)

@@ -165,9 +165,9 @@ class Swept(Voted):
         """Begin a poll with this rank's votes."""
         own = np.zeros_like(state.votes.x)
         stages = self._list_pending(state)
-        own[: len(stages)] = _compute_votes(
-            state.losses[stages], state.losses[[self._find_reference_of(state, at) for at in stages]]
-        )
+        losses = self._rescale(state.losses)
+        references = [self._find_reference_of(state, stage) for stage in stages]
+        own[: len(stages)] = _compute_votes(losses[stages], losses[references])
         own[-1] = self._get_choice(state).task.held_out_rows > 0
         return state._replace(votes=Averaging(own), results=Largest(own), asking=True)
 

@@ -6,6 +6,10 @@ Each value of a setting is compared with the one next to it on its path. A rank'
 its two held-out losses, cut off at ``VOTE``. So neither the size of its targets nor any number that it makes up gives
 it more say. The score of a value is the sum of the results of all comparisons that lead to it.
 
+A rank without events, such as a site where nobody died, can halve its tiny loss again and again by ignoring the others.
+Ratios would let such ranks decide. But losses of classes and counts have a natural unit, below which the vote is the
+difference of the two losses in that unit.
+
 With folds, a rank's held-out loss is that of cross-validation on all its training rows; see ``_folds``.
 
 *Among ranks that follow the protocol*, whatever their data, a result is the exact mean of all votes, with the same bits
@@ -21,7 +25,7 @@ concern.
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -87,6 +91,8 @@ class Voted(Tuned):
     """those of the whole run, where no goal ends it"""
     folds: int = 1
     """of cross-validation, which needs trials that end by convergence; 1: a single split"""
+    unit: float = field(default=0.0, kw_only=True)
+    """the loss below which votes are differences; 0 for a loss in the units of the targets"""
 
     def init(self, x0: Vec, task: Task, view: View) -> Any:
         """Start with the first value of the first setting."""
@@ -135,7 +141,7 @@ class Voted(Tuned):
         folds = state.folds.advance(inner, own)
         if folds.current < self.folds:
             return self._start_fold(state, folds, view._replace(round=view.round + 1))
-        voting = each(self._begin_vote, state._replace(inner=None, folds=None), folds.loss, folds.rows > 0)
+        voting = each(self._begin_vote, state._replace(inner=None, folds=None), folds.loss, folds.rows)
         folds = Folds(self.folds - 1, folds.states, folds.final)
         return self._count_votes(voting._replace(inner=inner, folds=folds), view)
 
@@ -148,17 +154,28 @@ class Voted(Tuned):
         inner = start_fold(self._get_choice(state), previous, is_warm, self._make_inner_view(state, view))
         return state._replace(x=inner.x, inner=inner)
 
-    def _begin_vote(self, state: State, loss: float, has_rows: bool) -> State:
-        """Begin the vote on the value that has been tried, given this rank's held-out loss."""
+    def _begin_vote(self, state: State, loss: float, rows: int) -> State:
+        """Begin the vote on the value that has been tried, given a held-out loss that is a sum over so many ``rows``.
+
+        A mean counts as one row.
+        """
+        has_rows = rows > 0
         losses = state.losses.copy()
         other = self._find_reference(state)
         losses[state.stage] = loss
         if has_rows:
             bound = VOTE if self.shape[0] else np.inf  # A rank that chooses alone needs no bound.
-            own = vote(loss, losses[other], bound)
+            own = vote(self._rescale(loss, rows), self._rescale(losses[other], rows), bound)
         else:
             own = _ABSTAINS if self.trial else 0.0
         return state._replace(losses=losses, asked=Question.begun(own, has_rows, state.x.dtype), asking=True)
+
+    def _rescale(self, losses: Any, rows: int = 1) -> Any:
+        """Return numbers whose logarithms are linear in ``losses`` below the ``unit`` a row, and are theirs above."""
+        if not self.unit:
+            return losses
+        unit = self.unit * rows
+        return np.maximum(losses, unit) * np.exp(np.minimum(losses / unit - 1, 0.0))
 
     def _count_votes(self, state: State, view: View) -> State:
         """Go on if the mean of the votes is known."""

@@ -71,7 +71,7 @@ def correction(plan: Plan, node: Node | None = None) -> str:
 
 
 def describe_stopped_fit(stored: Mapping[str, Any]) -> str:
-    """Return a warning if the ``stored`` settings are those of a mixed model of releases 0.5.0 to 0.7.0."""
+    """Return a warning if the ``stored`` settings are those of a mixed model of releases 0.5.0 to 0.8.0."""
     method = stored.get("algorithm")
     if (
         not (isinstance(method, Mapping) and "flooding" in method)
@@ -79,6 +79,8 @@ def describe_stopped_fit(stored: Mapping[str, Any]) -> str:
     ):
         return ""
     release = "0.7.0" if "trust_majority" in method else "0.6.0" if "complete_rows" in method else "0.5.0"
+    if stored["format"] == 8:
+        release = "0.8.0"
     return f"release {release} began this run. It finishes with the corrected estimator, so its figures may differ."
 
 
