@@ -19,14 +19,14 @@ from dmtl._mixed.likelihoods import class_contrasts, expand
 from dmtl._mixed.own_model import OwnModel, moderate
 from dmtl._mixed.posterior import find_posteriors
 from dmtl._mixed.propagation import propagate
-from dmtl._mixed.summary import Design, PseudoRows, factorise_all
+from dmtl._mixed.summary import Design, PseudoRows, factorise_all, summarise_numbers
 from dmtl.core._observations import Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Mat, Vec
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.solved import Solved
 
-__all__ = ["OwnTask", "fit_own_tasks", "make_own_tasks", "make_tasks_from_sums", "summarise_numbers", "to_classes"]
+__all__ = ["OwnTask", "fit_own_tasks", "make_own_tasks", "make_tasks_from_sums", "to_classes"]
 
 ENOUGH_ARRIVED = 0.8
 """Below this share, a fifth of all tasks is over a quarter of those that have arrived, which the screen cannot bear."""
@@ -119,12 +119,6 @@ def make_own_tasks(tasks: Sequence[Likelihood], design: Design, compares_alone: 
             OwnTask(design, rows, alone if design.is_classical else average_own_models(rows, alone, design))
         )
     return own_tasks
-
-
-def summarise_numbers(rows: Observations) -> Summary:
-    """Return the summary of least squares. That of several sets of rows is the sum of theirs."""
-    weighted = rows.x.T * rows.weights
-    return Summary(weighted @ rows.x, weighted @ rows.y, float(rows.weights @ rows.y**2), len(rows.y))
 
 
 def make_tasks_from_sums(summaries: Sequence[Summary], design: Design) -> list[OwnTask]:

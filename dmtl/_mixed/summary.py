@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from dmtl._mixed.coding import Coding
-from dmtl.core._observations import Family
+from dmtl.core._observations import Family, Observations
 from dmtl.core._summary import Summary
 from dmtl.core.arrays import Block, Mask, Mat, Vec
 
@@ -22,6 +22,7 @@ __all__ = [
     "remove_levels",
     "split_into_batches",
     "stack_tasks",
+    "summarise_numbers",
 ]
 
 T = TypeVar("T")
@@ -213,3 +214,9 @@ def stack_tasks(tasks: Sequence[PseudoRows]) -> Tasks:
         y[index, : len(task.y)] = task.y
     residuals = np.array([task.residual for task in tasks])
     return Tasks(x, y, residuals, np.array([task.rows for task in tasks], np.float64), ranks)
+
+
+def summarise_numbers(rows: Observations) -> Summary:
+    """Return the summary of least squares. That of several sets of rows is the sum of theirs."""
+    weighted = rows.x.T * rows.weights
+    return Summary(weighted @ rows.x, weighted @ rows.y, float(rows.weights @ rows.y**2), len(rows.y))

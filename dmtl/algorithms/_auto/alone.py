@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple, cast
+from typing import TYPE_CHECKING, NamedTuple, cast
 
 import numpy as np
 
 from dmtl._mixed.alone import fit_ridges
-from dmtl._mixed.alone_by_laplace import average_own_models
-from dmtl._mixed.own_task import OwnTask, make_own_tasks, summarise_numbers, to_classes
-from dmtl._mixed.summary import Design
+from dmtl._mixed.summary import Design, summarise_numbers
 from dmtl.algorithms._auto.wide.empirical_bayes import MOST_FEATURES
 from dmtl.core._observations import Observations
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
 from dmtl.core.types import Task, Vec
+
+if TYPE_CHECKING:
+    from dmtl._mixed.own_task import OwnTask
 
 __all__ = ["AUTO_PARAMETERS", "LocalFit", "LocalFits", "complete_baselines", "fit_once", "learn_alone"]
 
@@ -65,6 +66,8 @@ def _fit_alone(tasks: Sequence[Task]) -> list[LocalFit]:
         summaries = [summarise_numbers(cast(Observations, task._observations())) for task in linear]
         ridges = fit_ridges(summaries, design.has_intercept, averages=True)
         return [LocalFit(ridge.model, float(ridge.log_gain)) for ridge in ridges]
+    from dmtl._mixed.own_task import make_own_tasks, to_classes  # It loads most of the mixed model.
+
     return [
         LocalFit(to_classes(design) @ own.alone, float(own.ridge.log_gain)) for own in make_own_tasks(linear, design)
     ]
@@ -83,6 +86,9 @@ def _learn_wide(task: Likelihood, design: Design) -> LocalFit:
 
 def complete_baselines(tasks: Sequence[OwnTask]) -> list[Vec]:
     """Return these models for tasks of the mixed model, whose classical form has fitted only a ridge."""
+    from dmtl._mixed.alone_by_laplace import average_own_models
+    from dmtl._mixed.own_task import OwnTask
+
     baselines = []
     for own in tasks:
         ridge = own.ridge
