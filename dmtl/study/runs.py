@@ -214,6 +214,7 @@ def run_on_mpi(key: str, raw: Mapping[str, Any], study: Path | None = None) -> D
     is_refused = bool(errors) and ended.returncode == ConfigError.exit_code
     has_traceback = any(line.startswith("dmtl: process ") for line in lines)
     if is_killed or not (rows or is_refused or has_traceback):
+        reason = next(iter(errors), " ".join(words[:3]).partition(". ")[0] or "it gave no reason")
         raise TransportError(
             f"the MPI job of a run {'was killed' if is_killed else 'could not start'} (exit code {ended.returncode}): "
             f"{reason.rstrip('.')}. Check the machine with 'mpirun -n 2 dmtl doctor'. {_START_AGAIN}"
