@@ -14,7 +14,6 @@ from dmtl.core.errors import DivergedError
 from dmtl.experiment._checked_run import vary
 from dmtl.experiment.families import DEFENDED_RELATIVES, FAMILIES
 from dmtl.experiment.plan import Byzantine, plan_for_runner
-from dmtl.results.recorder import describe_defence
 from dmtl.runtime.runner import Runner
 
 Draw = dict[str, str]
@@ -113,9 +112,7 @@ def plan_trial(draw: Draw) -> Trial | None:
         plan.nodes(range(RANKS))
     except dmtl.ConfigError:
         return None
-    is_void = any(warning.startswith("the bound of ") for warning in plan.warnings)
-    is_claimed = not (is_void or describe_defence(plan)[BYZANTINE[0]]["weakness"])
-    return Trial(draw, is_claimed, bool(getattr(plan.config, "personalise", False)))
+    return Trial(draw, bool(plan.guarantee), bool(getattr(plan.config, "personalise", False)))
 
 
 class Dying(Silent):

@@ -14,6 +14,7 @@ from typing import Any, ClassVar, Generic, Protocol, Self, TypeVar, cast
 
 import numpy as np
 
+from dmtl.core._claim import Claim
 from dmtl.core._component import Component, default
 from dmtl.core._inference import Caution, Inference
 from dmtl.core._joint import GatherHashes, JointRounds
@@ -157,13 +158,17 @@ class Method(Component, ABC):
         """Return the method with the defence that ``--screen auto`` turns on, or None if it has no such form."""
         return None
 
+    def _declare_bound(self) -> Claim | None:
+        """Return what bounds an attack over a whole run, for a method that reads the messages itself."""
+        return None
+
     def exposure(self) -> str:
         """Describe the harm that a Byzantine rank can do despite the screen, and how to avoid it.
 
         Returns
         -------
         str
-            The rest of a warning that begins with the method's name. It is empty if the harm is bounded.
+            The rest of a warning that begins with the method's name. It is empty if the method has a defence.
         """
         # A method that relies on the spectrum of the graph takes exact averages, so one wrong message reaches all.
         if Needs.STATIC in self.needs:

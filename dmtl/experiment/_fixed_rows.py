@@ -43,6 +43,6 @@ def choose_scores(method: Method, config: Config, tasks: Sequence[Task]) -> tupl
             return method, [_FITTED_NOTE] if all(task.training_rows for task in tasks) else []
         method = replace(method, score="held-out")
         notes.append(_HELD_OUT_NOTE)
-    if 0 < config.rounds <= (warm_up := method._patience):
-        notes.append(f"'resilient-mtl' learns alone in its first {warm_up} rounds. Lower warm_up, or run longer.")
+    if 0 < config.rounds <= (warm_up := method.least_rounds // 3):
+        notes.append(f"'resilient-mtl' learns alone for at least {warm_up} rounds. Lower warm_up, or run longer.")
     return method, notes

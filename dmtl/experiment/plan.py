@@ -24,9 +24,8 @@ from dmtl.data._auto_features import AutoFeatures
 from dmtl.data._shared_rows import has_shared_rows
 from dmtl.data.collective import Collective
 from dmtl.data.partition import MoreTasksError
-from dmtl.experiment._checked_run import Plan, choose_rounds, tasks_of, vary
+from dmtl.experiment._checked_run import Plan, choose_rounds, vary
 from dmtl.experiment._defence.auto_screen import Judging, follows_method, is_auto
-from dmtl.experiment._defence.bounds import ends_personalised, void_bounds
 from dmtl.experiment._defence.choice import choose_defence
 from dmtl.experiment._evaluations import space_evaluations
 from dmtl.experiment._images import with_cnn_defaults, with_image_shape
@@ -150,10 +149,6 @@ def _make_plan(
 ) -> Plan:
     """Run the three stages, then add what needs the tasks themselves: warnings and the number of rounds."""
     run = _run_stages(config, ranks, collective, tasks, caller)
-    name = config.algorithm["name"]
-    rank_tasks = tasks_of(run)
-    attackers = {} if ends_personalised(run.config) else run.byzantine
-    bound_warnings = void_bounds(run.method, run.topology, attackers, name, rank_tasks.get, rank_tasks.allgather)
     column_warnings = warn_of_task_level_columns(
         run.method, run.task, run.pool, run.rows, run.own if run.apart else None
     )
@@ -168,7 +163,7 @@ def _make_plan(
     if run.topology.size >= CROWD and not (config.eval_every or tasks):
         eval_every *= 5
     final_config = msgspec.structs.replace(final_config, eval_every=eval_every)
-    warnings = (*run.warnings, *bound_warnings, *column_warnings)
+    warnings = (*run.warnings, *column_warnings)
     run = vary(run, notes=(*run.notes, *run.inferences))
     return vary(run, config=final_config, warnings=warnings, last_third=last_third)
 

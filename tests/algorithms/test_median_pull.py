@@ -13,6 +13,8 @@ from dmtl.core.errors import ConfigError
 from dmtl.data.pool import Dataset
 from dmtl.tasks import MLP
 
+pytestmark = pytest.mark.filterwarnings("ignore:beyond the guarantee. 'median-pull' has a defence")
+
 HONEST = 8
 
 

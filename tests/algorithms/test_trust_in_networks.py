@@ -11,6 +11,8 @@ from dmtl.runtime.simulated import run_nodes
 from tests.algorithms.test_median_pull import make_sites
 from tests.support.commands import dmtl as command
 
+pytestmark = pytest.mark.filterwarnings("ignore:beyond the guarantee. 'median-pull' has a defence")
+
 
 def measure(sites, strength, byzantine):
     method = MedianPull(strength, steps=6, step_size=0.005, checks=True, trust_majority=True)

@@ -20,6 +20,8 @@ from tests.algorithms.test_median_pull import make_sites
 from tests.support.commands import dmtl as command
 from tests.support.runs import check_equal, unpacked
 
+pytestmark = pytest.mark.filterwarnings("ignore:beyond the guarantee. 'median-pull' has a defence")
+
 
 def make_method(strength):
     return MedianPull(strength, steps=6, step_size=0.005, checks=True, hold_out=0.2)

@@ -1,11 +1,15 @@
 """What is guaranteed over a run, and the runs that show why no more is."""
 
+import re
+
 import numpy as np
 import pytest
 
 import dmtl
+from dmtl._inputs.kinds import BEYOND_GUARANTEE, find_kind
 from dmtl.cli._resilience import screen_lines
-from dmtl.study.runs import run_once
+from dmtl.runtime.simulated import run_nodes
+from dmtl.study.runs import name_weakness, run_once
 
 SETTINGS = {
     "data": "synthetic:clusters=1,spread=0.1,rows=30,features=5",
@@ -104,3 +108,73 @@ def test_the_limit_on_the_steps_changes_no_honest_run(task):
     limited, free = ([row["test_rmse"] for row in run.rows] for run in runs)
     assert len(limited) == 6
     assert limited == free
+
+
+CLASSES = "synthetic:clusters=1,rows=30,features=5,classes=2"
+MANY_ROWS = "synthetic:clusters=1,rows=400,features=4"
+
+
+@pytest.mark.parametrize(
+    ("settings", "evidence", "width"),
+    [
+        ({"screen": "median"}, "measured, not proved", "range of the honest values"),
+        ({"screen": "median", "data": CLASSES}, "proved", "range of the honest values"),
+        ({"screen": "gate-cap-anchor"}, "proved", "within 3 times"),
+        ({"screen": "gate-cap-anchor:radius=0.1"}, "proved", "within the distance 0.1"),
+        ({"screen": "median", "personalise": True}, "proved", "times the error of learning alone"),
+        ({"algorithm": "network-lasso:0.01", "data": MANY_ROWS}, "proved", "% of its length"),
+        ({"algorithm": "mixed-model"}, "measured, not proved", "1.3 times"),
+        ({"algorithm": "empirical-bayes"}, "measured, not proved", "1.3 times"),
+        ({"algorithm": "trace-norm:screened=true"}, "measured, not proved", "1.3 times"),
+        ({"algorithm": "local"}, "proved", "no message"),
+    ],
+)
+def test_a_guarantee_states_its_width_its_evidence_and_its_assumptions(settings, evidence, width):
+    statement, _, conditions = make_plan(**settings).guarantee.partition(f" ({evidence}; ")
+    assert width in statement
+    assert len(conditions.split()) > 3
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"algorithm": "network-lasso:10"},
+        {"algorithm": "network-lasso:0.01", "data": MANY_ROWS, "tune": "strength=0.01:10"},
+        {"algorithm": "pdmm", "screen": "gate-cap-anchor", "data": FEW_ROWS},
+        {"screen": "gate-cap-anchor:radius=100"},
+        {"algorithm": "bounded-pull"},
+        {"algorithm": "median-pull", "screen": "median"},
+        {"algorithm": "resilient-mtl"},
+        {"algorithm": "drom:sums=local,clip=1"},
+    ],
+)
+def test_a_vacuous_or_undeclared_bound_is_no_guarantee_in_plan_warning_and_study(settings):
+    plan = make_plan(**settings)
+    assert not plan.guarantee
+    (warning,) = [warning for warning in plan.warnings if find_kind(warning) in BEYOND_GUARANTEE]
+    assert plan.weakness in warning
+    assert name_weakness(plan) == plan.weakness != ""
+
+
+def test_a_method_whose_rounds_are_bounded_can_still_be_led_far_away():
+    drifting = {
+        "data": "synthetic:clusters=1,spread=0.1,rows=14,features=25",
+        "topology": "complete",
+        "ranks": 8,
+        "attack": "drift",
+        "rounds": 600,
+        "seed": 1,
+    }
+    assert measure_error(algorithm="bounded-pull", **drifting) > 2 * measure_error(algorithm="local", **drifting)
+
+
+@pytest.mark.parametrize("method", ["network-lasso:0.01", "pdmm:cap=0.01"])
+def test_the_stated_share_of_a_limited_force_holds_and_a_steady_pull_uses_much_of_it(method):
+    settings = {"algorithm": method, "data": MANY_ROWS, "topology": "complete", "byzantine": list(range(1, 10))}
+    plan = make_plan(**settings)
+    stated = int(re.search(r"within (\d+) %", plan.guarantee)[1]) / 100
+    nodes = plan.nodes(range(10))
+    task = nodes[0].task
+    local_model = task.prox(np.zeros(task.dim), 1e-9)
+    moved = np.linalg.norm(run_nodes(nodes, 100)[0].x - local_model) / np.linalg.norm(local_model[:-1])
+    assert stated / 5 < moved <= stated

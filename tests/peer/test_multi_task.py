@@ -10,6 +10,7 @@ from dmtl.experiment.registry import find, names
 from tests.peer.test_own_loop import regression, tasks_of_loop
 
 torch = pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
+pytestmark = pytest.mark.filterwarnings("ignore:beyond the guarantee. 'auto' has a defence")
 METHODS = ("auto", "laplacian", "network-lasso", "ditto", "pfedme", "apfl", "fedala")
 
 

@@ -9,6 +9,7 @@ import numpy as np
 
 from dmtl.algorithms._auto.networks._median_pull import ADAM_STEP, MedianPull
 from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training, steps_of
+from dmtl.core._claim import UNHEARD, Claim
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule, check_schedule, step_size
 from dmtl.core.solved import Solved
@@ -84,6 +85,9 @@ class Local(Algorithm[State | AdamState]):
     @property
     def _default_rounds(self) -> int:  # type: ignore[override]
         return MedianPull._default_rounds if self.optimizer == "adam" else int(bool(self.best))
+
+    def _declare_bound(self) -> Claim:
+        return UNHEARD
 
     def exposure(self) -> str:
         """Return nothing, because it receives no message."""

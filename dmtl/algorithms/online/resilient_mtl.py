@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from dmtl.algorithms.online._cautious import share
 from dmtl.algorithms.online._reputation import Memory, Reputation, inverse, squares, without_worst
+from dmtl.core._claim import UNHEARD, Claim
 from dmtl.core.errors import ConfigError
 from dmtl.core.mailbox import weighted_sum
 from dmtl.core.schedules import Schedule, check_schedule, rate
@@ -151,6 +152,9 @@ class ResilientMTL(Algorithm[State]):
     @property
     def _memory(self) -> Memory:
         return Memory(self.gamma, self._patience // 2, self.start is not None)
+
+    def _declare_bound(self) -> Claim | None:
+        return UNHEARD if self.rule == "none" else None
 
     def exposure(self) -> str:
         """Return the weakness of the rules other than 'loss'."""

@@ -31,9 +31,11 @@ class Defence(NamedTuple):
     def annotate_plan(self) -> Plan:
         """Return the plan with the guarantee, the reason, and a warning if only single rounds are bounded."""
         plan = self.choice
-        bound, weakness, holds_per_round = self.guarantee
+        bound, weakness, holds_per_round, warning = self.guarantee
         warnings = plan.warnings
-        if plan.byzantine and weakness and holds_per_round:
+        if plan.byzantine and warning:
+            warnings += (warning,)
+        elif plan.byzantine and weakness and holds_per_round:
             advice = "No other screen has a bound here." if self.reason else "--screen auto looks for one that holds."
             warnings += (mark(Kind.UNBOUNDED, f"{BEYOND}{weakness}. {advice}"),)
         notes = (*plan.notes, self.reason) if self.reason else plan.notes

@@ -4,18 +4,19 @@ Theory of operation
 -------------------
 A screen's ``capacity`` is about one round. Most screens bound an attack by the distances between honest vectors, which
 the attack widens, so the error can grow exponentially although the bound holds in every round. A fixed radius is no
-better unless it is tiny, because a steady pull outweighs short steps. A run therefore has a guarantee
-only in one of these cases.
+better unless it is tiny, because a steady pull outweighs short steps. A run therefore has a guarantee only in one of
+these cases, and each is a ``Claim`` with its width, its assumptions and its evidence.
 
-* The run personalises: its last step keeps each final model near that of learning alone.
-* The method bounds each neighbour by itself.
+* The run personalises: its last step limits the move from the model of learning alone.
+* The method limits the force of each neighbour, and the resulting ball is not vacuous; see ``widths``.
+* The method reads the messages itself, and declares a bound in ``_declare_bound``.
 * The screen is *anchored*: its result stays in a ball around a model that no message can move.
 * The screen keeps each parameter in the *range* of the honest values, and the local steps do not let that range grow.
 
 In the last case an attack can steer every rank to a corner of the range. The ranks' gradient steps turn that corner in
-different ways, which widens the range again. The gradients of linear classifiers are bounded, so this cannot build up.
-For numbers it does, in directions that the rows hardly determine. The limit ``CONDITION`` keeps such tasks out. It is
-measured by ``benchmarks/robustness/guarantees.py``, and is no theorem.
+different ways, which widens the range again. The gradients of linear classifiers are bounded, so a round adds a bounded
+amount. For numbers the growth can be exponential, in directions that the rows hardly determine. The limit ``CONDITION``
+keeps such tasks out. It is measured by ``benchmarks/robustness/guarantees.py``, and is no theorem.
 
 Missing messages change none of this; see ``core._vacancies``. On a time-varying graph the screen must withstand the
 attackers in every possible draw of the links; see ``draws``.
@@ -24,19 +25,24 @@ attackers in every possible draw of the links; see ``draws``.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from math import ceil, inf
 from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._auto.mixed.method import MixedModel
-from dmtl.algorithms.regularised._screened.method import is_screened
-from dmtl.core.task import Smooth
+from dmtl._inputs.kinds import Kind, mark
+from dmtl.algorithms.common.forces import BoundedForce
+from dmtl.core._claim import UNHEARD, Claim
+from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Needs, Vec
 from dmtl.experiment._checked_run import Plan, tasks_of
 from dmtl.experiment._defence.bounds import ends_personalised, exposed
 from dmtl.experiment._defence.draws import find_capacity_in_draws
 from dmtl.experiment._defence.safeguard import bind_method, screens_itself
+from dmtl.experiment._defence.screen_checks import BEYOND
+from dmtl.experiment._defence.widths import Ball, measure_balls
 from dmtl.network._cuts import find_parts
+from dmtl.screens.piped import Piped
 from dmtl.tasks.logistic import LogisticTask
 from dmtl.tasks.softmax import SoftmaxTask
 
@@ -44,6 +50,14 @@ __all__ = ["Guarantee", "assess_guarantee"]
 
 CONDITION = 200.0
 """The largest condition number of a loss whose rows count as determining the model."""
+
+PERSONALISED = Claim(
+    "personalising moves predictions by at most 1.42 times the error of learning alone",
+    "any number of ranks may attack; move and error are estimated on the training rows, and can be larger on new ones",
+    is_proved=True,
+)
+"""The root of the largest stake of the last step. The error is that of the scores, with their noise."""
+_ANY_ATTACKERS = "any number of ranks may attack"
 
 
 class Guarantee(NamedTuple):
@@ -53,6 +67,8 @@ class Guarantee(NamedTuple):
     weakness: str = ""
     holds_per_round: bool = False
     """Whether the screen withstands the attackers in each round despite the weakness, so that no other check warns."""
+    warning: str = ""
+    """The warning for an attacked run, if the weakness is one that no other screen would remove."""
 
 
 def assess_guarantee(plan: Plan) -> Guarantee:
@@ -64,67 +80,148 @@ def assess_guarantee(plan: Plan) -> Guarantee:
     name = plan.config.algorithm["name"]
     if exposure := method.exposure() or method.broken_sum():
         return Guarantee(weakness=f"{name!r} {exposure.partition('. ')[0].rstrip('.')}")
-    if plan.byzantine and (isinstance(method, MixedModel) or is_screened(plan.method)):
-        remainder = f"{name!r} rejects only what a rank's own rows refute"
-        if 4 * len(plan.byzantine) > plan.topology.size:
-            return Guarantee(weakness=f"with over a quarter of the ranks Byzantine, {remainder}")
-        if len(find_parts(plan.topology.mixing.links, plan.byzantine)) > 1:
-            return Guarantee(weakness=f"in a part of the cut graph, {remainder}")
-    if ends_personalised(plan.config) and not plan.screen.linear:
-        return Guarantee("personalising keeps each final model near that of learning alone")
-    if screens_itself(plan):
-        return Guarantee(f"{name!r} limits the influence of each neighbour")
-    if plan.screen.linear:
-        if Needs.EDGEWISE in plan.algorithm.needs:
-            return Guarantee(weakness=f"{name!r} has no screen and states no bound")
-        return Guarantee(weakness="the plain average is no defence")
+    if ends_personalised(plan.config) and (screens_itself(plan) or not plan.screen.linear):
+        return Guarantee(PERSONALISED.describe())
 
     topology = plan.topology
     attackers = exposed(topology, plan.byzantine)
     if not plan.byzantine:
         attackers = {rank: 1 for rank in range(topology.size) if topology.sources(rank)}
+    if screens_itself(plan):
+        return _assess_method(plan, attackers)
+    if plan.screen.linear:
+        if Needs.EDGEWISE in plan.algorithm.needs:
+            return Guarantee(weakness=f"{name!r} has no screen and states no bound")
+        return Guarantee(weakness="the plain average is no defence")
     for rank, count in attackers.items():
         if count > (capacity := plan.screen.capacity(len(topology.sources(rank)))):
             return Guarantee(
                 weakness=f"the screen withstands {capacity} Byzantine neighbours of rank {rank}, which has {count}"
             )
-    return _assess_screen(plan, attackers)._replace(holds_per_round=True)
+    if not attackers:
+        return Guarantee(UNHEARD.describe())
+    by_screen = _assess_anchor(plan, attackers) if plan.screen.anchored else _assess_range(plan, attackers)
+    return by_screen._replace(holds_per_round=True)
 
 
-def _assess_screen(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
+def _assess_method(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
+    """Return the guarantee of a method that reads the messages itself, for which a screen can only lower the trust."""
+    name = plan.config.algorithm.get("coupling") or plan.config.algorithm["name"]  # A user's own loop has the first.
+    if claim := bind_method(plan)._declare_bound():
+        remainder = f"{name!r} rejects only what a rank's own rows refute"
+        if claim.needs_majority and 4 * len(plan.byzantine) > plan.topology.size:
+            return Guarantee(weakness=f"with over a quarter of the ranks Byzantine, {remainder}")
+        if claim.needs_majority and plan.byzantine and len(find_parts(plan.topology.mixing.links, plan.byzantine)) > 1:
+            return Guarantee(weakness=f"in a part of the cut graph, {remainder}")
+        return Guarantee(claim.describe())
+    if not attackers:
+        return Guarantee(UNHEARD.describe())
+    if not isinstance(plan.method, BoundedForce):
+        return _withhold(f"{name!r} has a defence of its own, but states no bound over a whole run")
+    if plan.config.tune:
+        return _withhold(f"--tune may change the settings on which the bound of {name!r} rests")
+    if not plan.method.force(np.ones(1)):
+        return Guarantee(UNHEARD.describe())
+    return _assess_force(plan, plan.method, attackers)
+
+
+def _withhold(weakness: str) -> Guarantee:
+    return Guarantee(weakness=weakness, warning=mark(Kind.UNBOUNDED, f"{BEYOND}{weakness}."))
+
+
+def _assess_force(plan: Plan, method: BoundedForce, attackers: Mapping[int, int]) -> Guarantee:
+    """Return the ball in which a limited force leaves the neighbours of Byzantine ranks, unless it is vacuous."""
+
+    def find_radius(rank: int, task: Task) -> float:
+        force = method.force(plan.topology.view(rank, 0).couplings)
+        curvature = method.curvature(task)
+        return force / curvature if curvature > 0 else inf
+
+    balls = measure_balls(tasks_of(plan), attackers, find_radius, method.curvature)
+    widest = balls[0]
+    if widest.share < 1:
+        width = f"an attacked model ends within {ceil(100 * widest.share)} % of its length of the locally trained one"
+        return Guarantee(Claim(width, f"{_ANY_ATTACKERS}; assumes that the run converges", True).describe())
+    remedy = "Use"
+    if widest.share < inf:
+        remedy = f"Lower {method.limit} below {getattr(method, method.limit) / widest.share:.2g}, raise l2, or use"
+    name = plan.config.algorithm["name"]
+    warning = (
+        f"the bound of {name!r} is void on these data for {sum(ball.share >= 1 for ball in balls)} of {len(balls)} "
+        f"neighbours of Byzantine ranks: {_describe_vacuous(widest)}. {remedy} --algorithm auto."
+    )
+    return Guarantee(weakness=_describe_vacuous(widest), warning=mark(Kind.VOID_BOUND, warning))
+
+
+def _describe_vacuous(ball: Ball) -> str:
+    if ball.share == inf:
+        return f"nothing is known to resist a force on the model of rank {ball.rank}"
+    return f"messages may move the model of rank {ball.rank} by {ball.radius:.3g}, and its length is {ball.norm:.3g}"
+
+
+def _assess_anchor(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
+    """Return the ball of an anchored screen, unless it has been given a radius that makes it vacuous."""
+    from dmtl.screens.gate_cap_anchor import GateCapAnchor  # Runs with other screens need not load it.
+
+    screen = plan.screen.screen if isinstance(plan.screen, Piped) else plan.screen
+    if not isinstance(screen, GateCapAnchor):
+        return Guarantee(weakness="the screen has an anchor, but states no distance from it")
+    radius = screen.radius
+    if radius is None:
+        width = (
+            "the screen stays near the locally trained model: within 3 times the distance between two models trained "
+            "on halves of the rank's rows"
+        )
+        return Guarantee(Claim(width, _ANY_ATTACKERS, True).describe())
+    balls = measure_balls(tasks_of(plan), attackers, lambda rank, task: radius, lambda task: task.strong_convexity)
+    # Without a strongly convex loss the length of the local model is not known before the run.
+    if vacuous := next((ball for ball in balls if 1 <= ball.share < inf), None):
+        return Guarantee(weakness=_describe_vacuous(vacuous))
+    width = f"the screen stays within the distance {radius:g} of the locally trained model"
+    return Guarantee(Claim(width, _ANY_ATTACKERS, True).describe())
+
+
+def _assess_range(plan: Plan, attackers: Mapping[int, int]) -> Guarantee:
     """Return what follows for a run from a screen that withstands the ``attackers`` of each rank in one round."""
     screen = plan.screen
-    method = bind_method(plan)
-    if not attackers:
-        return Guarantee("no honest rank has a Byzantine neighbour")
-    if screen.anchored:
-        return Guarantee("the screen keeps each model near that of learning alone")
     degrees = {rank: len(plan.topology.sources(rank)) for rank in attackers}
     for rank, count in attackers.items():
         if count > find_capacity_in_draws(screen, plan.changing, degrees[rank]):
             return Guarantee(weakness=f"in a draw of the links, Byzantine ranks can outvote the screen of rank {rank}")
-    if any(
-        count > find_capacity_in_draws(screen, plan.changing, degrees[rank], screen._range_capacity)
-        for rank, count in attackers.items()
-    ):
+    capacities = {
+        rank: find_capacity_in_draws(screen, plan.changing, degree, screen._range_capacity)
+        for rank, degree in degrees.items()
+    }
+    if any(count > capacities[rank] for rank, count in attackers.items()):
         return Guarantee(weakness="the screen bounds single rounds, but their effects can add up")
-    if method._amplifies:
+    if bind_method(plan)._amplifies:
         return Guarantee(weakness=f"{plan.config.algorithm['name']!r} can amplify what passes the screen")
-    resists = _gather_resistance(plan)
+    resistance = _gather_resistance(plan)
     for rank in attackers:
-        if not resists[rank]:
+        if not any(resistance[rank]):
             return Guarantee(weakness=f"the rows of rank {rank} may not resist a slow drift of its model")
-    return Guarantee("the screen keeps each parameter between honest values")
+
+    least = min(capacities.values())
+    most = max(capacities.values())
+    limit = f"{least} to {most}" if least < most else most
+    width = "the screen keeps each parameter in the range of the honest values"
+    budget = f"assumes that at most {limit} of a rank's neighbours can attack{', by its degree' * (least < most)}"
+    if all(has_bounded_gradient for has_bounded_gradient, _ in resistance):
+        claim = Claim(f"{width}, which only the honest ranks' own bounded steps widen", budget, is_proved=True)
+    else:
+        conditions = f"{budget}, and that its loss has a condition number of at most {CONDITION:g}"
+        claim = Claim(f"{width}, which does not keep growing", conditions, is_proved=False)
+    return Guarantee(claim.describe())
 
 
-def _gather_resistance(plan: Plan) -> list[bool]:
-    """Return for each rank whether its rows determine its model or have a bounded gradient."""
+def _gather_resistance(plan: Plan) -> list[tuple[bool, bool]]:
+    """Return for each rank whether its loss has a bounded gradient, and whether its rows determine its model."""
     tasks = tasks_of(plan)
 
     def assess(rank: int) -> list[Vec]:
         task = tasks.get(rank)
         has_bounded_gradient = isinstance(task, LogisticTask | SoftmaxTask)
         is_determined = isinstance(task, Smooth) and task.smoothness <= CONDITION * task.strong_convexity
-        return [np.array([has_bounded_gradient or is_determined], np.float64)]
+        return [np.array([has_bounded_gradient, is_determined], np.float64)]
 
-    return [bool(answer[0] == 1) for (answer,) in tasks.allgather("resistance", assess)]
+    return [(bool(answer[0] == 1), bool(answer[1] == 1)) for (answer,) in tasks.allgather("resistance", assess)]

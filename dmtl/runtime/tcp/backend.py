@@ -35,6 +35,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError, DmtlError
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Exchange, LostEdge, Vec
 from dmtl.data.collective import Recalled
+from dmtl.experiment._defence.safeguard import screens_itself
 from dmtl.experiment.config import Config
 from dmtl.experiment.plan import Plan
 from dmtl.experiment.plan import plan as make_plan
@@ -297,7 +298,8 @@ class Rejoining(_Tcp):
             return self._saved.load(node, first, self.plan)
         known = [model for model in models if model is not None and np.isfinite(model).all()]
         # These models have passed no screen, and the few neighbours that answer may be mostly Byzantine.
-        is_defended = self.plan.guarantee or not node.screen.linear
+        is_threatened = self.plan.guarantee or self.plan.weakness
+        is_defended = (is_threatened and screens_itself(self.plan)) or not node.screen.linear
         state = node.start(np.median(known, axis=0) if known and not is_defended else None)
         return state._replace(view=node.at_round(state.view._replace(round=first)))
 

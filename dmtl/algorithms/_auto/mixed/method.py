@@ -7,6 +7,8 @@ from typing import ClassVar, Literal
 
 from dmtl.algorithms._auto.mixed.gossip import Gossip
 from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
+from dmtl.algorithms._relay._claim import CHECKED_PRIOR
+from dmtl.core._claim import Claim
 from dmtl.core.errors import ConfigError
 from dmtl.core.schedules import Schedule
 from dmtl.core.types import Method, Needs
@@ -69,6 +71,9 @@ class MixedModel(Method):
             raise ConfigError(
                 f"validation_folds is {self.validation_folds}. Give a number from 2 to 100, or 0 for none."
             )
+
+    def _declare_bound(self) -> Claim:
+        return CHECKED_PRIOR
 
     def exposure(self) -> str:
         """Return what false summaries do without the screen."""

@@ -32,7 +32,9 @@ from dmtl.algorithms._auto.wide._votes import (
     clip_hyperparameters,
     validate_votes,
 )
+from dmtl.algorithms._relay._claim import CHECKED_PRIOR
 from dmtl.core._batched.values import each, number
+from dmtl.core._claim import Claim
 from dmtl.core._inference import Caution
 from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.likelihood import Likelihood
@@ -161,6 +163,9 @@ class EmpiricalBayes(Algorithm[State]):
 
     def _count_fold_vectors(self, task: Task) -> int:
         return 1 + min(self.directions, task.dim - task.intercepts)
+
+    def _declare_bound(self) -> Claim:
+        return CHECKED_PRIOR
 
     def init(self, x0: Vec, task: Task, view: View) -> State:
         """Start at the local baseline, with a common part that has the rank's own intercepts and nothing else."""

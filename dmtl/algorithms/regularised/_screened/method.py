@@ -10,9 +10,11 @@ from typing import Any, ClassVar, Self, cast
 import numpy as np
 from numpy.typing import NDArray
 
+from dmtl.algorithms._relay._claim import CHECKED_PRIOR
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.penalties.penalty import Linked, Penalty
 from dmtl.algorithms.penalties.tree import Rooted
+from dmtl.core._claim import Claim
 from dmtl.core._component import default
 from dmtl.core.types import Algorithm, Mat, Method, Needs, Task, Vec
 
@@ -23,6 +25,9 @@ class Unplanned(Method):
     """What the checks of a run see of the screened form. Only the planner can make its algorithm, which needs seals."""
 
     needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED
+
+    def _declare_bound(self) -> Claim:
+        return CHECKED_PRIOR
 
     def exposure(self) -> str:
         """Return nothing, since the method screens the records itself."""

@@ -1,0 +1,65 @@
+"""Bounds that are a distance from the locally trained model: how wide they are on a run's data, and whether vacuous.
+
+A method that limits the force of its neighbours ends within the radius r = force / curvature of that model, and an
+anchored screen may be given its radius. If r exceeds the norm of the model, the ball contains the zero model too, so
+the bound is true but useless.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from math import inf
+from typing import NamedTuple
+
+import numpy as np
+
+from dmtl.attacks.minimisers import minimiser
+from dmtl.core.task import Proximable, Task
+from dmtl.core.types import Vec
+from dmtl.experiment._rank_tasks import RankTasks
+
+__all__ = ["Ball", "measure_balls"]
+
+_WEAK = 0.01
+"""A negligible weight for the proximal term, as a fraction of the smallest curvature."""
+
+
+class Ball(NamedTuple):
+    """The models that a bound allows one rank."""
+
+    rank: int
+    radius: float
+    norm: float
+    """The norm of the local model without its intercepts, which depend on the targets' mean; 0 if it is not known."""
+
+    @property
+    def share(self) -> float:
+        """The radius over the norm. From 1 on the bound is vacuous."""
+        return self.radius / self.norm if self.radius < inf and self.norm > 0 else inf
+
+
+def measure_balls(
+    tasks: RankTasks,
+    ranks: Collection[int],
+    find_radius: Callable[[int, Task], float],
+    find_curvature: Callable[[Task], float],
+) -> list[Ball]:
+    """Return the balls of these ranks, the widest for its model first. The call is collective."""
+
+    def measure(rank: int) -> list[Vec]:
+        task = tasks.get(rank)  # Every rank builds its task, because that may gather the common scale.
+        if rank not in ranks:
+            return [np.zeros(2)]
+        curvature = find_curvature(task)
+        return [np.array([find_radius(rank, task), _measure_norm(task, curvature) if curvature > 0 else 0.0])]
+
+    answers = tasks.allgather("bound", measure)
+    balls = [Ball(rank, *map(float, np.abs(answers[rank][0]))) for rank in ranks]
+    return sorted(balls, key=lambda ball: -ball.share)
+
+
+def _measure_norm(task: Task, curvature: float) -> float:
+    local_model = (
+        task.prox(np.zeros(task.dim), _WEAK * curvature) if isinstance(task, Proximable) else minimiser(task, float)
+    )
+    return float(np.linalg.norm(local_model[: task.dim - task.intercepts]))
