@@ -22,7 +22,6 @@ from dmtl.algorithms.consensus.graph_info import CentralMethod, GraphInfo
 from dmtl.algorithms.consensus.question import VOTE, vote
 from dmtl.algorithms.consensus.typical import largest_typical
 from dmtl.algorithms.coupled.local import Local
-from dmtl.algorithms.regularised._precision import Coupled
 from dmtl.algorithms.wrappers.until import SETTLED, STALLED, START, Goal, steps_alone
 from dmtl.core.errors import ConfigError
 from dmtl.core.lazy import is_instance_of
@@ -101,7 +100,8 @@ def with_rounds(
     settings: Any = method
     is_mocha = is_instance_of(method, "dmtl.algorithms.regularised.mocha:MOCHA")
     works_fully = not is_mocha or (settings.passes >= 1 and settings.least is None and not settings.drop)
-    if isinstance(method, Coupled) and works_fully and (config.task or {}).get("name") == "hinge":
+    is_coupled = is_instance_of(method, "dmtl.algorithms.regularised._precision:Coupled")
+    if is_coupled and works_fully and (config.task or {}).get("name") == "hinge":
         stop = config.stop or HINGE
     if config.rounds:
         tests_convergence = config.tune and (not byzantine or isinstance(method, Local))

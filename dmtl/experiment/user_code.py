@@ -19,9 +19,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.task import TaskSettings
 from dmtl.core.types import Algorithm, Attack, Compressor, Method, PreScreen, Screen, TimeVarying
 from dmtl.data.pool import Data, FeatureMap, Partition, Poison, Shift
-from dmtl.legacy.components import adopted_class
 from dmtl.legacy.members import restore
-from dmtl.legacy.tasks import adopted_task
 from dmtl.network.generators.common import GraphGenerator
 from dmtl.places import checked, named
 
@@ -92,6 +90,8 @@ def as_component(kind: str, cls: Any, path: str) -> Any:
     if not dataclasses.is_dataclass(cls):
         raise ConfigError(f"the {kind} {path!r} is no dataclass. Write @dataclass(frozen=True) above the class.")
     restore()
+    from dmtl.legacy.components import adopted_class
+
     cls = adopted_class(kind, cls)
     if not any(base in cls.__mro__ for base in BASES[kind]):
         cls = _add_base(cls, BASES[kind][0])
@@ -127,6 +127,8 @@ def _make_settings_class(task: type[Any], path: str) -> type[Any]:
     _data, *rest = inspect.signature(task).parameters.values()
     hints = typing.get_type_hints(getattr(task, "__init__"))  # noqa: B009
     fields = [_make_field(parameter, hints, path) for parameter in rest]
+
+    from dmtl.legacy.tasks import adopted_task
 
     def build(self: Any, data: Any) -> Any:
         return adopted_task(task(data, **{field: getattr(self, field) for field, _, _ in fields}))

@@ -40,8 +40,6 @@ from dmtl.formats.host_files import HostFiles, Place, members
 from dmtl.formats.settings import map_specs, numbered
 from dmtl.formats.table import FIRST_FORMAT_WITH_SHARED_ROWS, FORMAT
 from dmtl.network.weights import eccentricity
-from dmtl.results.earlier.digests import has_data, run_identity_as_stored
-from dmtl.results.earlier.states import fits, upgrade_state
 from dmtl.results.files import first_start, list_ranks, read_arrays, read_config, read_events
 from dmtl.results.folder import run_folder, writing
 from dmtl.results.npz import npz_bytes
@@ -145,6 +143,8 @@ def unflatten(like: Any, arrays: Mapping[str, Any], path: str = "", resizable: b
         return like.from_checkpoint(arrays[path])
     value = arrays[path]
     expected = np.asarray(like)
+    from dmtl.results.earlier.states import fits
+
     if not fits(value, np.empty((0,) * expected.ndim, expected.dtype) if resizable else expected):
         raise ResultsError(
             f"the checkpoint has {path!r} as {value.dtype} of shape {value.shape}, not as {expected.dtype} of shape "
@@ -277,6 +277,8 @@ class Saved:
         member = files[max(files)]
         size = sum(array.nbytes for array in flatten(checkpoint(start)).values())
         arrays = read_arrays(member, most=GROWTH * size + 2**28)
+        from dmtl.results.earlier.states import upgrade_state
+
         try:
             today = upgrade_state(
                 arrays, lambda x: flatten(checkpoint(start if x is None else node.start(x))), plan, node
@@ -371,6 +373,8 @@ def _identities(folder: Path, plan: Plan) -> Iterator[str]:
     """Yield the digests under which a run has saved its states: a component may have gained a setting since."""
     yield plan.run_identity
     settings = saved_settings(folder)
+    from dmtl.results.earlier.digests import has_data, run_identity_as_stored
+
     yield run_identity_as_stored(plan, settings, plan.exact_identity)
     for log in list_ranks(folder).values():
         for start in (event for event in read_events(log)[0] if event["event"] == "start"):
@@ -422,5 +426,7 @@ def check_identity(folder: Path, plan: Plan) -> None:
 
     All ranks began with the same, so the first of their events is enough: each rank of a resumed run comes here.
     """
+    from dmtl.results.earlier.digests import has_data
+
     if (stored := first_start(folder).get("identity")) and not has_data(plan, stored, folder):
         raise ResultsError(f"--resume {folder}: data or graph are not those of that run. Bring back the files it read.")

@@ -26,7 +26,7 @@ from dataclasses import replace
 from functools import cached_property, partial
 from math import inf
 from operator import itemgetter
-from typing import Any, NoReturn, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast, overload
 
 import numpy as np
 
@@ -34,12 +34,14 @@ from dmtl.algorithms.wrappers.regrouped import Regrouped
 from dmtl.algorithms.wrappers.tuned import Tuned
 from dmtl.algorithms.wrappers.wrapped import Wrapped
 from dmtl.core._batched.groups import FEWEST, Piece, Unjoined, call_in_groups, join_pieces, make_pieces
-from dmtl.core._batched.node import BatchedNode, merge_nodes
 from dmtl.core._batched.values import BatchError, from_batch, pick
 from dmtl.core.node import Node, NodeState
 from dmtl.core.types import Algorithm, Inbox, Outbox, View
 from dmtl.experiment._batching import batching_enabled, log_fallback
 from dmtl.runtime._similar_nodes import group_similar
+
+if TYPE_CHECKING:
+    from dmtl.core._batched.node import BatchedNode
 
 __all__ = ["BatchStates", "NodeBatch", "States", "form_batches", "of_all", "round_of", "start_nodes"]
 
@@ -104,6 +106,8 @@ class NodeBatch:
     @cached_property
     def node(self) -> BatchedNode:
         """All members as one node."""
+        from dmtl.core._batched.node import merge_nodes
+
         return merge_nodes(self.nodes, _merge_methods, self.log_fallback)
 
     @property

@@ -9,7 +9,6 @@ import numpy as np
 
 from dmtl._mixed.alone import fit_ridges
 from dmtl._mixed.summary import Design, summarise_numbers
-from dmtl.algorithms._auto.wide.empirical_bayes import MOST_FEATURES
 from dmtl.core._observations import Observations
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.likelihood import Likelihood
@@ -75,6 +74,7 @@ def _fit_alone(tasks: Sequence[Task]) -> list[LocalFit]:
 
 def _learn_wide(task: Likelihood, design: Design) -> LocalFit:
     from dmtl.algorithms._auto.wide._judging import Judge  # It loads much of scipy.
+    from dmtl.algorithms._auto.wide.empirical_bayes import MOST_FEATURES
 
     if min(task.training_rows, design.features - design.has_intercept) > MOST_FEATURES:
         raise CompatibilityError(

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import msgspec
 
-from dmtl.algorithms._auto.mixed.method import MixedModel
 from dmtl.attacks.silent import Silent
 from dmtl.data.collective import Collective, OwnRanks
+from dmtl.experiment._auto_methods import is_mixed_model
 from dmtl.experiment._checked_run import vary
 from dmtl.experiment._defence.powerless import find_powerless
 from dmtl.experiment._planners import find_planner
@@ -41,7 +41,7 @@ def plan_twin(plan: Plan, collective: Collective | None) -> Plan:
     if not (has_same_rows and type(plan.task).__module__.startswith("dmtl.")) or plan.task.uses_device:
         twin = replace(twin)  # This copy shares no task.
     method = plan.method
-    if isinstance(method, MixedModel):  # The folds matter only through the size of the messages, which sets the rounds.
+    if is_mixed_model(method):  # The folds matter only through the size of the messages, which sets the rounds.
         folds = 0 if plan.steps_jointly else method.validation_folds
         method = replace(method, flooding="processes" if plan.steps_jointly else "ranks", validation_folds=folds)
     if plan_method := find_planner(method):  # Such a method keeps a session for each run.

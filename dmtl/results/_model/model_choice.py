@@ -12,7 +12,6 @@ from dmtl._inputs.text import list_some, visible
 from dmtl.core.errors import ConfigError, unknown
 from dmtl.experiment.families import family_of
 from dmtl.experiment.saved_models import Model
-from dmtl.results._model.new_tasks import best_informed, population_model, typical_model
 
 __all__ = ["ModelChoice", "list_names", "trains_one_model"]
 
@@ -94,6 +93,8 @@ class ModelChoice:
 
     @cached_property
     def _tasks_of_run(self) -> frozenset[str]:
+        from dmtl.results._model.new_tasks import best_informed
+
         informed = best_informed(self.models)
         return frozenset(informed[1].names if informed else ())
 
@@ -104,6 +105,8 @@ class ModelChoice:
 
     @cached_property
     def _population(self) -> _Fallback | None:
+        from dmtl.results._model.new_tasks import best_informed, population_model
+
         informed = best_informed(self.models)
         if not (informed and self._has_one_target):
             return None
@@ -111,6 +114,8 @@ class ModelChoice:
 
     @cached_property
     def _typical(self) -> _Fallback | None:
+        from dmtl.results._model.new_tasks import typical_model
+
         model = typical_model(self.models) if self._has_one_target else None
         return model and _Fallback(model, "the median of the tasks' models")
 
