@@ -7,7 +7,6 @@ from typing import ClassVar, Literal, NamedTuple
 
 import numpy as np
 
-from dmtl.algorithms._auto.networks._median_pull import ADAM_STEP, MedianPull
 from dmtl.algorithms.local_steps.steps import Moments, Training, adam, check_training, steps_of
 from dmtl.core._claim import UNHEARD, Claim
 from dmtl.core.errors import ConfigError
@@ -75,6 +74,8 @@ class Local(Algorithm[State | AdamState]):
             if self.momentum:
                 raise ConfigError("'local' has a momentum, and optimizer=adam its own. Leave momentum out.")
             if self.step_size is None:
+                from dmtl.algorithms._auto.networks._median_pull import ADAM_STEP  # Only networks need that package.
+
                 object.__setattr__(self, "step_size", ADAM_STEP)
 
     @property
@@ -84,7 +85,11 @@ class Local(Algorithm[State | AdamState]):
 
     @property
     def _default_rounds(self) -> int:  # type: ignore[override]
-        return MedianPull._default_rounds if self.optimizer == "adam" else int(bool(self.best))
+        if self.optimizer != "adam":
+            return int(bool(self.best))
+        from dmtl.algorithms._auto.networks._median_pull import MedianPull
+
+        return MedianPull._default_rounds
 
     def _declare_bound(self) -> Claim:
         return UNHEARD

@@ -5,17 +5,20 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from math import ceil
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar, cast
 
 from dmtl.algorithms.common.forces import BoundedForce, Capped
-from dmtl.algorithms.local_steps.fednova_gossip import FedNovaGossip
 from dmtl.core.errors import CompatibilityError
+from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task
 from dmtl.core.types import Method, Needs, Screen
 from dmtl.experiment.config import Config
 from dmtl.experiment.specs import make
 from dmtl.experiment.termination import GAP, parse_stop
 from dmtl.network.topology import Topology
+
+if TYPE_CHECKING:
+    from dmtl.algorithms.local_steps.fednova_gossip import FedNovaGossip
 
 __all__ = ["defended", "ends_personalised", "exposed", "limit_steps"]
 
@@ -42,7 +45,8 @@ def limit_steps(method: M, screen: Screen, config: Config, longest: int, tasks: 
 
     ``longest`` is the largest number of rows of a rank, and ``tasks`` are those that the user has passed in, if any.
     """
-    if screen.linear or not isinstance(method, FedNovaGossip) or method.most_steps is not None:
+    is_fednova = is_instance_of(method, "dmtl.algorithms.local_steps.fednova_gossip:FedNovaGossip")
+    if screen.linear or not is_fednova or cast("FedNovaGossip", method).most_steps is not None:
         return method
     if tasks:
         batches = max(task.batches for task in tasks)

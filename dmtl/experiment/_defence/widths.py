@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 import numpy as np
 
-from dmtl.attacks.minimisers import minimiser
 from dmtl.core.task import Proximable, Task
 from dmtl.core.types import Vec
 from dmtl.experiment._rank_tasks import RankTasks
@@ -59,6 +58,8 @@ def measure_balls(
 
 
 def _measure_norm(task: Task, curvature: float) -> float:
+    from dmtl.attacks.minimisers import minimiser
+
     local_model = (
         task.prox(np.zeros(task.dim), _WEAK * curvature) if isinstance(task, Proximable) else minimiser(task, float)
     )

@@ -13,6 +13,7 @@ from dmtl._mixed.fit import Prior
 from dmtl._mixed.own_model import OwnModel
 from dmtl.algorithms._auto.mixed.conclusions import Conclusions
 from dmtl.algorithms._auto.mixed.flooding import ProcessFlooding
+from dmtl.algorithms._auto.mixed.method import MixedModel
 from dmtl.algorithms._auto.mixed.records import Record
 from dmtl.algorithms._auto.mixed.session import Session
 from dmtl.algorithms._auto.mixed.state import NO_INFERENCE, State, keep_own_part
@@ -31,7 +32,7 @@ class Gossip(Algorithm[State]):
 
     session: Session
 
-    needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED | Needs.LIKELIHOOD
+    needs: ClassVar[Needs] = MixedModel.needs
     self_contained: ClassVar[bool] = True
     stackable: ClassVar[bool] = False
     _keeps_model: ClassVar[bool] = True

@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
-from dmtl.algorithms._auto.mixed.gossip import Gossip
 from dmtl.algorithms._auto.wide.empirical_bayes import EmpiricalBayes
 from dmtl.algorithms._relay._claim import CHECKED_PRIOR
 from dmtl.core._claim import Claim
@@ -57,7 +56,7 @@ class MixedModel(Method):
     trust_majority: bool = True
     """whether a rank believes a majority that nothing contradicts; false: only as far as its own rows confirm it"""
 
-    needs: ClassVar[Needs] = Gossip.needs
+    needs: ClassVar[Needs] = Needs.UNDIRECTED | Needs.UNSCREENED | Needs.LIKELIHOOD
     planned_rounds: ClassVar[int] = 1  # at least: the planner counts them on the graph
     self_contained: ClassVar[bool] = True
     _uses_halves: ClassVar[bool] = False

@@ -13,7 +13,6 @@ from numpy.typing import NDArray
 from dmtl.algorithms._relay._claim import CHECKED_PRIOR
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.penalties.penalty import Linked, Penalty
-from dmtl.algorithms.penalties.tree import Rooted
 from dmtl.core._claim import Claim
 from dmtl.core._component import default
 from dmtl.core.types import Algorithm, Mat, Method, Needs, Task, Vec
@@ -68,6 +67,8 @@ class Screenable(GraphMethod):
         """Return the penalty on the tasks of these ranks alone."""
         penalty = self._penalty()
         penalty = _link(penalty, info) if isinstance(penalty, Linked) else penalty
+        from dmtl.algorithms.penalties.tree import Rooted
+
         if isinstance(penalty, Rooted):
             return Rooted(penalty.relation[np.ix_(ranks, ranks)], penalty.finest[ranks])
         return penalty
