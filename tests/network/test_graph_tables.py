@@ -80,6 +80,7 @@ COUNTED = ["1", "2", "3", "4"]
     ("text", "nodes"),
     [
         (write_matrix(["", "X104", "X9", "X101", "X23"], NUMBERS), NUMBERS),
+        (write_matrix(["", "x104", "x9", "x101", "x23"], NUMBERS), NUMBERS),
         (write_matrix(["", "New.York", "Paris..Texas", "Köln", "St.Lô"], TOWNS), TOWNS),
         (write_matrix(["", *DEFAULTS], TOWNS), TOWNS),
         (write_matrix(["", *DEFAULTS], NUMBERS), NUMBERS),

@@ -281,9 +281,9 @@ def _spell_out_r_cells(rows: Rows) -> Rows:
 
 def _name_r_columns(above: list[str], side: list[str], is_matrix: bool) -> list[str]:
     """Return the names of the rows for columns that R has respelt or numbered, and other names as they are."""
-    originals = {spell_as_r(name): name for name in side}
-    if originals.keys() == {*above}:
-        return [originals[name] for name in above]
+    originals = {folded(spell_as_r(name)): name for name in side}
+    if originals.keys() == {*map(folded, above)}:
+        return [originals[folded(name)] for name in above]
     return side if is_matrix and are_r_defaults(above) else above
 
 
