@@ -16,6 +16,7 @@ import numpy as np
 
 from dmtl.core._claim import Claim
 from dmtl.core._component import Component, default
+from dmtl.core._convergence import Convergence
 from dmtl.core._inference import Caution, Inference
 from dmtl.core._joint import GatherHashes, JointRounds
 from dmtl.core._mix import Mix
@@ -68,6 +69,11 @@ class Method(Component, ABC):
     """The screen that it tries first where tasks cannot spare rows on which to judge messages."""
     _screens_only_models: ClassVar[bool] = False
     """Whether a screen gets only models of the task, although a message has several vectors."""
+
+    @default
+    def _convergence(self) -> Convergence:
+        """What the test of convergence and the trials of tuning need to know of it."""
+        return Convergence()
 
     @default
     def _amplifies(self) -> bool:

@@ -17,14 +17,10 @@ from dmtl.algorithms.common.solvers import Accelerable
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.coupled.network_lasso import NetworkLasso
 from dmtl.algorithms.regularised._alternating import Alternating
-from dmtl.algorithms.regularised._precision import Coupled
 from dmtl.algorithms.regularised._replicated import Replicated
 from dmtl.algorithms.regularised._screened.method import Screenable
 from dmtl.algorithms.regularised.dinuzzo import Dinuzzo
 from dmtl.algorithms.regularised.dirty import DirtyModel
-from dmtl.algorithms.regularised.dmtrl import DMTRL
-from dmtl.algorithms.regularised.frank_wolfe import FrankWolfe
-from dmtl.algorithms.regularised.pmtl import PMTL, Solving
 from dmtl.algorithms.regularised.relationship import Related
 from dmtl.core.errors import CompatibilityError
 from dmtl.core.random import Purpose, stream
@@ -38,15 +34,13 @@ from dmtl.formats.table import FIRST_FORMAT_WITH_RARE_EVENTS, FIRST_FORMAT_WITH_
 __all__ = ["assign_folds", "choose_folds", "choose_trial_solver", "make_fold_builder"]
 
 _FOLDS = 5
-_PENALTIES = (Accelerable, Screenable, Coupled, Dinuzzo, DirtyModel, FrankWolfe, NetworkLasso, PMTL)
+_PENALTIES = (Accelerable, Screenable, Dinuzzo, DirtyModel, NetworkLasso)
 _TRIAL_RHO = 0.2
 """The first rho of ADMM on a path. With less, the strong first penalty keeps all models at 0, and rho overshoots."""
 _CONVEX_LOSSES = ("least-squares", "logistic", "softmax", "hinge", "poisson", "negative-binomial")
 _USUAL_STEPS = 1000
 _USUAL_ROUNDS = 5000
 """What cross-validation usually stays below: the steps of a method with exact sums, and the rounds of any other."""
-_USUAL_FRANK_WOLFE_STEPS = 4000
-"""The same for Frank-Wolfe, whose trials cannot start from a model."""
 _NO_FOLD = -1
 
 
@@ -71,12 +65,13 @@ def choose_folds(
         return config.tune_folds, []
     loss = config.task or {}
     is_convex = loss.get("name") in _CONVEX_LOSSES and not loss.get("batch")
-    is_penalty = isinstance(method, _PENALTIES) and not method.planned_rounds
+    convergence = method._convergence
+    is_penalty = (convergence.cross_validates or isinstance(method, _PENALTIES)) and not method.planned_rounds
     if obstacle or config.held_out or info.topology.directed or not (is_convex and is_penalty):
         return 1, []
     needed = _USUAL_STEPS * max(len(info.roots), 2) if has_sums else _USUAL_ROUNDS
-    if isinstance(method, FrankWolfe):
-        needed = _USUAL_FRANK_WOLFE_STEPS * method.power_steps * len(info.roots)
+    if convergence.usual_steps:
+        needed = convergence.usual_steps * convergence.averages_per_step * len(info.roots)
     if 0 < config.rounds < needed:
         warning = (
             f"{config.rounds} rounds are too few for cross-validation, so --tune makes short trials on one split, "
@@ -88,8 +83,9 @@ def choose_folds(
 
 def choose_trial_solver(algorithm: Algorithm[Any]) -> Algorithm[Any]:
     """Return the fastest algorithm with the same minimiser, which is all that a trial needs of a method."""
-    if isinstance(algorithm, Solving):  # 'pmtl' cannot start from a model.
-        return DMTRL(*algorithm.precision, solver="fast")
+    declared: Algorithm[Any] | None = algorithm._convergence.trial_solver
+    if declared is not None:
+        return declared
     solver = algorithm.method if isinstance(algorithm, Related) else algorithm
     if isinstance(solver, Replicated) and type(solver) in (Replicated, Alternating):
         return Alternating(solver.penalty, solver.info, first_rho=_TRIAL_RHO)

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
 from math import ceil, exp, isfinite, nan
-from typing import Any
 
 import msgspec
 import numpy as np
@@ -24,7 +23,6 @@ from dmtl.algorithms.consensus.typical import largest_typical
 from dmtl.algorithms.coupled.local import Local
 from dmtl.algorithms.wrappers.until import SETTLED, STALLED, START, Goal, steps_alone
 from dmtl.core.errors import ConfigError
-from dmtl.core.lazy import is_instance_of
 from dmtl.core.random import Purpose, stream
 from dmtl.core.task import Smooth, Task
 from dmtl.core.types import Method, Needs
@@ -96,12 +94,7 @@ def with_rounds(
     ``rows`` is the largest number of training rows of a rank.
     """
     stop = config.stop or (FAST if isinstance(method, Accelerable) and method.accelerated else DEFAULT)
-    # A rank that works little or rarely has steady scores long before it has learnt.
-    settings: Any = method
-    is_mocha = is_instance_of(method, "dmtl.algorithms.regularised.mocha:MOCHA")
-    works_fully = not is_mocha or (settings.passes >= 1 and settings.least is None and not settings.drop)
-    is_coupled = is_instance_of(method, "dmtl.algorithms.regularised._precision:Coupled")
-    if is_coupled and works_fully and (config.task or {}).get("name") == "hinge":
+    if method._convergence.ends_by_scores and (config.task or {}).get("name") == "hinge":
         stop = config.stop or HINGE
     if config.rounds:
         tests_convergence = config.tune and (not byzantine or isinstance(method, Local))
@@ -117,8 +110,7 @@ def with_rounds(
     )
     if not (config.stop or (trusted and not config.asynchronous)):
         return msgspec.structs.replace(config, rounds=FIXED)
-    is_frank_wolfe = is_instance_of(method, "dmtl.algorithms.regularised.frank_wolfe:FrankWolfe")
-    averages_per_step = settings.power_steps if config.tune and is_frank_wolfe else 1
+    averages_per_step = method._convergence.averages_per_step if config.tune else 1
     most = MOST + STEPS * averages_per_step * topology.size * (Needs.STATIC in method.needs)
     return msgspec.structs.replace(
         config, rounds=most * (TUNED * (config.tune_folds or 1) if config.tune else 1), stop=stop

@@ -9,6 +9,7 @@ import numpy as np
 
 from dmtl.algorithms.wrappers.certified import Certified
 from dmtl.core._batched.values import number
+from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Dual
 from dmtl.core.types import Inbox, Mat, Needs, Task, Vec, View
@@ -123,6 +124,10 @@ class Coupled(Certified[D]):
     def exposure(self) -> str:
         """The pull of a neighbour grows with its message."""
         return "has no defence: the pull of a malicious message is unbounded."
+
+    @property
+    def _convergence(self) -> Convergence:
+        return Convergence(ends_by_scores=True, cross_validates=True)
 
     @property
     def precision(self) -> Precision:

@@ -11,6 +11,7 @@ from dmtl.algorithms.common.power import NEEDS, Power, check_count, common_direc
 from dmtl.algorithms.common.recentred import recentred
 from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.penalties.duals import trace_norm
+from dmtl.core._convergence import Convergence
 from dmtl.core.strengths import Scaled, Strength, amount, check_strength
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
 
@@ -18,6 +19,8 @@ __all__ = ["FrankWolfe", "OnGraph", "State"]
 
 _LEAST_STEPS = 32
 """Earlier steps are so long that losses jump up and down, and two of them are often equal far from the minimum."""
+_USUAL_STEPS = 4000
+"""Cross-validation usually stays below so many steps. They are many, because its trials cannot start from a model."""
 
 
 class State(NamedTuple):
@@ -67,6 +70,10 @@ class FrankWolfe(GraphMethod, Scaled):
     needs: ClassVar[Needs] = NEEDS
     strengths: ClassVar[tuple[str, ...]] = ("radius",)
     norms = MappingProxyType({"radius": trace_norm})
+
+    @property
+    def _convergence(self) -> Convergence:
+        return Convergence(cross_validates=True, averages_per_step=self.power_steps, usual_steps=_USUAL_STEPS)
 
     def __post_init__(self) -> None:
         check_count("frank-wolfe", "power_steps", self.power_steps)

@@ -17,6 +17,7 @@ from dmtl.algorithms.penalties.spectral import Relationship
 from dmtl.algorithms.regularised._coordinate_ascent import ascend, order
 from dmtl.algorithms.regularised._dual_alternating import DualAlternating
 from dmtl.algorithms.regularised._precision import Coupled, check_precision, last_received
+from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
 from dmtl.core.random import Purpose
 from dmtl.core.task import Dual
@@ -141,6 +142,12 @@ class MOCHA(Coupled[State], Capped, GraphMethod):
         if self.relations == "learned":
             return DualAlternating.needs
         return Needs.DUAL | Needs.UNDIRECTED | self.screening
+
+    @property
+    def _convergence(self) -> Convergence:
+        # A rank that works little or rarely has steady scores long before it has learnt.
+        works_fully = self.passes >= 1 and self.least is None and not self.drop
+        return Convergence(ends_by_scores=works_fully, cross_validates=True)
 
     def exposure(self) -> str:
         """Return the weakness of the method without a cap."""

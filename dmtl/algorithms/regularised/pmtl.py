@@ -11,6 +11,8 @@ from dmtl.algorithms.consensus.graph_info import GraphInfo, GraphMethod
 from dmtl.algorithms.consensus.roots import averaging_roots
 from dmtl.algorithms.penalties.momentum import momentum
 from dmtl.algorithms.regularised._precision import Precision, check_precision
+from dmtl.algorithms.regularised.dmtrl import DMTRL
+from dmtl.core._convergence import Convergence
 from dmtl.core.errors import ConfigError
 from dmtl.core.task import Dual
 from dmtl.core.types import Algorithm, Inbox, Mix, Needs, Task, Vec, View
@@ -82,6 +84,10 @@ class PMTL(GraphMethod):
 
     needs: ClassVar[Needs] = _NEEDS
 
+    @property
+    def _convergence(self) -> Convergence:
+        return Convergence(cross_validates=True)
+
     def __post_init__(self) -> None:
         check_precision("pmtl", self.strength, self.delta)
 
@@ -104,6 +110,11 @@ class Solving(Algorithm[State]):
     """the roots of an exact average with L_a"""
 
     needs: ClassVar[Needs] = _NEEDS
+
+    @property
+    def _convergence(self) -> Convergence:
+        """Trials use another method, because this one cannot start from a model."""
+        return Convergence(trial_solver=DMTRL(*self.precision, solver="fast"))
 
     def message_shape(self, task: Task) -> tuple[int, int]:
         """Return (1, d + 1)."""

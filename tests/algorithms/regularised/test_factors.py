@@ -15,6 +15,7 @@ from dmtl.data.pool import Dataset
 from dmtl.runtime.simulated import run_nodes
 from dmtl.screens.trimmed_mean import TrimmedMean
 from dmtl.tasks.least_squares import LeastSquares
+from tests.support.commands import dmtl
 from tests.support.networks import network, quadratics
 
 COMPLETE = nx.complete_graph(8)
@@ -66,3 +67,10 @@ def test_the_warm_up_finds_the_leading_subspace_of_the_first_gradients():
     states = run_nodes(network(COMPLETE, SharedSubspace(2, warm_up=100), tasks), 100)
     top = np.linalg.svd(np.stack([task.grad(np.zeros(6)) for task in tasks], axis=1))[0][:, :2]
     assert distance(states, top) < 1e-6
+
+
+@pytest.mark.parametrize(("settings", "verdict"), [("", "did not terminate"), (":settles=false", "stopped after")])
+def test_slow_progress_of_the_subspace_is_not_taken_for_convergence(settings, verdict, tmp_path):
+    """The mean loss falls by less than 1 % between the first two checks, although it is far from its limit."""
+    options = ["--data", "produc", "--tasks", "0-9", "--test", "0.7", "--stop", "settled=0.01%", "--rounds", "260"]
+    assert verdict in dmtl("run", *options, "--algorithm", f"shared-subspace{settings}", "--out", str(tmp_path)).stderr
