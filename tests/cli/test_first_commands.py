@@ -124,6 +124,10 @@ def test_a_shorthand_overrides_a_file_and_yields_to_set(options, component, sett
         ("run --lr 0.1/t --lr-decay 0.9", "needs a constant step size"),
         ("run --lr 0.1 --lr-decay 2", "above 0 and at most 1"),
         (f"run {TABLE} --target dose", "--target is dose, and --data has target=effect"),
+        (
+            "fit t.csv,target=effect --target dose --task client",
+            "--target is dose, and the table is given with target=",
+        ),
         (f"run {TABLE} --task ward", "--task is ward, and --data has task=client"),
     ],
 )
@@ -132,6 +136,29 @@ def test_a_shorthand_that_contradicts_another_flag_is_refused(command, message):
     assert refused.code == 2
     assert message in refused.stderr
     assert "Try:" not in refused.stderr
+
+
+def test_fit_drops_the_columns_of_both_the_table_and_the_option():
+    header, *rows = Path("t.csv").read_text().splitlines()
+    Path("t.csv").write_text("\n".join([f"age,{header}", *(f"{index % 7},{row}" for index, row in enumerate(rows))]))
+    done = dmtl(
+        *[
+            "fit",
+            "t.csv,drop=ward",
+            "--drop",
+            "age",
+            "--target",
+            "effect",
+            "--task",
+            "client",
+            "--folds",
+            "0",
+            "--out",
+            "model",
+        ]
+    )
+    assert done.code == 0, done.stderr
+    assert tomllib.loads(Path("model/config.toml").read_text())["data"]["drop"] == "ward+age"
 
 
 def test_a_hint_never_loads_the_users_code():

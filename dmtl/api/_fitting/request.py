@@ -133,7 +133,7 @@ class Request:
             **{key: self.options.get(key) for key in FIT_TABLE_OPTIONS},
             "gaps": join_names(self.options.get("gaps", ())),
         }
-        spec: Spec = _TABLE_DEFAULTS | table | {key: name for key, name in columns.items() if name}
+        spec: Spec = _TABLE_DEFAULTS | _merge_settings(table, {key: name for key, name in columns.items() if name})
         if len(name_list(spec.get("target", ""))) != 1:
             raise ConfigError(
                 "fit needs one target. Name the column to predict, as in "
@@ -160,3 +160,17 @@ class Request:
                 "random, robust and certify are settings of the method. Give them to the object in 'algorithm'."
             )
         return method | changes if changes else method
+
+
+def _merge_settings(table: Spec, arguments: Spec) -> Spec:
+    """Return the settings after a table's path with those of ``arguments``; raise ConfigError if they disagree."""
+    merged = table | arguments
+    for key in sorted(table.keys() & arguments.keys()):
+        if key in ("drop", "text", "gaps"):
+            merged[key] = join_names([*dict.fromkeys((*name_list(table[key]), *name_list(arguments[key])))])
+        elif not isinstance(arguments[key], bool) and str(table[key]) != str(arguments[key]):
+            raise ConfigError(
+                f"{advise(f'data.{key}')} is {arguments[key]}, and the table is given with {key}={table[key]}. "
+                "Give only one of the two."
+            )
+    return merged
