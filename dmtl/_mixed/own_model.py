@@ -100,10 +100,13 @@ def moderate(rows: Observations, mode: Vec, covariance: Mat) -> Vec:
     """Return a model whose probabilities are near the posterior's expected ones; the mode's are too confident.
 
     The skew of the likelihood takes the mode to the mean, and MacKay's factor then shrinks the scores by their
-    variance.
+    variance. Rows count by their curvature there, because the uncertain score of a row that is far on the right side
+    says nothing about those near the boundary.
     """
     skew = expand(rows, mode, covariance).linear - expand(rows, mode).linear
-    score_variance = float(np.median(np.vecdot(rows.x @ covariance, rows.x)))
+    scores = np.abs(rows.x @ mode)
+    curvatures = np.exp(scores.min() - scores) / (1 + np.exp(-scores)) ** 2
+    score_variance = float(np.average(np.vecdot(rows.x @ covariance, rows.x), weights=curvatures))
     moderated: Vec = (mode + covariance @ skew) / np.sqrt(1 + np.pi / 8 * score_variance)
     return moderated
 

@@ -11,9 +11,11 @@ import dmtl
 from dmtl._mixed.alone import Alone
 from dmtl._mixed.common_slopes import measure_stakes, move_to_common_slopes
 from dmtl._mixed.fit import WIDTH_COUNTS, Prior
+from dmtl._mixed.own_model import moderate
 from dmtl._mixed.own_task import fit_own_tasks, make_own_tasks
 from dmtl._mixed.screen import Columns
 from dmtl._mixed.summary import Design
+from dmtl.core._observations import Observations
 from dmtl.data import Dataset
 from tests.support.mixed import build, draw_rows
 
@@ -143,3 +145,12 @@ def test_sizes_are_camps_only_if_they_leave_a_gap(seed):
     y = 8 + 2 * table.x + rng.normal(size=600)
     assert not fit(table.assign(y=y * np.geomspace(1, 300, 24)[site])).summary().camps
     assert [*map(len, fit(table.assign(y=y * np.where(site < 9, 12, 1))).summary().camps)] == [15, 9]
+
+
+def test_rows_far_on_the_right_side_do_not_make_the_probabilities_near_the_boundary_vague():
+    x = np.array([[-1.0], [1.0], *[[100.0]] * 5])
+    rows = Observations("bernoulli", x, 1.0 * (x[:, 0] > 0), np.ones(7), np.zeros(7))
+    near = Observations("bernoulli", *(part[:2] for part in rows[1:5]))
+    mode = np.array([3.0])
+    covariance = np.array([[0.01]])
+    np.testing.assert_allclose(moderate(rows, mode, covariance), moderate(near, mode, covariance))
