@@ -66,6 +66,16 @@ SETS = {
     "accidents": GroupedSet("AER/Fatalities", "state", "fatal", "year", "beertax unemp income miles", has_counts=True),
     "seizures": GroupedSet("MASS/epil", "subject", "y", "period", "trt base age", has_counts=True),
     "stays": GroupedSet("COUNT/medpar", "provnum", "los", "died", "hmo white age80 type2 type3", has_counts=True),
+    # No part of the method was designed on the following tables, all of which have skewed columns.
+    "computers": GroupedSet("AER/CASchools", "county", "computer", "students", "income lunch"),
+    "homicides": GroupedSet("wooldridge/countymurders", "countyid", "murdrate", "arrests", "popul density rpcunemins"),
+    "prisons": GroupedSet("wooldridge/prison", "state", "criv", "pris", "incpc unem polpc"),
+    "belts": GroupedSet("AER/USSeatBelts", "state", "fatalities", "income", "miles age"),
+    "districts": GroupedSet("wooldridge/mathpnl", "distid", "math4", "expp", "enrol lunch"),
+    "firms": GroupedSet("plm/Snmesp", "firm", "y", "n", "w k f"),
+    "murders": GroupedSet(
+        "wooldridge/countymurders", "countyid", "murders", "arrests", "density rpcpersinc", has_counts=True
+    ),
 }
 
 
