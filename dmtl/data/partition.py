@@ -5,6 +5,7 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import pairwise
 
 import numpy as np
 from numpy.typing import NDArray
@@ -45,7 +46,7 @@ def _groups(pool: Pool) -> tuple[list[Rows], Vec]:
     _, first, inverse = np.unique(pool.group, return_index=True, return_inverse=True)
     order = np.argsort(inverse, kind="stable")
     ends = np.cumsum(np.bincount(inverse))
-    return np.split(order, ends[:-1]), pool.y[first]
+    return [order[start:end] for start, end in pairwise([0, *ends.tolist()])], pool.y[first]
 
 
 def _collect(groups: list[Rows], shares: Sequence[Rows]) -> list[Rows]:

@@ -15,7 +15,6 @@ import numpy as np
 
 from dmtl.core._batched.values import BatchError, from_batch
 from dmtl.core.task import TaskSettings
-from dmtl.data.sparse import is_sparse
 from dmtl.experiment._batching import log_fallback
 from dmtl.experiment._caches import BatchedCache
 from dmtl.experiment.datasets import Datasets
@@ -109,8 +108,8 @@ def _split_batch(task: Any, count: int) -> list[Any]:
 
 
 def _equal_values(left: Any, right: Any) -> bool:
-    """Return whether two dense arrays or tensors, either of which may be None, are equal and on the same device."""
-    if left is None or right is None or is_sparse(left) or is_sparse(right):
+    """Return whether two dense arrays or tensors are equal and on the same device, or other values are identical."""
+    if not (hasattr(left, "device") and hasattr(right, "device")):
         return left is right
     is_alike = (left.shape, left.dtype, left.device) == (right.shape, right.dtype, right.device)
     return is_alike and bool((left == right).all())

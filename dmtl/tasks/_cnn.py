@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
 from functools import cached_property, partial
 from math import isqrt, prod
 from typing import Any, ClassVar
+from weakref import ref
 
 import numpy as np
 
@@ -27,6 +29,8 @@ _KERNEL = 5
 _SMALLEST_UNPADDED = 16
 """Two convolutions and poolings leave nothing of a shorter side."""
 _MOST_CHANNELS = 4
+_LAST_SCORED: list[Any] = []
+"""The settings and parameters of the last model that was scored, weak references to the rows, and its metrics."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +107,16 @@ class CNNTask(TorchTask):
         if rng is not None or not self.settings.batch or self.training_rows <= LOSS_ROWS:
             return super().loss(w, rng)
         return self._mean_loss(self._loss_sample, w) + self.settings.l2 / 2 * float(w @ w)
+
+    def _metrics(self, part: Part, w: Vec) -> Mapping[str, float]:
+        # All ranks begin with the same model, so a process scores it only once on the common test set.
+        key = self.settings, w.tobytes()
+        last = _LAST_SCORED[:]
+        if last and last[0] == key and last[1]() is part.x and last[2]() is part.y:
+            return dict(last[3])
+        metrics = super()._metrics(part, w)
+        _LAST_SCORED[:] = key, ref(part.x), ref(part.y), metrics
+        return metrics
 
     @cached_property
     def _loss_sample(self) -> Part:

@@ -85,6 +85,17 @@ def test_the_defaults_learn_and_evaluations_take_a_fifth_of_the_work(bars, tmp_p
     assert np.array_equal(model.probabilities(x, task="rank 0"), model.probabilities(x / 255, task="rank 0"))
 
 
+def test_ranks_share_the_common_test_set_and_the_score_of_equal_models(bars):
+    first, second = (
+        node.task for node in dmtl.plan(dmtl.Config(data=bars, task="cnn", ranks=2, test_set="common")).nodes([0, 1])
+    )
+    assert first.parts.test is second.parts.test
+    w = first.start(np.random.default_rng(0))
+    assert first.evaluate(w)["test_loss"] == second.evaluate(w)["test_loss"] != pytest.approx(np.log(4), abs=1e-5)
+    w[:] = 0
+    assert second.evaluate(w)["test_loss"] == pytest.approx(np.log(4), abs=1e-5)
+
+
 @pytest.mark.parametrize(
     ("algorithm", "step_size"), [("diffusion", 0.1), ("fedavg-gossip", 0.1), ("diffusion:0.5", 0.5), ("gt-adam", None)]
 )
