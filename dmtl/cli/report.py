@@ -27,6 +27,7 @@ from dmtl.results.report.formatting import (
     MANY_RANKS,
     MANY_RUNS,
     console,
+    describe_test_sets,
     fold_to_terminal,
     held_out_note,
     number,
@@ -153,6 +154,8 @@ def _print_tables(
         for sentence in filter(None, sentences):
             output.print(fold_to_terminal(sentence, "  "), style="dim")
 
+    tested = [summary.test_set for summary in summaries if summary.metric]
+    test_sets = describe_test_sets(tested) if tested else ""
     grid_only = table if len(summaries) > MANY_RUNS else None
     show(_grid(grid_only) if grid_only else _overview(summaries))
     output.print()
@@ -166,13 +169,12 @@ def _print_tables(
         title = in_lines(f"defence of {name}", most=output.width)
         output.print(f"\n{title}\n{defence.format_table()}", soft_wrap=True)
     if grid_only:
-        explain([COST, held_out_note(summaries)])
+        explain([COST, held_out_note(summaries), test_sets])
         output.print(f"{len(summaries)} runs: --json and the page of --html list them one by one.")
         return
     if not everything:
         error = f"error: {_metrics(summaries)}, mean over honest ranks. --all shows more tables."
-        tested = any(summary.metric for summary in summaries)
-        explain([held_out_note(summaries), error if tested else ""])
+        explain([held_out_note(summaries), test_sets, error if tested else ""])
         return
     output.print()
     shares = status_shares(summaries)
@@ -181,7 +183,15 @@ def _print_tables(
         if columns:
             show(columns, 2 if columns[0].head == "messages of" else 1)
             output.print()
-    explain([*_explanations(summaries), held_out_note(summaries), STATUS if shares else "", COST if table else ""])
+    explain(
+        [
+            *_explanations(summaries),
+            test_sets,
+            held_out_note(summaries),
+            STATUS if shares else "",
+            COST if table else "",
+        ]
+    )
 
 
 def _overview(summaries: Sequence[RunReport]) -> list[Column]:

@@ -30,7 +30,6 @@ __all__ = [
     "Outline",
     "Planned",
     "describe_differences",
-    "describe_test_set",
     "keep_varied",
     "outline_config",
     "outline_run",
@@ -103,12 +102,6 @@ def outline_run(plan: Plan, nodes: Sequence[Node], rounds: int) -> Outline:
     if steps:  # A rank whose loss is too steep for the common step takes a shorter one.
         outline[f"algorithm {name_method(plan.config.algorithm)}"]["step_size"] = _spell(max(steps))
     return outline
-
-
-def describe_test_set(runs: Sequence[Planned]) -> list[str]:
-    """Return a sentence if the ranks of all runs are tested on the same rows. A mixture is named as a difference."""
-    is_common = {run.taken[_RUN].get("test_set") for run in runs} == {"common"}
-    return ["Every rank is tested on the common test set, which holds the test rows of all ranks."] * is_common
 
 
 def keep_varied(outlines: Mapping[str, Outline]) -> dict[str, Outline]:

@@ -61,6 +61,7 @@ class Result(NamedTuple):
     """The settings that the user has stated for it, as far as they vary."""
     taken: Outline = NO_OUTLINE
     """The settings of its plan. Releases up to 0.8.0 did not store them."""
+    test_set: str = "own"
 
     @property
     def is_personalised(self) -> bool:
@@ -135,6 +136,7 @@ class Grid(NamedTuple):
                     unconverged=run.unconverged,
                     asked=self.asked.get(combination, {}),
                     taken=run.taken,
+                    test_set=self.settings.get(run.key, {}).get("test_set", "own"),
                 )
             )
         return results

@@ -16,7 +16,7 @@ from numpy.typing import ArrayLike
 
 from dmtl.core.errors import ConfigError
 from dmtl.results.report.metrics import METRICS
-from dmtl.study._comparison import Planned, describe_differences, describe_test_set
+from dmtl.study._comparison import Planned, describe_differences
 from dmtl.study._results import COSTS, OWN, Ranks, Result
 from dmtl.study._scored_ranks import describe_scored_ranks, score_common_ranks
 
@@ -131,6 +131,8 @@ class Table(NamedTuple):
     """the methods that ran as their screened variant"""
     notes: Sequence[str] = ()
     """sentences on the scored ranks, and on all in which the cells differ beside their labels"""
+    test_sets: Sequence[str] = ()
+    """the values of ``test_set`` among its runs"""
 
     @property
     def averaged(self) -> dict[str, Sequence[str]]:
@@ -170,7 +172,7 @@ def summarise(
 def describe_comparison(results: Sequence[Result], scored: Sequence[Result]) -> list[str]:
     """Return sentences on the ranks that are ``scored``, and on the differences between the plans of the runs."""
     plans = [Planned(one.settings, one.seed, one.asked, one.taken) for one in results if one.taken]
-    return [*describe_test_set(plans), *describe_scored_ranks(results, scored), *describe_differences(plans)]
+    return [*describe_scored_ranks(results, scored), *describe_differences(plans)]
 
 
 def _undo_personalising(result: Result) -> Result:
@@ -214,7 +216,18 @@ def _tabulate(results: Sequence[Result], over: Mapping[str, Sequence[str]], layo
     untested = sorted(name for name, _ in attacked if (name, False) not in attacked)
     screened = ([one.settings[name] for name in METHOD if name in over] for one in chosen if one.is_variant)
     variants = sorted({" with ".join(names) or "all runs" for names in screened})
-    return Table(layout, tuple(rows), tuple(columns), cells, present, seed_count, partial, untested, variants=variants)
+    return Table(
+        layout,
+        tuple(rows),
+        tuple(columns),
+        cells,
+        present,
+        seed_count,
+        partial,
+        untested,
+        variants=variants,
+        test_sets=sorted({one.test_set for one in chosen}),
+    )
 
 
 def _place_reference(over: Mapping[str, Sequence[str]]) -> str:

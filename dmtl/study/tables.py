@@ -16,7 +16,7 @@ from types import MappingProxyType
 from dmtl._inputs import text as texts
 from dmtl.core.errors import ConfigError
 from dmtl.results.folder import json_value
-from dmtl.results.report.formatting import divide_columns, fold_to_terminal, number, terminal_width
+from dmtl.results.report.formatting import describe_test_sets, divide_columns, fold_to_terminal, number, terminal_width
 from dmtl.study.statistics import ALONE, Cell, Table, places
 
 __all__ = [
@@ -91,7 +91,8 @@ def legend(table: Table, escaped: Callable[[str], str] = texts.visible) -> str:
 def describe_others(table: Table) -> list[str]:
     """Return sentences on the settings that make neither rows nor columns, and on all else that is not shown."""
     layout = table.layout
-    sentences = []
+    is_tested = "test_" in layout.metric or layout.metric in ("accuracy", "backdoor_success")
+    sentences = [describe_test_sets(table.test_sets)] if is_tested and table.test_sets else []
     if layout.against:
         partner = ", ".join(f"{name}={value}" for name, value in layout.against.items())
         sentences.append(f"Differences from {partner} on the same seeds and ranks.")

@@ -45,6 +45,15 @@ def test_a_run_names_the_common_test_set_on_which_learning_alone_fails(tmp_path)
     assert float(printed.partition("5 ranks on the common test set, each alone: ")[2].split()[0]) > 0.5
 
 
+@pytest.mark.parametrize(("test_set", "sentence"), [("own", "each rank's own."), ("common", "the common test set.")])
+def test_the_tables_of_runs_and_studies_name_their_test_set(tmp_path, test_set, sentence):
+    options = ["--data=synthetic:rows=20", "--ranks=3", "--rounds=2", f"--test-set={test_set}"]
+    commands.dmtl("run", *options, f"--out={tmp_path / 'run'}")
+    commands.dmtl("study", *options, "--over=topology=ring,star", "--seeds=1", "--jobs=1", f"--out={tmp_path / 'all'}")
+    for name in ("run", "all"):
+        assert sentence in " ".join(commands.dmtl("report", str(tmp_path / name)).stdout.split())
+
+
 def test_the_test_set_is_part_of_the_identity_and_stored_runs_have_their_own():
     assert load({"format": 8}).test_set == "own"
     assert digest(dmtl.Config()) != digest(dmtl.Config(test_set="common"))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from shutil import get_terminal_size
 from textwrap import fill
 from typing import TYPE_CHECKING
@@ -20,6 +20,7 @@ __all__ = [
     "MANY_RUNS",
     "WIDTH",
     "console",
+    "describe_test_sets",
     "divide_columns",
     "fold_to_terminal",
     "held_out_note",
@@ -128,6 +129,14 @@ def held_out_note(summaries: Sequence[RunReport]) -> str:
         f"{100 * share:.3g} % in {join_names(names[share])}" for share in sorted(names, reverse=True) if share
     )
     return f"training rows held out: {parts}. Test rows do not depend on that."
+
+
+def describe_test_sets(test_sets: Iterable[str]) -> str:
+    """Return the sentence that says on which rows runs with these values of ``test_set`` are scored."""
+    kinds = set(test_sets)
+    if len(kinds) > 1:
+        return "Test set: each rank's own in some runs, and the common one in others."
+    return "All ranks are scored on the common test set." if kinds == {"common"} else "Test set: each rank's own."
 
 
 def quartiles(summary: RunReport) -> list[float | None]:

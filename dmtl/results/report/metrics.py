@@ -105,6 +105,7 @@ def summarise(run: Run, baseline: Run | None = None) -> RunReport:
         missing=run.size - len(run.ranks),
         rounds=run.config.get("rounds"),
         held_out=run.config.get("held_out"),
+        test_set=get_test_setting(run.config, "test_set"),
         reached=min(rank.round for rank in run.ranks),
         metric=metric(run),
         error=mean(outcome.error for outcome in measured),

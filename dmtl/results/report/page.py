@@ -18,7 +18,16 @@ from dmtl.results.files import LARGEST_CONFIG
 from dmtl.results.folder import replacing, writing
 from dmtl.results.report._fitted import Fitted
 from dmtl.results.report.answer import answers, baseline_advice
-from dmtl.results.report.formatting import MANY_RANKS, MANY_RUNS, held_out_note, number, quartiles, short, significant
+from dmtl.results.report.formatting import (
+    MANY_RANKS,
+    MANY_RUNS,
+    describe_test_sets,
+    held_out_note,
+    number,
+    quartiles,
+    short,
+    significant,
+)
 from dmtl.results.report.grid import Grid
 from dmtl.results.report.message_status import status_shares
 from dmtl.results.report.reader import Run, describe_tuning
@@ -137,6 +146,7 @@ def _render(
         grid_only=grid_only,
         tasks=errors_by_task([summary for _, summary in shown]),
         held_out=held_out_note(summaries),
+        test_sets=describe_test_sets(one.test_set for one in summaries) * any(one.metric for one in summaries),
         many_ranks=max(summary.ranks for summary in summaries) > MANY_RANKS,
         quartiles=[quartiles(summary) for _, summary in shown],
         metrics=", ".join(dict.fromkeys(metric_text(summary.metric) for summary in summaries)),

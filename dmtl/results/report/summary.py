@@ -207,6 +207,8 @@ class RunReport:
     """mean share of the test rows of other classes that a backdoor's trigger takes to its class; None without one"""
     following: str = ""
     """how far networks followed their neighbours, and why some stayed alone"""
+    test_set: str = "own"
+    """whether each rank is scored on its own test rows, or on the common ones"""
 
     def by_log_loss(self) -> RunReport:
         """Return the results with the log loss as their error, if there is one.
