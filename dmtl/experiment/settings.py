@@ -31,7 +31,7 @@ from dmtl.core.errors import ConfigError
 from dmtl.core.types import PreScreen
 from dmtl.data.pool import Poison
 from dmtl.experiment._defence.byzantine_count import parse_count
-from dmtl.experiment.registry import names
+from dmtl.experiment.registry import BUILTIN, names
 from dmtl.experiment.specs import Given, Spec, describe, parse, parse_chain
 from dmtl.experiment.user_code import BASES, as_component
 from dmtl.formats.settings import numbered
@@ -219,7 +219,8 @@ def _name_fault(fault: Any) -> str:
 def _name_source(text: str) -> str:
     """Return a data source with its name, if it is a bare path to a file or folder, perhaps followed by settings."""
     name = text.partition(":")[0].strip()
-    if name in names("data") and not (text in _IMAGE_SETS and Path(text).exists()):
+    is_named = name in BUILTIN["data"] or name in names("data")  # The second opens a file of each installed package.
+    if is_named and not (text in _IMAGE_SETS and Path(text).exists()):
         return text
     from dmtl.data._images.layouts import holds_images  # These imports load the table readers.
     from dmtl.data.tables.formats import names_data

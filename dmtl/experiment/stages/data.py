@@ -16,6 +16,7 @@ from dmtl.core.errors import CompatibilityError, ConfigError
 from dmtl.core.lazy import is_instance_of
 from dmtl.core.task import Task, TaskSettings
 from dmtl.core.types import Method, Needs
+from dmtl.data._r_tables import RTable
 from dmtl.data.collective import ROWS, Collective, OwnRanks
 from dmtl.data.partition import check_count
 from dmtl.data.pool import Data, Partition, Poison, Pool
@@ -152,7 +153,10 @@ def read_rows(
     else:
         narrow_source = _keep_stored_type(source, data, config) if collective else None
         has_stored_type = narrow_source is not None
-        whole = (narrow_source or source).load(ranks or _DEFAULT_RANKS, config.seed)
+        if collective and collective.delivers and isinstance(source, RTable):
+            whole = source.load_together(collective, ranks or _DEFAULT_RANKS, config.seed)
+        else:
+            whole = (narrow_source or source).load(ranks or _DEFAULT_RANKS, config.seed)
         pool, partition, rows, seats = _divide(whole, data, config, ranks, seating)
         ranks = len(rows)
         longest = max(map(len, rows))
