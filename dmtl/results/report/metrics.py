@@ -39,7 +39,7 @@ TEST_SETTINGS = ("data", "tasks", "partition", "shift", "test", "test_set", "see
 """settings that two runs must share, or their errors are not of the same tasks and test rows"""
 TRAINING_SETTINGS = ("held_out", "standardise")
 """settings that change what a rank learns from, and not what it is tested on"""
-_READING_RULES = ("by_codes", "guessed", "min_count", "min_groups", "named_task", "revised")
+_READING_RULES = ("by_codes", "guessed", "labelled", "min_count", "min_groups", "named_task", "revised")
 
 
 def compare(runs: Sequence[Run], names: Sequence[str] = ()) -> tuple[list[RunReport], list[str]]:
