@@ -46,14 +46,15 @@ def limit_steps(method: M, screen: Screen, config: Config, longest: int, tasks: 
     ``longest`` is the largest number of rows of a rank, and ``tasks`` are those that the user has passed in, if any.
     """
     is_fednova = is_instance_of(method, "dmtl.algorithms.local_steps.fednova_gossip:FedNovaGossip")
-    if screen.linear or not is_fednova or cast("FedNovaGossip", method).most_steps is not None:
+    fednova = cast("FedNovaGossip", method)
+    if screen.linear or not is_fednova or fednova.most_steps is not None:
         return method
     if tasks:
         batches = max(task.batches for task in tasks)
     else:
         batch = make("task", config.task).batch if config.task else 0
         batches = ceil(longest / batch) if batch else 1
-    return replace(method, most_steps=method.steps or method.epochs * batches)
+    return cast(M, replace(fednova, most_steps=fednova.steps or fednova.epochs * batches))
 
 
 def ends_personalised(config: Config) -> bool:
