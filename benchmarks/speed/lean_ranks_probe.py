@@ -1,0 +1,114 @@
+"""Run ``dmtl`` as one MPI rank and write what that costs: a process of ``lean_ranks.py``.
+
+    mpirun -n 10 python benchmarks/speed/lean_ranks_probe.py FOLDER run ...
+
+Times are processor seconds without the waits for other ranks, because a waiting rank spins.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import sys
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from time import process_time
+from typing import Any
+
+
+class Stopwatch:
+    """The processor time of this process outside its waits, and that of each call of some functions."""
+
+    def __init__(self) -> None:
+        self.calls: dict[str, list[float]] = defaultdict(list)
+        self._waited = 0.0
+
+    def read(self) -> float:
+        """Return the seconds since the start of the process."""
+        return process_time() - self._waited
+
+    def exclude(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a function whose time counts as a wait."""
+
+        def call(*arguments: Any, **options: Any) -> Any:
+            began = self.read()
+            try:
+                return function(*arguments, **options)
+            finally:
+                self._waited = process_time() - began
+
+        return call
+
+    def exclude_block(self, manager: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a context manager whose block counts as a wait."""
+
+        @contextmanager
+        def enter(*arguments: Any) -> Iterator[None]:
+            began = self.read()
+            with manager(*arguments):
+                yield
+            self._waited = process_time() - began
+
+        return enter
+
+    def record(self, name: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return a function whose calls are timed."""
+
+        def call(*arguments: Any) -> Any:
+            began = self.read()
+            result = function(*arguments)
+            self.calls[name].append(self.read() - began)
+            return result
+
+        return call
+
+    def find_median(self, name: str) -> float:
+        """Return the seconds of the median call."""
+        return sorted(self.calls[name])[len(self.calls[name]) // 2]
+
+
+def main(folder: Path) -> None:
+    """Run the command with the stopwatch in place."""
+    watch = Stopwatch()
+    gc.disable()  # The command would import in the same way.
+    from dmtl.__main__ import main as run_command
+    from dmtl.cli import start
+    from dmtl.runtime import connected
+    from dmtl.runtime._silent_twin import SilentTwin
+    from dmtl.runtime.mpi import stalls
+    from dmtl.runtime.mpi.world import world
+
+    gc.freeze()
+    gc.enable()
+    rank = watch.exclude(world)(True).rank
+    from dmtl.runtime.mpi.notices import Notices
+    from dmtl.runtime.mpi.requests import Connections
+
+    stalls.waiting = watch.exclude_block(stalls.waiting)
+    for owner, name in ((Connections, "wait"), (Notices, "wait"), (Notices, "meet")):
+        setattr(owner, name, watch.exclude(getattr(owner, name)))
+    connected.play_round = watch.record("round", connected.play_round)
+    SilentTwin._follow = watch.record("twin", SilentTwin._follow)
+    start.Runner._evaluate = watch.record("evaluation", start.Runner._evaluate)
+    end_job = start.MpiBackend.exit
+
+    def write_and_end(backend: Any, code: int) -> None:
+        evaluations = len(watch.calls["evaluation"]) / len(watch.calls["round"])
+        extras = watch.find_median("twin") + evaluations * watch.find_median("evaluation")
+        costs = {
+            "job": watch.read(),
+            "round": watch.find_median("round"),
+            "whole round": watch.find_median("round") + extras,
+            "modules": sum(name.partition(".")[0] == "dmtl" for name in sys.modules),
+        }
+        (folder / f"dmtl-{rank}.json").write_text(json.dumps(costs))
+        end_job(backend, code)
+
+    start.MpiBackend.exit = write_and_end
+    run_command()
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv.pop(1)))
