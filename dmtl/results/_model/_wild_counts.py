@@ -27,8 +27,8 @@ WILD_COUNTS = (
 def describe_wild_counts(model: Model, task: Task) -> list[str]:
     """Return a note that names the column, if a single one makes the prediction for a row of the ``task`` wild."""
     facts = model.facts
-    is_linear = isinstance(task, Likelihood) and not facts.mapping and len(model.models) == 1
-    if facts.task.get("name") not in COUNT_LOSSES or not is_linear or facts.byzantine or not facts.features:
+    is_linear = facts.task.get("name") in COUNT_LOSSES and not facts.mapping and len(model.models) == 1
+    if not (is_linear and isinstance(task, Likelihood)) or facts.byzantine or not facts.features:
         return []
     rows = task._observations(keeps_sparse=True)
     parameters = model.models[0].astype(np.float64)
