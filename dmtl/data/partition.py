@@ -173,7 +173,8 @@ def _match_quantiles(labels: Vec, others: Vec) -> Rows:
     quantile = (np.arange(len(labels)) - first + 0.5) / (np.searchsorted(labels, labels, "right") - first)
     start = np.searchsorted(others, labels)
     equals = np.searchsorted(others, labels, "right") - start
-    return np.minimum(start + (quantile * equals).astype(np.int64), len(others) - 1)
+    indices: Rows = np.minimum(start + (quantile * equals).astype(np.int64), len(others) - 1)
+    return indices
 
 
 def _draw(name: str, alpha: float, least: int, groups: list[Rows], ranks: int, draw: Callable[[], Rows]) -> list[Rows]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
 from itertools import pairwise
 from math import hypot
@@ -288,14 +288,25 @@ class Datasets:
 
     def dataset(self, rank: int) -> Dataset:
         """Return a rank's local data as its task sees them."""
-        test_rows = self._common_test_rows if self.config.test_set == "common" else None
-        data = self._standardise(self._raw_data(rank, test_rows), rank)
+        data = self._with_common_test_set(rank) if self.config.test_set == "common" else self._true_data(rank)
         if rank in self.byzantine and (poison := self.byzantine[rank].poison):
             if (source := poison.source(rank, len(self.rows))) != rank:
                 data = with_training_rows(data, self._true_data(source))
             data = poison(data, stream(self.config.seed, Purpose.POISON, rank))
         features = self.agree_on_dictionary() or self.features
         return in_precision(mapped(data, features) if features else data, self.config.dtype)
+
+    def _with_common_test_set(self, rank: int) -> Dataset:
+        """Return a rank's true data with the test rows of all ranks. Images on one scale are prepared only once."""
+        pool = self.pool
+        is_plain = pool.image_shape and pool.classes and pool.task_count == 1
+        if not is_plain or self.shift or self.config.start_from or not self._agree_on_scale():
+            return self._standardise(self._raw_data(rank, self._common_test_rows), rank)
+        return replace(self._true_data(rank), test_x=self._scale_test_images(), test_y=pool.y[self._common_test_rows])
+
+    @once
+    def _scale_test_images(self) -> Mat:
+        return self._standardise(self._raw_data(self.ranks[0], self._common_test_rows), self.ranks[0]).test_x
 
     @cached_property
     def _common_test_rows(self) -> NDArray[np.int64]:

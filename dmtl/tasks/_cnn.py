@@ -85,7 +85,8 @@ class CNN(RidgeSettings, Rescalable):
         settings = Torch("", batch=self.batch, device=self.device, l2=self.l2)
         task = build_module_task(settings, "cnn", make_network, data)
         values: dict[str, Any] = {field.name: getattr(task, field.name) for field in fields(task) if field.init}
-        return CNNTask(**values | {"settings": self})
+        values["settings"] = self
+        return CNNTask(**values)
 
     def _choose_shape(self, features: int) -> tuple[int, ...]:
         shape = tuple(map(int, self.shape.split("x"))) if self.shape else (isqrt(features),) * 2

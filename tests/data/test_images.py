@@ -226,6 +226,15 @@ def test_pixels_share_one_scale(standardise):
     np.testing.assert_allclose(plan.dataset(0).x, expected, atol=1e-12)
 
 
+@pytest.mark.parametrize("standardise", ["common", "own"])
+def test_the_common_test_images_have_the_scale_of_each_rank(standardise):
+    write_keras(Path("own.npz"))
+    plan = dmtl.plan(dmtl.Config(data="own.npz", ranks=2, test_set="common", standardise=standardise))
+    (mean, deviation), _ = plan.scaling(1)
+    np.testing.assert_allclose(plan.dataset(1).test_x, (GREY[IS_TEST].reshape(10, -1) / 255 - mean) / deviation)
+    assert np.array_equal(plan.dataset(1).test_y, LABELS[IS_TEST])
+
+
 def test_published_studies_read_the_same_layouts():
     write_keras(Path("mnist.npz"))
     with pytest.raises(ConfigError, match="other images or labels than MNIST: 60 rows"):

@@ -13,8 +13,7 @@ from numpy.typing import NDArray
 from dmtl.api.simulate import simulate
 from dmtl.study.published import _mnist
 from dmtl.study.published._published import Figure, Published, dataset, extended, falling
-from dmtl.tasks._cnn import CNN
-from dmtl.tasks.torch import TorchTask
+from dmtl.tasks._cnn import CNN, CNNTask
 
 __all__ = ["CANDIDATES", "STUDY", "owners"]
 
@@ -59,7 +58,7 @@ def owners(y: NDArray[np.int64], ranks: int, alpha: float) -> NDArray[np.int64]:
     return owner
 
 
-def _tasks(path: Path, held_out: float) -> list[TorchTask]:
+def _tasks(path: Path, held_out: float) -> list[CNNTask]:
     """Return the tasks of the ranks, each with test rows like its own."""
     data = _mnist.read(path)
     x, y = np.concatenate([data.x, data.test_x]), np.concatenate([data.y, data.test_y])
