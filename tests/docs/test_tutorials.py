@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import re
+import shlex
 
+import numpy as np
 import pytest
 
-from tests.support.pages import CHINESE, ROOT, TUTORIALS, blocks, differences, follow, pictures
+from tests.support.commands import dmtl
+from tests.support.pages import CHINESE, MNIST_TUTORIAL, ROOT, TUTORIALS, blocks, differences, follow, pictures
 
 LONG = ("byzantine-ranks", "pytorch-loop")
 """tutorials that take a minute or more"""
@@ -29,6 +32,21 @@ def test_a_tutorial_prints_and_draws_what_it_shows(path, tmp_path):
     assert all((path.parent / link).exists() for link in pictures(page, tmp_path))
 
 
+def test_the_commands_of_the_mnist_tutorial_run_on_made_up_images(tmp_path, monkeypatch):
+    pytest.importorskip("torch", reason="PyTorch is not installed: pip install 'dmtl[torch]'")
+    monkeypatch.chdir(tmp_path)
+    images = np.random.default_rng(0).integers(256, size=(300, 28, 28), dtype=np.uint8)
+    labels = np.arange(300) % 10
+    np.savez("mnist.npz", x_train=images[:280], y_train=labels[:280], x_test=images[280:], y_test=labels[280:])
+    script = "".join(block.text for block in blocks(MNIST_TUTORIAL.read_text("utf-8")) if block.kind == "sh")
+    commands = re.findall(r"(?m)^(?:mpirun .*?)?dmtl (.*)", script.replace("\\\n", ""))
+    assert [command.split()[0] for command in commands] == ["run", "study", "report"]
+    for command in commands:
+        done = dmtl(*shlex.split(re.sub(r"--rounds \d+", "--rounds 1", command).replace("--mpi", "--jobs 1")))
+        assert done.code == 0, done.stderr
+        assert "common test set" in " ".join((done.stdout + done.stderr).split())
+
+
 def quoted(page: str) -> set[str]:
     """The numbers with a decimal point that the text of a page names outside its blocks."""
     for block in reversed(blocks(page)):
@@ -36,7 +54,7 @@ def quoted(page: str) -> set[str]:
     return set(re.findall(r"\d+\.\d+", page))
 
 
-@pytest.mark.parametrize("path", TUTORIALS, ids=lambda path: path.stem)
+@pytest.mark.parametrize("path", [*TUTORIALS, MNIST_TUTORIAL], ids=lambda path: path.stem)
 def test_the_text_of_a_tutorial_quotes_numbers_that_its_blocks_have(path):
     page = path.read_text("utf-8")
     assert quoted(page) <= {number for block in blocks(page) for number in re.findall(r"\d+\.\d+", block.text)}

@@ -23,10 +23,23 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-__all__ = ["CHINESE", "ROOT", "TUTORIALS", "Block", "blocks", "differences", "follow", "pictures", "typed"]
+__all__ = [
+    "CHINESE",
+    "MNIST_TUTORIAL",
+    "ROOT",
+    "TUTORIALS",
+    "Block",
+    "blocks",
+    "differences",
+    "follow",
+    "pictures",
+    "typed",
+]
 
 ROOT = Path(__file__).parents[2]
-TUTORIALS = sorted((ROOT / "docs/tutorials").glob("*.md"))
+MNIST_TUTORIAL = ROOT / "docs/tutorials/mnist.md"
+"""It needs MNIST in one of the usual folders, so the tests follow it on made-up images only."""
+TUTORIALS = sorted({*(ROOT / "docs/tutorials").glob("*.md")} - {MNIST_TUTORIAL})
 CHINESE = {
     ROOT / page: ROOT / chinese
     for page, chinese in {
@@ -164,7 +177,7 @@ def _refresh(path: Path) -> None:
 
 if __name__ == "__main__":
     for path in map(Path.resolve, map(Path, sys.argv[1:])):
-        if path in TUTORIALS:
+        if path in (*TUTORIALS, MNIST_TUTORIAL):
             _refresh(path)
         if path in CHINESE:
             _write(CHINESE[path], [block.text for block in blocks(path.read_text("utf-8"))])
