@@ -174,7 +174,7 @@ def _print_tables(
         return
     if not everything:
         error = f"error: {_metrics(summaries)}, mean over honest ranks. --all shows more tables."
-        explain([held_out_note(summaries), test_sets, error if tested else ""])
+        explain([held_out_note(summaries), error if tested else "", test_sets])
         return
     output.print()
     shares = status_shares(summaries)
