@@ -149,8 +149,9 @@ def judge_losses(
     if risen := describe_rise(config, _align_losses(first, last)):
         return Ending(risen=risen)
     losses = _align_losses(first, before, last)
-    if should_converge and not config.get("personalise"):
-        return Ending(unconverged=describe_unconverged(config["rounds"], losses))
+    is_judged = should_converge and not config.get("personalise")
+    if is_judged and (unconverged := describe_unconverged(config["rounds"], losses)):
+        return Ending(unconverged=unconverged)
     # A stopping criterion speaks for itself, and the losses of streams and of trials are not comparable.
     is_comparable = should_converge or not any(map(config.get, ("stop", "stream", "tune")))
     if not (since and is_comparable and (descent := measure_descent(losses))):
