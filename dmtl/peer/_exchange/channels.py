@@ -295,7 +295,8 @@ class TensorChannel:
             means = [result]
         else:
             means = [mixer(row) for row in range(mixer.rule.vectors)]
-        if means[0] is not mixer.sound and not means[0].dot(means[0]) < inf:
+        # A screen such as the median would hide that the rank's own vector is not finite.
+        if means[0] is not mixer.sound and not all(one.dot(one) < inf for one in (means[0], mixer.inbox.rows[0][0])):
             raise DivergedError(
                 f"rank {self.view.rank} diverged in round {self.view.round}: the training loop made a model that is "
                 f"not finite. Lower the step size, or scale the features."
