@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import io
 import json
+import logging
 import pickle
 import subprocess
 import sys
@@ -135,6 +136,7 @@ def study(settings: dict[str, Any], folder: Path, out: Path) -> Happened:
 
 def _called(call: Any) -> tuple[Any, int, tuple[str, ...]]:
     """Return the result of a function of the library, its exit code and its warnings; it may print nothing."""
+    logging.getLogger("dmtl.inferences").addHandler(logging.NullHandler())  # What it logs has tests of its own.
     with warnings.catch_warnings(record=True) as caught, redirect_stderr(io.StringIO()) as printed:
         warnings.simplefilter("always")
         try:

@@ -219,7 +219,8 @@ def test_a_changing_graph_that_can_give_a_screen_too_few_neighbours_only_is_warn
     assert len(warned) == 1
     assert re.search(r"'trimmed-mean' .* 3 .* 'matching' gives rank 0 at most 1 .* 30", warned[0])
     assert warnings(**least, time_varying="activation:p=0.9") == ()
-    assert warnings(**{**least, "screen": "median"}, time_varying="matching") == ()
+    (outvoted,) = warnings(**{**least, "screen": "median"}, time_varying="matching")
+    assert "'median' withstands no Byzantine one" in outvoted
     schedule = tmp_path / "schedule.txt"
     schedule.write_text("0: 0-1 0-2 0-3\n1: 1-2 1-3\n2: 2-3 2-4 3-5\n3: 4-5\n")
     warned = warnings(**least, time_varying=f"file:{schedule}")

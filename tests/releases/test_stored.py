@@ -287,7 +287,8 @@ def test_a_stored_study_keeps_the_stars_of_its_format(enter, number, stars):
     Path("study/runs.jsonl").write_text("".join(f"{json.dumps(run)}\n" for run in runs))
     Path("study/study.json").write_text(json.dumps({**grid, "format": number}))
     lines = dmtl("report", "study", "--format", "csv").stdout.splitlines()
-    assert [line.split(",")[-1] for line in lines[1:]] == stars
+    column = lines[0].split(",").index("note") - 1
+    assert [line.split(",")[column] for line in lines[1:]] == stars
 
 
 @pytest.mark.parametrize("release", LATER)
